@@ -107,9 +107,9 @@ impl EventSourced for Depots {
         }
     }
 
-    /// Every checkout is a separate sender and is remembered for two hours, so the limit allows 27
-    /// checkouts per second. Each snapshot contains all senders and can reach 15 MB, so snapshots
-    /// are infrequent.
+    /// Every checkout is a separate sender and is remembered for two hours, so the setting covers
+    /// 27 checkouts per second. Each snapshot contains all senders and can reach 15 MB, so
+    /// snapshots are infrequent.
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(10_000).senders(200_000)
     }

@@ -14,7 +14,7 @@ use crate::{
         context::SideEffectContext,
         delivery_outcome::{self, Outcome},
         effect::{Effect, EffectBuilder, Handle},
-        envelope::reported,
+        envelope::timed,
         erased_effect::{BoxError, SideEffect, TimerChange},
         error::AskError,
         event_sourced::EventSourced,
@@ -123,10 +123,10 @@ macro_rules! parts {
         /// [`delivery_attempts`](crate::EntitySettings::delivery_attempts). See
         /// [`EntityRef::pending_work`](crate::EntityRef::pending_work).
         ///
-        /// If [`outbox`](crate::EntitySettings::outbox) deliveries are already pending, the command
-        /// being handled is rejected with
-        /// [`AskError::LimitReached`](crate::AskError::LimitReached). If that command came from a
-        /// delivery or a reminder, it waits instead.
+        /// If [`outbox`](crate::EntitySettings::outbox) deliveries are already pending, here or at
+        /// the receiver, a caller's command is rejected with
+        /// [`AskError::Busy`](crate::AskError::Busy). A command that came from a delivery, a
+        /// reminder or a timer never is, so deliveries may form cycles.
         pub fn deliver<F, C>(mut self, key: impl AsRef<str>, command: C) -> Self
         where
             F: Handle<C>,
@@ -159,10 +159,10 @@ macro_rules! parts {
         /// effect once. It fires as soon as possible after `at`, and never earlier, by the wall
         /// clock of the node that runs the entity.
         ///
-        /// If the entity would have more than [`reminders`](crate::EntitySettings::reminders), the
-        /// command being handled is rejected with
-        /// [`AskError::LimitReached`](crate::AskError::LimitReached). If that command came from a
-        /// delivery or a reminder, it waits instead.
+        /// If the entity would have more than [`reminders`](crate::EntitySettings::reminders), a
+        /// caller's command is rejected with
+        /// [`AskError::LimitReached`](crate::AskError::LimitReached). A command that came from a
+        /// delivery, a reminder or a timer never is.
         pub fn remind_at<C>(mut self, name: impl Into<String>, at: Timestamp, command: C) -> Self
         where
             E: Handle<C>,
@@ -238,7 +238,7 @@ macro_rules! parts {
             E: Handle<C>,
             C: Command,
         {
-            let command = reported::<E, C>(command);
+            let command = timed::<E, C>(command);
             let change = TimerChange::Set { name: name.into(), after, command };
             self.effect.after.timers.push(change);
             self

@@ -113,6 +113,12 @@ pub(crate) fn reported<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
     Box::new(Delivery::<E, C> { stage: Stage::Fresh(command), options, reply: None })
 }
 
+/// Wraps a timer's command.
+pub(crate) fn timed<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
+    let options = Options { timer: true, ..Options::default() };
+    Box::new(Delivery::<E, C> { stage: Stage::Fresh(command), options, reply: None })
+}
+
 impl<E: Handle<C>, C: Command> Delivery<E, C> {
     fn decide(
         &mut self,

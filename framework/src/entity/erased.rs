@@ -60,8 +60,15 @@ pub(crate) trait DynEntity: Any + Send + Sync {
 pub(crate) trait DynState: Any + Send + Sync {
     fn apply(&mut self, event: &dyn Any);
 
-    /// Decodes a stored event and applies it.
-    fn replay(&mut self, name: &str, version: u16, payload: &[u8]) -> Result<(), CodecError>;
+    /// Decodes a stored event and applies it. Returns whether the entity wants a snapshot `at` that
+    /// revision.
+    fn replay(
+        &mut self,
+        name: &str,
+        version: u16,
+        payload: &[u8],
+        at: (&dyn DynEntity, Seq),
+    ) -> Result<bool, CodecError>;
 
     /// Appends the encoded state to `out`.
     fn encode(&self, out: Vec<u8>) -> Result<Bytes, String>;
@@ -157,11 +164,19 @@ impl<E: EventSourced> DynState for TypedState<E> {
         E::apply(&mut self.0, downcast(event));
     }
 
-    fn replay(&mut self, name: &str, version: u16, payload: &[u8]) -> Result<(), CodecError> {
+    fn replay(
+        &mut self,
+        name: &str,
+        version: u16,
+        payload: &[u8],
+        (entity, revision): (&dyn DynEntity, Seq),
+    ) -> Result<bool, CodecError> {
+        let mut wanted = false;
         for event in &E::Event::decode(name, version, payload)? {
             E::apply(&mut self.0, event);
+            wanted |= entity.typed::<E>().wants_snapshot(&self.0, event, revision);
         }
-        Ok(())
+        Ok(wanted)
     }
 
     fn encode(&self, out: Vec<u8>) -> Result<Bytes, String> {

@@ -38,6 +38,8 @@ pub(crate) struct Options {
     /// Whether it was sent with `tell`. No caller waits, so it must stay ahead of later `tell`
     /// commands.
     pub(crate) reported: bool,
+    /// Whether it is a timer's command.
+    pub(crate) timer: bool,
     /// The command's source, if that is not a caller.
     pub(crate) origin: Option<Box<Origin>>,
 }
@@ -70,6 +72,11 @@ pub(crate) trait Envelope: Send {
     /// Returns the command's stable name.
     fn name(&self) -> &'static str;
 
+    /// Returns the name of the command whose handler it runs.
+    fn handler_name(&self) -> &'static str {
+        self.name()
+    }
+
     fn options(&self) -> &Options;
 
     /// Returns whether handling it resets the entity's idle time.
@@ -80,6 +87,14 @@ pub(crate) trait Envelope: Send {
     /// Returns whether its purpose is to make the entity check for pending work.
     fn is_wake(&self) -> bool {
         false
+    }
+
+    /// Returns whether it continues work that was already accepted. No capacity limit applies to
+    /// such a command, and it counts against none, because the capacity that it would wait for may
+    /// be held by work that waits for it.
+    fn is_accepted_work(&self) -> bool {
+        let options = self.options();
+        options.origin.is_some() || options.timer || self.is_wake()
     }
 
     /// Inspects the entity's system state before the command is handled.

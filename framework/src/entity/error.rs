@@ -30,12 +30,16 @@ pub enum AskError {
         /// The command's stable name.
         command: String,
     },
-    /// The entity's mailbox is full (backpressure). Retry later.
+    /// The entity accepts no more work at the moment (backpressure). Retry later.
+    ///
+    /// Its [`mailbox`](crate::EntitySettings::mailbox) is full, the command would add to a full
+    /// [`outbox`](crate::EntitySettings::outbox), or the entity remembers
+    /// [`dedup_max_ids`](crate::EntitySettings::dedup_max_ids) request ids.
     #[error("{entity} is busy: {waiting} commands are waiting")]
     Busy {
         /// The entity.
         entity: EntityId,
-        /// The number of commands that are queued or in progress.
+        /// The number of commands, deliveries or request ids that count against the limit.
         waiting: usize,
     },
     /// The node has reached its limit of pending commands (backpressure). Retry later.
@@ -129,6 +133,16 @@ pub enum AskError {
     /// the id is forgotten, the command would be executed again.
     #[error("the request id was already used for another command: {0}")]
     RequestIdReused(CodecError),
+    /// The request id was already used, and so many requests have followed that the reply is no
+    /// longer kept. The command was not executed again. Do not resend it: once the id is forgotten,
+    /// it would be. See [`EntitySettings::dedup_min_age`](crate::EntitySettings::dedup_min_age).
+    ///
+    /// A caller on another node receives [`Remote`](Self::Remote) with the same commit status.
+    #[error("{entity} has already executed this request, but no longer has its reply")]
+    AlreadyExecuted {
+        /// The entity.
+        entity: EntityId,
+    },
     /// The command cannot be encoded or decoded.
     #[error(transparent)]
     Codec(CodecError),
@@ -250,7 +264,8 @@ impl AskError {
     ///
     /// - [`CommitStatus::None`]: it did not, and it is safe to retry.
     /// - [`CommitStatus::Unknown`]: it may have. Retry only with the same request id, and never
-    ///   after [`RequestIdReused`](Self::RequestIdReused).
+    ///   after [`RequestIdReused`](Self::RequestIdReused) or
+    ///   [`AlreadyExecuted`](Self::AlreadyExecuted).
     ///
     /// The result covers only this call, not earlier calls with the same request id.
     #[must_use]
@@ -259,6 +274,7 @@ impl AskError {
             AskError::Timeout { .. }
             | AskError::Lost { .. }
             | AskError::OutcomeUnknown { .. }
+            | AskError::AlreadyExecuted { .. }
             | AskError::Forgotten { .. } => CommitStatus::Unknown,
             AskError::RequestIdReused(error) if error.is_same_command() => CommitStatus::Unknown,
             AskError::Journal(error) => error.commit_status(),

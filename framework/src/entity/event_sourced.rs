@@ -54,7 +54,7 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
 
     /// Returns whether to take a snapshot after this event, in addition to those taken by
     /// [`EntitySettings::snapshot_every`]. If another snapshot is being saved, this one is taken
-    /// afterwards.
+    /// afterwards. It is also called for replayed events, and the snapshot then follows the replay.
     fn wants_snapshot(&self, state: &Self::State, event: &Self::Event, revision: Seq) -> bool {
         let _ = (state, event, revision);
         false

@@ -18,6 +18,9 @@ use std::time::Duration;
 pub struct EntitySettings {
     /// The number of events between snapshots. Defaults to `None`, which takes snapshots only when
     /// [`EventSourced::wants_snapshot`](crate::EventSourced::wants_snapshot) requests one.
+    ///
+    /// Snapshots are further apart while an entity remembers many thousands of request ids beyond
+    /// [`dedup_count`](Self::dedup_count), because each snapshot contains them.
     pub snapshot_every: Option<u64>,
     /// The number of snapshots kept per entity. Defaults to 2.
     pub keep_snapshots: usize,
@@ -49,13 +52,17 @@ pub struct EntitySettings {
     /// The policy that selects which entity to evict above [`active_limit`](Self::active_limit).
     /// Defaults to the least recently used.
     pub eviction: Eviction,
-    /// The maximum number of queued and in-progress commands per entity. Further commands fail with
-    /// [`AskError::Busy`](crate::AskError::Busy). Defaults to 1,024.
+    /// The maximum number of queued and in-progress commands from callers per entity. Further
+    /// commands fail with [`AskError::Busy`](crate::AskError::Busy). Defaults to 1,024.
+    ///
+    /// Like `stash`, `timers`, `outbox` and `reminders`, this limit never applies to *accepted
+    /// work*: a command that comes from a delivery, a delivery's outcome, a reminder or a timer.
     pub mailbox: usize,
-    /// The maximum number of stashed commands per entity. The effective limit is always below
-    /// `mailbox`. Defaults to 256.
+    /// The maximum number of stashed commands from callers per entity. The effective limit is
+    /// always below `mailbox`. Defaults to 256.
     pub stash: usize,
-    /// The maximum number of active timers per entity. Defaults to 64.
+    /// The number of active timers per entity above which a caller's command cannot add another.
+    /// Defaults to 64.
     pub timers: usize,
     /// The maximum number of uncommitted batches per entity. Further commands wait in the mailbox.
     /// Defaults to 256.
@@ -63,26 +70,46 @@ pub struct EntitySettings {
     /// The maximum size in bytes of an entity's uncommitted events. One batch is always allowed,
     /// regardless of its size. Defaults to 1 MiB.
     pub max_in_flight_bytes: usize,
-    /// The number of recent request ids that an entity remembers for deduplication. 0 disables
-    /// deduplication. Defaults to 1,000.
+    /// The number of recent request ids that an entity remembers for
+    /// [`dedup_age`](Self::dedup_age). Older ones are remembered for
+    /// [`dedup_min_age`](Self::dedup_min_age). 0 disables deduplication. Defaults to 1,000.
     pub dedup_count: usize,
-    /// How long a request id is remembered for deduplication. Defaults to 24 hours.
+    /// The longest time for which a request id is remembered. Defaults to 24 hours.
     pub dedup_age: Duration,
-    /// The maximum number of pending deliveries per entity. Defaults to 1,000.
+    /// How long a request id is remembered however many newer requests follow, unless `dedup_age`
+    /// is shorter. Set it to the longest time by which a duplicate can be delayed. Defaults to 60
+    /// seconds.
     ///
-    /// A command that would exceed it is rejected with
-    /// [`AskError::LimitReached`](crate::AskError::LimitReached). If that command came from a
-    /// delivery or a reminder, it waits instead.
+    /// The replies to requests beyond `dedup_count` are kept in up to 4 MiB per entity. A duplicate
+    /// of an older request fails with
+    /// [`AskError::AlreadyExecuted`](crate::AskError::AlreadyExecuted).
+    pub dedup_min_age: Duration,
+    /// The maximum number of request ids that an entity remembers, unless `dedup_count` is higher.
+    /// Defaults to 3 million, which allows 50,000 per second and takes about 100 MB of memory and
+    /// 28 MB in a snapshot.
+    ///
+    /// At the limit, a command that would add a request id fails with
+    /// [`AskError::Busy`](crate::AskError::Busy) until older ids reach `dedup_min_age`.
+    pub dedup_max_ids: usize,
+    /// The number of pending deliveries per entity at which backpressure begins. Defaults to 1,000.
+    ///
+    /// A caller's command that would exceed it is rejected with
+    /// [`AskError::Busy`](crate::AskError::Busy), or with
+    /// [`AskError::LimitReached`](crate::AskError::LimitReached) if it alone makes more deliveries
+    /// than this.
+    ///
+    /// [Accepted work](Self::mailbox) may exceed it. While it does, callers' commands that deliver
+    /// to this entity are rejected with `Busy` too.
     pub outbox: usize,
-    /// The maximum number of senders whose deliveries an entity tracks for deduplication. Defaults
-    /// to 10,000.
+    /// The number of senders whose deliveries an entity tracks for deduplication. Defaults to
+    /// 10,000.
     ///
-    /// At the limit, the senders that have been inactive longest are forgotten, provided that they
-    /// have been inactive for two hours. Until then, deliveries from new senders wait. Set it
-    /// higher than the number of new senders that you expect in two hours.
+    /// Above it, the senders that have been inactive longest are forgotten, provided that they have
+    /// been inactive for two hours. Until then, the entity tracks more senders and logs a warning.
     pub senders: usize,
-    /// The maximum number of pending reminders per entity, enforced like [`outbox`](Self::outbox).
-    /// Defaults to 64.
+    /// The number of pending reminders per entity above which a caller's command cannot add
+    /// another, and fails with [`AskError::LimitReached`](crate::AskError::LimitReached). Defaults
+    /// to 64.
     pub reminders: usize,
     /// The number of times that a delivery or a reminder's command can be rejected before it is
     /// abandoned. Defaults to 20, which takes a few minutes.
@@ -140,6 +167,8 @@ impl Default for EntitySettings {
             max_in_flight_bytes: 1 << 20,
             dedup_count: 1000,
             dedup_age: Duration::from_secs(24 * 60 * 60),
+            dedup_min_age: Duration::from_secs(60),
+            dedup_max_ids: 3_000_000,
             outbox: 1000,
             senders: 10_000,
             reminders: 64,
@@ -238,6 +267,16 @@ impl EntitySettings {
     #[must_use]
     pub fn dedup_age(self, dedup_age: Duration) -> Self {
         Self { dedup_age, ..self }
+    }
+
+    #[must_use]
+    pub fn dedup_min_age(self, dedup_min_age: Duration) -> Self {
+        Self { dedup_min_age, ..self }
+    }
+
+    #[must_use]
+    pub fn dedup_max_ids(self, dedup_max_ids: usize) -> Self {
+        Self { dedup_max_ids, ..self }
     }
 
     #[must_use]

@@ -49,6 +49,13 @@ impl Envelope for StepEnvelope {
         self.name
     }
 
+    fn handler_name(&self) -> &'static str {
+        match &self.step {
+            Some(Step::Consider { command, .. } | Step::Prepare { command, .. }) => command.name(),
+            Some(Step::Decide { .. }) | None => self.name,
+        }
+    }
+
     fn options(&self) -> &Options {
         &self.options
     }

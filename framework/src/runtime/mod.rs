@@ -22,3 +22,4 @@ pub(crate) mod replica_cache;
 pub(crate) mod supervisor;
 pub(crate) mod system_commands;
 pub(crate) mod wakeups;
+pub(crate) mod watchdog;

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -23,6 +23,7 @@ use tokio::{
 use crate::{
     cluster::{HandoffHooks, model::load::Load},
     entity::{
+        backlog::Backlogs,
         context::Kinds,
         envelope::RemoteReply,
         erased_effect::{Completion, Options},
@@ -30,7 +31,7 @@ use crate::{
         pending_work::PendingWork,
         txn::RawStep,
     },
-    runtime::command_counters::CommandCounters,
+    runtime::{command_counters::CommandCounters, watchdog::Watchdog},
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
         router::{Host, InboundCommand, Router},
@@ -241,6 +242,12 @@ pub(crate) struct NodeContext {
     /// The maximum number of pending commands on the node.
     pub(crate) max_open: u64,
     pub(crate) counters: CommandCounters,
+    /// The number of pending commands that are accepted work, and do not count against `max_open`.
+    pub(crate) accepted_work: AtomicU64,
+    pub(crate) backlogs: Arc<Backlogs>,
+    /// The number of completed deliveries to other nodes.
+    pub(crate) remote_deliveries: AtomicU64,
+    pub(crate) watchdog: Arc<Watchdog>,
     /// The load on each shard.
     pub(crate) load: Arc<Load>,
     /// The origin for millisecond timestamps, which keeps them small.
@@ -291,6 +298,10 @@ impl NodeContext {
             permits: Arc::new(Semaphore::new(recoveries.clamp(1, Semaphore::MAX_PERMITS))),
             max_open,
             counters: CommandCounters::default(),
+            accepted_work: AtomicU64::new(0),
+            backlogs: Arc::default(),
+            remote_deliveries: AtomicU64::new(0),
+            watchdog: Watchdog::new(),
             start: Instant::now(),
             shards: OnceLock::new(),
             watcher: OnceLock::new(),

@@ -204,12 +204,11 @@ async fn previous_reply(
     id: &EntityId,
     origin: Origin,
 ) -> Result<Option<Bytes>, AskError> {
-    let (rules, now) = (kind.clone(), kind.shared.env.clock.now());
-    let judge = move |meta: &SystemState| meta.classify(&origin, now, rules.settings());
+    let judge = move |meta: &SystemState| meta.classify(&origin);
     match inspect_system_state(kind, id, judge).await? {
         DedupResult::Repeat(reply) => Ok(Some(reply.unwrap_or_default())),
         DedupResult::TooLate => Err(AskError::Forgotten { entity: id.clone() }),
-        DedupResult::New | DedupResult::Full => Ok(None),
+        DedupResult::New => Ok(None),
     }
 }
 

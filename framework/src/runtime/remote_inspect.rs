@@ -1,8 +1,8 @@
 //! Remote inspection of an entity from any node.
 //!
-//! Covers reading an entity's history on a node without a replica, listing its pending work, and
-//! clearing its quarantine. These requests are routed to the entity's node like user commands,
-//! under reserved names.
+//! Covers reading an entity's history on a node without a replica, listing its pending work,
+//! querying its backlog, and clearing its quarantine. These requests are routed to the entity's
+//! node like user commands, under reserved names.
 
 use std::sync::Arc;
 
@@ -52,6 +52,12 @@ struct HistoryRecord {
 #[command(reply = PendingWork, name = "duractor.follow-ups")]
 struct Outstanding {}
 
+/// Requests the source of the [backlog](crate::entity::backlog) to which deliveries to the entity
+/// add. A release that does not know this command rejects it without effect.
+#[derive(Command)]
+#[command(reply = Option<EntityId>, name = "duractor.backlog")]
+struct Backlog {}
+
 /// Clears the entity's quarantine. Replies `false` if it was not quarantined.
 #[derive(Command)]
 #[command(reply = bool, name = "duractor.release")]
@@ -87,6 +93,15 @@ pub(crate) async fn follow_ups(
     dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await
 }
 
+/// Fetches the source of an entity's backlog from the node that runs it.
+pub(crate) async fn backlog(
+    shared: &Arc<NodeContext>,
+    entity: &EntityId,
+    until: Instant,
+) -> Result<Option<EntityId>, AskError> {
+    dispatch::ask(shared, entity, &Backlog {}, (true, until)).await
+}
+
 /// Clears an entity's quarantine on the node that runs it. Returns `false` if it was not
 /// quarantined.
 pub(crate) async fn release(
@@ -100,7 +115,7 @@ pub(crate) async fn release(
 
 /// Returns whether `command` names one of the inspection commands.
 pub(crate) fn is_known(command: &str) -> bool {
-    [History::NAME, Outstanding::NAME, Release::NAME].contains(&command)
+    [History::NAME, Outstanding::NAME, Backlog::NAME, Release::NAME].contains(&command)
 }
 
 /// Handles an inspection command for an entity that this node runs.
@@ -137,6 +152,10 @@ async fn execute(
         Outstanding::NAME => {
             Outstanding::decode(version, payload).map_err(AskError::Codec)?;
             encode_reply::<Outstanding>(&kind.follow_ups(entity).await?)
+        }
+        Backlog::NAME => {
+            Backlog::decode(version, payload).map_err(AskError::Codec)?;
+            encode_reply::<Backlog>(&shared.backlogs.source_of_local(&entity))
         }
         _ => {
             Release::decode(version, payload).map_err(AskError::Codec)?;
@@ -204,5 +223,8 @@ mod tests {
         let follow_ups = encode_reply::<Outstanding>(&follow_ups).expect("encodes");
         let bytes = b"\x13duractor.follow-ups\x01\x01\x07\x05order\x011\x01C\xac\x02\x00\x00\x01\x01n\xac\x02\x01C";
         assert_eq!(&follow_ups[..], bytes);
+        golden_command(&[(&Backlog {}, 1, "duractor.backlog:")]);
+        let source = encode_reply::<Backlog>(&EntityId::new("order", "1").ok()).expect("encodes");
+        assert_eq!(&source[..], b"\x10duractor.backlog\x01\x01\x05order\x011");
     }
 }

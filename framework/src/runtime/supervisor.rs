@@ -19,6 +19,7 @@ use crate::{
         error::NodeError,
         metrics::publish,
         node_context::{DynRegistry, NodeContext, ShardMessage, Spawned, Startable},
+        watchdog::WatchdogWorker,
     },
     support::task::AbortOnDrop,
 };
@@ -100,6 +101,7 @@ struct RootActor {
     kinds: Arc<Vec<Arc<dyn DynRegistry>>>,
     /// When metrics are next published.
     next_publish_ms: AtomicU64,
+    _watchdog: WatchdogWorker,
 }
 
 impl Actor for RootActor {
@@ -165,7 +167,8 @@ pub(crate) async fn start_root(
     kinds: Arc<Vec<Arc<dyn DynRegistry>>>,
     sweep: Duration,
 ) -> Result<Root, NodeError> {
-    let actor = RootActor { shared, kinds, next_publish_ms: AtomicU64::new(0) };
+    let _watchdog = shared.watchdog.start(&shared.env);
+    let actor = RootActor { shared, kinds, next_publish_ms: AtomicU64::new(0), _watchdog };
     let (root, _) = Actor::spawn(None, actor, sweep).await.map_err(actor_error)?;
     Ok(root)
 }

@@ -5,3 +5,4 @@ pub(crate) mod coverage;
 #[doc(hidden)]
 pub mod planted;
 pub(crate) mod task;
+pub(crate) mod throttle;

@@ -49,7 +49,16 @@ pub enum Planted {
     PauseForgotten,
 }
 
+/// A further bug that can be planted. [`Planted`] is exhaustive, so new bugs are added here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Defect {
+    /// The outbox limit also applies to work that was already accepted.
+    OutboxBlocksWork,
+}
+
 thread_local! {
+    static DEFECT: Cell<Option<Defect>> = const { Cell::new(None) };
     static PLANTED: Cell<Option<Planted>> = const { Cell::new(None) };
 }
 
@@ -60,4 +69,13 @@ pub fn plant(bug: Option<Planted>) {
 
 pub(crate) fn is(bug: Planted) -> bool {
     PLANTED.get() == Some(bug)
+}
+
+/// Plants a defect on this thread, or removes it with `None`.
+pub fn plant_defect(defect: Option<Defect>) {
+    DEFECT.set(defect);
+}
+
+pub(crate) fn has(defect: Defect) -> bool {
+    DEFECT.get() == Some(defect)
 }

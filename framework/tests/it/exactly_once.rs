@@ -2,13 +2,20 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-use std::{future::IntoFuture, time::Duration};
+use std::{
+    future::IntoFuture,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use duractor::{
-    AskError, Command, CommitStatus, Context, Effect, EntitySettings, EventSourced, Handle,
-    Payload, Persist,
+    AskError, Command, CommitStatus, Context, Effect, EntitySettings, Env, EventSourced, Handle,
+    Node, Payload, Persist, Timestamp,
 };
-use duractor_journal::JournalError;
+use duractor_journal::{JournalError, env::Clock};
 
 use crate::common::*;
 
@@ -160,7 +167,8 @@ async fn dedup_window_survives_event_deletion_in_snapshots() {
         .snapshot_every(5)
         .keep_snapshots(1)
         .delete_events(true)
-        .dedup_count(4);
+        .dedup_count(4)
+        .dedup_min_age(Duration::ZERO);
     let node = world.start_with(settings.clone()).await;
     let one = account(&node, "one");
     for n in 1..=5 {
@@ -182,5 +190,111 @@ async fn dedup_window_survives_event_deletion_in_snapshots() {
     }
     let dropped = one.ask(Add { by: 1 }).request_id(request("r1"));
     assert_eq!(dropped.await.unwrap(), 6, "the window holds only four requests");
+    finish(node).await;
+}
+
+/// A wall clock that moves only when it is set.
+struct SetClock(AtomicU64);
+
+impl Clock for SetClock {
+    fn now(&self) -> Timestamp {
+        Timestamp(self.0.load(SeqCst))
+    }
+}
+
+/// Cause: a request id was forgotten as soon as `dedup_count` newer ones had arrived. Consequence: a
+/// duplicate that was delayed by a few seconds took effect again. Fix: ids are also kept for a
+/// minimum age, and new ones are rejected if there are too many.
+#[tokio::test(start_paused = true)]
+async fn request_is_remembered_for_minimum_age_however_many_follow() {
+    let base = EntitySettings::default().dedup_count(100).dedup_max_ids(111);
+    let from_snapshot = base.clone().snapshot_every(1).keep_snapshots(1).delete_events(true);
+    for settings in [base, from_snapshot] {
+        let (world, clock) = (World::new(), Arc::new(SetClock(AtomicU64::new(1_000_000))));
+        let start = async || {
+            let builder = world.builder().env(Env { clock: clock.clone(), ..Env::production() });
+            builder.register(Account { settings: settings.clone() }).start().await.unwrap()
+        };
+        let add = async |node: &Node, n: i64| {
+            account(node, "one").ask(Add { by: 1 }).request_id(request(&format!("r{n}"))).await
+        };
+        let node = start().await;
+        for n in 1..=111 {
+            assert_eq!(add(&node, n).await.unwrap(), n);
+        }
+        clock.0.fetch_add(59_999, SeqCst);
+        assert_eq!(add(&node, 1).await.unwrap(), 1);
+        node.kill().await;
+
+        let node = start().await;
+        assert_eq!(add(&node, 1).await.unwrap(), 1);
+        let full = add(&node, 112).await.unwrap_err();
+        assert!(matches!(full, AskError::Busy { waiting: 111, .. }), "{full}");
+        let one = account(&node, "one");
+        assert_eq!(one.ask(Get {}).request_id(request("read")).await.unwrap(), 111);
+        assert_eq!(one.ask(Add { by: 0 }).await.unwrap(), 111, "it needs no request id");
+        clock.0.fetch_add(1, SeqCst);
+        assert_eq!(add(&node, 112).await.unwrap(), 112);
+        assert_eq!(add(&node, 111).await.unwrap(), 111, "the newest are kept for longer");
+        finish(node).await;
+    }
+}
+
+/// An entity whose replies are so large that the window keeps few of them.
+struct Verbose;
+
+#[derive(Command)]
+#[command(reply = bytes::Bytes)]
+struct Talk;
+
+impl EventSourced for Verbose {
+    const KIND: &'static str = "verbose";
+    type State = ();
+    type Event = Moved;
+    type Commands = (Talk,);
+
+    fn apply((): &mut (), _: &Moved) {}
+
+    fn settings(&self) -> EntitySettings {
+        let settings = EntitySettings::default().dedup_count(1).dedup_min_age(Duration::MAX);
+        settings.snapshot_every(7).keep_snapshots(1).delete_events(true)
+    }
+}
+
+impl Handle<Talk> for Verbose {
+    fn handle(&self, (): &(), _: Talk, _: &Context) -> Effect<Self, bytes::Bytes> {
+        Self::persist(Moved::Added { by: 1 }).reply_with(vec![7; 900_000].into())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_whose_reply_was_dropped_is_not_executed_again() {
+    use duractor::Journal;
+    let world = World::new();
+    let talk = async |node: &Node, n: u32| {
+        let verbose = node.entity::<Verbose>("one").unwrap();
+        verbose.ask(Talk).request_id(request(&format!("r{n}"))).await.map(|reply| reply.len())
+    };
+    let transact = async |node: &Node| {
+        let mut transaction = node.transaction().request_id(request("t"));
+        let key = transaction.ask(&node.entity::<Verbose>("one").unwrap(), Talk);
+        transaction.run().await.unwrap().reply(&key).is_ok()
+    };
+    let node = world.builder().register(Verbose).start().await.unwrap();
+    assert!(transact(&node).await);
+    for n in 2..=7 {
+        talk(&node, n).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    node.kill().await;
+
+    let node = world.builder().register(Verbose).start().await.unwrap();
+    let error = talk(&node, 2).await.unwrap_err();
+    assert!(matches!(error, AskError::AlreadyExecuted { .. }), "{error}");
+    assert_eq!((error.is_transient(), error.commit_status()), (false, CommitStatus::Unknown));
+    assert_eq!(talk(&node, 6).await.unwrap(), 900_000);
+    assert!(!transact(&node).await, "the transaction is reported as done, without its reply");
+    let head = world.journal.head(node.entity::<Verbose>("one").unwrap().id()).await.unwrap();
+    assert_eq!((head.deleted_to, head.last_seq), (seq(7), seq(7)));
     finish(node).await;
 }

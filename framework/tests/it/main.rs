@@ -1,6 +1,7 @@
 //! All integration tests in one binary, so that it is built once and the tests of all files run in
 //! parallel.
 
+mod backpressure;
 mod clients;
 mod cluster_balance;
 mod cluster_config;
@@ -39,3 +40,4 @@ mod stored_data;
 mod tls_provider;
 mod transactions;
 mod undecodable;
+mod watchdog;

@@ -595,23 +595,22 @@ async fn many_undeliverable_commands_do_not_block_others() {
     finish(node).await;
 }
 
-/// Cause: a delivery from a sender beyond the receiver's sender limit counted as rejected.
-/// Consequence: it was dead-lettered after a few minutes and lost. Fix: it waits for capacity.
+/// Cause: a delivery from a sender beyond the receiver's sender limit waited for capacity.
+/// Consequence: acknowledged deliveries stalled for two hours. Fix: the receiver tracks more senders
+/// until it can evict some.
 #[tokio::test(start_paused = true)]
-async fn deliveries_beyond_sender_limit_wait_for_capacity() {
+async fn deliveries_beyond_sender_limit_are_executed() {
     let (world, wall) = (World::new(), WallClock::new());
-    let settings = EntitySettings::default().delivery_attempts(3).senders(2);
-    let node = start(&world, &wall, settings.clone()).await;
-    for key in ["a", "b", "c"] {
+    let node = start(&world, &wall, EntitySettings::default().senders(2)).await;
+    for key in ["a", "b", "c", "d", "a"] {
+        if key == "d" {
+            // The earlier senders can now be evicted.
+            wall.ahead_ms.fetch_add(3 * 3_600_000, SeqCst);
+        }
         bell(&node, key).ask(Tell { to: "all".into(), note: key.into() }).await.unwrap();
         sleep(SECOND).await;
     }
-    sleep(60 * SECOND).await;
-    assert_eq!(notes(&bell(&node, "all").ask(All {}).await.unwrap()), ["a", "b"]);
-    node.kill().await;
-    let node = start(&world, &wall, settings.senders(3)).await;
-    sleep(20 * SECOND).await;
-    assert_eq!(notes(&bell(&node, "all").ask(All {}).await.unwrap()), ["a", "b", "c"]);
+    assert_eq!(notes(&bell(&node, "all").ask(All {}).await.unwrap()), ["a", "b", "c", "d", "a"]);
     finish(node).await;
 }
 
@@ -621,44 +620,23 @@ async fn deliveries_beyond_sender_limit_wait_for_capacity() {
 /// waits in the wakeup index.
 #[tokio::test(start_paused = true)]
 async fn sender_to_unavailable_receiver_is_passivated() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let settings = EntitySettings::default().senders(1).active_limit(5);
-    let node = start(&world, &wall, settings.clone()).await;
+    let node = World::new().start_with(EntitySettings::default().active_limit(5)).await;
     for key in (0..50).map(|n| n.to_string()) {
-        bell(&node, &key).ask(Tell { to: "all".into(), note: key.clone() }).await.unwrap();
+        // The receiver stashes the command until its total is positive.
+        let deliver = common::DeliverWhen { key: "all".into() };
+        common::account(&node, &key).ask(deliver).await.unwrap();
     }
     sleep(60 * SECOND).await;
     let mut least = usize::MAX;
     for _ in 0..40 {
         sleep(SECOND / 2).await;
-        least = least.min(node.active_entity_count::<Bell>().unwrap());
+        least = least.min(node.active_entity_count::<common::Account>().unwrap());
     }
     assert!(least < 20, "at least {least} entities stayed active");
-    node.kill().await;
-    let node = start(&world, &wall, settings.senders(100)).await;
+    let all = common::account(&node, "all");
+    all.ask(common::Add { by: 1 }).await.unwrap();
     sleep(30 * SECOND).await;
-    assert_eq!(bell(&node, "all").ask(All {}).await.unwrap().len(), 50);
-    finish(node).await;
-}
-
-/// Cause: a receiver remembered its senders for a day, and when it forgot them, most waiting
-/// deliveries were dead-lettered. Consequence: an entity that every order delivers to stalled for a
-/// day and then lost deliveries. Fix: senders are remembered for a few hours, and a delivery
-/// created after everything that was forgotten counts as new.
-#[tokio::test(start_paused = true)]
-async fn deliveries_that_waited_for_capacity_are_executed() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default().senders(2)).await;
-    for key in ["a", "b", "c", "d"] {
-        bell(&node, key).ask(Tell { to: "all".into(), note: key.into() }).await.unwrap();
-        sleep(SECOND).await;
-    }
-    assert_eq!(notes(&bell(&node, "all").ask(All {}).await.unwrap()), ["a", "b"]);
-    wall.ahead_ms.fetch_add(3 * 3_600_000, SeqCst);
-    sleep(60 * SECOND).await;
-    let mut received = bell(&node, "all").ask(All {}).await.unwrap();
-    received.sort();
-    assert_eq!(notes(&received), ["a", "b", "c", "d"]);
+    assert_eq!(all.ask(common::Revision {}).await.unwrap(), 51, "one event per delivery");
     finish(node).await;
 }
 
@@ -854,26 +832,15 @@ async fn reminders_continue_after_limit_is_lowered() {
     finish(node).await;
 }
 
-/// Cause: a reminder that delivers commands counted as rejected if the outbox was full.
-/// Consequence: if a receiver was unavailable for a few minutes, the reminder was abandoned
-/// permanently. Fix: it waits for outbox capacity.
+/// Cause: a reminder that delivers commands was subject to the outbox limit. Consequence: it waited
+/// or was abandoned, although it had been acknowledged. Fix: the limit applies only to callers.
 #[tokio::test(start_paused = true)]
-async fn reminder_waits_for_outbox_capacity() {
+async fn reminder_may_exceed_outbox_limit() {
     let (world, wall) = (World::new(), WallClock::new());
-    let settings = EntitySettings::default().delivery_attempts(3).senders(1).outbox(60);
-    let node = start(&world, &wall, settings.clone()).await;
-    // The second delivery waits, because the receiver is at its sender limit.
-    for key in ["x", "a"] {
-        bell(&node, key).ask(Tell { to: "all".into(), note: key.into() }).await.unwrap();
-        sleep(SECOND).await;
-    }
+    let node = start(&world, &wall, EntitySettings::default().delivery_attempts(3).outbox(4)).await;
     // This reminder delivers sixty commands.
     bell(&node, "a").ask(wait("many", 1_000)).await.unwrap();
-    sleep(60 * SECOND).await;
-    assert!(bell(&node, "a").ask(All {}).await.unwrap().is_empty());
-    node.kill().await;
-    let node = start(&world, &wall, settings.senders(2)).await;
-    sleep(20 * SECOND).await;
+    sleep(2 * SECOND).await;
     assert_eq!(bell(&node, "a").ask(All {}).await.unwrap().len(), 60);
     finish(node).await;
 }

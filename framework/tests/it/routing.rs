@@ -470,3 +470,19 @@ async fn node_listens_before_snapshot_store_is_open() {
     assert!(started.is_err(), "the snapshot store cannot be opened under a regular file");
     assert!(wires.is_listening(view.me, duractor_journal::transport::Channel::Entities));
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_owner_remembers_requests_beyond_dedup_count() {
+    let three =
+        ThreeNodes::start_with(EntitySettings::default().dedup_count(2).snapshot_every(4)).await;
+    three.elect(0).await;
+    let one = account(&three.nodes[2], "a");
+    let add = |n: i64| one.ask(Add { by: 1 }).request_id(request(&format!("r{n}")));
+    for n in 1..=10 {
+        assert_eq!(add(n).await.unwrap(), n);
+    }
+    three.elect(1).await;
+    assert_eq!(add(1).await.unwrap(), 1);
+    assert_eq!(one.ask(Get {}).await.unwrap(), 10);
+    three.finish().await;
+}

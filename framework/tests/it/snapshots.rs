@@ -67,6 +67,46 @@ async fn snapshots_are_taken_after_commit_and_used_for_recovery() {
     finish(node).await;
 }
 
+/// Cause: snapshots were taken only after writes. Consequence: an entity that was only read replayed
+/// all of its events at every start. Fix: a snapshot that is due is taken after the replay.
+#[tokio::test(start_paused = true)]
+async fn snapshot_is_taken_after_long_replay() {
+    let world = World::new();
+    let node = world.start().await;
+    for (key, events) in [("long", 7), ("short", 4)] {
+        account(&node, key).ask(AddMany { each: vec![1; events] }).await.unwrap().unwrap();
+    }
+    node.kill().await;
+    let node = world.start_with(every_five().delete_events(true)).await;
+    for (key, total, snapshot) in [("long", 7, Some(7)), ("short", 4, None)] {
+        assert_eq!(account(&node, key).ask(Get {}).await.unwrap(), total);
+        wait().await;
+        assert_eq!(newest(&world, key).await, snapshot, "{key}");
+    }
+    node.kill().await;
+    let node = world.start_with(every_five()).await;
+    assert_eq!(account(&node, "long").ask(Add { by: 1 }).await.unwrap(), 8);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_requested_by_replayed_event_is_taken() {
+    let world = World::new();
+    let node = world.builder().register(Session).start().await.unwrap();
+    world.snapshots.shutdown().await;
+    node.entity::<Session>("s").unwrap().ask(Close { leave: false }).await.unwrap();
+    wait().await;
+    node.kill().await;
+    world.snapshots.reopen();
+    let node = world.builder().register(Session).start().await.unwrap();
+    let session = node.entity::<Session>("s").unwrap();
+    assert_eq!(world.journal.head(session.id()).await.unwrap().deleted_to, seq(0));
+    session.pending_work().await.unwrap();
+    wait().await;
+    assert_eq!(world.journal.head(session.id()).await.unwrap().deleted_to, seq(1));
+    finish(node).await;
+}
+
 /// Cause: the snapshot of a rejected batch was saved anyway. Consequence: the entity recovered a
 /// state that was never committed, or failed to recover. Fix: the snapshot is discarded with its
 /// batch.

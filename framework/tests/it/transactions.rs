@@ -414,7 +414,8 @@ async fn one_entity_remembering_the_request_is_enough() {
     // the money again.
     for payer_forgets in [true, false] {
         let world = World::new();
-        let node = world.start_with(EntitySettings::default().dedup_count(2)).await;
+        let settings = EntitySettings::default().dedup_count(2).dedup_min_age(Duration::ZERO);
+        let node = world.start_with(settings).await;
         let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
         a.ask(Move { by: 5 }).await.unwrap().unwrap();
         let run = async || {

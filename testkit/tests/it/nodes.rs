@@ -3,7 +3,7 @@
 
 use duractor_testkit::{
     consistency::Report,
-    nodes::{self, Planted},
+    nodes::{self, Defect, Planted},
 };
 
 use crate::pages::seed_budget;
@@ -27,6 +27,9 @@ fn invariants_hold() {
     let outside = sum.counts.get("asks_from_outside").copied().unwrap_or(0);
     assert!(outside > 100, "the external client sends commands: {sum:?}");
     assert!(sum.acked > 2_000 && sum.checked > 2_000, "{sum:?}");
+    for count in ["cycles", "cycles_rejected"] {
+        assert!(sum.counts.contains_key(count), "no {count}: {sum:?}");
+    }
     let usual = ["crash", "kill", "cut", "freeze", "transfer", "disk_replaced", "leave", "restart"];
     let hard = ["crash_at_ack", "crash_loop", "two_votes", "fail_sync", "disk_damaged"];
     for kind in usual.into_iter().chain(hard).chain(["frames_lost", "frames_doubled"]) {
@@ -62,6 +65,15 @@ fn every_planted_bug_is_found() {
         }
     }
     assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+#[test]
+fn deadlock_of_cyclic_deliveries_is_found() {
+    let bug = Defect::OutboxBlocksWork;
+    let mut seeds = 0..seed_budget(bug.name(), "cluster");
+    let found = seeds.find_map(|seed| nodes::run_with_defect(seed, bug, false).violation);
+    let found = found.expect("the bug is found").to_string();
+    assert!(found.contains("V: hop"), "{found}");
 }
 
 /// Cause: an acquire request waited in the lock's queue for up to 60 s, and one sent while a link

@@ -221,6 +221,7 @@ fn bugs() -> BTreeSet<(String, String)> {
     }
     bugs.extend(cluster::Planted::ALL.map(|bug| (bug.name().into(), "journal".into())));
     bugs.extend(nodes::Planted::ALL.map(|bug| (bug.name().into(), "cluster".into())));
+    bugs.extend(nodes::Defect::ALL.iter().map(|bug| (bug.name().into(), "cluster".into())));
     bugs
 }
 

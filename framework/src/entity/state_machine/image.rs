@@ -110,6 +110,6 @@ fn read(
         upgraded.ok_or_else(|| format!("`upgrade_state` does not support version {version}"))?
     };
     let mut window = DedupWindow::default();
-    replied.into_iter().for_each(|replied| window.insert(replied, settings));
+    replied.into_iter().for_each(|replied| window.restore(replied, settings));
     Ok((state, window, meta))
 }

@@ -18,12 +18,7 @@ pub(super) type Written = (Reserved, NewEvent);
 
 impl StateMachine {
     /// Replies to a delivery or reminder that was already executed or cannot be executed.
-    pub(super) fn reply_if_duplicate(
-        &self,
-        rules: &Rules,
-        now: Timestamp,
-        envelope: &mut BoxEnvelope,
-    ) -> Option<ReplyKind> {
+    pub(super) fn reply_if_duplicate(&self, envelope: &mut BoxEnvelope) -> Option<ReplyKind> {
         let options = envelope.options();
         let origin = options.origin.as_ref()?;
         // The sender retried while the first attempt is stashed, and that attempt suffices.
@@ -32,7 +27,7 @@ impl StateMachine {
             envelope.reject(AskError::Busy { entity, waiting });
             return Some(ReplyKind::Read);
         }
-        match self.meta.classify(origin, now, &rules.settings) {
+        match self.meta.classify(origin) {
             DedupResult::New => {}
             DedupResult::Repeat(reply) => {
                 envelope.repeat(reply);
@@ -43,42 +38,36 @@ impl StateMachine {
                 envelope.reject(AskError::Forgotten { entity });
                 return Some(ReplyKind::Read);
             }
-            // Capacity will free up over time or with a higher setting. The sender retries until
-            // then.
-            DedupResult::Full => {
-                let (entity, senders) = (self.context.entity.clone(), rules.settings.senders);
-                tracing::warn!(%entity, senders, "delivery delayed: the entity has reached its \
-                                                  limit of tracked senders");
-                envelope.reject(AskError::Busy { entity, waiting: self.stash.len() });
-                return Some(ReplyKind::Read);
-            }
         }
         None
     }
 
     /// Returns the system events for the deliveries and reminder changes that an effect requests.
     pub(super) fn grant(
-        &self,
+        &mut self,
         rules: &Rules,
         now: Timestamp,
         requests: Vec<SystemRequest>,
-        origin: Option<&Origin>,
+        is_accepted: bool,
     ) -> Result<Vec<Reserved>, Halt> {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
-        self.meta.grant(requests, origin, now, &rules.settings).map_err(|denied| match denied {
-            // Capacity will free up over time or with a higher setting. Deliveries and reminders
-            // are retried until then.
-            Denied::Full(what, limit) if self.context.origin.is_some() => {
-                let entity = self.context.entity.clone();
-                tracing::warn!(%entity, what, limit, "delivery or reminder delayed: the entity \
-                                                      has reached a limit on pending work");
-                Halt::Refuse(AskError::Busy { entity, waiting: self.stash.len() })
+        let limits = (!is_accepted).then_some(&rules.settings);
+        #[cfg(feature = "planted")]
+        let limits =
+            crate::support::planted::has(crate::support::planted::Defect::OutboxBlocksWork)
+                .then_some(&rules.settings)
+                .or(limits);
+        let granted = self.meta.grant(requests, now, limits).map_err(|denied| match denied {
+            Denied::OutboxFull(waiting) => {
+                Halt::Refuse(AskError::Busy { entity: self.context.entity.clone(), waiting })
             }
-            Denied::Full(what, limit) | Denied::Limit(what, limit) => self.limit(what, limit),
+            Denied::Limit(what, limit) => self.limit(what, limit),
             Denied::Error(error) => Halt::Refuse(error),
-        })
+        })?;
+        self.check_backlogs(rules, &granted, is_accepted)?;
+        Ok(granted)
     }
 
     /// Encodes one system event if it fits within the journal's limits. Changes nothing.

@@ -5,6 +5,7 @@
 //! The next command can therefore be handled immediately, while each reply waits in the
 //! [`Pipeline`] until the events that it may depend on are committed.
 
+mod capacity;
 pub(crate) mod image;
 mod kept;
 pub(crate) mod pipeline;
@@ -29,13 +30,15 @@ use tokio::time::Instant;
 
 pub(crate) use self::transact::{Offer, Undecided};
 use self::{
+    capacity::{BacklogState, Warnings},
     pipeline::{PendingReply, Pipeline, Released, ReplyKind},
     transact::TentativeCommand,
-    window::{CompletedRequest, DedupWindow},
+    window::{CompletedRequest, DedupWindow, Remembered},
 };
 use crate::{
     codec::CodecError,
     entity::{
+        backlog::Backlogs,
         context::Context,
         erased::{BoxEntity, BoxState, Events},
         erased_effect::{BoxEnvelope, ErasedEffect, PostCommit, TimerChange, panic_text},
@@ -50,6 +53,9 @@ pub(crate) struct Rules {
     pub(crate) entity: BoxEntity,
     pub(crate) settings: EntitySettings,
     pub(crate) limits: Limits,
+    /// The node's backlogs, which all kinds share.
+    pub(crate) backlogs: Arc<Backlogs>,
+    warnings: Warnings,
     /// The event names, interned once.
     names: Vec<(&'static str, Arc<str>)>,
 }
@@ -58,7 +64,8 @@ impl Rules {
     pub(crate) fn new(entity: BoxEntity, limits: Limits) -> Self {
         let settings = entity.settings().checked();
         let names = entity.event_schemas().iter().map(|s| (s.name, s.name.into())).collect();
-        Self { entity, settings, limits, names }
+        let (backlogs, warnings) = Default::default();
+        Self { entity, settings, limits, backlogs, warnings, names }
     }
 
     fn name(&self, name: &'static str) -> Arc<str> {
@@ -85,12 +92,14 @@ pub(crate) struct StateMachine {
     snapshot_at: Seq,
     /// Whether a snapshot is being saved. No other is taken until it finishes.
     saving: bool,
-    /// Whether the entity requested a snapshot during that save. It is taken afterwards.
+    /// Whether the entity requested a snapshot during that save or during replay. It is taken
+    /// afterwards.
     snapshot_deferred: bool,
     /// The timers that will exist once everything is committed.
     timers: BTreeSet<String>,
     /// The journal's current backpressure, if any.
     shortage: Option<Box<Backpressure>>,
+    backlog: BacklogState,
 }
 
 /// A batch to submit to the journal.
@@ -147,6 +156,7 @@ impl StateMachine {
             snapshot_deferred: false,
             timers: BTreeSet::new(),
             shortage: None,
+            backlog: BacklogState::default(),
         }
     }
 
@@ -156,8 +166,15 @@ impl StateMachine {
     }
 
     /// Applies one stored event during recovery.
-    pub(crate) fn replay(&mut self, event: &NewEvent, seq: Seq) -> Result<(), CodecError> {
-        self.state.replay(&event.name, event.schema_version, &event.payload)?;
+    pub(crate) fn replay(
+        &mut self,
+        rules: &Rules,
+        event: &NewEvent,
+        seq: Seq,
+    ) -> Result<(), CodecError> {
+        let at = (&*rules.entity, seq);
+        self.snapshot_deferred |=
+            self.state.replay(&event.name, event.schema_version, &event.payload, at)?;
         self.context.revision = seq;
         Ok(())
     }
@@ -249,6 +266,18 @@ impl StateMachine {
         }
     }
 
+    /// Takes the snapshot that became due among the replayed events, if any. The entity may never
+    /// be written to again, and every recovery would then repeat the replay.
+    pub(crate) fn take_snapshot_after_replay(&mut self, rules: &Rules, now: Timestamp) {
+        self.window.expire(now, &rules.settings);
+        self.snapshot_deferred |= self.wants_snapshot(&rules.settings);
+        // A state that cannot be serialized must not keep the entity from starting.
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.take_deferred_snapshot())) {
+            let (entity, error) = (&self.context.entity, panic_text(panic.as_ref()));
+            tracing::error!(%entity, error, "cannot encode the entity's state for a snapshot");
+        }
+    }
+
     /// Sets the journal's current backpressure. Must be called before each command; a command that
     /// would write more than it allows is rejected.
     pub(crate) fn set_backpressure(&mut self, shortage: Option<Backpressure>) {
@@ -292,6 +321,8 @@ impl StateMachine {
         mut envelope: BoxEnvelope,
     ) -> (Decision, VecDeque<BoxEnvelope>) {
         let mut unstashed = VecDeque::new();
+        self.window.expire(now, &rules.settings);
+        self.unwritten.expire(now, &rules.settings);
         if envelope.is_step() {
             return (self.step(rules, now, envelope), unstashed);
         }
@@ -338,17 +369,21 @@ impl StateMachine {
         }
         let options = envelope.options();
         if let Some(id) = &options.request_id {
-            let find = |window: &DedupWindow| {
-                window.find(id, now, &rules.settings).map(|replied| replied.reply.clone())
-            };
+            let find = |window: &DedupWindow| window.find(id, now, &rules.settings);
             let written = find(&self.window).map(|reply| (reply, ReplyKind::Repeat));
             let replied = written.or_else(|| Some((find(&self.unwritten)?, ReplyKind::Read)));
             if let Some((reply, what)) = replied {
-                envelope.recall(&reply);
+                match reply {
+                    Remembered::Reply(reply) => envelope.recall(&reply),
+                    Remembered::Executed => {
+                        let entity = self.context.entity.clone();
+                        envelope.reject(AskError::AlreadyExecuted { entity });
+                    }
+                }
                 return Some(what);
             }
         }
-        let known = self.reply_if_duplicate(rules, now, envelope);
+        let known = self.reply_if_duplicate(envelope);
         if known.is_some() {
             return known;
         }
@@ -381,21 +416,14 @@ impl StateMachine {
         self.context.origin.clone_from(&envelope.options().origin);
         envelope.inspect(&self.meta);
         let mut effect = envelope.handle(&*rules.entity, &*self.state, &self.context);
-        // Stashed commands count against the mailbox, and the command that unstashes them must
-        // still fit.
-        let limit = rules.settings.stash.min(rules.settings.mailbox.saturating_sub(1));
-        if effect.stash && self.stash.len() >= limit {
-            // Capacity will free up, and deliveries and reminders are retried until it does.
-            if limit > 0 && self.context.origin.is_some() {
-                let (entity, waiting) = (self.context.entity.clone(), self.stash.len());
-                return Err(Halt::Refuse(AskError::Busy { entity, waiting }));
-            }
-            return Err(self.limit("stashed commands", limit));
+        let is_accepted = envelope.is_accepted_work();
+        if effect.stash && !is_accepted {
+            self.check_stash(rules)?;
         }
-        let timers = self.check_timers(&effect.after, &rules.settings)?;
+        let timers = self.check_timers(&effect.after, &rules.settings, is_accepted)?;
         // A stashed command has not been executed yet.
         let origin = envelope.options().origin.clone().filter(|_| !effect.stash);
-        let kept = self.grant(rules, now, mem::take(&mut effect.requests), origin.as_deref())?;
+        let kept = self.grant(rules, now, mem::take(&mut effect.requests), is_accepted)?;
         let kept = kept.into_iter().map(|event| self.encode_system_event(rules, event));
         let kept = kept.collect::<Result<Vec<_>, _>>()?;
         if effect.events.is_empty() && kept.is_empty() && origin.is_none() {
@@ -405,6 +433,9 @@ impl StateMachine {
             }
             self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
             return Ok(Outcome { draft: None, effect, snapshot: None });
+        }
+        if !effect.stash && self.context.request_id.is_some() {
+            self.check_window(rules, now, &self.window)?;
         }
         // The reply is not known yet and is added later.
         let done = origin
@@ -425,6 +456,7 @@ impl StateMachine {
             for event in kept.into_iter().chain(done.transpose()?) {
                 bytes += self.apply_system_event(rules, now, event, &mut encoded);
             }
+            self.note_overflow(rules, now);
             wanted |= self.wants_snapshot(&rules.settings);
             effect.after.kept = Some(self.meta.assigned_numbers());
         }
@@ -508,7 +540,9 @@ impl StateMachine {
     /// Returns whether enough events have accumulated since the last snapshot to take another.
     fn wants_snapshot(&self, settings: &EntitySettings) -> bool {
         let since = self.seq().0 - self.snapshot_at.0;
-        !self.saving && settings.snapshot_every.is_some_and(|n| since >= n)
+        !self.saving
+            && settings.snapshot_every.is_some_and(|n| since >= n)
+            && since >= self.window.snapshot_interval(settings)
     }
 
     /// Records the reply to a command with a request id, to be written with these events.
@@ -538,6 +572,7 @@ impl StateMachine {
         envelope: &dyn crate::entity::erased_effect::Envelope,
     ) -> Result<(), Halt> {
         let Some(id) = envelope.options().request_id.clone() else { return Ok(()) };
+        self.check_window(rules, now, &self.unwritten)?;
         let reply = envelope.encode_reply().map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
         let replied = CompletedRequest { id, seq: self.seq(), at: now, reply };
         self.unwritten.insert(replied, &rules.settings);
@@ -557,12 +592,13 @@ impl StateMachine {
         }
     }
 
-    /// Returns the resulting set of timers if the command changes it. Rejects the command if there
-    /// would be too many.
+    /// Returns the resulting set of timers if the command changes it. Rejects a caller's command if
+    /// there would be too many.
     fn check_timers(
         &self,
         after: &PostCommit,
         settings: &EntitySettings,
+        is_accepted: bool,
     ) -> Result<Option<BTreeSet<String>>, Halt> {
         if after.timers.is_empty() {
             return Ok(None);
@@ -574,7 +610,7 @@ impl StateMachine {
                 TimerChange::Cancel { name } => timers.remove(name),
             };
         }
-        if timers.len() > settings.timers {
+        if !is_accepted && timers.len() > settings.timers.max(self.timers.len()) {
             return Err(self.limit("timers", settings.timers));
         }
         Ok(Some(timers))

@@ -20,8 +20,10 @@ use bytes::Bytes;
 use duractor_journal::{AppendBatch, NewEvent, Request, Term, Timestamp, check::check_batch};
 
 use super::{
-    Decision, Halt, PendingBatch, Rules, StateMachine, crash, pipeline::ReplyKind, reject,
-    window::CompletedRequest,
+    Decision, Halt, PendingBatch, Rules, StateMachine, crash,
+    pipeline::ReplyKind,
+    reject,
+    window::{CompletedRequest, Remembered},
 };
 use crate::{
     codec::{CodecError, event::Event},
@@ -117,7 +119,11 @@ impl StateMachine {
             && let Some(replied) = self.window.find(id, now, &rules.settings)
         {
             // The transaction was committed, because only committed ones enter the window.
-            let reply = replied.reply.clone();
+            let reply = match replied {
+                Remembered::Reply(reply) => reply,
+                // The caller learns that the transaction committed, without this entity's reply.
+                Remembered::Executed => Bytes::new(),
+            };
             set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
             self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
             return Decision::Held;
@@ -135,6 +141,12 @@ impl StateMachine {
             Ok(Proposal::Events { events, encoded, reply }) => (events, encoded, reply),
         };
         let request_id = envelope.options().request_id.clone();
+        if request_id.is_some()
+            && !encoded.is_empty()
+            && let Err(halt) = self.check_window(rules, now, &self.window)
+        {
+            return self.halt(envelope, halt);
+        }
         let request = request_id.map(|id| Request { id, reply: reply.clone() });
         let expected = self.seq();
         let last = expected.plus(encoded.len() as u64);

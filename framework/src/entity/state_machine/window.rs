@@ -1,4 +1,11 @@
 //! The deduplication window: recent request ids and their replies.
+//!
+//! The newest `dedup_count` requests are kept for `dedup_age`. Older ones are *surplus*, and are
+//! kept until they reach `dedup_min_age`: with their replies while the window is small, and as
+//! [`fingerprints`] beyond that. No request is evicted early. A window that has reached
+//! `dedup_max_ids` reports that it is full, and the entity accepts no new request id.
+
+mod fingerprints;
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -9,7 +16,17 @@ use bytes::Bytes;
 use duractor_journal::{RequestId, Seq, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use self::fingerprints::{Fingerprints, fingerprint, is_chunk};
 use crate::entity::settings::EntitySettings;
+
+/// The memory above which surplus requests are reduced to fingerprints.
+const REPLY_BYTES: usize = 4 << 20;
+/// The memory that is freed at a time, so that fingerprints are added in groups.
+const REDUCE_BYTES: usize = 64 << 10;
+/// The approximate memory of a request in addition to its id and reply.
+const OVERHEAD_BYTES: usize = 128;
+/// A window of up to this many requests never delays a snapshot.
+const SMALL: usize = 1000;
 
 /// A request that took effect, and its reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,8 +39,21 @@ pub(crate) struct CompletedRequest {
     pub(crate) reply: Bytes,
 }
 
-/// An entity's most recent requests, bounded by count and age. Allocates nothing until the first
-/// request.
+impl CompletedRequest {
+    fn bytes(&self) -> usize {
+        self.id.as_str().len() + self.reply.len() + OVERHEAD_BYTES
+    }
+}
+
+/// What the window knows of a request that took effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Remembered {
+    Reply(Bytes),
+    /// The reply is no longer kept.
+    Executed,
+}
+
+/// An entity's most recent requests. Allocates nothing until the first request.
 #[derive(Debug, Default)]
 pub(crate) struct DedupWindow {
     inner: Option<Box<Inner>>,
@@ -36,6 +66,10 @@ struct Inner {
     queue: VecDeque<CompletedRequest>,
     positions: HashMap<RequestId, u64>,
     dropped: u64,
+    /// The approximate memory of the requests in the queue.
+    bytes: usize,
+    /// Requests that are older than those in the queue.
+    fingerprints: Fingerprints,
 }
 
 impl DedupWindow {
@@ -45,28 +79,60 @@ impl DedupWindow {
         id: &RequestId,
         now: Timestamp,
         settings: &EntitySettings,
-    ) -> Option<&CompletedRequest> {
+    ) -> Option<Remembered> {
         let inner = self.inner.as_ref()?;
-        let position = inner.positions.get(id)?.checked_sub(inner.dropped)?;
-        let replied = inner.queue.get(usize::try_from(position).ok()?)?;
-        (replied.at >= oldest(now, settings.dedup_age)).then_some(replied)
+        let Some(position) = inner.positions.get(id) else {
+            return inner.fingerprints.contains(id).then_some(Remembered::Executed);
+        };
+        let position = usize::try_from(position.checked_sub(inner.dropped)?).ok()?;
+        let replied = inner.queue.get(position)?;
+        (replied.at >= oldest(now, settings.dedup_age))
+            .then(|| Remembered::Reply(replied.reply.clone()))
     }
 
-    /// Adds a request, and evicts those that exceed the count limit or are too old as of its time.
+    /// Adds a request, and evicts those that have expired as of its time.
     pub(crate) fn insert(&mut self, replied: CompletedRequest, settings: &EntitySettings) {
         if settings.dedup_count == 0 {
             return;
         }
         let inner = self.inner.get_or_insert_default();
-        let oldest = oldest(replied.at, settings.dedup_age);
-        while let Some(first) = inner.queue.front()
-            && (inner.queue.len() >= settings.dedup_count || first.at < oldest)
-        {
-            inner.drop_first();
+        let (now, oldest) = (replied.at, oldest(replied.at, settings.dedup_age));
+        while inner.queue.front().is_some_and(|first| first.at < oldest) {
+            inner.pop();
         }
-        let position = inner.dropped + inner.queue.len() as u64;
-        inner.positions.insert(replied.id.clone(), position);
-        inner.queue.push_back(replied);
+        inner.push(replied);
+        inner.expire(now, settings);
+        inner.reduce(settings);
+    }
+
+    /// Adds an entry of a snapshot, as [`iter`](Self::iter) returned it.
+    pub(crate) fn restore(&mut self, stored: CompletedRequest, settings: &EntitySettings) {
+        if settings.dedup_count == 0 {
+            return;
+        }
+        let inner = self.inner.get_or_insert_default();
+        if is_chunk(&stored) { inner.fingerprints.restore(stored) } else { inner.push(stored) }
+    }
+
+    /// Evicts the surplus requests that have reached the minimum age.
+    pub(crate) fn expire(&mut self, now: Timestamp, settings: &EntitySettings) {
+        if let Some(inner) = &mut self.inner {
+            inner.expire(now, settings);
+        }
+    }
+
+    /// Returns whether no request may be added until some [expire](Self::expire).
+    pub(crate) fn is_full(&self, settings: &EntitySettings) -> bool {
+        // Only surplus requests expire soon, so there must be at least one.
+        self.len() >= settings.dedup_max_ids && self.len() > settings.dedup_count
+    }
+
+    /// Returns the least number of events between periodic snapshots. Every snapshot contains the
+    /// window, so the interval grows with the surplus, which keeps the cost per event constant.
+    pub(crate) fn snapshot_interval(&self, settings: &EntitySettings) -> u64 {
+        let Some(inner) = &self.inner else { return 0 };
+        let surplus = inner.queue.len().saturating_sub(settings.dedup_count.max(SMALL));
+        (surplus / 4 + inner.fingerprints.len() / 16) as u64
     }
 
     /// Forgets a request that turned out to have no effect, so that a retry is treated as new. Its
@@ -74,33 +140,87 @@ impl DedupWindow {
     pub(crate) fn forget(&mut self, id: &RequestId) {
         if let Some(inner) = &mut self.inner {
             inner.positions.remove(id);
+            inner.fingerprints.forget(id);
         }
     }
 
-    /// Iterates from oldest to newest.
+    /// Iterates over the entries of a snapshot, from oldest to newest.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &CompletedRequest> {
-        self.inner.iter().flat_map(|inner| &inner.queue)
+        self.inner.iter().flat_map(|inner| inner.fingerprints.chunks().chain(&inner.queue))
     }
 
-    #[cfg(test)]
+    /// Returns the number of requests.
     pub(crate) fn len(&self) -> usize {
-        self.iter().count()
+        self.inner.as_ref().map_or(0, |inner| inner.queue.len() + inner.fingerprints.len())
     }
 }
 
 impl Inner {
-    fn drop_first(&mut self) {
-        let Some(first) = self.queue.pop_front() else { return };
+    fn push(&mut self, replied: CompletedRequest) {
+        let position = self.dropped + self.queue.len() as u64;
+        self.positions.insert(replied.id.clone(), position);
+        self.bytes += replied.bytes();
+        self.queue.push_back(replied);
+    }
+
+    /// Removes the oldest request. Returns it unless it was forgotten or superseded.
+    fn pop(&mut self) -> Option<CompletedRequest> {
+        let first = self.queue.pop_front()?;
         // An id that was reused after it expired maps to its newer position.
-        if self.positions.get(&first.id) == Some(&self.dropped) {
+        let is_current = self.positions.get(&first.id) == Some(&self.dropped);
+        if is_current {
             self.positions.remove(&first.id);
         }
         self.dropped += 1;
+        self.bytes -= first.bytes();
+        is_current.then_some(first)
+    }
+
+    fn expire(&mut self, now: Timestamp, settings: &EntitySettings) {
+        let age = millis(settings.dedup_min_age.min(settings.dedup_age));
+        let is_expired = |at: Timestamp| at.0.saturating_add(age) <= now.0;
+        self.fingerprints.expire(now, is_expired);
+        let surplus = self.queue.len().saturating_sub(settings.dedup_count);
+        if surplus == 0 {
+            return;
+        }
+        if self.queue[0].at > now {
+            // A clock was set back. The requests would otherwise stay until it has caught up.
+            self.queue.range_mut(..surplus).for_each(|replied| replied.at = replied.at.min(now));
+        }
+        while self.queue.len() > settings.dedup_count && is_expired(self.queue[0].at) {
+            self.pop();
+        }
+        if self.queue.capacity() > 4 * self.queue.len().max(16) {
+            self.queue.shrink_to(2 * self.queue.len());
+            self.positions.shrink_to(2 * self.queue.len());
+        }
+    }
+
+    /// Reduces the oldest surplus requests to fingerprints if the queue uses too much memory.
+    fn reduce(&mut self, settings: &EntitySettings) {
+        if self.bytes <= REPLY_BYTES {
+            return;
+        }
+        let (mut hashes, mut newest) = (Vec::new(), Timestamp(0));
+        while self.queue.len() > settings.dedup_count && self.bytes > REPLY_BYTES - REDUCE_BYTES {
+            if let Some(replied) = self.pop() {
+                hashes.push(fingerprint(&replied.id));
+                newest = newest.max(replied.at);
+            }
+        }
+        if !hashes.is_empty() {
+            self.fingerprints.add(&hashes, newest);
+        }
     }
 }
 
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 fn oldest(now: Timestamp, age: Duration) -> Timestamp {
-    Timestamp(now.0.saturating_sub(age.as_millis() as u64))
+    Timestamp(now.0.saturating_sub(millis(age)))
 }
 
 #[cfg(test)]
@@ -120,16 +240,99 @@ mod tests {
         }
     }
 
+    fn reply(n: u8) -> Option<Remembered> {
+        Some(Remembered::Reply(Bytes::from(vec![n])))
+    }
+
+    /// Returns a request whose reply alone exceeds the memory for replies.
+    fn large(n: u64, at: u64) -> CompletedRequest {
+        CompletedRequest { reply: vec![0; REPLY_BYTES].into(), ..replied(n, at) }
+    }
+
     #[test]
-    fn window_is_bounded_by_count() {
+    fn request_is_evicted_only_if_both_surplus_and_old() {
         let settings = EntitySettings::default().dedup_count(3);
         let mut window = DedupWindow::default();
         for n in 1..=5 {
-            window.insert(replied(n, 0), &settings);
+            window.insert(replied(n, n), &settings);
         }
-        let known = |n| window.find(&id(n), Timestamp(0), &settings).map(|a| a.seq.0);
-        assert_eq!([known(1), known(2), known(3), known(5)], [None, None, Some(3), Some(5)]);
+        let mut known_at = |now| {
+            window.expire(Timestamp(now), &settings);
+            (1..=5).filter(|n| window.find(&id(*n), Timestamp(now), &settings).is_some()).count()
+        };
+        assert_eq!([60_000, 60_001, 60_002, 3_600_000].map(&mut known_at), [5, 4, 3, 3]);
+        assert_eq!(window.find(&id(3), Timestamp(3_600_000), &settings), reply(3));
         assert_eq!(window.inner.as_ref().unwrap().positions.len(), 3);
+    }
+
+    #[test]
+    fn without_minimum_age_only_the_count_applies() {
+        let settings = EntitySettings::default().dedup_count(3).dedup_min_age(Duration::ZERO);
+        let mut window = DedupWindow::default();
+        (1..=5).for_each(|n| window.insert(replied(n, 0), &settings));
+        assert_eq!(window.len(), 3);
+    }
+
+    #[test]
+    fn many_requests_are_remembered_in_little_memory() {
+        let (settings, total) = (EntitySettings::default(), 50_000);
+        let mut window = DedupWindow::default();
+        (1..=total).for_each(|n| window.insert(replied(n, n), &settings));
+        let mut restored = DedupWindow::default();
+        window.iter().for_each(|stored| restored.restore(stored.clone(), &settings));
+        for window in [&mut window, &mut restored] {
+            let find = |window: &DedupWindow, n| window.find(&id(n), Timestamp(total), &settings);
+            assert!((1..=total).all(|n| find(window, n).is_some()));
+            assert_eq!(find(window, 1), Some(Remembered::Executed));
+            assert_eq!(find(window, 30_000), reply(30_000_u64 as u8));
+            assert_eq!(find(window, total + 1), None);
+            assert!(window.inner.as_ref().unwrap().bytes <= REPLY_BYTES);
+            assert!(window.snapshot_interval(&settings) > total / 16);
+
+            window.expire(Timestamp(70_000), &settings);
+            assert!(find(window, 1).is_none() && find(window, 10_001).is_some());
+            window.expire(Timestamp(120_000), &settings);
+            assert_eq!((window.len(), window.snapshot_interval(&settings)), (1000, 0));
+            assert!(window.inner.as_ref().unwrap().queue.capacity() <= 4000);
+        }
+    }
+
+    #[test]
+    fn full_window_recovers_after_the_clock_is_set_back() {
+        let settings = EntitySettings::default().dedup_count(1).dedup_max_ids(3);
+        for request in [replied, large] {
+            let mut window = DedupWindow::default();
+            (1..=3).for_each(|n| window.insert(request(n, 9_000_000), &settings));
+            let mut is_full_at = |now| {
+                window.expire(Timestamp(now), &settings);
+                window.is_full(&settings)
+            };
+            assert_eq!([1_000, 60_999, 61_000].map(&mut is_full_at), [true, true, false]);
+        }
+    }
+
+    #[test]
+    fn window_without_surplus_is_never_full() {
+        let settings = EntitySettings::default().dedup_count(2).dedup_max_ids(0);
+        let mut window = DedupWindow::default();
+        (1..=2).for_each(|n| window.insert(replied(n, 0), &settings));
+        assert!(!window.is_full(&settings));
+    }
+
+    /// Snapshots contain these bytes, so they must never change.
+    #[test]
+    fn stored_fingerprints_are_stable() {
+        let settings = EntitySettings::default().dedup_count(1);
+        let mut window = DedupWindow::default();
+        (1..=3).for_each(|n| window.insert(large(n, 100 * n), &settings));
+        let chunk = postcard::to_allocvec(window.iter().next().unwrap()).unwrap();
+        let (header, hashes) = chunk.split_at(chunk.len() - 16);
+        assert_eq!(header, b"\x15duractor.fingerprints\x00\xc8\x01\x10");
+        assert_eq!(
+            hashes,
+            [0xc082_ff22_3c11_6753_u64.to_le_bytes(), 0x1912_1663_e28b_12af_u64.to_le_bytes()]
+                .concat()
+        );
     }
 
     #[test]
@@ -149,10 +352,10 @@ mod tests {
         let settings = EntitySettings::default().dedup_count(2);
         let mut window = DedupWindow::default();
         window.insert(replied(1, 0), &settings);
-        window.insert(CompletedRequest { seq: Seq(9), ..replied(1, 5) }, &settings);
-        window.insert(replied(2, 6), &settings);
-        let found = window.find(&id(1), Timestamp(6), &settings).unwrap();
-        assert_eq!(found.seq, Seq(9), "the newer entry survives the eviction of the older one");
+        window.insert(CompletedRequest { id: id(1), ..replied(9, 5) }, &settings);
+        window.insert(replied(2, 60_000), &settings);
+        let found = window.find(&id(1), Timestamp(60_000), &settings);
+        assert_eq!(found, reply(9), "the newer entry survives the eviction of the older one");
     }
 
     #[test]
@@ -162,10 +365,9 @@ mod tests {
         window.insert(replied(1, 0), &settings);
         window.forget(&id(1));
         assert!(window.find(&id(1), Timestamp(0), &settings).is_none());
-        window.insert(CompletedRequest { seq: Seq(9), ..replied(1, 1) }, &settings);
-        window.insert(replied(2, 2), &settings);
-        let found = window.find(&id(1), Timestamp(2), &settings).unwrap();
-        assert_eq!(found.seq, Seq(9));
+        window.insert(CompletedRequest { id: id(1), ..replied(9, 1) }, &settings);
+        window.insert(replied(2, 60_000), &settings);
+        assert_eq!(window.find(&id(1), Timestamp(60_000), &settings), reply(9));
     }
 
     #[test]

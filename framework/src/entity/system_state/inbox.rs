@@ -4,7 +4,8 @@
 //! bound the table, the senders that have been quiet longest are evicted when there are too many. A
 //! delivery from an unknown sender may then be new, or a duplicate from an evicted sender. Delivery
 //! numbers increase with time for all senders alike, so a delivery created after everything that
-//! was evicted is new.
+//! was evicted is new. If no sender can be evicted yet, the table grows, because a delivery must not
+//! wait for capacity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,16 +39,13 @@ pub(crate) enum DedupResult {
     Repeat(Option<Bytes>),
     /// It is no longer known whether the delivery was executed.
     TooLate,
-    /// The delivery is new, but the limit on senders has been reached.
-    Full,
 }
 
 /// The known senders.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     senders: BTreeMap<EntityId, LastDelivery>,
-    /// The senders ordered by last activity, oldest first, because a full inbox is queried
-    /// repeatedly.
+    /// The senders ordered by last activity, oldest first.
     by_age: BTreeSet<(Timestamp, EntityId)>,
     /// Deliveries created up to this time may be from an evicted sender. 0 if none was evicted.
     forgotten: Timestamp,
@@ -65,14 +63,13 @@ impl Inbox {
         Section::Inbox { senders, forgotten: self.forgotten }
     }
 
+    /// Returns the number of senders.
+    pub(crate) fn len(&self) -> usize {
+        self.senders.len()
+    }
+
     /// Classifies a delivery.
-    pub(crate) fn classify(
-        &self,
-        from: &EntityId,
-        number: u64,
-        now: Timestamp,
-        settings: &EntitySettings,
-    ) -> DedupResult {
+    pub(crate) fn classify(&self, from: &EntityId, number: u64) -> DedupResult {
         #[cfg(feature = "planted")]
         if crate::support::planted::is(crate::support::planted::Planted::DeliveryRepeated) {
             return DedupResult::New;
@@ -83,10 +80,7 @@ impl Inbox {
             Some(last) if number < last.number => DedupResult::Repeat(None),
             Some(_) => DedupResult::New,
             None if is_old => DedupResult::TooLate,
-            None if self.senders.len() < settings.senders || self.can_evict(now) => {
-                DedupResult::New
-            }
-            None => DedupResult::Full,
+            None => DedupResult::New,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Deliveries to other entities, from the batch that created them until they complete.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,8 @@ pub(crate) struct DeadLetter {
 pub(crate) struct Outbox {
     last: u64,
     pending: BTreeMap<u64, Pending>,
+    /// The receivers and numbers of the pending deliveries.
+    by_receiver: BTreeSet<(EntityId, u64)>,
     dead: u64,
     letters: VecDeque<DeadLetter>,
 }
@@ -60,7 +62,9 @@ impl Outbox {
         dead: u64,
         letters: Vec<DeadLetter>,
     ) -> Self {
-        Self { last, pending: pending.into_iter().collect(), dead, letters: letters.into() }
+        let pending: BTreeMap<_, _> = pending.into_iter().collect();
+        let by_receiver = pending.iter().map(|(number, it)| (it.to.clone(), *number)).collect();
+        Self { last, pending, by_receiver, dead, letters: letters.into() }
     }
 
     pub(super) fn section(&self) -> Section {
@@ -90,6 +94,12 @@ impl Outbox {
         &self.pending
     }
 
+    /// Returns the oldest incomplete delivery to a receiver, with its number.
+    pub(crate) fn next_to(&self, receiver: &EntityId) -> Option<(u64, &Pending)> {
+        let (to, number) = self.by_receiver.range((receiver.clone(), 0)..).next()?;
+        self.pending.get(number).filter(|_| to == receiver).map(|pending| (*number, pending))
+    }
+
     /// Returns the total number of abandoned deliveries.
     pub(crate) fn dead(&self) -> u64 {
         self.dead
@@ -102,15 +112,22 @@ impl Outbox {
 
     pub(super) fn add(&mut self, number: u64, pending: Pending) {
         self.last = self.last.max(number);
+        self.by_receiver.insert((pending.to.clone(), number));
         self.pending.insert(number, pending);
     }
 
     pub(super) fn done(&mut self, number: u64) {
-        self.pending.remove(&number);
+        self.remove(number);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Pending> {
+        let pending = self.pending.remove(&number)?;
+        self.by_receiver.remove(&(pending.to.clone(), number));
+        Some(pending)
     }
 
     pub(super) fn dead_letter(&mut self, number: u64, reason: String) {
-        let Some(pending) = self.pending.remove(&number) else { return };
+        let Some(pending) = self.remove(number) else { return };
         self.dead += 1;
         if self.letters.len() == MAX_DEAD_LETTERS {
             self.letters.pop_front();

@@ -1,7 +1,7 @@
 //! Requests from a command to change the system state, and the origins of commands that the
 //! framework sends.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, Timestamp};
@@ -70,47 +70,21 @@ pub(crate) enum WorkItem {
 const MAX_NAME: usize = 255;
 
 /// The reason why a requested change is denied.
+#[derive(Debug)]
 pub(crate) enum Denied {
-    /// The limit is currently reached.
-    Full(&'static str, usize),
-    /// The request alone exceeds the limit, so it can never succeed.
+    /// This many deliveries are pending, and some must complete first.
+    OutboxFull(usize),
+    /// A limit is reached, and waiting is unlikely to help.
     Limit(&'static str, usize),
     Error(AskError),
 }
 
-/// The limit on deliveries or reminders.
-struct Quota {
-    what: &'static str,
-    limit: usize,
-    /// The number before the command.
-    before: usize,
-    /// The number that the command requests.
-    requested: usize,
-}
-
-impl Quota {
-    fn check(&self, count: usize) -> Result<(), Denied> {
-        let Self { what, limit, before, requested } = *self;
-        // If the limit was lowered, a process in which each step requests the next can still
-        // continue.
-        if count <= limit.max(before) {
-            return Ok(());
-        }
-        Err(if requested > limit { Denied::Limit(what, limit) } else { Denied::Full(what, limit) })
-    }
-}
-
 impl SystemState {
     /// Classifies a command from this origin, for example as new or as a duplicate.
-    pub(crate) fn classify(
-        &self,
-        origin: &Origin,
-        now: Timestamp,
-        settings: &EntitySettings,
-    ) -> DedupResult {
+    pub(crate) fn classify(&self, origin: &Origin) -> DedupResult {
         let is_open = match origin {
             Origin::Delivery { from, number, .. } => {
-                let known = self.inbox().map(|it| it.classify(from, *number, now, settings));
+                let known = self.inbox().map(|it| it.classify(from, *number));
                 return known.unwrap_or(DedupResult::New);
             }
             Origin::Outcome { number, .. } => {
@@ -121,58 +95,36 @@ impl SystemState {
         if is_open { DedupResult::New } else { DedupResult::Repeat(None) }
     }
 
-    /// Returns the events for the requested changes, without applying them. `origin` is the work
-    /// that the command completes, which frees capacity.
+    /// Returns the number of incomplete deliveries.
+    pub(crate) fn pending_deliveries(&self) -> usize {
+        self.outbox().map_or(0, |outbox| outbox.pending().len())
+    }
+
+    /// Returns the events for the requested changes, without applying them. `limits` is `None` for
+    /// work that was already accepted.
     pub(crate) fn grant(
         &self,
         requests: Vec<SystemRequest>,
-        origin: Option<&Origin>,
         now: Timestamp,
-        settings: &EntitySettings,
+        limits: Option<&EntitySettings>,
     ) -> Result<Vec<Reserved>, Denied> {
-        let mut pending = self.outbox().map_or(0, |outbox| outbox.pending().len());
         let mut number = self.outbox().map_or(0, Outbox::last).max(floor(now));
         let mut id = self.reminders().map_or(0, Reminders::last).max(floor(now));
-        let known = self.reminders().into_iter().flat_map(|it| it.by_name().keys().cloned());
-        let mut names: BTreeSet<String> = known.collect();
-        let deliveries = Quota {
-            what: "pending deliveries",
-            limit: settings.outbox,
-            before: pending,
-            requested: requests
-                .iter()
-                .filter(|request| matches!(request, SystemRequest::Deliver { .. }))
-                .count(),
+        let known = self.reminders().map(Reminders::by_name);
+        // Whether each reminder that the command changes is set afterwards.
+        let mut changed: BTreeMap<String, bool> = BTreeMap::new();
+        let mut set = |name: &String, is_set: bool| {
+            let was_set = changed.insert(name.clone(), is_set);
+            was_set.unwrap_or_else(|| known.is_some_and(|known| known.contains_key(name)))
         };
-        let reminders = Quota {
-            what: "reminders",
-            limit: settings.reminders,
-            before: names.len(),
-            requested: requests
-                .iter()
-                .filter(|request| matches!(request, SystemRequest::Remind { .. }))
-                .count(),
-        };
-        match origin {
-            Some(Origin::Outcome { number, .. }) => {
-                let outbox = self.outbox();
-                pending -= usize::from(outbox.is_some_and(|it| it.pending().contains_key(number)));
-            }
-            Some(Origin::Reminder { id, .. }) => {
-                let reminder = self.reminders().and_then(|it| it.get(*id));
-                if let Some((name, _)) = reminder.filter(|(_, reminder)| reminder.every_ms == 0) {
-                    names.remove(name);
-                }
-            }
-            Some(Origin::Delivery { .. }) | None => {}
-        }
+        let before = known.map_or(0, BTreeMap::len);
+        let (mut deliveries, mut reminders) = (0, before);
         let mut events = Vec::with_capacity(requests.len());
         for request in requests {
             events.push(match request {
                 SystemRequest::Deliver { to, call, then } => {
-                    pending += 1;
+                    deliveries += 1;
                     number += 1;
-                    deliveries.check(pending)?;
                     Reserved::Deliver { number, to, call, then }
                 }
                 SystemRequest::Remind { name, when, every_ms, call } => {
@@ -180,19 +132,35 @@ impl SystemState {
                         return Err(Denied::Limit("bytes in a reminder's name", MAX_NAME));
                     }
                     id += 1;
-                    names.insert(name.clone());
-                    reminders.check(names.len())?;
+                    reminders += usize::from(!set(&name, true));
                     let due = match when {
                         When::At(at) => at,
                         When::After(after_ms) => now.plus(Duration::from_millis(after_ms)),
                     };
                     Reserved::Remind { name, id, due, every_ms, call }
                 }
-                SystemRequest::CancelReminder { name } if !names.remove(&name) => continue,
-                SystemRequest::CancelReminder { name } => Reserved::ReminderCancelled { name },
+                SystemRequest::CancelReminder { name } => {
+                    if !set(&name, false) {
+                        continue;
+                    }
+                    reminders -= 1;
+                    Reserved::ReminderCancelled { name }
+                }
                 SystemRequest::Write(event) => event,
                 SystemRequest::Invalid(error) => return Err(Denied::Error(error)),
             });
+        }
+        let Some(limits) = limits else { return Ok(events) };
+        // An entity that is above the limit may still replace and cancel its reminders.
+        if reminders > limits.reminders.max(before) {
+            return Err(Denied::Limit("reminders", limits.reminders));
+        }
+        if deliveries > limits.outbox {
+            return Err(Denied::Limit("pending deliveries", limits.outbox));
+        }
+        let pending = self.pending_deliveries();
+        if deliveries > 0 && pending + deliveries > limits.outbox {
+            return Err(Denied::OutboxFull(pending));
         }
         Ok(events)
     }

@@ -193,13 +193,9 @@ fn recurring_reminder_skips_missed_occurrences() {
     meta.apply(Reserved::Reminded { id: 1, given_up: None }, Timestamp(135), &settings());
     assert_eq!(meta.due(), Some(Timestamp(140)));
     // The second occurrence has a new id, so a duplicate of the first does not trigger it.
-    let old =
-        meta.classify(&Origin::Reminder { id: 1, given_up: None }, Timestamp(140), &settings());
+    let old = meta.classify(&Origin::Reminder { id: 1, given_up: None });
     assert_eq!(old, DedupResult::Repeat(None));
-    assert_eq!(
-        meta.classify(&Origin::Reminder { id: 2, given_up: None }, Timestamp(140), &settings()),
-        DedupResult::New
-    );
+    assert_eq!(meta.classify(&Origin::Reminder { id: 2, given_up: None }), DedupResult::New);
 }
 
 #[test]
@@ -208,7 +204,7 @@ fn duplicate_delivery_is_detected() {
     let judge = |from: &str, number| {
         let origin =
             Origin::Delivery { from: id(from), number, since: Timestamp(9), wants_reply: false };
-        meta.classify(&origin, Timestamp(11), &settings())
+        meta.classify(&origin)
     };
     assert_eq!(
         [judge("s", 4), judge("s", 5)],
@@ -228,28 +224,24 @@ fn old_delivery_from_evicted_sender_is_rejected() {
         let received = Reserved::Received { from: id(from), number: number(decided), reply: None };
         meta.apply(received, Timestamp(at), &settings);
     };
-    let judge = |meta: &SystemState, from: &str, decided: u64, now: u64| {
+    let judge = |meta: &SystemState, from: &str, decided: u64| {
         let (number, since) = (number(decided), Timestamp(decided));
         let origin = Origin::Delivery { from: id(from), number, since, wants_reply: false };
-        meta.classify(&origin, Timestamp(now), &settings)
+        meta.classify(&origin)
     };
     let (at, later, last) = (minutes(6000), minutes(6121), minutes(6242));
     let mut meta = SystemState::default();
     receive(&mut meta, "a", at, at);
-    assert_eq!(judge(&meta, "b", at + 1, at + minutes(119)), DedupResult::Full);
-    assert_eq!(
-        judge(&meta, "b", at + 1, later),
-        DedupResult::New,
-        "the oldest sender can now be evicted"
-    );
-    receive(&mut meta, "b", at + 1, later);
-    assert_eq!(judge(&meta, "a", at, last), DedupResult::TooLate);
-    assert_eq!(judge(&meta, "a", at + 1, last), DedupResult::New);
+    receive(&mut meta, "b", at + 1, at + minutes(119));
+    assert_eq!(judge(&meta, "a", at), DedupResult::Repeat(None), "it is too early to evict it");
+    receive(&mut meta, "c", at + 1, later);
+    assert_eq!(judge(&meta, "a", at), DedupResult::TooLate);
+    assert_eq!(judge(&meta, "a", at + 1), DedupResult::New);
     // A sender whose clock was far ahead does not make other deliveries look too old.
     let mut meta = SystemState::default();
     receive(&mut meta, "a", at + minutes(6000), at);
     receive(&mut meta, "b", later, later);
-    assert_eq!(judge(&meta, "c", last, last), DedupResult::New);
+    assert_eq!(judge(&meta, "c", last), DedupResult::New);
 }
 
 #[test]
@@ -263,7 +255,7 @@ fn outbox_and_reminder_limits_are_enforced() {
         every_ms: 0,
         call: call(),
     };
-    let grant = |requests| meta.grant(requests, None, Timestamp(0), &settings).map_err(|_| ());
+    let grant = |requests| meta.grant(requests, Timestamp(0), Some(&settings)).map_err(|_| ());
     assert_eq!(grant(vec![request()]), Ok(vec![deliver(1, "a")]));
     assert!(grant(vec![request(), request()]).is_err());
     assert!(grant(vec![remind("a"), remind("b")]).is_err());
@@ -273,50 +265,24 @@ fn outbox_and_reminder_limits_are_enforced() {
     assert_eq!(moved.len(), 3);
 }
 
-/// Cause: the work that a command completes counted against the limit on the work that it requests.
-/// Consequence: at the limit, the next step of a process was rejected until it was abandoned, as
-/// was a reminder that sets the next one. Fix: completed work frees its capacity.
 #[test]
-fn completed_work_frees_capacity() {
-    let settings = settings().outbox(1).reminders(1);
-    let remind = |name: &str, id, every_ms| Reserved::Remind {
+fn limits_apply_only_to_what_a_caller_adds() {
+    let settings = settings().outbox(1).reminders(0);
+    let meta = full();
+    let deliver = || SystemRequest::Deliver { to: id("b"), call: call(), then: None };
+    let remind = |name: &str| SystemRequest::Remind {
         name: name.into(),
-        id,
-        due: Timestamp(5),
-        every_ms,
+        when: When::After(5),
+        every_ms: 0,
         call: call(),
     };
-    let mut meta = SystemState::default();
-    meta.apply(deliver(1, "a"), Timestamp(10), &settings);
-    meta.apply(remind("a", 1, 0), Timestamp(10), &settings);
-    let outcome = |number| Origin::Outcome { number, given_up: None };
-    let reminder = |id| Origin::Reminder { id, given_up: None };
-    let next = || vec![SystemRequest::Deliver { to: id("b"), call: call(), then: None }];
-    let later = |names: &[&str]| {
-        let request = |name: &&str| SystemRequest::Remind {
-            name: (*name).into(),
-            when: When::After(5),
-            every_ms: 0,
-            call: call(),
-        };
-        names.iter().map(request).collect::<Vec<_>>()
-    };
-    let grant = |meta: &SystemState, requests, origin: Origin| {
-        meta.grant(requests, Some(&origin), Timestamp(0), &settings).map_err(|_| ())
-    };
-    assert_eq!(grant(&meta, next(), outcome(1)), Ok(vec![deliver(2, "b")]));
-    assert!(
-        grant(&meta, next(), outcome(9)).is_err(),
-        "the outcome is not for a delivery of this entity"
-    );
-    assert!(grant(&meta, next(), reminder(1)).is_err());
-    assert_eq!(grant(&meta, later(&["b"]), reminder(1)), Ok(vec![remind("b", 2, 0)]));
-    assert!(
-        grant(&meta, later(&["a", "b"]), reminder(1)).is_err(),
-        "the completed reminder's name is reused"
-    );
-    meta.apply(remind("a", 2, 7), Timestamp(10), &settings);
-    assert!(grant(&meta, later(&["b"]), reminder(2)).is_err(), "a recurring reminder stays set");
+    let caller = |requests| meta.grant(requests, Timestamp(0), Some(&settings));
+    assert!(matches!(caller(vec![deliver()]), Err(Denied::OutboxFull(1))));
+    assert!(matches!(caller(vec![deliver(), deliver()]), Err(Denied::Limit(_, 1))));
+    assert!(matches!(caller(vec![remind("new")]), Err(Denied::Limit(_, 0))));
+    assert!(caller(vec![remind("n")]).is_ok(), "a reminder may be replaced");
+    let accepted = meta.grant(vec![deliver(), deliver(), remind("new")], Timestamp(0), None);
+    assert_eq!(accepted.unwrap().len(), 3);
 }
 
 /// Cause: deliveries were numbered from 1. Consequence: if an entity restarted after losing its
@@ -334,7 +300,7 @@ fn recreated_entity_does_not_reuse_numbers() {
         };
         let requests = (0..count).flat_map(|_| [deliver(), remind()]).collect();
         let mut meta = SystemState::default();
-        let Ok(events) = meta.grant(requests, None, Timestamp(at), &settings()) else { panic!() };
+        let Ok(events) = meta.grant(requests, Timestamp(at), None) else { panic!() };
         events.into_iter().for_each(|event| meta.apply(event, Timestamp(at), &settings()));
         meta.assigned_numbers()
     };
@@ -345,7 +311,7 @@ fn recreated_entity_does_not_reuse_numbers() {
     receiver.apply(received, Timestamp(1_000), &settings());
     let (number, since) = (recreated.delivery, Timestamp(2_000));
     let delivery = Origin::Delivery { from: id("s"), number, since, wants_reply: false };
-    assert_eq!(receiver.classify(&delivery, since, &settings()), DedupResult::New);
+    assert_eq!(receiver.classify(&delivery), DedupResult::New);
 }
 
 #[test]

@@ -7,11 +7,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
     mem,
+    ops::Bound,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use duractor_journal::{JournalError, ShardId, Timestamp};
+use duractor_journal::{EntityId, JournalError, ShardId, Timestamp};
 use tokio::sync::oneshot;
 
 use super::{
@@ -29,8 +30,6 @@ use crate::{
     support::task::{AbortOnDrop, spawn},
 };
 
-/// The maximum number of reminders that one entity handles concurrently.
-const MAX_CONCURRENT_REMINDERS: usize = 16;
 /// The delay before waking an entity that stopped with work pending.
 const REWAKE_DELAY: Duration = Duration::from_millis(200);
 /// The delay before waking an entity whose remaining work requires another release.
@@ -56,6 +55,10 @@ struct Inner {
     /// The highest committed delivery and reminder numbers. Later ones may never be committed, and
     /// the next incarnation may reuse their numbers.
     committed: AssignedNumbers,
+    /// The deliveries up to this number have been started, or wait behind one that has.
+    seen: u64,
+    /// The receivers whose delivery has ended, so that their next one can start.
+    freed: Vec<EntityId>,
     running: BTreeMap<WorkItem, AbortOnDrop>,
     /// The work that only another release can handle.
     left: BTreeSet<WorkItem>,
@@ -278,6 +281,8 @@ impl Incarnation {
             inner.running.remove(&work_item);
             if done == WorkOutcome::Left {
                 inner.left.insert(work_item);
+            } else if let WorkItem::To(receiver) = work_item {
+                inner.freed.push(receiver);
             }
         }
         self.start_due_work(AssignedNumbers::default());
@@ -289,18 +294,21 @@ impl Incarnation {
             return;
         };
         let Some(outbox) = core.meta().outbox() else { return };
-        let is_delivery = |work_item: &&WorkItem| matches!(work_item, WorkItem::To(_));
-        if inner.running.keys().filter(is_delivery).count() >= outbox.pending().len() {
-            return;
-        }
-        for (number, pending) in outbox.pending().range(..=inner.committed.delivery) {
-            let work_item = WorkItem::To(pending.to.clone());
+        let committed = inner.committed.delivery;
+        // Visit each delivery only once, because the outbox can be long.
+        let unseen = (Bound::Excluded(inner.seen), Bound::Included(committed));
+        inner.seen = committed;
+        let added = outbox.pending().range(unseen).map(|(_, pending)| pending.to.clone());
+        for receiver in mem::take(&mut inner.freed).into_iter().chain(added) {
+            let next = outbox.next_to(&receiver).filter(|(number, _)| *number <= committed);
+            let Some((number, pending)) = next else { continue };
+            let work_item = WorkItem::To(receiver);
             if inner.left.contains(&work_item) {
                 continue;
             }
             if let Entry::Vacant(free) = inner.running.entry(work_item.clone()) {
                 let (mailbox, turns) = (self.mailbox.clone(), inner.turns.clone());
-                let work = deliver(mailbox, turns, *number, pending.clone());
+                let work = deliver(mailbox, turns, number, pending.clone());
                 free.insert(begin(&self.mailbox, self.generation, work_item, work));
             }
         }
@@ -311,17 +319,13 @@ impl Incarnation {
             return;
         };
         let Some(reminders) = core.meta().reminders() else { return };
-        let is_reminder = |work_item: &&WorkItem| matches!(work_item, WorkItem::Reminder(_));
-        let mut free = MAX_CONCURRENT_REMINDERS
-            .saturating_sub(inner.running.keys().filter(is_reminder).count());
         let committed = inner.committed.reminder;
         for (name, reminder) in reminders.by_name().iter().filter(|(_, it)| it.id <= committed) {
             let work_item = WorkItem::Reminder(reminder.id);
             let is_started =
                 inner.running.contains_key(&work_item) || inner.left.contains(&work_item);
             let is_due = reminder.due <= now && !is_started;
-            if is_due && free > 0 {
-                free -= 1;
+            if is_due {
                 let (mailbox, call) = (self.mailbox.clone(), reminder.call.clone());
                 let work = remind(mailbox, reminder.id, name.clone(), call);
                 let task = begin(&self.mailbox, self.generation, work_item.clone(), work);

@@ -16,6 +16,7 @@ mod fetch;
 mod permit;
 mod persisting;
 mod post_commit;
+mod remote_backlog;
 mod replay;
 mod replica_state;
 mod running;
@@ -214,6 +215,7 @@ impl Incarnation {
                 self.enter_shard();
                 if self.is_owner() {
                     self.resume_background_work();
+                    self.save_snapshot_after_replay();
                 }
                 Ok(())
             }

@@ -91,11 +91,12 @@ impl Incarnation {
                 }
                 (Some(envelope), None) => {
                     self.reset_failures();
+                    let command = envelope.name();
                     self.mailbox.finish(envelope);
-                    self.after(after, until);
+                    self.after(after, until, Some(command));
                 }
                 (None, Some(_)) => {}
-                (None, None) => self.after(after, until),
+                (None, None) => self.after(after, until, None),
             }
             if let Some(image) = snapshot {
                 self.save(image, until);

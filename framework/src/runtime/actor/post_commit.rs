@@ -4,7 +4,9 @@
 //! the entity is not passivated and node shutdown waits for them.
 
 use std::{
+    future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -20,15 +22,14 @@ use crate::{
     entity::{
         context::SideEffectContext,
         erased_effect::{BoxEnvelope, PostCommit, SideEffect, TimerChange, panic_text},
-        error::AskError,
         state_machine::image,
     },
-    runtime::mailbox::{Mailbox, RejectedCommand, Signal},
+    runtime::{
+        mailbox::{Mailbox, RejectedCommand, Signal},
+        watchdog::Activity,
+    },
     support::task::{AbortOnDrop, spawn},
 };
-
-/// The delay before a timer's command is retried if the entity or node was busy.
-const BUSY_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// States larger than this many bytes are decoded off the runtime's threads.
 const OFFLOAD_THRESHOLD: usize = 64 << 10;
@@ -60,12 +61,17 @@ impl Drop for Task {
 
 impl Incarnation {
     /// Performs the parts of an effect other than its events and reply.
-    pub(super) fn after(&mut self, after: PostCommit, revision: Seq) {
+    pub(super) fn after(
+        &mut self,
+        after: PostCommit,
+        revision: Seq,
+        command: Option<&'static str>,
+    ) {
         if let Some(committed) = after.kept {
             self.start_due_work(committed);
         }
         for (span, side) in after.side_effects {
-            span.in_scope(|| self.side(side, revision));
+            span.in_scope(|| self.side(side, revision, command));
         }
         for change in after.timers {
             match change {
@@ -75,7 +81,7 @@ impl Incarnation {
         }
     }
 
-    fn side(&self, side: SideEffect, revision: Seq) {
+    fn side(&self, side: SideEffect, revision: Seq, command: Option<&'static str>) {
         let Some(kinds) = self.mailbox.kind.shared.kinds.get() else { return };
         let context =
             SideEffectContext { entity: self.mailbox.id.clone(), revision, kinds: kinds.clone() };
@@ -92,7 +98,11 @@ impl Incarnation {
             SideEffect::Task(make) => {
                 let task_guard = Task::begin(&self.mailbox);
                 let work = async move {
-                    let run = async { make(context.clone()).await };
+                    let mut run = pin!(async { make(context.clone()).await });
+                    let run = poll_fn(|cx| {
+                        let _watched = task_guard.0.watched(Activity::SideEffect(command));
+                        run.as_mut().poll(cx)
+                    });
                     let ran = tokio::select! {
                         biased;
                         () = task_guard.0.kind.shared.killed() => return,
@@ -132,18 +142,10 @@ impl Incarnation {
         // The timer may have been cancelled in the meantime.
         let Some(at) = self.timers.iter().position(|timer| timer.number == number) else { return };
         let Timer { name, command, .. } = self.timers.remove(at);
-        match self.mailbox.kind.offer(&self.mailbox.id, command) {
-            // Reschedule the timer, because nothing else would.
-            Err(RejectedCommand {
-                error: AskError::Busy { .. } | AskError::NodeBusy { .. },
-                envelope,
-            }) => {
-                return self.set_timer(name, BUSY_RETRY_DELAY, envelope);
-            }
-            Err(RejectedCommand { error, .. }) => {
-                tracing::warn!(entity = %self.mailbox.id, name, %error, "a timer's command was rejected");
-            }
-            Ok(()) => {}
+        if let Err(RejectedCommand { error, .. }) =
+            self.mailbox.kind.offer(&self.mailbox.id, command)
+        {
+            tracing::warn!(entity = %self.mailbox.id, name, %error, "a timer's command was rejected");
         }
         if let Some(core) = &mut self.core {
             core.forget_timer(&name);
@@ -179,7 +181,10 @@ impl Incarnation {
                     .offload(check)
                     .await
                     .unwrap_or(Err("the node is shutting down".into())),
-                false => check(),
+                false => {
+                    let _watched = mailbox.watched(Activity::Snapshot);
+                    check()
+                }
             };
             if let Err(reason) = checked {
                 tracing::error!(entity = %mailbox.id, reason, "snapshot skipped: the encoded state \
@@ -221,7 +226,19 @@ impl Incarnation {
     /// Saves the snapshot that was deferred during another save, once its events are committed.
     pub(super) fn save_deferred_snapshot(&mut self) {
         if let Some(core) = &mut self.core {
+            let watched = self.mailbox.watched(Activity::Snapshot);
             core.take_deferred_snapshot();
+            drop(watched);
+            self.release();
+        }
+    }
+
+    /// Saves the snapshot that became due among the events that recovery replayed.
+    pub(super) fn save_snapshot_after_replay(&mut self) {
+        if let Some(core) = &mut self.core {
+            let (kind, watched) = (&self.mailbox.kind, self.mailbox.watched(Activity::Snapshot));
+            core.take_snapshot_after_replay(&kind.rules, kind.shared.env.clock.now());
+            drop(watched);
             self.release();
         }
     }

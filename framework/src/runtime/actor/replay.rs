@@ -15,11 +15,10 @@ use crate::{
     entity::{
         erased_effect::panic_text,
         error::has_stopped,
-        settings::EntitySettings,
-        state_machine::{StateMachine, window::CompletedRequest},
+        state_machine::{Rules, StateMachine, window::CompletedRequest},
         system_state::{Reserved, is_reserved},
     },
-    runtime::mailbox::Mailbox,
+    runtime::{mailbox::Mailbox, watchdog::Activity},
 };
 
 /// Replays a state up to the newest event. With `may_lag`, the local replica may be behind the
@@ -34,13 +33,14 @@ pub(super) async fn replay(
     let base = core.seq();
     let mut chunks = journal.replay(&mailbox.id, ReplayRange::from(base.next()));
     while let Some(chunk) = chunks.next().await {
+        let _watched = mailbox.watched(Activity::Recovery);
         for record in chunk.map_err(halt)? {
             if core.seq() == base && record.seq > base.next() {
                 let reason =
                     format!("event {} is missing: the next one is {}", base.next(), record.seq);
                 return Err(Halt::Missing { least: Seq(record.seq.0 - 1), reason, unread: false });
             }
-            take(&mut core, record, mailbox.kind.settings())?;
+            take(&mut core, record, &mailbox.kind.rules)?;
         }
     }
     if core.seq() == base {
@@ -62,12 +62,8 @@ pub(super) async fn replay(
 }
 
 /// Applies one record, which must be the next in sequence.
-fn take(
-    core: &mut StateMachine,
-    record: EventRecord,
-    settings: &EntitySettings,
-) -> Result<(), Halt> {
-    let seq = record.seq;
+fn take(core: &mut StateMachine, record: EventRecord, rules: &Rules) -> Result<(), Halt> {
+    let (seq, settings) = (record.seq, &rules.settings);
     if seq != core.seq().next() {
         let reason = format!("event {} is missing: the next one is {seq}", core.seq().next());
         return Err(Halt::Quarantine(reason));
@@ -79,7 +75,7 @@ fn take(
             core.replay_reserved(events, seq, record.timestamp, settings);
             return Ok(());
         }
-        core.replay(event, seq)
+        core.replay(rules, event, seq)
     }));
     let reason = match taken {
         Ok(Ok(())) => {
@@ -109,7 +105,9 @@ fn halt(error: JournalError) -> Halt {
 
 #[cfg(test)]
 mod tests {
-    use duractor_journal::{EntityId, NewEvent, Position, Request, RequestId, Term, Timestamp};
+    use duractor_journal::{
+        EntityId, Limits, NewEvent, Position, Request, RequestId, Term, Timestamp,
+    };
 
     use super::*;
     use crate::entity::{
@@ -136,7 +134,8 @@ mod tests {
             request: Some(Request { id: RequestId::new("r").unwrap(), reply: read.slice(..2) }),
             event: NewEvent::new("added", 1, read.slice(2..3)),
         };
-        assert!(take(&mut core, record, &EntitySettings::default()).is_ok());
+        let rules = Rules::new(crate::entity::erased::erase(Sum.into()), Limits::default());
+        assert!(take(&mut core, record, &rules).is_ok());
         assert!(read.is_unique());
     }
 }

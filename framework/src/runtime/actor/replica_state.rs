@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{Halt, load, permit, replay};
 use crate::{
     entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::StateMachine},
-    runtime::mailbox::Mailbox,
+    runtime::{mailbox::Mailbox, watchdog::Activity},
 };
 
 /// Updates an entity's cached state from the local replica.
@@ -36,6 +36,7 @@ pub(super) async fn inspect(mailbox: &Mailbox, mut envelope: BoxEnvelope) -> Seq
     match read(mailbox, held.take()).await {
         Ok(mut core) => {
             revision = core.seq();
+            let _watched = mailbox.watched(Activity::Command(envelope.name()));
             if core.inspect(&mailbox.kind.rules, shared.env.clock.now(), envelope.as_mut()) {
                 *held = Some(core);
             }

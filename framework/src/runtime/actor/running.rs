@@ -12,7 +12,10 @@ use tokio::time::Instant;
 use super::{End, Incarnation};
 use crate::{
     entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::Decision},
-    runtime::mailbox::{Signal, Work},
+    runtime::{
+        mailbox::{Signal, Work},
+        watchdog::Activity,
+    },
 };
 
 /// The maximum number of steps, and the time slice for starting them, before the actor yields.
@@ -85,6 +88,7 @@ impl Incarnation {
         );
         let (decision, unstashed) = span.in_scope(|| {
             tracing::debug!(target: "duractor::command", "handling");
+            let _watched = self.mailbox.watched(Activity::Command(envelope.handler_name()));
             core.command(&self.mailbox.kind.rules, wall, envelope)
         });
         self.mailbox.put_back(unstashed.into_iter());

@@ -14,7 +14,7 @@ use crate::{
         state_machine::{StateMachine, image, window::DedupWindow},
         system_state::SystemState,
     },
-    runtime::mailbox::Mailbox,
+    runtime::{mailbox::Mailbox, watchdog::Activity},
 };
 
 /// Loads the newest usable snapshot, logging and skipping unusable ones. Also returns whether other
@@ -46,6 +46,7 @@ pub(super) async fn load(mailbox: &Mailbox) -> (Box<StateMachine>, bool) {
 /// Decodes a snapshot, or returns why it is unusable.
 pub(super) fn decode(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
     let rules = &mailbox.kind.rules;
+    let _watched = mailbox.watched(Activity::Recovery);
     let decoded = catch_unwind(AssertUnwindSafe(|| {
         let (version, state) = (snapshot.schema_version, &snapshot.state);
         image::decode(&*rules.entity, &rules.settings, version, state)

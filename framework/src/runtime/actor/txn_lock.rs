@@ -22,6 +22,7 @@ use crate::{
     runtime::{
         dispatch,
         mailbox::{Admission, Mailbox, Notice},
+        watchdog::Activity,
     },
     support::task::{AbortOnDrop, spawn},
 };
@@ -76,6 +77,7 @@ impl Incarnation {
     /// Applies the outcome of a single-shard transaction.
     pub(super) fn settled(&mut self, settled: Settled) {
         let Some(core) = &mut self.core else { return };
+        let _watched = self.mailbox.watched(Activity::Transaction);
         if core.settle(&self.mailbox.kind.rules, settled) && matches!(self.end, End::No) {
             let reason = "the outcome of a transaction is unknown".to_owned();
             self.end = End::Crash(reason);

@@ -18,6 +18,7 @@ use tokio::{
     time::sleep,
 };
 
+use super::remote_backlog;
 use crate::{
     entity::{
         command_set::{RawCommand, door},
@@ -134,7 +135,10 @@ pub(super) async fn deliver(
         drop(permit);
         is_first = false;
         let error = match result {
-            Ok(reply) => break Ok(reply),
+            Ok(reply) => {
+                remote_backlog::delivered(shared, &pending.to);
+                break Ok(reply);
+            }
             Err(error) => error,
         };
         if mailbox.kind.shared.closed_error().is_some() {

@@ -18,7 +18,7 @@ mod ending;
 mod tests;
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     mem,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -37,13 +37,14 @@ use crate::{
         error::AskError,
         settings::EntitySettings,
         state_machine::Rules,
-        system_state::{WorkItem, is_reserved},
+        system_state::{Origin, WorkItem, is_reserved},
         txn::Settled,
     },
     runtime::{
         idle_tracker::{IdleTracker, Usage, Used},
         node_context::{NodeContext, ShardMessage},
         replica_cache::ReplicaCache,
+        watchdog::{Activity, Watched},
     },
     sharding::ownership::{Reader, ShardOwnership},
 };
@@ -138,6 +139,8 @@ pub(crate) struct Mailbox {
     /// The number of queued and in-flight commands, plus the tasks working for the entity.
     /// Incremented only under the lock.
     load: AtomicU32,
+    /// The part of `load` that is accepted work, which does not count against the mailbox limit.
+    accepted_work: AtomicU32,
     /// Whether the entity must stop as soon as a shard handoff begins: work is in flight or may
     /// start by itself, or the next owner may be able to serve what this one cannot.
     pub(crate) working: AtomicBool,
@@ -158,6 +161,8 @@ struct Inner {
     awake: bool,
     queue: VecDeque<BoxEnvelope>,
     notices: Vec<Notice>,
+    /// The senders and numbers of the deliveries that arrived while the mailbox was crowded.
+    crowding: BTreeSet<(EntityId, u64)>,
 }
 
 enum Phase {
@@ -171,8 +176,10 @@ enum Phase {
 
 impl EntityRegistry {
     pub(crate) fn new(entity: BoxEntity, shared: Arc<NodeContext>) -> Arc<Self> {
+        let mut rules = Rules::new(entity, shared.limits);
+        rules.backlogs = shared.backlogs.clone();
         Arc::new(Self {
-            rules: Rules::new(entity, shared.limits),
+            rules,
             shared,
             mailboxes: DashMap::new(),
             active: AtomicUsize::new(0),
@@ -207,8 +214,10 @@ impl Mailbox {
                 awake: false,
                 queue: VecDeque::new(),
                 notices: Vec::new(),
+                crowding: BTreeSet::new(),
             }),
             load: AtomicU32::new(0),
+            accepted_work: AtomicU32::new(0),
             working: AtomicBool::new(false),
             usage: Usage::default(),
             failures: AtomicU32::new(0),
@@ -242,10 +251,7 @@ impl Mailbox {
         // Check under the lock, so that a shutdown or shard loss either sees this command or has
         // already happened.
         let taken = shared.check_open().and_then(|()| self.check_owned());
-        // A transaction's decision bypasses the limits, because it unblocks the commands that wait
-        // for it.
-        let admission = || if envelope.is_decision() { Ok(()) } else { self.check_capacity() };
-        if let Err(error) = taken.and_then(|()| admission()) {
+        if let Err(error) = taken.and_then(|()| self.admit(&mut inner, &envelope)) {
             if matches!(inner.phase, Phase::Vacant) {
                 // The mailbox was created only for this command, so a rejection must not leave it
                 // behind.
@@ -256,6 +262,10 @@ impl Mailbox {
         }
         self.load.fetch_add(1, Relaxed);
         shared.counters.accept();
+        if envelope.is_accepted_work() {
+            self.accepted_work.fetch_add(1, Relaxed);
+            shared.accepted_work.fetch_add(1, Relaxed);
+        }
         shared.load.count(self.shard, &self.id);
         inner.add(envelope);
         if matches!(inner.phase, Phase::Vacant) {
@@ -273,19 +283,43 @@ impl Mailbox {
         self.kind.shared.shard(self.shard).map(|shard| &shard.hold)
     }
 
+    /// Records that this thread runs application code for the entity until the guard is dropped.
+    pub(crate) fn watched(&self, activity: Activity) -> Watched<'_> {
+        self.kind.shared.watchdog.watch(&self.id, activity)
+    }
+
     fn check_owned(&self) -> Result<(), AskError> {
         self.hold().map_or(Err(AskError::ShuttingDown), ShardOwnership::check)
     }
 
-    fn check_capacity(&self) -> Result<(), AskError> {
-        let waiting = self.load.load(Relaxed) as usize;
-        if waiting >= self.kind.settings().mailbox {
+    /// Applies the mailbox limit and the node's limit to a command.
+    fn admit(&self, inner: &mut Inner, envelope: &BoxEnvelope) -> Result<(), AskError> {
+        let (shared, limit) = (&self.kind.shared, self.kind.settings().mailbox);
+        let accepted_work = self.accepted_work.load(Relaxed) as usize;
+        if envelope.is_accepted_work() {
+            // Deliveries do not expire and their senders retry, so the attempts would pile up while
+            // the entity is blocked. One attempt of each suffices.
+            if accepted_work >= limit
+                && let Some(delivery) = delivery_of(envelope)
+                && !inner.crowding.insert(delivery)
+            {
+                return Err(AskError::Busy { entity: self.id.clone(), waiting: accepted_work });
+            }
+            return Ok(());
+        }
+        // A transaction's decision unblocks the commands that wait for it.
+        if envelope.is_decision() {
+            return Ok(());
+        }
+        let waiting = (self.load.load(Relaxed) as usize).saturating_sub(accepted_work);
+        if waiting >= limit {
             return Err(AskError::Busy { entity: self.id.clone(), waiting });
         }
-        let open = self.kind.shared.counters.counts().open();
+        let open =
+            shared.counters.counts().open().saturating_sub(shared.accepted_work.load(Relaxed));
         // Commands to system entities belong to commands that were already accepted, and rejecting
         // them would fail those.
-        if open >= self.kind.shared.max_open && !is_reserved(self.kind.rules.entity.kind()) {
+        if open >= shared.max_open && !is_reserved(self.kind.rules.entity.kind()) {
             return Err(AskError::NodeBusy { open });
         }
         Ok(())
@@ -361,6 +395,13 @@ impl Mailbox {
     pub(crate) fn finish(&self, envelope: BoxEnvelope) {
         // Decrement first, so that a caller that immediately sends another command finds capacity.
         self.load.fetch_sub(1, Relaxed);
+        if envelope.is_accepted_work() {
+            self.accepted_work.fetch_sub(1, Relaxed);
+            self.kind.shared.accepted_work.fetch_sub(1, Relaxed);
+            if let Some(delivery) = delivery_of(&envelope) {
+                self.lock().crowding.remove(&delivery);
+            }
+        }
         match envelope.send() {
             Some(sent) => self.kind.shared.counters.finish(sent),
             None => tracing::error!(entity = %self.id, "a command finished without a reply"),
@@ -410,6 +451,14 @@ impl Mailbox {
             // This fails only if the actor has died.
             let _ = actor.cast(Signal::Passivate);
         }
+    }
+}
+
+/// Returns the sender and number of a command that is a delivery.
+fn delivery_of(envelope: &BoxEnvelope) -> Option<(EntityId, u64)> {
+    match envelope.options().origin.as_deref()? {
+        Origin::Delivery { from, number, .. } => Some((from.clone(), *number)),
+        Origin::Outcome { .. } | Origin::Reminder { .. } => None,
     }
 }
 

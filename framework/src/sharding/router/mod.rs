@@ -315,6 +315,7 @@ impl Router {
             lease_read: ask.lease_read,
             deadline: Some(until),
             reported: false,
+            timer: false,
             origin,
         };
         let Ask { command, version, payload, .. } = ask;

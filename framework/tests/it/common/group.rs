@@ -39,6 +39,8 @@ pub struct Group {
 struct Inner {
     term: Term,
     leader: Option<Member>,
+    /// A shard that has another leader than the rest.
+    moved: Option<(ShardId, Member)>,
     /// The newest claim of each shard.
     epochs: Vec<Term>,
 }
@@ -76,8 +78,12 @@ struct Seen {
 
 impl Group {
     pub fn new() -> Arc<Self> {
-        let inner =
-            Inner { term: Term(0), leader: None, epochs: vec![Term(0); usize::from(SHARDS)] };
+        let inner = Inner {
+            term: Term(0),
+            leader: None,
+            moved: None,
+            epochs: vec![Term(0); usize::from(SHARDS)],
+        };
         let memory = MemoryJournal::new(SHARDS, Limits::default());
         Arc::new(Self { memory, inner: Mutex::new(inner) })
     }
@@ -90,7 +96,7 @@ impl Group {
     pub fn elect(&self, leader: Option<&Arc<View>>, views: &[&Arc<View>]) {
         let mut inner = self.lock();
         inner.term.0 += 1;
-        inner.leader = leader.map(|view| view.me);
+        (inner.leader, inner.moved) = (leader.map(|view| view.me), None);
         let (term, leader) = (inner.term, inner.leader);
         drop(inner);
         for view in views {
@@ -98,6 +104,26 @@ impl Group {
             let change = if mine { Ownership::Mine { term } } else { Ownership::Other { leader } };
             view.notify(change);
         }
+    }
+
+    /// Elects another leader for one shard, and notifies all views.
+    pub fn move_shard(&self, shard: ShardId, to: &Arc<View>, views: &[&Arc<View>]) {
+        let mut inner = self.lock();
+        inner.term.0 += 1;
+        inner.moved = Some((shard, to.me));
+        let (term, leader) = (inner.term, Some(to.me));
+        drop(inner);
+        for view in views {
+            let mine = view.me == to.me;
+            let change = if mine { Ownership::Mine { term } } else { Ownership::Other { leader } };
+            view.seen().followers.retain(|follower| follower.send((shard, change)).is_ok());
+        }
+    }
+}
+
+impl Inner {
+    fn leader(&self, shard: ShardId) -> Option<Member> {
+        self.moved.filter(|(moved, _)| *moved == shard).map(|(_, to)| to).or(self.leader)
     }
 }
 
@@ -194,7 +220,7 @@ impl View {
     }
 
     fn not_leader(&self, shard: ShardId) -> Result<(), JournalError> {
-        match self.group.lock().leader {
+        match self.group.lock().leader(shard) {
             Some(leader) if leader == self.me => Ok(()),
             leader => Err(JournalError::NotLeader { shard, leader }),
         }
@@ -255,8 +281,8 @@ impl Journal for View {
                 receiver.await.ok();
             }
             let inner = group.lock();
-            if inner.leader != Some(me) {
-                return Err(JournalError::NotLeader { shard, leader: inner.leader });
+            if inner.leader(shard) != Some(me) {
+                return Err(JournalError::NotLeader { shard, leader: inner.leader(shard) });
             }
             let current = inner.epochs[usize::from(shard.0)];
             if current != epoch {

@@ -25,6 +25,7 @@ pub(crate) enum Bug {
     Store(consistency::Planted),
     Journal(cluster::Planted),
     Cluster(nodes::Planted),
+    ClusterDefect(nodes::Defect),
 }
 
 impl What {
@@ -50,6 +51,9 @@ impl What {
             (What::Journal, Some(Bug::Journal(bug))) => cluster::run(seed, Some(bug), trace),
             (What::Journal, _) => cluster::run(seed, None, trace),
             (What::Cluster, Some(Bug::Cluster(bug))) => nodes::run(seed, Some(bug), trace),
+            (What::Cluster, Some(Bug::ClusterDefect(bug))) => {
+                nodes::run_with_defect(seed, bug, trace)
+            }
             (What::Cluster, _) => nodes::run(seed, None, trace),
             (What::App, _) => sim::app::run(seed, trace),
         }
@@ -63,7 +67,10 @@ impl What {
                 consistency::Planted::ALL.into_iter().filter(finds).map(Bug::Store).collect()
             }
             What::Journal => cluster::Planted::ALL.map(Bug::Journal).to_vec(),
-            What::Cluster => nodes::Planted::ALL.map(Bug::Cluster).to_vec(),
+            What::Cluster => {
+                let defects = nodes::Defect::ALL.iter().copied().map(Bug::ClusterDefect);
+                nodes::Planted::ALL.into_iter().map(Bug::Cluster).chain(defects).collect()
+            }
             // This scenario's bugs are planted in the application; see `testkit/tests/it/sim`.
             What::App => Vec::new(),
         }
@@ -77,6 +84,7 @@ impl Bug {
             Bug::Store(bug) => bug.name(),
             Bug::Journal(bug) => bug.name(),
             Bug::Cluster(bug) => bug.name(),
+            Bug::ClusterDefect(bug) => bug.name(),
         }
     }
 
@@ -85,6 +93,7 @@ impl Bug {
             Bug::Store(bug) => bug.available(),
             Bug::Journal(bug) => bug.available(),
             Bug::Cluster(bug) => bug.available(),
+            Bug::ClusterDefect(_) => cfg!(feature = "planted"),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Optional features of a seed: scheduled tasks, workers, leader-only calls, barriers and
-//! load-based leadership moves.
+//! Optional features of a seed: scheduled tasks, workers, leader-only calls, barriers, cyclic
+//! deliveries and load-based leadership moves.
 
 use super::Planted;
 use crate::simulator::rng::{Rng, mix};
@@ -23,6 +23,26 @@ pub(crate) struct Extra {
     pub(crate) more: u32,
     /// Whether load balancing moves leaderships quickly and at low load.
     pub(crate) balanced: bool,
+    pub(crate) cycle: Option<Cycle>,
+}
+
+/// A ring of entities that deliver to each other.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Cycle {
+    /// Number of entities. A single one delivers to itself.
+    pub(crate) entities: usize,
+    /// Number of deliveries that each command makes.
+    pub(crate) fan_out: usize,
+    pub(crate) outbox: usize,
+    pub(crate) mailbox: usize,
+}
+
+impl Cycle {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let mut rng = Rng::new(mix(!seed));
+        let (entities, fan_out) = (1 + rng.index(3), 1 + rng.index(2));
+        Self { entities, fan_out, outbox: fan_out + rng.index(3), mailbox: 1 + rng.index(6) }
+    }
 }
 
 impl Extra {
@@ -50,6 +70,7 @@ impl Extra {
             more: rng.below(2) as u32,
             balanced,
             seed: rng.next_u64(),
+            cycle: (planted.is_none() && matches!(seed % 5, 0 | 4)).then(|| Cycle::draw(seed)),
         }
     }
 }

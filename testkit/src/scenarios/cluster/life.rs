@@ -8,7 +8,7 @@ use duractor_journal::JournalError;
 use tokio::time::sleep;
 
 use super::{
-    account::Account, deliveries, fault_kind::Fault, leading, locks::options, schedules,
+    account::Account, cycles, deliveries, fault_kind::Fault, leading, locks::options, schedules,
     world::World,
 };
 use crate::{
@@ -52,6 +52,7 @@ fn host(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
     let builder = builder.session(options(world));
     let builder = builder.register(Purse { settings: world.plan.settings.clone() });
     let builder = deliveries::register(builder, &world.plan.settings);
+    let builder = cycles::register(world, builder);
     let builder = schedules::register(world, builder, boot);
     let builder = leading::register(world, builder, boot);
     let run = |rng: fn(&World) -> Rng| {

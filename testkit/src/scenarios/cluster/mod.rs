@@ -25,7 +25,7 @@
 //! | `world`, `life` | the machines and recorded state; the application that runs on them |
 //! | `client_node` | an external client |
 //! | `clients`, `deliveries`, `locks`, `transfers` | the workloads |
-//! | `schedules`, `leading`, `barriers`, `balance` | workloads and checks that only some seeds run |
+//! | `schedules`, `leading`, `barriers`, `balance`, `cycles` | workloads and checks that only some seeds run |
 //! | `health` | health checks of members, groups and entities |
 //! | `operator_actions` | operator actions: draining, restarting and pausing |
 //! | `faults` | fault injection |
@@ -36,6 +36,7 @@ mod balance;
 mod barriers;
 mod client_node;
 mod clients;
+mod cycles;
 mod deliveries;
 mod extra;
 mod fault_kind;
@@ -61,8 +62,14 @@ use duractor_journal::NodeId;
 use tokio::{task::JoinSet, time::timeout};
 
 use self::{
-    barriers::BarrierWorkload, clients::Client, deliveries::DeliveryWorkload, extra::Extra,
-    leading::LeaderWorkload, locks::LockWorkload, plan::Plan, transfers::TransferWorkload,
+    barriers::BarrierWorkload,
+    clients::Client,
+    deliveries::DeliveryWorkload,
+    extra::{Cycle, Extra},
+    leading::LeaderWorkload,
+    locks::LockWorkload,
+    plan::Plan,
+    transfers::TransferWorkload,
     world::World,
 };
 use crate::{
@@ -80,17 +87,25 @@ use crate::{
     },
 };
 
-pub use planted::Planted;
+pub use planted::{Defect, Planted};
 
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
     let _watched = watch_seed("cluster", seed, planted.map(Planted::name), trace);
-    rare::with(seed, || run_one(seed, planted, trace))
+    rare::with(seed, || run_one(seed, planted, None, trace))
 }
 
-fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
+/// Runs one seed like [`run`], with a defect planted.
+#[must_use]
+pub fn run_with_defect(seed: u64, defect: Defect, trace: bool) -> Report {
+    let _watched = watch_seed("cluster", seed, Some(defect.name()), trace);
+    rare::with(seed, || run_one(seed, None, Some(defect), trace))
+}
+
+fn run_one(seed: u64, planted: Option<Planted>, defect: Option<Defect>, trace: bool) -> Report {
     planted::plant(planted);
+    planted::plant_defect(defect);
     let report = watched(|report| {
         let mut rng = Rng::new(seed);
         let mut plan = Plan::draw(&mut rng, planted);
@@ -98,6 +113,9 @@ fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
         // behavior.
         plan.client_node = planted.is_none() && seed % 3 == 1;
         plan.extra = Extra::draw(seed, planted);
+        if defect == Some(Defect::OutboxBlocksWork) {
+            plan.extra.cycle = Some(Cycle::draw(seed));
+        }
         if planted.is_none() {
             plan.harden(seed);
         }
@@ -117,6 +135,7 @@ fn run_one(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
         })
     });
     planted::plant(None);
+    planted::plant_defect(None);
     report
 }
 
@@ -149,6 +168,9 @@ async fn all(world: &Arc<World>) -> u64 {
             workloads.add(format!("barrier client {n}"), BarrierWorkload::new(world).run());
         }
     }
+    if let Some(cycle) = world.plan.extra.cycle {
+        workloads.add("cycle client".to_owned(), cycles::run(world.clone(), cycle));
+    }
     if world.plan.client_node {
         workloads.add("external client".to_owned(), client_node::run(world.clone()));
     }
@@ -172,7 +194,10 @@ async fn all(world: &Arc<World>) -> u64 {
         match step {
             0 => settle::serve_again(world).await,
             1 => health::await_replicated(world).await,
-            2 => deliveries::settled(world).await,
+            2 => {
+                deliveries::settled(world).await;
+                cycles::settled(world).await;
+            }
             3 if world.plan.rehearsal => operator_actions::rehearse(world).await,
             3 => operator_actions::balanced(world).await,
             4 => leading::check_reachable(world).await,

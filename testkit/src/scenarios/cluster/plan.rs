@@ -158,8 +158,10 @@ fn sites(rng: &mut Rng, nodes: u32) -> Vec<(String, String, u64)> {
 
 fn settings(rng: &mut Rng) -> EntitySettings {
     let mut settings = EntitySettings::default()
-        // A run is much shorter than this, but its clocks jump by an hour.
-        .dedup_count(100_000)
+        // Retries depend on the minimum age. A run is much shorter than that, but its clocks jump
+        // by an hour.
+        .dedup_count(2)
+        .dedup_min_age(Duration::from_secs(86_400))
         .dedup_age(Duration::from_secs(86_400))
         .ask_timeout(Duration::from_millis(300 + rng.below(1_700)))
         .delete_events(rng.chance(0.5));

@@ -191,3 +191,36 @@ pub(super) fn plant(bug: Option<Planted>) {
 
 #[cfg(not(feature = "planted"))]
 pub(super) fn plant(_bug: Option<Planted>) {}
+
+/// A further bug that can be planted in a cluster's nodes. [`Planted`] is exhaustive, so new bugs
+/// are added here. All of them need the `planted` feature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Defect {
+    /// The outbox limit also applies to work that was already accepted.
+    OutboxBlocksWork,
+}
+
+impl Defect {
+    /// All defects.
+    pub const ALL: &'static [Defect] = &[Defect::OutboxBlocksWork];
+
+    /// Returns the name used on the command line.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Defect::OutboxBlocksWork => "outbox-blocks-work",
+        }
+    }
+}
+
+/// Plants a defect on this thread, or removes it.
+#[cfg(feature = "planted")]
+pub(super) fn plant_defect(defect: Option<Defect>) {
+    duractor::planted::plant_defect(defect.map(|defect| match defect {
+        Defect::OutboxBlocksWork => duractor::planted::Defect::OutboxBlocksWork,
+    }));
+}
+
+#[cfg(not(feature = "planted"))]
+pub(super) fn plant_defect(_defect: Option<Defect>) {}

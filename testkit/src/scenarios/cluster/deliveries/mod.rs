@@ -104,7 +104,11 @@ impl DeliveryWorkload {
     }
 }
 
-fn find<E: EventSourced>(world: &World, host: &Node, key: usize) -> Option<EntityRef<E>> {
+pub(super) fn find<E: EventSourced>(
+    world: &World,
+    host: &Node,
+    key: usize,
+) -> Option<EntityRef<E>> {
     let found = host.entity::<E>(&key.to_string());
     if let Err(error) = &found {
         world.violated(format!("failed to get a reference to {} {key}: {error}", E::KIND));
@@ -114,9 +118,18 @@ fn find<E: EventSourced>(world: &World, host: &Node, key: usize) -> Option<Entit
 
 /// Waits until all pending work is done, and checks that it was done once.
 pub(crate) async fn settled(world: &Arc<World>) {
+    await_done(world, || inspect(world)).await;
+}
+
+/// Calls `inspect` until it finds no pending work, and reports its violation or the work that is
+/// left at the time limit.
+pub(super) async fn await_done<F>(world: &World, inspect: impl Fn() -> F)
+where
+    F: Future<Output = Result<Option<String>, String>>,
+{
     let until = Instant::now() + SETTLES_WITHIN;
     loop {
-        let open = match inspect(world).await {
+        let open = match inspect().await {
             Ok(None) => return,
             Ok(Some(open)) => open,
             Err(violation) => return world.violated(violation),
@@ -166,7 +179,7 @@ fn missing(world: &World) -> Option<String> {
     missing.map(|watch| format!("V: watch {watch} is remembered, but was not restarted"))
 }
 
-async fn history<E: EventSourced>(world: &World, key: usize) -> Option<Vec<E::Event>> {
+pub(super) async fn history<E: EventSourced>(world: &World, key: usize) -> Option<Vec<E::Event>> {
     for id in world.machines.nodes.keys() {
         let Some((_, host)) = world.process(*id) else { continue };
         let entity = find::<E>(world, &host, key)?;

@@ -1,0 +1,107 @@
+//! Capacity limits, which reject callers' commands but never work that was already accepted.
+//!
+//! If accepted work waited for capacity, entities that deliver to each other could each hold the
+//! capacity that the other waits for. See
+//! [`Envelope::is_accepted_work`](crate::entity::erased_effect::Envelope::is_accepted_work).
+
+use duractor_journal::Timestamp;
+
+use super::{Halt, Rules, StateMachine, window::DedupWindow};
+use crate::{
+    entity::{backlog::BacklogGuard, error::AskError, system_state::Reserved},
+    support::throttle::Throttle,
+};
+
+/// The rate limits of a kind's warnings about capacity.
+#[derive(Default)]
+pub(super) struct Warnings {
+    outbox: Throttle,
+    senders: Throttle,
+    request_ids: Throttle,
+}
+
+/// An entity's part in [backlogs](crate::entity::backlog).
+#[derive(Default)]
+pub(super) struct BacklogState {
+    /// Set while the entity's outbox exceeds its limit.
+    overflow: Option<Box<BacklogGuard>>,
+    /// The number of deliveries that it has added to the backlogs of other entities.
+    added: usize,
+}
+
+impl StateMachine {
+    /// Rejects a caller's command that would exceed the stash limit.
+    pub(super) fn check_stash(&self, rules: &Rules) -> Result<(), Halt> {
+        // Stashed commands count against the mailbox, and the command that unstashes them must
+        // still fit.
+        let limit = rules.settings.stash.min(rules.settings.mailbox.saturating_sub(1));
+        let from_callers = || self.stash.iter().filter(|it| !it.is_accepted_work()).count();
+        if self.stash.len() >= limit && from_callers() >= limit {
+            return Err(self.limit("stashed commands", limit));
+        }
+        Ok(())
+    }
+
+    /// Rejects a command whose request id does not fit in this window. Evicting another id early
+    /// would let that request take effect twice.
+    pub(super) fn check_window(
+        &self,
+        rules: &Rules,
+        now: Timestamp,
+        window: &DedupWindow,
+    ) -> Result<(), Halt> {
+        if !window.is_full(&rules.settings) {
+            return Ok(());
+        }
+        let (entity, waiting) = (self.context.entity.clone(), window.len());
+        if rules.warnings.request_ids.allows(now) {
+            tracing::warn!(%entity, ids = waiting, "the entity remembers too many request ids and \
+                rejects new ones; raise `dedup_max_ids` or lower `dedup_min_age`");
+        }
+        Err(Halt::Refuse(AskError::Busy { entity, waiting }))
+    }
+
+    /// Rejects a caller's command that would add to a backlog. Accepted work may add to it, but
+    /// after as many deliveries as its outbox holds, the entity counts as part of the backlog.
+    pub(super) fn check_backlogs(
+        &mut self,
+        rules: &Rules,
+        granted: &[Reserved],
+        is_accepted: bool,
+    ) -> Result<(), Halt> {
+        for event in granted {
+            let Reserved::Deliver { to, .. } = event else { continue };
+            let Some(source) = rules.backlogs.source(to) else { continue };
+            if !is_accepted {
+                // The source may be of another kind or on another node, so this is an estimate.
+                let waiting = rules.settings.outbox;
+                return Err(Halt::Refuse(AskError::Busy { entity: source, waiting }));
+            }
+            self.backlog.added += 1;
+            if self.backlog.added > rules.settings.outbox {
+                self.backlog.added = 0;
+                rules.backlogs.feed(&self.context.entity, to);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records and reports the limits that accepted work has exceeded.
+    pub(super) fn note_overflow(&mut self, rules: &Rules, now: Timestamp) {
+        let (entity, pending) = (&self.context.entity, self.meta.pending_deliveries());
+        if pending <= rules.settings.outbox {
+            self.backlog.overflow = None;
+        } else {
+            self.backlog.overflow.get_or_insert_with(|| Box::new(rules.backlogs.overflow(entity)));
+            if rules.warnings.outbox.allows(now) {
+                tracing::warn!(%entity, pending, "the entity has more pending deliveries than its \
+                    `outbox` setting; commands from callers that would add to them are rejected");
+            }
+        }
+        let senders = self.meta.inbox().map_or(0, |inbox| inbox.len());
+        if senders > rules.settings.senders && rules.warnings.senders.allows(now) {
+            tracing::warn!(%entity, senders, "the entity tracks more senders than its `senders` \
+                setting, because they were active in the last two hours; its snapshots are growing");
+        }
+    }
+}

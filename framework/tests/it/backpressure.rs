@@ -1,0 +1,349 @@
+//! Tests that limits reject callers' commands, and never work that was already accepted.
+
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+use std::{future::IntoFuture, sync::Arc, time::Duration};
+
+use duractor::{
+    AskError, Command, CommitStatus, Context, Effect, EntityRef, EntitySettings, Event,
+    EventSourced, Handle, Node, Outcome, Persist,
+};
+use duractor_journal::{Member, ShardId};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use crate::common::{
+    World, finish,
+    group::{Group, SHARDS, View, Wires},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// An entity that passes commands along a route, and counts those that end at it.
+struct Relay(EntitySettings);
+
+#[derive(Event)]
+enum Changed {
+    Arrived,
+    Gate { closed: bool },
+}
+
+/// One step of a route.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+enum Step {
+    /// Delivers the rest of the route to each of these entities.
+    To(Vec<String>),
+    /// Delivers to this entity, and continues from the outcome.
+    Via(String),
+    Reminder,
+    Timer,
+    Open,
+}
+
+/// Takes the first step of a route. Stashed while the entity's gate is closed.
+#[derive(Clone, Command)]
+#[command(reply = Vec<Step>)]
+struct Hop(Vec<Step>);
+
+/// Replies with the route.
+#[derive(Command)]
+#[command(reply = Vec<Step>)]
+struct Bounce(Vec<Step>);
+
+#[derive(Command)]
+#[command(reply = Vec<Step>)]
+struct Bounced(Outcome<Bounce>);
+
+impl From<Outcome<Bounce>> for Bounced {
+    fn from(outcome: Outcome<Bounce>) -> Self {
+        Self(outcome)
+    }
+}
+
+/// Sets a reminder for each route, and closes the gate.
+#[derive(Command)]
+#[command(reply = ())]
+struct Close(Vec<Vec<Step>>);
+
+#[derive(Command)]
+#[command(reply = u64)]
+struct Arrivals;
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct State {
+    arrivals: u64,
+    closed: bool,
+}
+
+impl EventSourced for Relay {
+    const KIND: &'static str = "relay";
+    type State = State;
+    type Event = Changed;
+    type Commands = (Hop, Bounce, Bounced, Close, Arrivals);
+
+    fn apply(state: &mut State, event: &Changed) {
+        match event {
+            Changed::Arrived => state.arrivals += 1,
+            Changed::Gate { closed } => state.closed = *closed,
+        }
+    }
+
+    fn settings(&self) -> EntitySettings {
+        self.0.clone()
+    }
+}
+
+impl Handle<Hop> for Relay {
+    fn handle(&self, state: &State, hop: Hop, cx: &Context) -> Effect<Self, Vec<Step>> {
+        if state.closed && !matches!(hop.0.first(), Some(Step::Open)) {
+            return Effect::stash(hop);
+        }
+        let Some((step, rest)) = hop.0.split_first() else {
+            return Self::persist(Changed::Arrived).reply_with(Vec::new());
+        };
+        let (rest, name) = (Hop(rest.to_vec()), cx.revision().to_string());
+        let effect = Self::persist(Changed::Gate { closed: false });
+        let effect = match step {
+            Step::To(keys) => {
+                keys.iter().fold(effect, |effect, key| effect.deliver::<Self, _>(key, rest.clone()))
+            }
+            Step::Via(key) => effect.deliver_then::<Self, _, Bounced>(key, Bounce(rest.0)),
+            Step::Reminder => effect.remind_after(name, SECOND, rest),
+            Step::Timer => effect.timer(name, SECOND, rest),
+            Step::Open => effect.unstash(),
+        };
+        effect.reply_with(Vec::new())
+    }
+}
+
+impl Handle<Bounce> for Relay {
+    fn handle(&self, _: &State, bounce: Bounce, _: &Context) -> Effect<Self, Vec<Step>> {
+        Effect::reply(bounce.0)
+    }
+}
+
+impl Handle<Bounced> for Relay {
+    fn handle(&self, state: &State, bounced: Bounced, cx: &Context) -> Effect<Self, Vec<Step>> {
+        Handle::<Hop>::handle(self, state, Hop(bounced.0.reply().unwrap()), cx)
+    }
+}
+
+impl Handle<Close> for Relay {
+    fn handle(&self, _: &State, close: Close, _: &Context) -> Effect<Self, ()> {
+        let mut effect = Self::persist(Changed::Gate { closed: true });
+        for (n, route) in close.0.into_iter().enumerate() {
+            effect = effect.remind_after(format!("{n:03}"), SECOND, Hop(route));
+        }
+        effect.no_reply()
+    }
+}
+
+impl Handle<Arrivals> for Relay {
+    fn handle(&self, state: &State, _: Arrivals, _: &Context) -> Effect<Self, u64> {
+        Effect::reply(state.arrivals)
+    }
+}
+
+/// Returns a step that delivers to each entity, whose keys are the letters of `keys`.
+fn to(keys: &str) -> Step {
+    Step::To(keys.chars().map(String::from).collect())
+}
+
+fn relay(node: &Node, key: &str) -> EntityRef<Relay> {
+    node.entity(key).unwrap()
+}
+
+async fn start(world: &World, settings: EntitySettings) -> Node {
+    world.builder().register(Relay(settings)).start().await.unwrap()
+}
+
+/// Commits the writes that reach a held journal within a second, and holds later ones.
+async fn commit_once(world: &World) {
+    sleep(SECOND).await;
+    world.journal.release();
+    world.journal.hold();
+}
+
+/// Sends each route `times` times at once, and returns how many commands were accepted.
+async fn burst(node: &Node, routes: &[(&str, Vec<Step>)], times: usize) -> u64 {
+    let routes = routes.iter().cycle().take(times * routes.len());
+    let asks = routes.map(|(key, route)| relay(node, key).ask(Hop(route.clone())).into_future());
+    let results = join_all(asks.collect::<Vec<_>>()).await;
+    for error in results.iter().filter_map(|result| result.as_ref().err()) {
+        assert!(error.is_transient() && error.commit_status() == CommitStatus::None, "{error}");
+    }
+    results.iter().filter(|result| result.is_ok()).count() as u64
+}
+
+/// Lets background work finish, checks that none is left, and returns the number of arrivals.
+async fn arrivals(node: &Node, keys: &str) -> u64 {
+    sleep(30 * SECOND).await;
+    let mut total = 0;
+    for key in keys.chars().map(String::from) {
+        let left = relay(node, &key).pending_work().await.unwrap();
+        assert_eq!((left.deliveries.len(), left.reminders.len(), left.dead), (0, 0, 0), "{key}");
+        total += relay(node, &key).ask(Arrivals).await.unwrap();
+    }
+    total
+}
+
+/// Cause: a delivery waited for capacity in its receiver's outbox. Consequence: two entities that
+/// deliver to each other filled their outboxes and stopped permanently. Fix: only callers' commands
+/// are subject to the limit.
+#[tokio::test(start_paused = true)]
+async fn deliveries_between_two_entities_complete_after_a_burst() {
+    let node = start(&World::new(), EntitySettings::default()).await;
+    let routes = [("a", vec![to("b"), to("a")]), ("b", vec![to("a"), to("b")])];
+    let accepted = burst(&node, &routes, 1600).await;
+    assert!((2000..3200).contains(&accepted), "{accepted} commands were accepted");
+    assert_eq!(arrivals(&node, "ab").await, accepted);
+    assert_eq!(burst(&node, &routes, 1).await, 2, "the backpressure has ended");
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_cycle_completes_with_the_smallest_limits() {
+    let via = || Step::Via("b".into());
+    let cycles = [
+        (vec![to("a"), to("a"), to("a")], 1),
+        (vec![to("b"), to("c"), to("a"), to("b"), to("c"), to("a")], 1),
+        (vec![to("b"), to("abc"), to("abc")], 9),
+        (vec![via(), to("ab"), via(), to("aa")], 4),
+        (vec![to("b"), to("aaa"), Step::Reminder, to("bb")], 6),
+        (vec![to("b"), to("aaa"), Step::Timer, to("bb")], 6),
+    ];
+    let settings = EntitySettings::default().outbox(1).mailbox(1).stash(0).max_in_flight(1);
+    let settings = settings.senders(1).reminders(1).timers(1).active_limit(1).delivery_attempts(1);
+    for (n, (route, each)) in cycles.into_iter().enumerate() {
+        let builder = World::new().builder().max_pending_commands(3).max_concurrent_recoveries(1);
+        let node = builder.register(Relay(settings.clone())).start().await.unwrap();
+        let routes = ["a", "b", "c"].map(|key| (key, route.clone()));
+        let accepted = burst(&node, &routes, 2).await;
+        assert_eq!(accepted, 3, "cycle {n}");
+        assert_eq!(arrivals(&node, "abc").await, accepted * each, "cycle {n}");
+        finish(node).await;
+    }
+}
+
+/// Stores what a deadlock left behind: full outboxes whose first deliveries each need the other's.
+#[tokio::test(start_paused = true)]
+async fn stored_full_outboxes_drain_after_a_restart() {
+    let (world, settings) = (World::new(), EntitySettings::default().outbox(5).snapshot_every(3));
+    let node = start(&world, settings.clone()).await;
+    world.journal.hold();
+    relay(&node, "a").tell(Hop(vec![to("bbbbb"), to("a")])).unwrap();
+    relay(&node, "b").tell(Hop(vec![to("aaaaa"), to("b")])).unwrap();
+    // The entries in the wakeup index come first. The commands commit once the node is gone.
+    commit_once(&world).await;
+    sleep(SECOND).await;
+    assert_eq!(world.journal.held(), 2);
+    node.kill().await;
+    world.journal.release();
+
+    let node = start(&world, settings).await;
+    assert_eq!(arrivals(&node, "ab").await, 10);
+    finish(node).await;
+}
+
+/// Cause: stashed deliveries counted against the limits of the mailbox and the node. Consequence:
+/// the command that would have unstashed them was never admitted. Fix: they count against neither.
+#[tokio::test(start_paused = true)]
+async fn stashed_deliveries_do_not_keep_out_the_command_that_releases_them() {
+    for opener in [("z", vec![Step::Open]), ("y", vec![to("z"), Step::Open])] {
+        let settings = EntitySettings::default().mailbox(2).delivery_attempts(1);
+        let builder = World::new().builder().max_pending_commands(1);
+        let node = builder.register(Relay(settings)).start().await.unwrap();
+        relay(&node, "z").ask(Close(Vec::new())).await.unwrap();
+        for key in ["a", "b", "c", "d"] {
+            relay(&node, key).ask(Hop(vec![to("z")])).await.unwrap();
+        }
+        sleep(60 * SECOND).await;
+        assert_eq!(burst(&node, &[opener], 1).await, 1);
+        assert_eq!(arrivals(&node, "abcdyz").await, 4);
+        finish(node).await;
+    }
+}
+
+/// Cause: an entity handled at most 16 reminders at once, including stashed ones. Consequence: the
+/// reminder that would have unstashed them never fired. Fix: every reminder fires when it is due.
+#[tokio::test(start_paused = true)]
+async fn stashed_reminders_do_not_hold_up_the_one_that_releases_them() {
+    let node = start(&World::new(), EntitySettings::default()).await;
+    let routes = [vec![Vec::new(); 20], vec![vec![Step::Open]]].concat();
+    relay(&node, "a").ask(Close(routes)).await.unwrap();
+    assert_eq!(arrivals(&node, "a").await, 20);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_do_not_pile_up_at_a_blocked_receiver() {
+    let world = World::new();
+    let node = start(&world, EntitySettings::default().mailbox(2).max_in_flight(1)).await;
+    world.journal.hold();
+    relay(&node, "a").tell(Hop(vec![to("z")])).unwrap();
+    // Commit the sender's entry in the wakeup index, and then its command.
+    commit_once(&world).await;
+    commit_once(&world).await;
+    sleep(300 * SECOND).await;
+    assert_eq!(node.command_stats().open(), 3, "two attempts within the limit, and one above it");
+    world.journal.release();
+    assert_eq!(arrivals(&node, "az").await, 1);
+    finish(node).await;
+}
+
+/// Sends commands one at a time along a route that ends at the closed entity `z`. Checks that they
+/// are rejected before `limit` is reached and for as long as it stays closed, and that all accepted
+/// ones arrive once it opens.
+async fn backpressure_reaches_caller(node: &Node, first: &str, route: Vec<Step>, limit: u64) {
+    relay(node, "z").ask(Close(Vec::new())).await.unwrap();
+    let (routes, mut accepted) = ([(first, route)], 0);
+    while burst(node, &routes, 1).await == 1 {
+        accepted += 1;
+        assert!(accepted < limit, "the backlog grows without bound");
+        sleep(SECOND / 100).await;
+    }
+    sleep(20 * SECOND).await;
+    let error = relay(node, first).ask(Hop(routes[0].1.clone())).await.unwrap_err();
+    assert!(matches!(error, AskError::Busy { .. }), "{error}");
+    assert!(relay(node, first).pending_work().await.unwrap().deliveries.is_empty());
+    assert_eq!(
+        burst(node, &[(first, vec![to("y")])], 1).await,
+        1,
+        "other receivers are unaffected"
+    );
+    relay(node, "z").ask(Hop(vec![Step::Open])).await.unwrap();
+    assert_eq!(arrivals(node, "z").await, accepted);
+    assert_eq!(burst(node, &routes, 1).await, 1, "the backpressure has ended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn overflowing_outbox_rejects_callers_further_up_the_chain() {
+    let node = start(&World::new(), EntitySettings::default().outbox(4)).await;
+    backpressure_reaches_caller(&node, "a", vec![to("b"), to("c"), to("z")], 12).await;
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn overflowing_outbox_rejects_callers_on_another_node() {
+    let (group, wires) = (Group::new(), Wires::new());
+    let views: Vec<Arc<View>> = (1..=2).map(|n| View::new(&group, n)).collect();
+    let mut nodes = Vec::new();
+    for view in &views {
+        let voters = |_: ShardId| (1..=2).map(|n| Member::new(n, 1)).collect();
+        let builder = view.builder().replicas(wires.end(view.me), voters);
+        let relay = Relay(EntitySettings::default().outbox(4));
+        nodes.push(builder.register(relay).start().await.unwrap());
+    }
+    // The second node runs `b` and the other entities of its shard, and the first runs the rest.
+    let shard_of = |key: &str| relay(&nodes[0], key).id().shard(SHARDS);
+    let first = ["a", "c", "d", "e", "f"].into_iter().find(|key| shard_of(key) != shard_of("b"));
+    group.elect(Some(&views[0]), &[&views[0], &views[1]]);
+    sleep(SECOND).await;
+    group.move_shard(shard_of("b"), &views[1], &[&views[0], &views[1]]);
+    sleep(SECOND).await;
+    assert_ne!(relay(&nodes[0], first.unwrap()).owner(), relay(&nodes[0], "b").owner());
+    backpressure_reaches_caller(&nodes[0], first.unwrap(), vec![to("b"), to("z")], 70).await;
+    for node in nodes {
+        finish(node).await;
+    }
+}
