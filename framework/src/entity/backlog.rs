@@ -45,6 +45,8 @@ impl Table {
 pub(crate) struct BacklogGuard {
     backlogs: Arc<Backlogs>,
     source: EntityId,
+    /// Whether the source itself holds the guard.
+    is_own: bool,
 }
 
 impl Backlogs {
@@ -74,7 +76,7 @@ impl Backlogs {
         let mut table = self.lock();
         table.overflowing.insert(entity.clone());
         self.any.store(true, Relaxed);
-        BacklogGuard { backlogs: self.clone(), source: entity.clone() }
+        BacklogGuard { backlogs: self.clone(), source: entity.clone(), is_own: true }
     }
 
     /// Records that `sender` feeds the backlog of `receiver`, if that still has one.
@@ -98,14 +100,16 @@ impl Backlogs {
         }
         table.feeding.insert(receiver.clone(), source.clone());
         self.any.store(true, Relaxed);
-        Some(BacklogGuard { backlogs: self.clone(), source: source.clone() })
+        Some(BacklogGuard { backlogs: self.clone(), source: source.clone(), is_own: false })
     }
 }
 
 impl Drop for BacklogGuard {
     fn drop(&mut self) {
         let mut table = self.backlogs.lock();
-        table.overflowing.remove(&self.source);
+        if self.is_own {
+            table.overflowing.remove(&self.source);
+        }
         table.feeding.retain(|_, source| *source != self.source);
         let any = !table.overflowing.is_empty() || !table.feeding.is_empty();
         self.backlogs.any.store(any, Relaxed);

@@ -2,8 +2,8 @@
 //!
 //! A thread records what it is about to run in a slot, without reading a clock. A worker outside
 //! the runtime samples the slots and warns if one does not change, so the warning appears while the
-//! code is still stuck, even if every runtime thread is. In a simulation the worker is a task on the
-//! only thread, and never finds a slot in use.
+//! code is still stuck, even if every runtime thread is. In a simulation the worker is a task on
+//! the only thread, and never finds a slot in use.
 
 use std::{
     collections::BTreeMap,
@@ -125,7 +125,8 @@ impl Watchdog {
             }
             is_free
         });
-        // The slot's lock orders this after the worker's store, unless the worker sees the activity.
+        // The slot's lock orders this after the worker's store, unless the worker sees the
+        // activity.
         if self.parked.load(Relaxed) && self.parked.swap(false, Relaxed) {
             self.unpark.notify_one();
         }

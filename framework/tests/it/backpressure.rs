@@ -302,7 +302,8 @@ async fn backpressure_reaches_caller(node: &Node, first: &str, route: Vec<Step>,
         assert!(accepted < limit, "the backlog grows without bound");
         sleep(SECOND / 100).await;
     }
-    sleep(20 * SECOND).await;
+    // This is longer than the idle timeout.
+    sleep(130 * SECOND).await;
     let error = relay(node, first).ask(Hop(routes[0].1.clone())).await.unwrap_err();
     assert!(matches!(error, AskError::Busy { .. }), "{error}");
     assert!(relay(node, first).pending_work().await.unwrap().deliveries.is_empty());

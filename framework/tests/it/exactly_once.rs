@@ -202,8 +202,8 @@ impl Clock for SetClock {
     }
 }
 
-/// Cause: a request id was forgotten as soon as `dedup_count` newer ones had arrived. Consequence: a
-/// duplicate that was delayed by a few seconds took effect again. Fix: ids are also kept for a
+/// Cause: a request id was forgotten as soon as `dedup_count` newer ones had arrived. Consequence:
+/// a duplicate that was delayed by a few seconds took effect again. Fix: ids are also kept for a
 /// minimum age, and new ones are rejected if there are too many.
 #[tokio::test(start_paused = true)]
 async fn request_is_remembered_for_minimum_age_however_many_follow() {

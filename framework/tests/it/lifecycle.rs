@@ -812,7 +812,8 @@ async fn stashed_commands_cannot_fill_the_mailbox() {
 }
 
 /// Cause: a timer's command was offered once and dropped if the mailbox was full. Consequence: an
-/// entity that re-arms its timer when it fires stalled after a burst. Fix: the limit does not apply.
+/// entity that re-arms its timer when it fires stalled after a burst. Fix: the limit does not
+/// apply.
 #[tokio::test(start_paused = true)]
 async fn timer_is_not_lost_when_mailbox_is_full() {
     let world = World::new();

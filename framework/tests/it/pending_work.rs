@@ -596,8 +596,8 @@ async fn many_undeliverable_commands_do_not_block_others() {
 }
 
 /// Cause: a delivery from a sender beyond the receiver's sender limit waited for capacity.
-/// Consequence: acknowledged deliveries stalled for two hours. Fix: the receiver tracks more senders
-/// until it can evict some.
+/// Consequence: acknowledged deliveries stalled for two hours. Fix: the receiver tracks more
+/// senders until it can evict some.
 #[tokio::test(start_paused = true)]
 async fn deliveries_beyond_sender_limit_are_executed() {
     let (world, wall) = (World::new(), WallClock::new());

@@ -67,8 +67,9 @@ async fn snapshots_are_taken_after_commit_and_used_for_recovery() {
     finish(node).await;
 }
 
-/// Cause: snapshots were taken only after writes. Consequence: an entity that was only read replayed
-/// all of its events at every start. Fix: a snapshot that is due is taken after the replay.
+/// Cause: snapshots were taken only after writes. Consequence: an entity that was only read
+/// replayed all of its events at every start. Fix: a snapshot that is due is taken after the
+/// replay.
 #[tokio::test(start_paused = true)]
 async fn snapshot_is_taken_after_long_replay() {
     let world = World::new();

@@ -86,8 +86,13 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Returns whether the entity's outbox exceeds its limit.
+    pub(crate) fn is_overflowing(&self) -> bool {
+        self.backlog.overflow.is_some()
+    }
+
     /// Records and reports the limits that accepted work has exceeded.
-    pub(super) fn note_overflow(&mut self, rules: &Rules, now: Timestamp) {
+    pub(crate) fn note_overflow(&mut self, rules: &Rules, now: Timestamp) {
         let (entity, pending) = (&self.context.entity, self.meta.pending_deliveries());
         if pending <= rules.settings.outbox {
             self.backlog.overflow = None;
@@ -101,7 +106,7 @@ impl StateMachine {
         let senders = self.meta.inbox().map_or(0, |inbox| inbox.len());
         if senders > rules.settings.senders && rules.warnings.senders.allows(now) {
             tracing::warn!(%entity, senders, "the entity tracks more senders than its `senders` \
-                setting, because they were active in the last two hours; its snapshots are growing");
+                setting, because they were active in the last two hours");
         }
     }
 }

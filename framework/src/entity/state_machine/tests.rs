@@ -321,9 +321,7 @@ fn oversized_delivery_reply_is_not_stored() {
     let (Decision::Submit(draft), _) = harness.command(Add(1), options(1)) else {
         panic!("expected a batch")
     };
-    let judge = |harness: &Harness, number| {
-        harness.core.meta.classify(&origin(number), Timestamp(7), &harness.rules.settings)
-    };
+    let judge = |harness: &Harness, number| harness.core.meta.classify(&origin(number));
     assert!(matches!(judge(&harness, 1), DedupResult::Repeat(Some(_))));
     harness.rules.limits.max_payload_bytes = draft.events[1].payload.len() - 1;
     let (Decision::Submit(draft), mut reply) = harness.command(Add(1), options(2)) else {

@@ -4,8 +4,8 @@
 //! bound the table, the senders that have been quiet longest are evicted when there are too many. A
 //! delivery from an unknown sender may then be new, or a duplicate from an evicted sender. Delivery
 //! numbers increase with time for all senders alike, so a delivery created after everything that
-//! was evicted is new. If no sender can be evicted yet, the table grows, because a delivery must not
-//! wait for capacity.
+//! was evicted is new. If no sender can be evicted yet, the table grows, because a delivery must
+//! not wait for capacity.
 
 use std::collections::{BTreeMap, BTreeSet};
 

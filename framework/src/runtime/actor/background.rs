@@ -255,8 +255,10 @@ impl Incarnation {
 
     /// Starts background work after recovery, when all of the state is committed.
     pub(super) fn resume_background_work(&mut self) {
-        let given = self.core.as_ref().map(|core| core.meta().assigned_numbers());
-        self.start_due_work(given.unwrap_or_default());
+        let (Some(core), kind) = (&mut self.core, &self.mailbox.kind) else { return };
+        core.note_overflow(&kind.rules, kind.shared.env.clock.now());
+        let given = core.meta().assigned_numbers();
+        self.start_due_work(given);
     }
 
     /// Handles a wakeup, which means that work is due or that this node has taken over the shard.

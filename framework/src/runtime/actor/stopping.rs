@@ -99,9 +99,11 @@ impl Incarnation {
             self.mailbox.reject(stashed, AskError::Expired { entity: self.mailbox.id.clone() });
         }
         // Work that has been failing for some time can wait in the wakeup index instead. One
-        // unavailable receiver must not keep all of its senders in memory.
-        let is_idle =
-            self.is_idle() || self.is_idle_except_background() && self.is_only_backing_off();
+        // unavailable receiver must not keep all of its senders in memory. A sender whose outbox
+        // overflows stays, because callers are rejected only while it is in memory.
+        let overflows = self.core.as_ref().is_some_and(|core| core.is_overflowing());
+        let can_wait = !overflows && self.is_only_backing_off();
+        let is_idle = self.is_idle() || self.is_idle_except_background() && can_wait;
         let may_leave = self.is_owner() && is_idle && !self.mailbox.kind.settings().remember;
         if !may_leave || self.mailbox.is_busy() {
             return;
