@@ -235,7 +235,9 @@ impl Incarnation {
 
     /// Saves the snapshot that became due among the events that recovery replayed.
     pub(super) fn save_snapshot_after_replay(&mut self) {
-        if let Some(core) = &mut self.core {
+        // A node without background work only observes, and must not change the stores.
+        let is_quiet = self.mailbox.kind.shared.wakeups.get().is_none();
+        if let Some(core) = self.core.as_mut().filter(|_| !is_quiet) {
             let (kind, watched) = (&self.mailbox.kind, self.mailbox.watched(Activity::Snapshot));
             core.take_snapshot_after_replay(&kind.rules, kind.shared.env.clock.now());
             drop(watched);
