@@ -29,7 +29,7 @@ enum Changed {
 }
 
 /// One step of a route.
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 enum Step {
     /// Delivers the rest of the route to each of these entities.
     To(Vec<String>),
