@@ -108,7 +108,7 @@ impl Handle<Hop> for Relay {
                 keys.iter().fold(effect, |effect, key| effect.deliver::<Self, _>(key, rest.clone()))
             }
             Step::Via(key) => effect.deliver_then::<Self, _, Bounced>(key, Bounce(rest.0)),
-            Step::Reminder => effect.remind_after(name, SECOND, rest),
+            Step::Reminder => effect.remind_after(name, Duration::ZERO, rest),
             Step::Timer => effect.timer(name, SECOND, rest),
             Step::Open => effect.unstash(),
         };
@@ -132,7 +132,7 @@ impl Handle<Close> for Relay {
     fn handle(&self, _: &State, close: Close, _: &Context) -> Effect<Self, ()> {
         let mut effect = Self::persist(Changed::Gate { closed: true });
         for (n, route) in close.0.into_iter().enumerate() {
-            effect = effect.remind_after(format!("{n:03}"), SECOND, Hop(route));
+            effect = effect.remind_after(format!("{n:03}"), Duration::ZERO, Hop(route));
         }
         effect.no_reply()
     }
