@@ -4,7 +4,7 @@ use std::{
     future::poll_fn,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
     task::Poll,
     time::Duration,
@@ -26,6 +26,7 @@ use crate::{
     cluster::{HandoffHooks, model::load::Load},
     codec::catalog::Catalog,
     entity::{
+        backlog::Backlogs,
         context::Kinds,
         envelope::RemoteReply,
         erased_effect::{Completion, Options},
@@ -33,7 +34,7 @@ use crate::{
         pending_work::PendingWork,
         txn::RawStep,
     },
-    runtime::{clock_watch::ClockWatch, command_counters::CommandCounters},
+    runtime::{clock_watch::ClockWatch, command_counters::CommandCounters, watchdog::Watchdog},
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
         router::{Host, InboundCommand, Router},
@@ -244,6 +245,12 @@ pub(crate) struct NodeContext {
     /// The maximum number of pending commands on the node.
     pub(crate) max_open: u64,
     pub(crate) counters: CommandCounters,
+    /// The number of pending commands that are accepted work, and do not count against `max_open`.
+    pub(crate) accepted_work: AtomicU64,
+    pub(crate) backlogs: Arc<Backlogs>,
+    /// The number of completed deliveries to other nodes.
+    pub(crate) remote_deliveries: AtomicU64,
+    pub(crate) watchdog: Arc<Watchdog>,
     /// The load on each shard.
     pub(crate) load: Arc<Load>,
     /// The origin for millisecond timestamps, which keeps them small.
@@ -298,6 +305,10 @@ impl NodeContext {
             permits: Arc::new(Semaphore::new(recoveries.clamp(1, Semaphore::MAX_PERMITS))),
             max_open,
             counters: CommandCounters::default(),
+            accepted_work: AtomicU64::new(0),
+            backlogs: Arc::default(),
+            remote_deliveries: AtomicU64::new(0),
+            watchdog: Watchdog::new(),
             start: Instant::now(),
             clock_watch,
             shards: OnceLock::new(),

@@ -6,3 +6,4 @@ pub(crate) mod coverage;
 #[doc(hidden)]
 pub mod planted;
 pub(crate) mod task;
+pub(crate) mod throttle;

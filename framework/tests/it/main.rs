@@ -1,6 +1,7 @@
 //! All integration tests in one binary, so that it is built once and the tests of all files run in
 //! parallel.
 
+mod backpressure;
 mod clients;
 mod clock_steps;
 mod cluster_balance;
@@ -43,3 +44,4 @@ mod suspend;
 mod tls_provider;
 mod transactions;
 mod undecodable;
+mod watchdog;

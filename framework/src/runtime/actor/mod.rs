@@ -17,6 +17,7 @@ mod permit;
 mod persisting;
 mod post_commit;
 mod realign;
+mod remote_backlog;
 mod replay;
 mod replica_state;
 mod running;
@@ -215,6 +216,7 @@ impl Incarnation {
                 self.enter_shard();
                 if self.is_owner() {
                     self.resume_background_work();
+                    self.save_snapshot_after_replay();
                 }
                 Ok(())
             }

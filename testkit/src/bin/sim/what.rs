@@ -26,6 +26,7 @@ pub(crate) enum Bug {
     Scrub(scrub::Planted),
     Journal(cluster::Planted),
     Cluster(nodes::Planted),
+    ClusterDefect(nodes::Defect),
 }
 
 impl What {
@@ -54,6 +55,9 @@ impl What {
             (What::Journal, Some(Bug::Journal(bug))) => cluster::run(seed, Some(bug), trace),
             (What::Journal, _) => cluster::run(seed, None, trace),
             (What::Cluster, Some(Bug::Cluster(bug))) => nodes::run(seed, Some(bug), trace),
+            (What::Cluster, Some(Bug::ClusterDefect(bug))) => {
+                nodes::run_with_defect(seed, bug, trace)
+            }
             (What::Cluster, _) => nodes::run(seed, None, trace),
             (What::App, _) => sim::app::run(seed, trace),
         }
@@ -69,7 +73,10 @@ impl What {
                 bugs.chain(in_scrub.copied().map(Bug::Scrub)).collect()
             }
             What::Journal => cluster::Planted::ALL.map(Bug::Journal).to_vec(),
-            What::Cluster => nodes::Planted::ALL.map(Bug::Cluster).to_vec(),
+            What::Cluster => {
+                let defects = nodes::Defect::ALL.iter().copied().map(Bug::ClusterDefect);
+                nodes::Planted::ALL.into_iter().map(Bug::Cluster).chain(defects).collect()
+            }
             // This scenario's bugs are planted in the application; see `testkit/tests/it/sim`.
             What::App => Vec::new(),
         }
@@ -84,6 +91,7 @@ impl Bug {
             Bug::Scrub(bug) => bug.name(),
             Bug::Journal(bug) => bug.name(),
             Bug::Cluster(bug) => bug.name(),
+            Bug::ClusterDefect(bug) => bug.name(),
         }
     }
 
@@ -93,6 +101,7 @@ impl Bug {
             Bug::Scrub(_) => cfg!(feature = "planted"),
             Bug::Journal(bug) => bug.available(),
             Bug::Cluster(bug) => bug.available(),
+            Bug::ClusterDefect(_) => cfg!(feature = "planted"),
         }
     }
 }
