@@ -383,16 +383,20 @@ impl NodeContext {
         until(&self.closed, || self.closed_error().map(drop)).await;
     }
 
-    /// Handles a permanent failure, usually of the journal: stops accepting commands and notifies
-    /// the root actor.
+    /// Handles a permanent journal failure.
     pub(crate) fn fail(&self, cause: &str) {
+        self.stop("the journal stopped permanently", cause);
+    }
+
+    /// Stops accepting commands because of a permanent `problem`, and notifies the root actor.
+    pub(crate) fn stop(&self, problem: &str, cause: &str) {
         if self.status.closing.get().is_some() {
             // A journal that closes during shutdown has not failed, but no shard can be owned
             // without it.
             return self.release_shards();
         }
         if self.status.failed.set(cause.into()).is_ok() {
-            tracing::error!(cause, "stopping the node after a permanent failure");
+            tracing::error!(cause, "{problem}; stopping the node");
             self.closed.notify_waiters();
             self.failing.notify_one();
         }

@@ -180,7 +180,7 @@ impl Recorder {
         let task = AbortOnDrop::new(&tokio::spawn(async move {
             let done = self.complete().await;
             if let Err(Err(error)) = sender.send(done) {
-                self.shared.fail(&error.to_string());
+                self.shared.stop("the recorded shapes conflict with this release", &error.to_string());
             }
         }));
         match timeout(PEER_TIMEOUT, receiver).await {
