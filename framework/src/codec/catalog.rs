@@ -158,6 +158,19 @@ impl Catalog {
         states.collect()
     }
 
+    /// Returns the recorded events of the declared kinds whose names the release does not know.
+    pub(crate) fn unknown_events<'a>(&'a self, declared: &'a [Declared]) -> Vec<&'a Key> {
+        let is_unknown = |key: &&Key| {
+            let Subject::Event { name, .. } = &key.subject else { return false };
+            let mut own = declared.iter().filter(|it| it.key.kind == key.kind).peekable();
+            own.peek().is_some()
+                && !own.any(
+                    |it| matches!(&it.key.subject, Subject::Event { name: own, .. } if own == name),
+                )
+        };
+        self.0.keys().filter(is_unknown).collect()
+    }
+
     pub(crate) fn judge(&self, declared: &Declared) -> Verdict {
         let history = self.history(&declared.key);
         let Some(newest) = history.last() else { return Verdict::Compatible };

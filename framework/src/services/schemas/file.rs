@@ -59,6 +59,19 @@ pub enum SchemaFileError {
         /// The entity kind.
         kind: String,
     },
+    /// The file has an event that was renamed, or removed without being retired.
+    #[error(
+        "{} has {subject}, which no longer exists, so entities with that event would be \
+         quarantined; keep its name with `#[event(name = ..)]`, retire it, or delete its line if it \
+         was never stored",
+        path.display()
+    )]
+    MissingEvent {
+        /// The file.
+        path: PathBuf,
+        /// The event.
+        subject: String,
+    },
     /// The file lacks a shape, and may not be updated.
     #[error(
         "{} lacks the current shape of {subject}; run this test outside CI and commit the file",
@@ -131,6 +144,9 @@ impl SchemaFile {
         let is_registered = |kind: &str| self.shapes.iter().any(|shape| shape.key.kind == kind);
         if let Some(entry) = catalog.entries().find(|entry| !is_registered(&entry.key.kind)) {
             return Err(SchemaFileError::MissingKind { path, kind: entry.key.kind.clone() });
+        }
+        if let Some(key) = catalog.unknown_events(&self.shapes).first() {
+            return Err(SchemaFileError::MissingEvent { path, subject: key.to_string() });
         }
         let (mut changed, mut conflicts) = (Vec::new(), Vec::new());
         for shape in &self.shapes {

@@ -180,7 +180,8 @@ impl Recorder {
         let task = AbortOnDrop::new(&tokio::spawn(async move {
             let done = self.complete().await;
             if let Err(Err(error)) = sender.send(done) {
-                self.shared.stop("the recorded shapes conflict with this release", &error.to_string());
+                self.shared
+                    .stop("the recorded shapes conflict with this release", &error.to_string());
             }
         }));
         match timeout(PEER_TIMEOUT, receiver).await {
@@ -191,6 +192,12 @@ impl Recorder {
 
     async fn complete(&mut self) -> Result<(), NodeError> {
         self.report_unregistered_kinds().await;
+        self.record_with_retries().await?;
+        self.report_unknown_events().await;
+        Ok(())
+    }
+
+    async fn record_with_retries(&mut self) -> Result<(), NodeError> {
         let mut pause = RETRY_MIN;
         loop {
             match self.record(true).await {
@@ -244,6 +251,20 @@ impl Recorder {
         match moved {
             Some(shape) => Err(NodeError::ShapesRaced { kind: shape.key.kind.clone() }),
             None => Ok(entries),
+        }
+    }
+
+    /// Warns about stored events that this release cannot decode. That is no reason to refuse the
+    /// start, because it is expected after a rollback, and affects only some entities.
+    async fn report_unknown_events(&self) {
+        for key in self.expected.unknown_events(&self.release.shapes) {
+            if usage::is_stored(&self.shared, key).await {
+                tracing::warn!(
+                    subject = %key,
+                    "this release does not know an event that may be stored, and will quarantine \
+                     the entities that have it; keep a renamed event's `name`, or retire the event"
+                );
+            }
         }
     }
 

@@ -210,3 +210,15 @@ async fn stored_entities_of_an_unregistered_kind_are_reported_at_every_start() {
         assert_mentions(&log.take(), &["not registered", r#"kind="ancient""#]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn stored_event_that_the_release_does_not_know_is_reported() {
+    let (log, _guard) = Log::capture();
+    let world = World::new();
+    run!(world, wide::Show).unwrap();
+    run!(world, moved::Show).unwrap();
+    assert_eq!(log.take(), "", "no event is stored");
+    run!(world, wide::Write).unwrap();
+    run!(world, moved::Show).unwrap_err();
+    assert_mentions(&log.take(), &["does not know an event", r#"event "Paid" version 1"#]);
+}

@@ -10,6 +10,8 @@ release!(narrow, Paid = Paid { cents: 1 }; #[derive(Event, Debug)] pub struct Pa
 release!(wide, Paid = Paid { cents: 1 }; #[derive(Event, Debug)] pub struct Paid { cents: u64 });
 release!(signed, Paid = Paid { cents: 1 }; #[derive(Event, Debug)] pub struct Paid { cents: i64 });
 
+release!(renamed, Settled = Settled; #[derive(Event, Debug)] pub struct Settled;);
+
 #[test]
 fn file_follows_compatible_changes_and_rejects_others() {
     let dir = tempfile::tempdir().unwrap();
@@ -26,6 +28,8 @@ fn file_follows_compatible_changes_and_rejects_others() {
     let error = file(true).register(&signed::App).check().unwrap_err();
     assert_mentions(&error.to_string(), &[r#"event "Paid""#, "u64 became i64"]);
     assert_mentions(&file(true).check().unwrap_err().to_string(), &[r#"kind "app""#]);
+    let error = file(true).register(&renamed::App).check().unwrap_err();
+    assert_mentions(&error.to_string(), &[r#"event "Paid""#, "no longer exists"]);
     assert_eq!(fs::read_to_string(&path).unwrap(), written);
 
     // As saved by an editor on Windows.
