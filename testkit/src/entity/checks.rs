@@ -187,8 +187,7 @@ pub(super) fn replayed(
 ) -> Result<(), String> {
     const ADVICE: &str = "`apply` must depend only on its two arguments: no clock, random \
                           numbers, statics or data left behind by a handler. Everything it needs \
-                          must be stored in the event (a field that the encoding drops is not \
-                          stored).";
+                          must be stored in the event.";
     let replayed = replayed.map_err(|error| {
         format!("the entity cannot be recovered from its events: {error}.\n{ADVICE}")
     })?;

@@ -157,9 +157,10 @@ entity!(
 );
 
 #[test]
-fn event_must_not_lose_a_field() {
-    let message = failure(|| drop(EntityTestKit::new(Lossy::default()).run(Add { by: 2 })));
-    assert_contains_all(&message, &["`.total`: in memory 102, replayed 100", "the encoding drops"]);
+fn lossy_event_is_applied_as_it_is_stored() {
+    let mut kit = EntityTestKit::new(Lossy::default());
+    kit.run(Add { by: 2 });
+    assert_eq!(kit.state().total, 100);
 }
 
 /// A hand-written event whose decoder ignores the encoded value.
@@ -203,13 +204,10 @@ fn event_must_decode_to_itself() {
         &message,
         &["event 2 (\"Forgetful\" version 1) does not decode to itself", "\"02\"", "\"01\""],
     );
-    let message = failure(|| drop(EntityTestKit::new(HandMade::default()).run(Add { by: 9 })));
-    assert_contains_all(
-        &message,
-        &["decodes to 0 event(s)", "The newest version must decode to itself"],
-    );
-    // An event that cannot be decoded at all is not written.
+    // An event that decodes to other events, or not at all, is not written.
     let mut kit = EntityTestKit::new(HandMade::default());
+    let rejected = kit.run(Add { by: 9 }).error().to_string();
+    assert!(rejected.contains("read back as other events"), "{rejected}");
     let rejected = kit.run(Add { by: 8 }).error().to_string();
     assert!(rejected.contains("cannot be decoded"), "{rejected}");
 }

@@ -574,11 +574,13 @@ struct Number;
 #[command(reply = Receipt)]
 struct Buy;
 
-#[derive(Serialize, Deserialize)]
-struct Receipt {
-    number: u64,
-    #[serde(flatten)]
-    more: BTreeMap<String, u64>,
+#[derive(Deserialize)]
+struct Receipt;
+
+impl Serialize for Receipt {
+    fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+        Err(serde::ser::Error::custom("out of paper"))
+    }
 }
 
 /// The next number, shared by all counters.
@@ -606,8 +608,7 @@ impl Handle<Number> for Counter {
 
 impl Handle<Buy> for Counter {
     fn handle(&self, _: &u64, _: Buy, _: &Context) -> Effect<Self, Receipt> {
-        Self::persist(Numbered { number: 1 })
-            .reply(|number| Receipt { number: *number, more: BTreeMap::new() })
+        Self::persist(Numbered { number: 1 }).reply(|_| Receipt)
     }
 }
 
