@@ -37,7 +37,7 @@ fn warn(attrs: &[Attribute], name_key: &str) -> TokenStream {
             "rename" | "alias" if has(name_key) => return None,
             "rename" | "alias" => format!("the equivalent is `#[event({name_key} = \"...\")]`"),
             "default" if has("since") => return None,
-            "default" => format!("the equivalent is `#[event(since = n, default = ...)]`"),
+            "default" => "the equivalent is `#[event(since = n, default = ...)]`".to_owned(),
             "skip"
             | "skip_serializing"
             | "skip_deserializing"
@@ -45,10 +45,11 @@ fn warn(attrs: &[Attribute], name_key: &str) -> TokenStream {
             | "flatten"
             | "with"
             | "serialize_with"
-            | "deserialize_with" => format!(
+            | "deserialize_with" => {
                 "`#[event]` has no equivalent, because every field is stored with the encoding of \
                  its type; use a newtype or `duractor::Json<T>` for another encoding"
-            ),
+                    .to_owned()
+            }
             _ => return None,
         };
         let note = format!(

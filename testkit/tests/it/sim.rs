@@ -1,7 +1,7 @@
 //! Tests of application simulation: correct applications pass, and mistakes are detected.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
