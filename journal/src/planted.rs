@@ -36,8 +36,6 @@ pub enum Planted {
     HalfCheckpoint,
     /// Entries released for purging are treated as deleted when their segment is sealed.
     PurgeRetained,
-    /// A discarded tail of the log is assumed never to have been acknowledged.
-    TailForgotten,
 }
 
 thread_local! {
@@ -51,6 +49,27 @@ pub fn plant(bug: Option<Planted>) {
 
 pub(crate) fn is(bug: Planted) -> bool {
     PLANTED.get() == Some(bug)
+}
+
+/// A further deliberate bug. [`Planted`] is exhaustive, so new bugs are added here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Defect {
+    /// A discarded tail of the log is assumed never to have been acknowledged.
+    TailForgotten,
+}
+
+thread_local! {
+    static DEFECT: Cell<Option<Defect>> = const { Cell::new(None) };
+}
+
+/// Plants a defect on this thread, or removes it if `defect` is `None`.
+pub fn plant_defect(defect: Option<Defect>) {
+    DEFECT.set(defect);
+}
+
+pub(crate) fn has(defect: Defect) -> bool {
+    DEFECT.get() == Some(defect)
 }
 
 /// A deliberate bug in the scrub.

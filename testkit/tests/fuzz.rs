@@ -8,7 +8,7 @@ use std::{
 
 use duractor_testkit::{
     Rng,
-    fuzz::{TARGETS, Target},
+    fuzz::{Target, targets},
 };
 use peak_alloc::PeakAlloc;
 
@@ -101,7 +101,7 @@ fn mutate(rng: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
 /// This is a single test because allocations are counted across all threads.
 #[test]
 fn no_input_panics_or_overallocates() {
-    for (target, seed) in TARGETS.iter().zip(1..) {
+    for (target, seed) in targets().collect::<Vec<_>>().iter().zip(1..) {
         let corpus = corpus(target);
         assert!(!corpus.is_empty(), "{} has no corpus", target.name);
         corpus.iter().for_each(|bytes| read(target, bytes));

@@ -104,7 +104,7 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
                 let mut __encoder = ::duractor::__private::Encoder::new(#name);
                 let __out = &mut __encoder;
                 #encode
-                __encoder.finish()
+                __encoder.checked_finish()
             }
         }
     });

@@ -104,7 +104,7 @@ impl Fields {
     pub(crate) fn encode(&self) -> TokenStream {
         let fields = self.list.iter().map(|Field { variable, stable, ty, .. }| {
             quote_spanned! {at(ty)=>
-                ::duractor::__private::Encoder::field::<#ty>(__out, #stable, #variable)?;
+                ::duractor::__private::Encoder::checked_field::<#ty>(__out, #stable, #variable)?;
             }
         });
         quote!(#(#fields)*)

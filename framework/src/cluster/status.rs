@@ -96,12 +96,12 @@ pub struct GroupRow {
     pub last_index: Option<u64>,
     /// The index of the last applied entry.
     pub applied_index: Option<u64>,
+    /// Why the replica is not working, or `None` if it is.
+    pub problem: Option<String>,
     /// The absent voters that the replica is waiting for, because this node discarded a log tail
     /// and they may have acknowledged writes from it. See
     /// [`Cluster::skip_absent_voters`](super::Cluster::skip_absent_voters).
     pub waiting_for: Vec<String>,
-    /// Why the replica is not working, or `None` if it is.
-    pub problem: Option<String>,
 }
 
 fn role(role: Role) -> &'static str {

@@ -152,7 +152,7 @@ pub(crate) fn encode_local_reply<C: Command>(
 ) -> Result<(Bytes, Option<CodecError>), CodecError> {
     let mut out = Encoder::new(C::NAME);
     out.tag(C::REPLY_VERSION)?;
-    out.message(&|out| out.field("reply", reply))
+    out.message(&|out| out.checked_field("reply", reply))
 }
 
 /// Decodes a reply encoded by [`encode_reply`].

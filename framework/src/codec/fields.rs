@@ -145,7 +145,17 @@ impl Encoder {
         self.out.output.extend(&encoding.prefix());
     }
 
+    /// Writes a field without checking it.
+    #[deprecated(note = "use `checked_field`")]
     pub fn field<T>(&mut self, field: &'static str, value: &T) -> Result<(), CodecError>
+    where
+        T: Serialize + ?Sized,
+    {
+        let written = value.serialize(&mut self.out);
+        written.map_err(|error| self.failed(field, Failure::Unwritable(binary::describe(&error))))
+    }
+
+    pub fn checked_field<T>(&mut self, field: &'static str, value: &T) -> Result<(), CodecError>
     where
         T: Serialize + DeserializeOwned + 'static,
     {
@@ -189,7 +199,13 @@ impl Encoder {
         Err(CodecError::Encode { name: self.name.to_owned(), reason })
     }
 
-    pub fn finish(self) -> Result<Bytes, CodecError> {
+    #[deprecated(note = "use `checked_finish`")]
+    #[must_use]
+    pub fn finish(self) -> Bytes {
+        self.out.output.into_bytes()
+    }
+
+    pub fn checked_finish(self) -> Result<Bytes, CodecError> {
         self.check_unescaped(0)?;
         Ok(self.out.output.into_bytes())
     }

@@ -27,9 +27,6 @@ pub struct Config {
     pub discovery: DiscoverySection,
     /// Intervals and timeouts.
     pub timing: TimingSection,
-    /// Recovery after a crash.
-    #[serde(default)]
-    pub recovery: RecoverySection,
     /// Log settings.
     pub log: LogSection,
     /// Settings of the background scrub.
@@ -38,6 +35,9 @@ pub struct Config {
     /// The source of each value.
     #[serde(skip)]
     pub(super) origins: BTreeMap<String, String>,
+    /// Recovery after a crash.
+    #[serde(default)]
+    pub recovery: RecoverySection,
 }
 
 macro_rules! section {

@@ -132,8 +132,8 @@ impl<T: DurableState> Event for Replaced<T> {
 
     fn encode(&self) -> Result<Bytes, CodecError> {
         let mut out = Encoder::new(NAME);
-        out.field("state", &self.state)?;
-        out.finish()
+        out.checked_field("state", &self.state)?;
+        out.checked_finish()
     }
 
     fn decode(name: &str, version: u16, payload: &[u8]) -> Result<Vec<Self>, CodecError> {

@@ -136,16 +136,6 @@ pub enum AskError {
         false => "the request id was already used for another command",
     })]
     RequestIdReused(CodecError),
-    /// The request id was already used, and so many requests have followed that the reply is no
-    /// longer kept. The command was not executed again. Do not resend it: once the id is forgotten,
-    /// it would be. See [`EntitySettings::dedup_min_age`](crate::EntitySettings::dedup_min_age).
-    ///
-    /// A caller on another node receives [`Remote`](Self::Remote) with the same commit status.
-    #[error("{entity} has already executed this request, but no longer has its reply")]
-    AlreadyExecuted {
-        /// The entity.
-        entity: EntityId,
-    },
     /// The command cannot be encoded or decoded.
     #[error(transparent)]
     Codec(CodecError),
@@ -230,6 +220,16 @@ pub enum AskError {
     /// The entity was torn down before it replied. The command may have taken effect.
     #[error("{entity} was torn down before it replied")]
     Lost {
+        /// The entity.
+        entity: EntityId,
+    },
+    /// The request id was already used, and so many requests have followed that the reply is no
+    /// longer kept. The command was not executed again. Do not resend it: once the id is forgotten,
+    /// it would be. See [`EntitySettings::dedup_min_age`](crate::EntitySettings::dedup_min_age).
+    ///
+    /// A caller on another node receives [`Remote`](Self::Remote) with the same commit status.
+    #[error("{entity} has already executed this request, but no longer has its reply")]
+    AlreadyExecuted {
         /// The entity.
         entity: EntityId,
     },

@@ -76,21 +76,6 @@ pub struct EntitySettings {
     pub dedup_count: usize,
     /// The longest time for which a request id is remembered. Defaults to 24 hours.
     pub dedup_age: Duration,
-    /// How long a request id is remembered however many newer requests follow, unless `dedup_age`
-    /// is shorter. Set it to the longest time by which a duplicate can be delayed. Defaults to 60
-    /// seconds.
-    ///
-    /// The replies to requests beyond `dedup_count` are kept in up to 4 MiB per entity. A duplicate
-    /// of an older request fails with
-    /// [`AskError::AlreadyExecuted`](crate::AskError::AlreadyExecuted).
-    pub dedup_min_age: Duration,
-    /// The maximum number of request ids that an entity remembers, unless `dedup_count` is higher.
-    /// Defaults to 3 million, which allows 50,000 per second and takes about 100 MB of memory and
-    /// 28 MB in a snapshot.
-    ///
-    /// At the limit, a command that would add a request id fails with
-    /// [`AskError::Busy`](crate::AskError::Busy) until older ids reach `dedup_min_age`.
-    pub dedup_max_ids: usize,
     /// The number of pending deliveries per entity at which backpressure begins. Defaults to 1,000.
     ///
     /// A caller's command that would exceed it is rejected with
@@ -134,6 +119,21 @@ pub struct EntitySettings {
     pub restart_min: Duration,
     /// The maximum delay before a failed entity restarts. Defaults to 10 seconds.
     pub restart_max: Duration,
+    /// How long a request id is remembered however many newer requests follow, unless `dedup_age`
+    /// is shorter. Set it to the longest time by which a duplicate can be delayed. Defaults to 60
+    /// seconds.
+    ///
+    /// The replies to requests beyond `dedup_count` are kept in up to 4 MiB per entity. A duplicate
+    /// of an older request fails with
+    /// [`AskError::AlreadyExecuted`](crate::AskError::AlreadyExecuted).
+    pub dedup_min_age: Duration,
+    /// The maximum number of request ids that an entity remembers, unless `dedup_count` is higher.
+    /// Defaults to 3 million, which allows 50,000 per second and takes about 100 MB of memory and
+    /// 28 MB in a snapshot.
+    ///
+    /// At the limit, a command that would add a request id fails with
+    /// [`AskError::Busy`](crate::AskError::Busy) until older ids reach `dedup_min_age`.
+    pub dedup_max_ids: usize,
 }
 
 /// The policy that selects which entity to evict when too many are in memory. See

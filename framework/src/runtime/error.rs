@@ -51,17 +51,6 @@ pub enum NodeError {
         /// The reason why the expression is invalid.
         reason: String,
     },
-    /// A schedule names a time zone that is not in the IANA database.
-    #[error(
-        "schedule {name:?} has the unknown time zone {zone:?}; use an IANA name such as \
-         \"Europe/Berlin\""
-    )]
-    UnknownTimeZone {
-        /// The schedule's name.
-        name: String,
-        /// The time zone's name.
-        zone: String,
-    },
     /// A projection reads an entity kind that is not registered on the node.
     #[error("the projection {name:?} reads the kind {kind:?}, which is not registered")]
     ProjectionWithoutKind {
@@ -95,6 +84,32 @@ pub enum NodeError {
         /// The underlying error.
         error: SchemaError,
     },
+    /// The journal could not be opened.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    /// The snapshot store could not be opened.
+    #[error(transparent)]
+    Snapshots(#[from] SnapshotError),
+    /// The node could not join its cluster, or did not become ready in time.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// One of the node's actors failed to start.
+    #[error("an actor of the node failed to start: {reason}")]
+    Actor {
+        /// The cause of the failure.
+        reason: String,
+    },
+    /// A schedule names a time zone that is not in the IANA database.
+    #[error(
+        "schedule {name:?} has the unknown time zone {zone:?}; use an IANA name such as \
+         \"Europe/Berlin\""
+    )]
+    UnknownTimeZone {
+        /// The schedule's name.
+        name: String,
+        /// The time zone's name.
+        zone: String,
+    },
     /// Types changed in a way that would misread stored data, or the commands and replies of another
     /// release.
     #[error("{}", describe_all(conflicts))]
@@ -110,21 +125,6 @@ pub enum NodeError {
     ShapesRaced {
         /// The entity kind.
         kind: String,
-    },
-    /// The journal could not be opened.
-    #[error(transparent)]
-    Journal(#[from] JournalError),
-    /// The snapshot store could not be opened.
-    #[error(transparent)]
-    Snapshots(#[from] SnapshotError),
-    /// The node could not join its cluster, or did not become ready in time.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// One of the node's actors failed to start.
-    #[error("an actor of the node failed to start: {reason}")]
-    Actor {
-        /// The cause of the failure.
-        reason: String,
     },
 }
 

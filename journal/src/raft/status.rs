@@ -106,6 +106,9 @@ pub struct GroupStatus {
     /// They are caught up automatically but should be replaced, because acknowledged writes are
     /// safe only while a majority of disks keeps them.
     pub forgetful: BTreeSet<Member>,
+    /// The reason that the replica has failed, if it has. A failed replica is [`Role::Outside`]
+    /// until it is restarted.
+    pub problem: Option<String>,
     /// Whether the replica is recovering from a torn or damaged log tail that its node discarded.
     ///
     /// The tail may have held acknowledged writes, so the replica does not help to elect a leader
@@ -115,9 +118,6 @@ pub struct GroupStatus {
     /// The voters whose absence keeps the replica from [recovering](Self::recovering). Start them,
     /// or call [`skip_absent_voters`](crate::LogJournal::skip_absent_voters).
     pub waiting_for: BTreeSet<Member>,
-    /// The reason that the replica has failed, if it has. A failed replica is [`Role::Outside`]
-    /// until it is restarted.
-    pub problem: Option<String>,
 }
 
 impl GroupStatus {

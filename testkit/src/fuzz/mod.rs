@@ -44,8 +44,14 @@ const SERDE: usize = SMALL + (1 << 20);
 /// Allocation allowance of a node's log.
 const LOG: usize = 16 << 20;
 
-/// All fuzz targets.
-pub const TARGETS: [Target; 19] = [
+/// Returns all fuzz targets.
+pub fn targets() -> impl Iterator<Item = Target> {
+    let later = [Target { name: "stored_shape", read: stored_shape, room_bytes: LOG }];
+    TARGETS.into_iter().chain(later)
+}
+
+/// The fuzz targets of release 0.1.0. See [`targets`] for all of them.
+pub const TARGETS: [Target; 18] = [
     Target { name: "checkpoint", read: checkpoint, room_bytes: LOG },
     Target { name: "cluster_message", read: cluster_message, room_bytes: SMALL },
     Target { name: "configuration", read: configuration, room_bytes: SERDE },
@@ -63,6 +69,5 @@ pub const TARGETS: [Target; 19] = [
     Target { name: "snapshot_message", read: snapshot_message, room_bytes: SERDE },
     Target { name: "snapshot_value", read: snapshot_value, room_bytes: SMALL },
     Target { name: "stored_event", read: stored_event, room_bytes: SERDE },
-    Target { name: "stored_shape", read: stored_shape, room_bytes: LOG },
     Target { name: "transaction_step", read: transaction_step, room_bytes: SERDE },
 ];

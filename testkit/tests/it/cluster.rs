@@ -69,6 +69,16 @@ fn max_seeds(bug: Planted) -> u64 {
     }
 }
 
+#[test]
+fn every_defect_is_found() {
+    for &defect in cluster::Defect::ALL {
+        let mut seeds = 0..seed_budget(defect.name(), "journal");
+        let violation = |seed| cluster::run_with_defect(seed, defect, false).violation;
+        let is_found = seeds.any(|seed| violation(seed).is_some_and(|found| !is_liveness(&found)));
+        assert!(is_found, "{defect:?} was not found");
+    }
+}
+
 /// Each bug must also be found about as quickly as the catalogue states.
 #[test]
 fn every_planted_bug_is_found() {

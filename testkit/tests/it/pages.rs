@@ -222,6 +222,7 @@ fn bugs() -> BTreeSet<(String, String)> {
     let in_scrub = consistency::flips::scrub::Planted::ALL.iter();
     bugs.extend(in_scrub.map(|bug| (bug.name().into(), "flips".into())));
     bugs.extend(cluster::Planted::ALL.map(|bug| (bug.name().into(), "journal".into())));
+    bugs.extend(cluster::Defect::ALL.iter().map(|bug| (bug.name().into(), "journal".into())));
     bugs.extend(nodes::Planted::ALL.map(|bug| (bug.name().into(), "cluster".into())));
     bugs.extend(nodes::Defect::ALL.iter().map(|bug| (bug.name().into(), "cluster".into())));
     bugs

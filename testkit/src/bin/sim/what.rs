@@ -25,6 +25,7 @@ pub(crate) enum Bug {
     Store(consistency::Planted),
     Scrub(scrub::Planted),
     Journal(cluster::Planted),
+    JournalDefect(cluster::Defect),
     Cluster(nodes::Planted),
     ClusterDefect(nodes::Defect),
 }
@@ -53,6 +54,9 @@ impl What {
             }
             (What::Store(scenario), _) => scenario.run(seed, None, trace),
             (What::Journal, Some(Bug::Journal(bug))) => cluster::run(seed, Some(bug), trace),
+            (What::Journal, Some(Bug::JournalDefect(bug))) => {
+                cluster::run_with_defect(seed, bug, trace)
+            }
             (What::Journal, _) => cluster::run(seed, None, trace),
             (What::Cluster, Some(Bug::Cluster(bug))) => nodes::run(seed, Some(bug), trace),
             (What::Cluster, Some(Bug::ClusterDefect(bug))) => {
@@ -72,7 +76,10 @@ impl What {
                 let in_scrub = scrub::Planted::ALL.iter().filter(|_| scenario == Scenario::Flips);
                 bugs.chain(in_scrub.copied().map(Bug::Scrub)).collect()
             }
-            What::Journal => cluster::Planted::ALL.map(Bug::Journal).to_vec(),
+            What::Journal => {
+                let defects = cluster::Defect::ALL.iter().copied().map(Bug::JournalDefect);
+                cluster::Planted::ALL.into_iter().map(Bug::Journal).chain(defects).collect()
+            }
             What::Cluster => {
                 let defects = nodes::Defect::ALL.iter().copied().map(Bug::ClusterDefect);
                 nodes::Planted::ALL.into_iter().map(Bug::Cluster).chain(defects).collect()
@@ -90,6 +97,7 @@ impl Bug {
             Bug::Store(bug) => bug.name(),
             Bug::Scrub(bug) => bug.name(),
             Bug::Journal(bug) => bug.name(),
+            Bug::JournalDefect(bug) => bug.name(),
             Bug::Cluster(bug) => bug.name(),
             Bug::ClusterDefect(bug) => bug.name(),
         }
@@ -101,7 +109,7 @@ impl Bug {
             Bug::Scrub(_) => cfg!(feature = "planted"),
             Bug::Journal(bug) => bug.available(),
             Bug::Cluster(bug) => bug.available(),
-            Bug::ClusterDefect(_) => cfg!(feature = "planted"),
+            Bug::JournalDefect(_) | Bug::ClusterDefect(_) => cfg!(feature = "planted"),
         }
     }
 }

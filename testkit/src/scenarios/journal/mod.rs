@@ -63,20 +63,36 @@ use crate::{
 };
 
 pub use crate::simulator::network;
-pub use planted::Planted;
+pub use planted::{Defect, Planted};
 
 /// Runs one seed. If `trace` is set, prints every step to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
     let _watched = watch_seed("journal", seed, planted.map(Planted::name), trace);
-    rare::with(seed, || run_with(&subject::real(), seed, planted, trace))
+    rare::with(seed, || run_with(&subject::real(), seed, (planted, None), trace))
 }
 
-fn run_with(open: &Open, seed: u64, planted: Option<Planted>, trace: bool) -> Report {
+/// Like [`run`], with a defect instead of a [`Planted`] bug.
+#[must_use]
+pub fn run_with_defect(seed: u64, defect: Defect, trace: bool) -> Report {
+    let _watched = watch_seed("journal", seed, Some(defect.name()), trace);
+    rare::with(seed, || run_with(&subject::real(), seed, (None, Some(defect)), trace))
+}
+
+fn run_with(
+    open: &Open,
+    seed: u64,
+    (planted, defect): (Option<Planted>, Option<Defect>),
+    trace: bool,
+) -> Report {
     planted::plant(planted);
+    planted::plant_defect(defect);
     let report = watched(|report| {
         let mut rng = Rng::new(seed);
-        let plan = Plan::draw(&mut rng, planted);
+        let plan = match defect {
+            Some(defect) => Plan::draw_with(&mut rng, None, defect.needs()),
+            None => Plan::draw(&mut rng, planted),
+        };
         let runtime = paused_runtime()?;
         let local = async {
             let history = History::new(plan.log.shards, entities(&plan, &mut rng));
@@ -88,6 +104,7 @@ fn run_with(open: &Open, seed: u64, planted: Option<Planted>, trace: bool) -> Re
         runtime.block_on(local)
     });
     planted::plant(None);
+    planted::plant_defect(None);
     report
 }
 

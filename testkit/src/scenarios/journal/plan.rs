@@ -36,9 +36,13 @@ pub(crate) struct Plan {
 impl Plan {
     /// Generates a seed's plan. With a planted bug, includes the faults that expose it.
     pub(crate) fn draw(rng: &mut Rng, planted: Option<Planted>) -> Self {
+        Self::draw_with(rng, planted, planted.map_or(&[], Planted::needs))
+    }
+
+    /// Generates a plan that includes the `wanted` faults.
+    pub(crate) fn draw_with(rng: &mut Rng, planted: Option<Planted>, wanted: &[Fault]) -> Self {
         let nodes = [3, 3, 3, 3, 4, 5][rng.index(6)];
         let mut faults: Vec<_> = Fault::ALL.into_iter().filter(|_| rng.chance(0.3)).collect();
-        let wanted = planted.map_or(&[][..], Planted::needs);
         faults.retain(|fault| wanted.is_empty() || !fault.is_membership_fault());
         faults.extend(wanted);
         faults.sort_unstable();

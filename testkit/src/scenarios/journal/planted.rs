@@ -31,13 +31,11 @@ pub enum Planted {
     ForgetRequests,
     /// Entries that Raft has purged are treated as deleted events when their segment is sealed.
     PurgeRetained,
-    /// A replica votes as usual after discarding a log tail that it may have acknowledged.
-    TailForgotten,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Planted; 13] = [
+    pub const ALL: [Planted; 12] = [
         Planted::AckBeforeFsync,
         Planted::VoteNotSynced,
         Planted::PromiseForgotten,
@@ -50,7 +48,6 @@ impl Planted {
         Planted::HalfCheckpoint,
         Planted::ForgetRequests,
         Planted::PurgeRetained,
-        Planted::TailForgotten,
     ];
 
     /// Returns the command-line name.
@@ -69,7 +66,6 @@ impl Planted {
             Planted::HalfCheckpoint => "half-checkpoint",
             Planted::ForgetRequests => "forget-requests",
             Planted::PurgeRetained => "purge-retained",
-            Planted::TailForgotten => "tail-forgotten",
         }
     }
 
@@ -89,8 +85,8 @@ impl Planted {
     /// Returns the faults that expose the bug. Other random faults are injected as well.
     pub(super) fn needs(self) -> &'static [Fault] {
         use Fault::{
-            Crash, CrashAtAck, CrashLoop, Cut, Damage, DamageTail, Freeze, Kill, LeaderAlone,
-            LongDowntime, Maintain, Replace, Stall, Transfer, TwoVotes,
+            Crash, CrashAtAck, CrashLoop, Cut, Damage, Freeze, Kill, LeaderAlone, LongDowntime,
+            Maintain, Replace, Stall, Transfer, TwoVotes,
         };
         match self {
             Planted::AckBeforeFsync => &[CrashAtAck, Stall],
@@ -104,7 +100,6 @@ impl Planted {
             Planted::HalfCheckpoint => &[LongDowntime, CrashLoop, Maintain, Maintain],
             Planted::ForgetRequests => &[Cut, Kill, Transfer],
             Planted::PurgeRetained => &[Maintain, Maintain],
-            Planted::TailForgotten => &[DamageTail],
         }
     }
 
@@ -134,10 +129,48 @@ pub(super) fn plant(bug: Option<Planted>) {
         Some(Planted::HalfCheckpoint) => Some(Inside::HalfCheckpoint),
         Some(Planted::ForgetRequests) => Some(Inside::DedupForgotten),
         Some(Planted::PurgeRetained) => Some(Inside::PurgeRetained),
-        Some(Planted::TailForgotten) => Some(Inside::TailForgotten),
         Some(Planted::AckBeforeFsync | Planted::WipedDisk) | None => None,
     });
 }
 
 #[cfg(not(feature = "planted"))]
 pub(super) fn plant(_bug: Option<Planted>) {}
+
+/// A further bug that can be planted in journal groups. [`Planted`] is exhaustive, so new bugs are
+/// added here. All of them need the `planted` feature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Defect {
+    /// A replica votes as usual after discarding a log tail that it may have acknowledged.
+    TailForgotten,
+}
+
+impl Defect {
+    /// All defects.
+    pub const ALL: &'static [Defect] = &[Defect::TailForgotten];
+
+    /// Returns the command-line name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Defect::TailForgotten => "tail-forgotten",
+        }
+    }
+
+    /// Returns the faults that expose the defect.
+    pub(super) fn needs(self) -> &'static [Fault] {
+        match self {
+            Defect::TailForgotten => &[Fault::DamageTail],
+        }
+    }
+}
+
+/// Plants a defect on this thread, or removes it.
+#[cfg(feature = "planted")]
+pub(super) fn plant_defect(defect: Option<Defect>) {
+    use duractor_journal::planted::{Defect as Inside, plant_defect};
+    plant_defect(defect.map(|Defect::TailForgotten| Inside::TailForgotten));
+}
+
+#[cfg(not(feature = "planted"))]
+pub(super) fn plant_defect(_defect: Option<Defect>) {}
