@@ -15,7 +15,6 @@
 pub mod account;
 pub mod certs;
 pub mod checkout;
-pub mod connections;
 pub mod control;
 pub mod demo;
 pub mod depot;
@@ -30,4 +29,5 @@ mod serve;
 pub mod shop;
 pub mod web;
 
+pub use duractor_admin::http as connections;
 pub use serve::{Outside, kinds, serve, serve_member};

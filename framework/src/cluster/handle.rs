@@ -418,6 +418,7 @@ impl Cluster {
         // An error means that the actor has already stopped.
         let _ = self.manager.stop_and_wait(None, None).await;
         self.shared.abort_tasks();
+        self.shared.queries.clear();
         self.shared.groups.shutdown().await;
         self.connect.disconnect().await;
     }

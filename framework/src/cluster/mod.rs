@@ -36,6 +36,7 @@ pub(crate) mod model;
 mod operations;
 pub(crate) mod planner;
 pub(crate) mod protocol;
+mod query;
 mod start;
 pub mod status;
 
@@ -63,6 +64,7 @@ pub use changes::ClusterChange;
 pub use client_connection::ClientComponents;
 pub(crate) use client_connection::ClientConnection;
 pub(crate) use controller::handoff_hooks::HandoffHooks;
+pub use data_dir::audit::ADMIN_AUDIT_FILE;
 pub(crate) use force_new::SNAPSHOTS;
 pub use handle::Cluster;
 pub use model::{
@@ -75,7 +77,7 @@ pub use planner::{
     dry_run::{RebalancePlan, WhatIf},
     safety_checks::DrainStatus,
 };
-pub use protocol::groups::Groups;
+pub use protocol::{groups::Groups, queries::NodeQuery};
 pub use start::ClusterComponents;
 pub use status::ClusterStatus;
 

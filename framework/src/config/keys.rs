@@ -237,6 +237,36 @@ pub const KEYS: &[Key] = &[
         Number(0, 16 << 30),
         "Rate limit for the scrub's reads, in bytes per second; 0 for no limit",
     ),
+    key(
+        "cluster.bootstrap_expect",
+        "0",
+        Number(0, 64),
+        "Form a new cluster once nodes 1 to this number are empty and see each other; 0 disables",
+    ),
+    key("deny.nodes", "", Names, "Numbers of nodes whose certificates are rejected"),
+    key("deny.certificates", "", Names, "SHA-256 fingerprints of certificates that are rejected"),
+    key("admin.listen", "", Address, "Address of the admin API, the dashboard and the metrics"),
+    key("admin.token", "", Path, "A bearer token with all rights"),
+    key("admin.users_file", "", Path, "TOML file with the users of the admin API and their roles"),
+    key("admin.tls_cert", "", Path, "PEM file with the admin server's certificate; enables TLS"),
+    key("admin.tls_key", "", Path, "PEM file with the admin server's private key"),
+    key("admin.client_ca", "", Path, "PEM file with the CA of the admin users' certificates"),
+    key("admin.open_metrics", "false", Switch, "Serve /metrics without credentials"),
+    key(
+        "admin.max_body_bytes",
+        "65536",
+        Number(1 << 10, 16 << 20),
+        "Maximum size of a request body in bytes",
+    ),
+    key("admin.max_page", "1000", Number(1, 10_000), "Maximum number of items in one response"),
+    key(
+        "admin.requests_per_s",
+        "200",
+        Number(1, 1_000_000),
+        "Maximum requests per second for each user of the admin API",
+    ),
+    key("admin.webhook_url", "", Path, "URL to which cluster events are posted"),
+    key("admin.webhook_token", "", Path, "Bearer token to send to the webhook"),
 ];
 
 impl Key {
@@ -256,6 +286,12 @@ impl Key {
     #[must_use]
     pub fn flag(&self) -> String {
         self.name.replace(['.', '_'], "-")
+    }
+
+    /// Returns whether the key's value is never shown.
+    #[must_use]
+    pub fn is_secret(&self) -> bool {
+        matches!(self.name, "admin.token" | "admin.webhook_url" | "admin.webhook_token")
     }
 
     /// Returns a description of the allowed values.

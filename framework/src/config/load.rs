@@ -121,8 +121,12 @@ impl Loader {
         if !problems.is_empty() {
             return Err(ConfigError { problems });
         }
-        let mut config: Config = merged
+        let mut values: serde_json::Value = merged
             .try_deserialize()
+            .map_err(|error| general_error(&mut problems, error.to_string()))?;
+        let expect = values["cluster"].as_object_mut().and_then(|it| it.remove("bootstrap_expect"));
+        values["bootstrap_expect"] = expect.unwrap_or_default();
+        let mut config: Config = serde_json::from_value(values)
             .map_err(|error| general_error(&mut problems, error.to_string()))?;
         config.origins = origins;
         config.check()?;

@@ -22,6 +22,7 @@
 //! # Ok::<(), duractor::config::ConfigError>(())
 //! ```
 
+mod admin;
 mod error;
 #[cfg(feature = "cli")]
 mod flags;
@@ -31,12 +32,13 @@ mod sections;
 mod sources;
 mod version;
 
+pub use admin::{AdminSection, Secret};
 pub use error::{ConfigError, Problem};
 #[cfg(feature = "cli")]
 pub use flags::Flags;
 pub use load::Loader;
 pub use sections::{
-    ClusterSection, Config, DiscoverySection, LogSection, NetSection, NodeSection, RecoverySection,
-    ScrubSection, TimingSection, TlsSection,
+    ClusterSection, Config, DenySection, DiscoverySection, LogSection, NetSection, NodeSection,
+    RecoverySection, ScrubSection, Setting, TimingSection, TlsSection,
 };
 pub use version::Version;

@@ -6,8 +6,9 @@ use duractor_journal::{Limits, LogConfig, NodeId, Timing};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    admin::AdminSection,
     error::{ConfigError, Problem, redact},
-    keys::KEYS,
+    keys::{KEYS, Key},
 };
 
 /// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`] returns the
@@ -38,6 +39,27 @@ pub struct Config {
     /// Recovery after a crash.
     #[serde(default)]
     pub recovery: RecoverySection,
+    /// The value of `cluster.bootstrap_expect`. [`ClusterSection`] cannot gain fields.
+    #[serde(default)]
+    pub bootstrap_expect: u32,
+    /// Nodes and certificates that are rejected.
+    #[serde(default)]
+    pub deny: DenySection,
+    /// Settings of the admin API.
+    #[serde(default)]
+    pub admin: AdminSection,
+}
+
+/// An effective setting. Returned by [`Config::settings`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Setting {
+    /// The key, such as `node.number`.
+    pub key: &'static str,
+    /// The value as JSON text, or a placeholder for a secret.
+    pub value: String,
+    /// The source of the value.
+    pub origin: String,
 }
 
 macro_rules! section {
@@ -199,6 +221,18 @@ section! {
     }
 }
 
+section! {
+    /// Nodes and certificates that are rejected although the cluster's CA has signed them.
+    #[derive(Default)]
+    #[non_exhaustive]
+    DenySection {
+        /// Node numbers.
+        nodes: Vec<String>,
+        /// SHA-256 fingerprints of certificates.
+        certificates: Vec<String>,
+    }
+}
+
 impl Default for ScrubSection {
     fn default() -> Self {
         let log = LogConfig::new("");
@@ -256,15 +290,25 @@ impl Config {
     /// Returns all effective values with their sources, one per line. Secrets are redacted.
     #[must_use]
     pub fn explain(&self) -> String {
-        let values = serde_json::to_value(self).unwrap_or_default();
-        let mut lines = String::new();
-        for key in KEYS {
+        let line = |Setting { key, value, origin }| format!("{key} = {value}  # {origin}\n");
+        self.settings().into_iter().map(line).collect()
+    }
+
+    /// Returns all effective values with their sources. Secrets are redacted.
+    #[must_use]
+    pub fn settings(&self) -> Vec<Setting> {
+        let mut values = serde_json::to_value(self).unwrap_or_default();
+        values["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
+        for (name, secret) in self.admin.secrets() {
+            values["admin"][name] = if secret.is_empty() { "" } else { "<secret>" }.into();
+        }
+        let setting = |key: &Key| {
             let value = values.pointer(&format!("/{}", key.name.replace('.', "/")));
             let text = value.map(ToString::to_string).unwrap_or_default();
-            let origin = self.origin(key.name).unwrap_or("set by the program");
-            lines += &format!("{} = {}  # {origin}\n", key.name, redact(&text));
-        }
-        lines
+            let origin = self.origin(key.name).unwrap_or("set by the program").to_owned();
+            Setting { key: key.name, value: redact(&text).to_owned(), origin }
+        };
+        KEYS.iter().map(setting).collect()
     }
 
     /// Checks the constraints that involve several keys. Can also be called after changing fields

@@ -184,6 +184,7 @@ pub(super) async fn assemble(
         sessions,
         session,
         leader,
+        lifecycle: Arc::default(),
     })
 }
 

@@ -9,6 +9,7 @@
 mod assemble;
 mod builder;
 pub(crate) mod client;
+mod parts;
 
 pub use builder::NodeBuilder;
 
@@ -77,6 +78,7 @@ pub struct Node {
     sessions: Arc<Sessions>,
     session: SessionOptions,
     leader: Leader,
+    lifecycle: Arc<parts::Lifecycle>,
 }
 
 impl Node {
@@ -299,6 +301,7 @@ impl Node {
     }
 
     async fn shutdown_inner(&self) {
+        self.lifecycle.begin_stop();
         let started = Instant::now();
         let finish = self.shutdown_timeout / 2;
         let endings = self.end_singletons(finish);
@@ -339,6 +342,7 @@ impl Node {
             cluster.shutdown().await;
         }
         tracing::info!(stats = ?self.command_stats(), "the node is shut down");
+        self.lifecycle.finish_stop();
     }
 
     /// Asks all singletons to finish within a time limit. None starts until the returned guards are
@@ -382,6 +386,7 @@ impl Node {
         let _ = self.root.kill_and_wait(None).await;
         self.close_all(true);
         self.forget_all();
+        self.lifecycle.finish_stop();
     }
 
     fn forget_all(&self) {

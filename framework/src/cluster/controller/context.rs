@@ -38,6 +38,7 @@ use crate::{
         protocol::{
             groups::Groups,
             peer_filter::PeerFilter,
+            queries::QueryHandlers,
             rpc::RpcClient,
             wire::{Message, Report},
         },
@@ -75,6 +76,7 @@ pub(crate) struct ClusterContext {
     pub(crate) hook_registry: HookRegistry,
     /// The clients connected to this node.
     pub(crate) clients: ConnectedClients,
+    pub(crate) queries: QueryHandlers,
     identity: Mutex<Identity>,
     state: Mutex<Arc<ClusterState>>,
     sessions: Mutex<BTreeMap<Member, Session>>,
@@ -145,6 +147,7 @@ impl ClusterContext {
             groups,
             hook_registry: HookRegistry::new(),
             clients: ConnectedClients::default(),
+            queries: QueryHandlers::default(),
             identity: Mutex::new(identity),
             state: Mutex::default(),
             sessions: Mutex::default(),

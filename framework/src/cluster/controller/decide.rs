@@ -100,6 +100,7 @@ impl Decider {
             // The request handler or the manager has already handled these.
             Request::Which
             | Request::Probe { .. }
+            | Request::Query { .. }
             | Request::Order { .. }
             | Request::CallOff { .. } => Ok(Reply::Done),
         }

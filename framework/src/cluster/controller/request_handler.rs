@@ -125,6 +125,13 @@ impl RequestHandler {
             Message::Ask { id, request: Request::Probe { member } } if known => {
                 shared.spawn(handle_probe(shared.clone(), (from, id), member));
             }
+            Message::Ask { id, request: Request::Query { name, body } } if known => {
+                let (reply, shared) = (shared.queries.answer(&name, &body), shared.clone());
+                shared.clone().spawn(async move {
+                    let reply = reply.await;
+                    shared.calls.respond_in_bulk(from, id, reply);
+                });
+            }
             Message::Ask { id, request } if may_ask(from, known, &request) => {
                 // If the manager has stopped, there is no response and the requester tries another
                 // node.

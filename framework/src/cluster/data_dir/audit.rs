@@ -9,6 +9,10 @@ use crate::cluster::model::error::{ClusterError, file_error};
 /// The file name.
 pub(crate) const FILE: &str = "audit.log";
 
+/// The file in the data directory in which the admin API records changes. It stays in place when a
+/// damaged directory is set aside.
+pub const ADMIN_AUDIT_FILE: &str = "admin-audit.jsonl";
+
 /// Appends a line durably. Lines are never changed or removed.
 pub(crate) fn write(env: &Env, dir: &Path, line: &str) -> Result<(), ClusterError> {
     let path = dir.join(FILE);

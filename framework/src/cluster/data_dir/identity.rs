@@ -255,7 +255,8 @@ pub(crate) fn first_file(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
             Err(error) => return Err(file_error(dir, &error)),
         };
         // Ignore the files that a process can leave if it dies before it has an identity.
-        let ignored = [concat!("identity", ".tmp"), super::audit::FILE];
+        let ignored =
+            [concat!("identity", ".tmp"), super::audit::FILE, super::audit::ADMIN_AUDIT_FILE];
         if let Some(name) = names.into_iter().find(|name| !ignored.contains(&name.as_str())) {
             return Ok(Some(format!("{sub}{name}")));
         }

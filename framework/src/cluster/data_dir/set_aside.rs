@@ -17,7 +17,7 @@ const MARKER: &str = "setting-aside";
 /// The subdirectories of the data directory that contain files.
 const SUBDIRS: [&str; 2] = ["log", ""];
 /// The files that belong to the node rather than to the damaged disk, and are not moved.
-const KEPT_FILES: [&str; 2] = [MARKER, super::audit::FILE];
+const KEPT_FILES: [&str; 3] = [MARKER, super::audit::FILE, super::audit::ADMIN_AUDIT_FILE];
 
 /// Moves the contents of a data directory to `<dir>.damaged-N`, or to `<dir>/damaged-N` if the
 /// former is on another file system. Returns the destination.

@@ -6,5 +6,6 @@ pub mod discovery;
 pub mod groups;
 pub(crate) mod join;
 pub(crate) mod peer_filter;
+pub(crate) mod queries;
 pub(crate) mod rpc;
 pub(crate) mod wire;

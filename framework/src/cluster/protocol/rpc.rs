@@ -29,6 +29,15 @@ impl RpcClient {
         self.transport.send(to, Channel::Cluster, Priority::Control, encode(message)).is_ok()
     }
 
+    /// Sends a response that may be large, without delaying heartbeats.
+    pub(crate) fn respond_in_bulk(&self, to: Member, id: u64, reply: Reply) {
+        let frame = encode(&Message::Response { id, reply });
+        if let Err(error) = self.transport.send(to, Channel::Cluster, Priority::Bulk, frame) {
+            let rejection = RejectReason::Unfinished { reason: error.to_string() };
+            self.tell(to, &Message::Response { id, reply: Reply::Rejected { rejection } });
+        }
+    }
+
     /// Sends a request to a peer and waits for the response.
     ///
     /// # Errors

@@ -197,6 +197,13 @@ pub(crate) enum Request {
         /// The node being drained.
         node: NodeId,
     },
+    /// Carries a [`NodeQuery`](super::queries::NodeQuery). Sent only to peers of version 2.
+    Query {
+        /// The query's name.
+        name: String,
+        /// The query, as JSON.
+        body: String,
+    },
 }
 
 /// The state of a group on which a step was decided.
@@ -350,6 +357,11 @@ pub(crate) enum Reply {
         /// The reason.
         #[serde(rename = "refusal")]
         rejection: RejectReason,
+    },
+    /// The response to `Query`.
+    Queried {
+        /// The reply, as JSON.
+        body: String,
     },
 }
 

@@ -1,6 +1,6 @@
 //! Starting a node together with its cluster, from one configuration.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use duractor_journal::{Env, ShardId};
 use futures_util::FutureExt;
@@ -113,6 +113,19 @@ struct Args {
 }
 
 impl NodeBuilder {
+    /// Returns the configuration from which the builder or its cluster was created, if any.
+    #[must_use]
+    pub fn config(&self) -> Option<&Config> {
+        let own = self.cluster_setup.as_ref().map(|setup| &setup.config);
+        own.or(self.cluster.as_ref().map(Cluster::config))
+    }
+
+    /// Returns the node's data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Sets whether the node forms a new cluster instead of joining one. Pass `true` only once in a
     /// cluster's life, on one node, as for [`Cluster::bootstrap`]. Has no effect without
     /// [`Node::clustered`].

@@ -1,11 +1,11 @@
-//! Limits on client connections: their number, and how long the service waits for their data.
+//! An HTTP server that limits the number of connections and how long it waits for their data.
 //!
 //! `axum::serve` has no such limits. Clients that connect and send nothing could otherwise use up
 //! the process's file descriptors, and the log could no longer write.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use axum::{BoxError, Router, body::Body, serve::Listener};
+use axum::{BoxError, Extension, Router, body::Body, serve::Listener};
 use futures_util::{
     FutureExt, StreamExt,
     future::{BoxFuture, Shared},
@@ -17,10 +17,13 @@ use hyper_util::{
     service::TowerToHyperService,
 };
 use tokio::{
-    net::{TcpListener, TcpStream},
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
     sync::Semaphore,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
+
+use super::tls::{ClientName, ServerTls};
 
 /// Connection limits.
 #[derive(Debug, Clone, Copy)]
@@ -40,12 +43,23 @@ impl Default for Bounds {
 
 /// Serves connections until `stop` completes, then finishes the requests in flight.
 pub async fn serve(
-    mut listener: TcpListener,
+    listener: TcpListener,
     routes: Router,
-    Bounds { count, head }: Bounds,
+    bounds: Bounds,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
-    let stop = stop.boxed().shared();
+    serve_with(listener, None, routes, bounds, stop.boxed()).await;
+}
+
+/// Like [`serve`], with optional TLS.
+pub(crate) async fn serve_with(
+    mut listener: TcpListener,
+    tls: Option<Arc<ServerTls>>,
+    routes: Router,
+    Bounds { count, head }: Bounds,
+    stop: BoxFuture<'static, ()>,
+) {
+    let stop = stop.shared();
     let permits = Arc::new(Semaphore::new(count as usize));
     loop {
         let next = async {
@@ -60,9 +74,23 @@ pub async fn serve(
             () = stop.clone() => break,
             next = next => next,
         };
-        let handler = handle_connection(stream, routes.clone(), head, stop.clone());
+        // Responses are small, so disable Nagle's algorithm.
+        let _ = stream.set_nodelay(true);
+        let (acceptor, routes) = (tls.as_ref().map(|tls| tls.acceptor()), routes.clone());
+        let stop = stop.clone();
         tokio::spawn(async move {
-            handler.await;
+            match acceptor {
+                None => handle_connection(Box::new(stream), routes, head, stop).await,
+                Some(acceptor) => match timeout(head, acceptor.accept(stream)).await {
+                    Ok(Ok(stream)) => {
+                        let name = ClientName::of(stream.get_ref().1);
+                        let routes = routes.layer(Extension(name));
+                        handle_connection(Box::new(stream), routes, head, stop).await;
+                    }
+                    Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
+                    Err(_) => tracing::debug!("a TLS handshake timed out"),
+                },
+            }
             drop(permit);
         });
     }
@@ -71,14 +99,17 @@ pub async fn serve(
     let _ = permits.acquire_many(count).await;
 }
 
+/// A connection with or without TLS. Erasing its type compiles the HTTP server only once.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
 async fn handle_connection(
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     routes: Router,
     head: Duration,
     stop: Shared<BoxFuture<'static, ()>>,
 ) {
-    // Responses are small, so disable Nagle's algorithm.
-    let _ = stream.set_nodelay(true);
     let mut http = Builder::new(TokioExecutor::new()).http1_only();
     http.http1().timer(TokioTimer::new()).header_read_timeout(head);
     let routes = TowerToHyperService::new(routes);

@@ -1,0 +1,56 @@
+//! Who may do what, and how often.
+
+mod rate;
+mod users;
+
+pub(crate) use rate::RateLimiter;
+pub(crate) use users::Users;
+
+use crate::{
+    api::{ErrorCode::Forbidden, Role, User},
+    error::ApiError,
+};
+
+/// What a route requires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Nothing.
+    Open,
+    /// Any user, or nothing if `admin.open_metrics` is set.
+    Metrics,
+    Viewer,
+    /// A user with the `payloads` permission.
+    Payloads,
+    Operator,
+    Admin,
+}
+
+impl Access {
+    /// Returns the name that the OpenAPI document uses.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Metrics | Self::Viewer => "viewer",
+            Self::Payloads => "payloads",
+            Self::Operator => "operator",
+            Self::Admin => "admin",
+        }
+    }
+
+    pub(crate) fn check(self, User { name, role, payloads }: &User) -> Result<(), ApiError> {
+        let needed = match self {
+            Self::Payloads if !payloads => {
+                return Err(Forbidden.because(format!("{name} lacks the `payloads` permission")));
+            }
+            Self::Open | Self::Metrics | Self::Viewer | Self::Payloads => Role::Viewer,
+            Self::Operator => Role::Operator,
+            Self::Admin => Role::Admin,
+        };
+        match *role >= needed {
+            true => Ok(()),
+            false => {
+                Err(Forbidden.because(format!("this needs the {needed} role; {name} has {role}")))
+            }
+        }
+    }
+}

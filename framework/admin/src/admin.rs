@@ -1,0 +1,294 @@
+//! [`Admin`], which connects the routes, the server and the node.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use axum::{
+    Extension, Router,
+    extract::{Request, State},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use duractor::{
+    Env, Node, NodeBuilder,
+    config::{Config, Loader},
+};
+use futures_util::{FutureExt, future::BoxFuture};
+use sd_notify::NotifyState;
+use tokio::{
+    net::TcpListener,
+    signal::unix::{SignalKind, signal},
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    access::Users,
+    api::ErrorCode,
+    context::{Context, Policy, Shared},
+    error::{AdminError, ApiError},
+    http::{Bounds, server::serve_with, tls::ServerTls},
+    registry::{Install, Registry, admit, audited},
+    routes::{self, Document, readiness},
+};
+
+/// How often the files with users and certificates are read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// The admin server's connections must leave file descriptors for the log.
+const BOUNDS: Bounds = Bounds { count: 256, head: Duration::from_secs(30) };
+
+/// An extension of [`NodeBuilder`] that starts the node together with its admin server.
+pub trait WithAdmin {
+    /// Starts the node, and serves the admin API on `admin.listen` until the node has shut down.
+    ///
+    /// The `admin.*` settings come from the node's configuration or, if the builder has none, from
+    /// the environment. If `admin.listen` is empty, no port is opened, but other nodes can still
+    /// report on this one. The probes are served while the node is starting.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the settings are invalid, the port cannot be opened, or the node fails
+    /// to start.
+    fn start_with_admin(self) -> BoxFuture<'static, Result<Node, AdminError>>;
+}
+
+impl WithAdmin for NodeBuilder {
+    fn start_with_admin(self) -> BoxFuture<'static, Result<Node, AdminError>> {
+        let start = async move {
+            let mut config = match self.config() {
+                Some(config) => config.clone(),
+                None => Loader::new().environment().load()?,
+            };
+            config.node.data_dir = self.data_dir().to_owned();
+            let admin = Admin::new(config)?;
+            admin.listen().await?;
+            let node = self.start().await?;
+            admin.attach(&node);
+            Ok(node)
+        };
+        start.boxed()
+    }
+}
+
+/// A node's admin API. Cheap to clone.
+///
+/// Create it before the node, so that it records the node's metrics and answers probes during
+/// startup. Serve it with [`listen`](Self::listen), mount its [`router`](Self::router), or both,
+/// and [`attach`](Self::attach) the node once that has started.
+///
+/// # Examples
+///
+/// ```
+/// use duractor::{Node, config::Config};
+/// use duractor_admin::Admin;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let dir = tempfile::tempdir()?;
+/// # let mut config = Config::default();
+/// # config.node.data_dir = dir.path().into();
+/// let admin = Admin::new(config.clone())?;
+/// let node = Node::builder(config.node.data_dir).start().await?;
+/// admin.attach(&node);
+/// let app = axum::Router::new().nest("/admin", admin.router());
+/// # node.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Admin(Arc<Inner>);
+
+struct Inner {
+    context: Shared,
+    router: Router,
+    queries: Vec<Install>,
+    tls: Option<Arc<ServerTls>>,
+    /// Completes when this value is dropped.
+    dropped: futures_util::future::Shared<oneshot::Receiver<()>>,
+    _alive: oneshot::Sender<()>,
+}
+
+impl Admin {
+    /// Creates the API for the node that has this configuration. `node.data_dir` must be the
+    /// node's data directory, which holds the audit log.
+    ///
+    /// From now on, users and certificates are reloaded when their files change, and SIGHUP no
+    /// longer ends the process.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a setting or one of the files is invalid.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a Tokio runtime.
+    pub fn new(config: Config) -> Result<Self, AdminError> {
+        let (users, tls) = (Users::load(&config.admin)?, ServerTls::load(&config.admin)?);
+        let data_dir = config.node.data_dir.clone();
+        let context = Context::new(Env::production(), &data_dir, Policy { config, users });
+        let mut registry = Registry::new(context.clone());
+        routes::register(&mut registry);
+        let (router, document, queries) = registry.finish();
+        let document = Document(serde_json::to_vec(&document).unwrap_or_default().into());
+        let (router, tls) = (router.layer(Extension(document)), tls.map(Arc::new));
+        let (_alive, dropped) = oneshot::channel();
+        let dropped = dropped.shared();
+        let inner = Arc::new(Inner { context, router, queries, tls, dropped, _alive });
+        tokio::spawn(keep_reloading(Arc::downgrade(&inner)));
+        Ok(Self(inner))
+    }
+
+    /// Returns the routes, to merge into or nest in the application's router. They check tokens
+    /// themselves. Client certificates work only with [`listen`](Self::listen).
+    pub fn router(&self) -> Router {
+        self.0.router.clone().layer(Extension(self.clone()))
+    }
+
+    /// Serves the routes on `admin.listen` and returns the bound address, or does nothing if that
+    /// setting is empty. The server runs until the node has shut down and every clone of this value
+    /// and its router has been dropped.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AdminError::Listen`] if the port cannot be opened.
+    pub async fn listen(&self) -> Result<Option<SocketAddr>, AdminError> {
+        let Inner { context, router, tls, dropped, .. } = &*self.0;
+        let policy = context.policy();
+        let address = &policy.config.admin.listen;
+        if address.is_empty() {
+            return Ok(None);
+        }
+        let failed = |source| AdminError::Listen { address: address.clone(), source };
+        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let bound = listener.local_addr().map_err(failed)?;
+        if policy.users.is_empty() {
+            tracing::warn!(
+                "the admin API has no users and rejects all requests except probes; set \
+                 DURACTOR_ADMIN_TOKEN or admin.users_file"
+            );
+        } else if tls.is_none() && !bound.ip().is_loopback() {
+            tracing::warn!("admin tokens cross the network unencrypted; set admin.tls_cert");
+        }
+        let reject = |code: ErrorCode, what: &'static str| {
+            let context = context.clone();
+            async move |request: Request| -> ApiError {
+                admit(&context, &request.into_parts().0).err().unwrap_or_else(|| code.because(what))
+            }
+        };
+        let not_allowed =
+            reject(ErrorCode::MethodNotAllowed, "the route does not have this method");
+        let routes = router.clone().method_not_allowed_fallback(not_allowed);
+        let routes =
+            routes.fallback(reject(ErrorCode::NotFound, "no such route; see /openapi.json"));
+        let stop = dropped.clone().map(drop).boxed();
+        tokio::spawn(serve_with(listener, tls.clone(), routes, BOUNDS, stop));
+        tracing::info!(address = %bound, tls = tls.is_some(), "the admin API is listening");
+        Ok(Some(bound))
+    }
+
+    /// Connects the API to its node. Only the first call has an effect.
+    ///
+    /// Under systemd, this also reports when the node has become ready and when it begins to stop.
+    pub fn attach(&self, node: &Node) {
+        let context = &self.0.context;
+        if context.node.set(node.clone()).is_err() {
+            return;
+        }
+        self.0.queries.iter().for_each(|install| install(context, node));
+        let (admin, node) = (self.clone(), node.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = node.stopping() => {}
+                () = notify_when_ready(&admin.0.context) => node.stopping().await,
+            }
+            admin.announce_stop();
+            node.stopped().await;
+        });
+    }
+
+    /// Makes `/readyz` fail from now on, so that load balancers stop sending requests. Call it when
+    /// the application receives its shutdown signal. [`Node::shutdown`] has the same effect.
+    pub fn announce_stop(&self) {
+        if self.0.context.stopping.set(()).is_ok() {
+            notify_systemd(NotifyState::Stopping);
+        }
+    }
+
+    /// Records the changes made through the application's own operator routes in the audit log,
+    /// under the name `user`. It does not authenticate them.
+    ///
+    /// As in the admin API, a request with any method but `GET` or `HEAD` is a change, and its body
+    /// is a JSON object with an optional `reason`.
+    pub fn audit(&self, user: &'static str, routes: Router) -> Router {
+        let record = async move |State(context), request: Request, next: Next| -> Response {
+            match request.method().is_safe() {
+                true => next.run(request).await,
+                false => audited(context, user.to_owned(), request, next).await.into_response(),
+            }
+        };
+        routes.route_layer(axum::middleware::from_fn_with_state(self.0.context.clone(), record))
+    }
+}
+
+async fn notify_when_ready(context: &Context) {
+    if std::env::var_os("NOTIFY_SOCKET").is_some() {
+        while readiness(context).await.is_err() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        notify_systemd(NotifyState::Ready);
+    }
+}
+
+fn notify_systemd(state: NotifyState) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
+}
+
+/// Reloads users and certificates periodically and on SIGHUP. After an error, the previous ones
+/// stay in use.
+fn keep_reloading(admin: Weak<Inner>) -> impl Future<Output = ()> {
+    let mut hangups = signal(SignalKind::hangup()).ok();
+    async move {
+        let mut last_error = None;
+        loop {
+            match &mut hangups {
+                Some(hangups) => drop(timeout(RELOAD_INTERVAL, hangups.recv()).await),
+                None => sleep(RELOAD_INTERVAL).await,
+            }
+            let Some(inner) = admin.upgrade() else { return };
+            let env = inner.context.env.clone();
+            let error = env.offload(move || inner.reload().err()).await.flatten();
+            let error = error.map(|error| error.to_string());
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                tracing::error!(
+                    error,
+                    "cannot reload the admin API's settings; keeping the old ones"
+                );
+            }
+            last_error = error;
+        }
+    }
+}
+
+impl Inner {
+    fn reload(&self) -> Result<(), AdminError> {
+        let current = self.context.policy();
+        let config = current.config.clone();
+        let tls = ServerTls::load(&config.admin);
+        let users = Users::load(&config.admin).map(|users| {
+            if users != current.users {
+                tracing::info!("reloaded the users of the admin API");
+            }
+            self.context.set_policy(Policy { config, users });
+        });
+        if let (Some(current), Some(new)) = (&self.tls, tls?) {
+            current.replace(new);
+        }
+        users
+    }
+}

@@ -1,0 +1,16 @@
+//! The request and response bodies of the admin API.
+//!
+//! Later releases may add fields, so do not construct or destructure responses exhaustively. Times
+//! are in milliseconds since the Unix epoch. Keys, reasons, names and payloads are untrusted text.
+
+mod audit;
+mod common;
+mod nodes;
+mod operations;
+mod status;
+
+pub use audit::*;
+pub use common::*;
+pub use nodes::*;
+pub use operations::*;
+pub use status::*;

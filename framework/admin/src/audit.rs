@@ -1,0 +1,260 @@
+//! The audit log: one JSON line per entry, each with the hash of the one before.
+//!
+//! Every node keeps the changes that it received in its own data directory, so the log also works
+//! without a quorum. The chain reveals entries that were changed, inserted or removed. Someone who
+//! can write the file can also recompute the whole chain, so every new hash is written to the
+//! node's log too, for comparison.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use duractor::{Env, cluster::ADMIN_AUDIT_FILE};
+
+use crate::api::{AuditEntry, AuditOutcome, AuditPage};
+
+/// A break in an audit log's chain.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChainError {
+    /// A line cannot be parsed.
+    #[error("line {line} is not a valid entry")]
+    InvalidLine {
+        /// The line number, starting at 1.
+        line: u64,
+    },
+    /// An entry does not match its hash.
+    #[error("entry {seq} was changed: it does not match its hash")]
+    Changed {
+        /// The entry's number.
+        seq: u64,
+    },
+    /// An entry does not continue the chain.
+    #[error("entry {seq} does not follow entry {after}: entries were removed, added or rewritten")]
+    Gap {
+        /// The entry's number.
+        seq: u64,
+        /// The number of the entry before it, or 0.
+        after: u64,
+    },
+    /// An entry that is known to have been written is missing.
+    #[error("no entry has the hash {head}: the log was truncated or replaced")]
+    Truncated {
+        /// The hash of the missing entry.
+        head: String,
+    },
+}
+
+/// Verifies a complete log, given as consecutive pages. Returns its last entry, if it has any.
+///
+/// # Errors
+///
+/// Returns the first break in the chain.
+pub fn verify(pages: &[AuditPage]) -> Result<Option<&AuditEntry>, ChainError> {
+    if let Some(line) = pages.iter().find_map(|page| page.invalid_lines.first()) {
+        return Err(ChainError::InvalidLine { line: *line });
+    }
+    let entries = || pages.iter().flat_map(|page| &page.entries);
+    let mut last: Option<&AuditEntry> = None;
+    for entry in entries() {
+        let (seq, (after, previous)) = (entry.seq, last.map_or((0, ""), |it| (it.seq, &it.hash)));
+        if entry.hash != hash_of(entry) {
+            return Err(ChainError::Changed { seq });
+        }
+        if seq != after + 1 || entry.previous != previous {
+            return Err(ChainError::Gap { seq, after });
+        }
+        last = Some(entry);
+    }
+    match pages.last().and_then(|page| page.head.clone()) {
+        Some(head) if entries().all(|it| it.hash != head) => Err(ChainError::Truncated { head }),
+        _ => Ok(last),
+    }
+}
+
+/// Parses the contents of an audit file as one page, for [`verify`].
+#[must_use]
+pub fn parse(bytes: &[u8]) -> AuditPage {
+    page(bytes, Some(1), usize::MAX)
+}
+
+/// Parses `limit` lines, starting at line `from`, or the last lines.
+fn page(bytes: &[u8], from: Option<u64>, limit: usize) -> AuditPage {
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
+    let lines: Vec<_> = lines.filter(|(_, line)| !line.trim_ascii().is_empty()).collect();
+    let skip = match from {
+        Some(from) => lines.partition_point(|(number, _)| *number < from),
+        None => lines.len().saturating_sub(limit),
+    };
+    let (mut entries, mut invalid_lines) = (Vec::<AuditEntry>::new(), Vec::new());
+    let mut rest = lines[skip..].iter();
+    for (number, line) in rest.by_ref().take(limit) {
+        match serde_json::from_slice(line) {
+            Ok(entry) => entries.push(entry),
+            Err(_) => invalid_lines.push(*number),
+        }
+    }
+    let (node, next) = (entries.last().map_or(0, |it| it.node), rest.next().map(|it| it.0));
+    AuditPage { node, entries, invalid_lines, next, head: None }
+}
+
+/// Hashes the JSON array of an entry's other fields.
+fn hash_of(entry: &AuditEntry) -> String {
+    let AuditEntry {
+        seq,
+        at_ms,
+        node,
+        user,
+        action,
+        parameters,
+        reason,
+        outcome,
+        previous,
+        hash: _,
+    } = entry;
+    let fields = (seq, at_ms, node, user, action, parameters, reason, outcome, previous);
+    sha256_hex(&serde_json::to_vec(&fields).unwrap_or_default())
+}
+
+pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
+    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Who changes what, and why.
+#[derive(Debug, Clone)]
+pub(crate) struct Change {
+    pub(crate) node: u32,
+    pub(crate) user: String,
+    pub(crate) action: String,
+    pub(crate) parameters: String,
+    pub(crate) reason: String,
+}
+
+/// A node's audit file.
+pub(crate) struct AuditLog {
+    env: Env,
+    dir: PathBuf,
+    /// The number and hash of the last entry, once the file has been read. The lock also
+    /// serializes access to the file.
+    head: Mutex<Option<(u64, String)>>,
+}
+
+impl AuditLog {
+    pub(crate) fn new(env: Env, dir: &Path) -> Arc<Self> {
+        Arc::new(Self { env, dir: dir.to_owned(), head: Mutex::default() })
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.dir.join(ADMIN_AUDIT_FILE)
+    }
+
+    /// Appends an entry durably.
+    pub(crate) async fn append(
+        self: &Arc<Self>,
+        change: Change,
+        outcome: AuditOutcome,
+    ) -> io::Result<()> {
+        let AuditEntry { seq, user, action, reason, hash, .. } =
+            self.locked(move |log, head| log.write(head, change, outcome)).await?;
+        tracing::info!(target: "duractor::audit", seq, ?user, ?action, ?reason, ?outcome, hash);
+        Ok(())
+    }
+
+    /// Reads `limit` lines, starting at line `from`, or the last lines.
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        from: Option<u64>,
+        limit: usize,
+    ) -> io::Result<AuditPage> {
+        self.locked(move |log, (_, hash)| {
+            let head = Some(hash.clone()).filter(|hash| !hash.is_empty());
+            Ok(AuditPage { head, ..page(&log.contents()?, from, limit) })
+        })
+        .await
+    }
+
+    /// Runs blocking work with exclusive access to the file and its head.
+    async fn locked<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self, &mut (u64, String)) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let log = self.clone();
+        let done = self.env.offload(move || {
+            let mut known = log.head.lock().unwrap_or_else(PoisonError::into_inner);
+            let head = match &mut *known {
+                Some(head) => head,
+                unknown => unknown.insert(log.recover()?),
+            };
+            work(&log, head)
+        });
+        done.await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
+    }
+
+    fn contents(&self) -> io::Result<Vec<u8>> {
+        let file = match self.env.disk.open(&self.path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            file => file?,
+        };
+        let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
+        file.read_exact_at(0, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Removes a last line that a crash left incomplete, and returns the head.
+    fn recover(&self) -> io::Result<(u64, String)> {
+        let bytes = self.contents()?;
+        let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        if complete < bytes.len() {
+            let file = self.env.disk.open(&self.path())?;
+            if parse(&bytes[complete..]).entries.is_empty() {
+                tracing::warn!("removing an incomplete last line from the audit log");
+                file.set_len(complete as u64)?;
+            } else {
+                file.write_at(bytes.len() as u64, b"\n")?;
+            }
+        }
+        Ok(parse(&bytes).entries.pop().map(|last| (last.seq, last.hash)).unwrap_or_default())
+    }
+
+    fn write(
+        &self,
+        head: &mut (u64, String),
+        Change { node, user, action, parameters, reason }: Change,
+        outcome: AuditOutcome,
+    ) -> io::Result<AuditEntry> {
+        let (seq, at_ms) = (head.0.saturating_add(1), self.env.clock.now().0);
+        let (previous, hash) = (head.1.clone(), String::new());
+        let mut entry = AuditEntry {
+            seq,
+            at_ms,
+            node,
+            user,
+            action,
+            parameters,
+            reason,
+            outcome,
+            previous,
+            hash,
+        };
+        entry.hash = hash_of(&entry);
+        let line = serde_json::to_string(&entry)? + "\n";
+        let disk = &self.env.disk;
+        let file = match disk.open(&self.path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(&self.path())?,
+            file => file?,
+        };
+        let end = file.len()?;
+        let written = file.write_at(end, line.as_bytes()).and_then(|()| file.sync_data());
+        if let Err(error) = written.and_then(|()| disk.sync_dir(&self.dir)) {
+            // If this fails too, verification reports the line.
+            let _ = file.set_len(end);
+            return Err(error);
+        }
+        *head = (seq, entry.hash.clone());
+        Ok(entry)
+    }
+}

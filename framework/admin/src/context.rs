@@ -1,0 +1,185 @@
+//! The state that all routes share, and asking other nodes.
+
+use std::{
+    path::Path,
+    sync::{Arc, OnceLock, PoisonError, RwLock},
+    time::Duration,
+};
+
+use duractor::{
+    Env, Member, Node, NodeId,
+    cluster::{Cluster, NodeQuery, RejectReason},
+    config::Config,
+};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
+
+use crate::{
+    access::{RateLimiter, Users},
+    api::{ErrorCode, PerNode, Problem},
+    audit::AuditLog,
+    error::ApiError,
+};
+
+/// How long another node has to answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const DEFAULT_PAGE: usize = 100;
+
+/// The state of the routes.
+pub(crate) type Shared = Arc<Context>;
+
+/// A query that each node answers for itself. Register it with
+/// [`Registry::query`](crate::registry::Registry::query).
+pub(crate) trait Answer: NodeQuery + Clone {
+    fn answer(self, context: Shared, node: Node) -> impl Future<Output = Self::Reply> + Send;
+}
+
+/// The settings and users that are in effect. A reload replaces them together.
+pub(crate) struct Policy {
+    pub(crate) config: Config,
+    pub(crate) users: Users,
+}
+
+/// A node's admin state.
+pub(crate) struct Context {
+    pub(crate) env: Env,
+    pub(crate) started_ms: u64,
+    pub(crate) audit: Arc<AuditLog>,
+    pub(crate) limiter: RateLimiter,
+    /// Set when the application announces that it is about to stop.
+    pub(crate) stopping: OnceLock<()>,
+    /// Set once the node has started.
+    pub(crate) node: OnceLock<Node>,
+    policy: RwLock<Arc<Policy>>,
+}
+
+impl Context {
+    pub(crate) fn new(env: Env, data_dir: &Path, policy: Policy) -> Shared {
+        Arc::new(Self {
+            started_ms: env.clock.now().0,
+            audit: AuditLog::new(env.clone(), data_dir),
+            env,
+            limiter: RateLimiter::default(),
+            stopping: OnceLock::new(),
+            node: OnceLock::new(),
+            policy: RwLock::new(Arc::new(policy)),
+        })
+    }
+
+    pub(crate) fn policy(&self) -> Arc<Policy> {
+        self.policy.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_policy(&self, policy: Policy) {
+        *self.policy.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(policy);
+    }
+
+    pub(crate) fn node(&self) -> Result<&Node, ApiError> {
+        let starting = "this node is starting, or is waiting for the other nodes of its cluster";
+        self.node.get().ok_or_else(|| ErrorCode::Unavailable.because(starting))
+    }
+
+    pub(crate) fn cluster(&self) -> Result<&Cluster, ApiError> {
+        let standalone = "this needs a cluster, and the node is standalone";
+        self.node()?.cluster().ok_or_else(|| ErrorCode::Rejected.because(standalone))
+    }
+
+    /// Returns this node's member id. A standalone node is node 1.
+    pub(crate) fn me(&self) -> Member {
+        self.node.get().and_then(Node::cluster).map_or(Member::new(1, 1), Cluster::me)
+    }
+
+    /// Checks a requested page size against `admin.max_page`, or returns the default.
+    pub(crate) fn page_size(&self, limit: Option<usize>) -> Result<usize, ApiError> {
+        let max = self.policy().config.admin.max_page;
+        match limit {
+            None => Ok(DEFAULT_PAGE.min(max)),
+            Some(limit) if (1..=max).contains(&limit) => Ok(limit),
+            Some(limit) => Err(ErrorCode::InvalidRequest
+                .because(format!("limit={limit}: expected 1 to {max} (admin.max_page)"))),
+        }
+    }
+
+    /// Answers a query on this node.
+    pub(crate) fn answer<Q: Answer>(
+        self: &Shared,
+        node: &Node,
+        query: Q,
+    ) -> BoxFuture<'static, Q::Reply> {
+        let (context, node) = (self.clone(), node.clone());
+        async move { query.answer(context, node).await }.boxed()
+    }
+
+    /// Sends a query to every member, or to `only` one, and collects the replies.
+    pub(crate) async fn ask<Q: Answer>(
+        self: &Shared,
+        only: Option<u32>,
+        query: Q,
+    ) -> Result<PerNode<Q::Reply>, ApiError> {
+        let (node, members) = (self.node()?, self.members(only)?);
+        let replies = members.iter().map(|member| async {
+            match node.cluster() {
+                Some(cluster) if *member != cluster.me() => {
+                    cluster.query(*member, &query, QUERY_TIMEOUT).await
+                }
+                _ => Ok(self.answer(node, query.clone()).await),
+            }
+        });
+        let mut all = PerNode { nodes: Vec::new(), unreachable: Vec::new() };
+        for (member, reply) in members.iter().zip(join_all(replies).await) {
+            match reply {
+                Ok(reply) => all.nodes.push(reply),
+                Err(error) => all.fail(member.node.0, error),
+            }
+        }
+        Ok(all)
+    }
+
+    fn members(&self, only: Option<u32>) -> Result<Vec<Member>, ApiError> {
+        let state = self.node()?.cluster().map(Cluster::state);
+        let mut members: Vec<_> = state.iter().flat_map(|it| it.present().into_keys()).collect();
+        members.push(self.me());
+        // While a node's disk is being replaced, only its newest incarnation can answer.
+        members.sort_by_key(|member| (member.node, std::cmp::Reverse(member.incarnation)));
+        members.dedup_by_key(|member| member.node);
+        members.retain(|member| only.is_none_or(|only| member.node.0 == only));
+        match only {
+            Some(node) if members.is_empty() => {
+                Err(ErrorCode::NotFound.because(RejectReason::UnknownNode { node: NodeId(node) }))
+            }
+            _ => Ok(members),
+        }
+    }
+}
+
+impl<T> PerNode<T> {
+    /// Turns the replies to a change into an error if no node has confirmed it.
+    pub(crate) fn any_changed(self) -> Result<Self, ApiError> {
+        match (self.nodes.is_empty(), self.unreachable.first()) {
+            (true, Some(Problem { node, message })) => {
+                Err(ErrorCode::Rejected.because(format!("node {node}: {message}")))
+            }
+            _ => Ok(self),
+        }
+    }
+
+    fn fail(&mut self, node: u32, error: impl ToString) {
+        self.unreachable.push(Problem { node, message: error.to_string() });
+    }
+}
+
+impl<T> PerNode<Result<T, Problem>> {
+    /// Lists the nodes that replied with an error among those that did not reply.
+    pub(crate) fn flatten(self) -> PerNode<T> {
+        let mut all = PerNode { nodes: Vec::new(), unreachable: self.unreachable };
+        for reply in self.nodes {
+            match reply {
+                Ok(reply) => all.nodes.push(reply),
+                Err(problem) => all.unreachable.push(problem),
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,54 @@
+//! Extractors whose rejections are the API's JSON errors.
+
+use axum::{
+    body::Bytes,
+    extract::{self, FromRequest, FromRequestParts, Request},
+    http::request::Parts,
+};
+use serde::de::DeserializeOwned;
+
+use crate::{api::ErrorCode::InvalidRequest, error::ApiError};
+
+/// The parameters in the path.
+pub(crate) struct Path<T>(pub(crate) T);
+
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        let found = extract::Path::from_request_parts(parts, state).await;
+        found.map(|path| Self(path.0)).map_err(|error| InvalidRequest.because(error.body_text()))
+    }
+}
+
+/// The parameters in the query string.
+pub(crate) struct Query<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let found = extract::Query::try_from_uri(&parts.uri);
+        found.map(|query| Self(query.0)).map_err(|error| InvalidRequest.because(error.body_text()))
+    }
+}
+
+/// A JSON body, whatever its content type. An empty body counts as `{}`.
+pub(crate) struct JsonBody<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let bytes = Bytes::from_request(request, state).await;
+        let bytes = bytes.map_err(|error| InvalidRequest.because(error.body_text()))?;
+        parse(&bytes).map(Self)
+    }
+}
+
+/// Parses a request body.
+pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).trim_ascii();
+    serde_json::from_slice(if bytes.is_empty() { b"{}" } else { bytes })
+        .map_err(|error| InvalidRequest.because(format!("the JSON body is invalid: {error}")))
+}

@@ -1,0 +1,39 @@
+//! The admin API, dashboard and Prometheus endpoint for a Duractor node.
+//!
+//! Start the node with [`start_with_admin`](WithAdmin::start_with_admin) instead of `start`, and
+//! set `DURACTOR_ADMIN_LISTEN` and `DURACTOR_ADMIN_TOKEN`, or the same keys in the node's
+//! configuration:
+//!
+//! ```no_run
+//! use duractor::Node;
+//! use duractor_admin::WithAdmin;
+//!
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! let node = Node::builder("data").start_with_admin().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! To mount the routes in the application's own server, use [`Admin`].
+//!
+//! Any node answers for the whole cluster. Only `/livez` and `/readyz` are open; every other route
+//! needs a bearer token or a client certificate. `/openapi.json` describes the routes, and [`api`]
+//! has the types of their bodies.
+
+// Each module imports only those before it: api, error, http, audit, logging, access, context,
+// registry, routes, admin.
+
+mod access;
+mod admin;
+pub mod api;
+pub mod audit;
+mod context;
+mod error;
+pub mod http;
+mod logging;
+mod registry;
+mod routes;
+
+pub use admin::{Admin, WithAdmin};
+pub use error::AdminError;
+pub use logging::log_filter;

@@ -1,0 +1,152 @@
+//! The checks in front of every route: authentication, authorization, limits and auditing.
+
+use std::time::Duration;
+
+use axum::{
+    body::{Body, Bytes},
+    extract::{DefaultBodyLimit, Request, State},
+    http::{HeaderValue, Method, StatusCode, header, request::Parts},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde_json::{Map, Value};
+use tokio::time::Instant;
+
+use crate::{
+    access::Access,
+    api::{AuditOutcome, ErrorCode, User},
+    audit::Change,
+    context::{Context, Shared},
+    error::ApiError,
+    http::{extract::parse, within},
+};
+
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_REASON_CHARS: usize = 1000;
+
+pub(super) async fn guard(
+    State((context, access)): State<(Shared, Access)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response = handle(context, access, request, next).await.into_response();
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+async fn handle(
+    context: Shared,
+    access: Access,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let open_metrics = access == Access::Metrics && context.policy().config.admin.open_metrics;
+    if access == Access::Open || open_metrics {
+        return Ok(next.run(request).await);
+    }
+    let (mut parts, body) = request.into_parts();
+    let user = admit(&context, &parts)?;
+    access.check(&user)?;
+    let name = user.name.clone();
+    parts.extensions.insert(user);
+    let request = Request::from_parts(parts, body);
+    match *request.method() {
+        Method::GET | Method::HEAD => Ok(next.run(request).await),
+        _ => audited(context, name, request, next).await,
+    }
+}
+
+/// Authenticates a request and counts it against the rate limit.
+pub(crate) fn admit(context: &Context, request: &Parts) -> Result<User, ApiError> {
+    let policy = context.policy();
+    let (user, per_s) = (policy.users.authenticate(request), policy.config.admin.requests_per_s);
+    let name = user.as_ref().ok().map(|user| user.name.as_str());
+    if !context.limiter.admit(name, per_s, Instant::now()) {
+        let who = name.unwrap_or("clients without valid credentials");
+        return Err(ErrorCode::RateLimited.because(format!(
+            "more than {per_s} requests per second from {who} (admin.requests_per_s)"
+        )));
+    }
+    user
+}
+
+/// Runs a change between its two audit entries. A change that cannot be recorded does not start.
+pub(crate) async fn audited(
+    context: Shared,
+    user: String,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    // A browser sends its client certificate with requests that other sites make it send.
+    if parts.headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
+        return Err(ErrorCode::Forbidden.because("changes from other web sites are not allowed"));
+    }
+    let body = read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
+    let (reason, parameters) = split_reason(&body)?;
+    context.node()?;
+    let action = format!("{} {}", parts.method, parts.uri.path());
+    let change = Change { node: context.me().node.0, user, action, parameters, reason };
+    let mut request = Request::from_parts(parts, body.into());
+    DefaultBodyLimit::disable().apply(&mut request);
+    // A separate task records the outcome even if the client disconnects.
+    let task = tokio::spawn(async move {
+        let audit = &context.audit;
+        audit.append(change.clone(), AuditOutcome::Requested).await.map_err(|error| {
+            let path = audit.path();
+            let why = format!("cannot write the audit log {}: {error}", path.display());
+            ErrorCode::Unavailable.because(why + "; send the request to another node")
+        })?;
+        let response = next.run(request).await;
+        let outcome = match response.status() {
+            status if status.is_success() => AuditOutcome::Succeeded,
+            StatusCode::GATEWAY_TIMEOUT => AuditOutcome::Unknown,
+            _ => AuditOutcome::Failed,
+        };
+        if let Err(error) = audit.append(change, outcome).await {
+            tracing::error!(%error, ?outcome, "cannot write a change's outcome to the audit log");
+        }
+        Ok(response)
+    });
+    task.await.map_err(|error| ErrorCode::OutcomeUnknown.because(error))?
+}
+
+async fn read_body(request: &Parts, body: Body, max: usize) -> Result<Bytes, ApiError> {
+    let too_large = || {
+        let why = format!("the body is larger than {max} bytes (admin.max_body_bytes)");
+        ErrorCode::BodyTooLarge.because(why)
+    };
+    let length = request.headers.get(header::CONTENT_LENGTH);
+    if length.and_then(|it| it.to_str().ok()?.parse::<u64>().ok()) > Some(max as u64) {
+        return Err(too_large());
+    }
+    match Limited::new(within(BODY_TIMEOUT, body), max).collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
+        Err(error) => {
+            Err(ErrorCode::InvalidRequest.because(format!("cannot read the body: {error}")))
+        }
+    }
+}
+
+/// Returns a body's validated reason, and its other fields as JSON text.
+fn split_reason(body: &[u8]) -> Result<(String, String), ApiError> {
+    let mut fields: Map<String, Value> = parse(body)?;
+    let is_valid = |reason: &str| {
+        reason.chars().count() <= MAX_REASON_CHARS && !reason.contains(char::is_control)
+    };
+    let reason = match fields.remove("reason") {
+        None => String::new(),
+        Some(Value::String(reason)) if is_valid(&reason) => reason,
+        Some(_) => {
+            return Err(ErrorCode::InvalidRequest.because(format!(
+                "the reason must be text of at most {MAX_REASON_CHARS} characters, without line \
+                 breaks or control characters"
+            )));
+        }
+    };
+    Ok((reason, if fields.is_empty() { String::new() } else { Value::Object(fields).to_string() }))
+}

@@ -1,0 +1,68 @@
+//! Reading the audit logs.
+
+use axum::{Json, extract::State};
+use duractor::{Node, cluster::NodeQuery};
+use serde::{Deserialize, Serialize};
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use crate::{
+    access::Access,
+    api::{AuditPage, PerNode, Problem},
+    context::{Answer, Shared},
+    error::ApiResult,
+    http::extract::Query,
+    registry::Registry,
+};
+
+pub(super) fn register(registry: &mut Registry) {
+    registry.add(Access::Viewer, routes!(audit));
+    registry.query::<ReadAudit>();
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Params {
+    /// Read only this node's log.
+    node: Option<u32>,
+    /// The first line to read, starting at 1. Without it, the newest entries are returned.
+    from: Option<u64>,
+    /// The maximum number of entries for each node. Defaults to 100.
+    #[param(minimum = 1)]
+    limit: Option<usize>,
+}
+
+/// Returns a page of each node's audit log.
+#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", params(Params),
+    responses((status = OK, description = "The pages", body = PerNode<AuditPage>)))]
+async fn audit(
+    State(context): State<Shared>,
+    Query(Params { node, from, limit }): Query<Params>,
+) -> ApiResult<PerNode<AuditPage>> {
+    let limit = context.page_size(limit)?;
+    Ok(Json(context.ask(node, ReadAudit { from, limit }).await?.flatten()))
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadAudit {
+    from: Option<u64>,
+    limit: usize,
+}
+
+impl NodeQuery for ReadAudit {
+    const NAME: &'static str = "duractor.admin.audit";
+    type Reply = Result<AuditPage, Problem>;
+}
+
+impl Answer for ReadAudit {
+    async fn answer(self, context: Shared, _: Node) -> Self::Reply {
+        let node = context.me().node.0;
+        match context.audit.read(self.from, self.limit).await {
+            Ok(page) => Ok(AuditPage { node, ..page }),
+            Err(error) => {
+                Err(Problem { node, message: format!("cannot read the audit log: {error}") })
+            }
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The routes. Each module registers its own.
+
+mod audit;
+mod meta;
+mod nodes;
+mod operations;
+mod probes;
+mod status;
+
+pub(crate) use meta::Document;
+pub(crate) use probes::readiness;
+
+use crate::registry::Registry;
+
+pub(crate) fn register(registry: &mut Registry) {
+    audit::register(registry);
+    meta::register(registry);
+    nodes::register(registry);
+    operations::register(registry);
+    probes::register(registry);
+    status::register(registry);
+}
+
+/// Returns the node number of a member that is written like `2.1`.
+fn node_of(member: &str) -> Option<u32> {
+    member.split('.').next()?.parse().ok()
+}

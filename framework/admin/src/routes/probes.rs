@@ -1,0 +1,52 @@
+//! The liveness and readiness probes.
+
+use axum::{extract::State, http::StatusCode};
+use utoipa_axum::routes;
+
+use crate::{
+    access::Access,
+    context::{Context, Shared},
+    registry::Registry,
+};
+
+pub(super) fn register(registry: &mut Registry) {
+    registry.add(Access::Open, routes!(livez));
+    registry.add(Access::Open, routes!(readyz));
+}
+
+/// Reports whether the process works. Fails only if the node has stopped and needs a restart.
+#[utoipa::path(get, path = "/livez", tag = "probes", responses(
+    (status = OK, description = "The process works", body = String),
+    (status = SERVICE_UNAVAILABLE, description = "The node needs a restart", body = String)))]
+async fn livez(State(context): State<Shared>) -> (StatusCode, &'static str) {
+    match context.node.get().map(|node| node.check_running()) {
+        // The cause can contain paths, so only authenticated routes show it.
+        Some(Err(duractor::AskError::NodeFailed { .. })) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "the node has failed and must be restarted\n")
+        }
+        _ => (StatusCode::OK, "ok\n"),
+    }
+}
+
+/// Reports whether this node is caught up and can serve. It can gate a rolling restart.
+#[utoipa::path(get, path = "/readyz", tag = "probes", responses(
+    (status = OK, description = "The node is ready", body = String),
+    (status = SERVICE_UNAVAILABLE, description = "Why the node is not ready", body = String)))]
+async fn readyz(State(context): State<Shared>) -> (StatusCode, String) {
+    match readiness(&context).await {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
+    }
+}
+
+/// Returns why the node is not ready, if it is not. Anyone can read the reason.
+pub(crate) async fn readiness(context: &Context) -> Result<(), String> {
+    let node = context.node().map_err(|error| error.message)?;
+    if context.stopping.get().is_some() || node.check_running().is_err() {
+        return Err("the node is stopping".to_owned());
+    }
+    match node.cluster() {
+        Some(cluster) if !cluster.status().ready => Err("the node is catching up".to_owned()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,322 @@
+//! The cluster's status, assembled from every node's own view, and its history.
+
+use std::collections::BTreeMap;
+
+use axum::{Json, extract::State};
+use duractor::{
+    Member, Node, ShardId,
+    cluster::{self, BalanceStatus, Cluster, DrainMode, NodeQuery, moves::MovePhase},
+};
+use duractor_journal::{GroupStatus, Role};
+use serde::{Deserialize, Serialize};
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::{node_of, probes::readiness};
+use crate::{
+    access::Access,
+    api::{
+        ClusterChange, DrainKind, Health, History, MoveStatus, NodeStatus, Phase, Problem,
+        RebalanceStatus, ReplicaStatus, ShardStatus, Status,
+    },
+    context::{Answer, Shared},
+    error::{ApiError, ApiResult},
+    http::extract::Query,
+    registry::Registry,
+};
+
+pub(super) fn register(registry: &mut Registry) {
+    registry.add(Access::Viewer, routes!(status));
+    registry.add(Access::Viewer, routes!(nodes));
+    registry.add(Access::Viewer, routes!(shards));
+    registry.add(Access::Viewer, routes!(problems));
+    registry.add(Access::Viewer, routes!(history));
+    registry.query::<GetView>();
+}
+
+/// Returns the status of the cluster, with its nodes, shards and problems.
+#[utoipa::path(get, path = "/api/v1/cluster/status", tag = "cluster",
+    responses((status = OK, description = "The status", body = Status)))]
+async fn status(State(context): State<Shared>) -> ApiResult<Status> {
+    collect(&context).await.map(Json)
+}
+
+/// Lists the members.
+#[utoipa::path(get, path = "/api/v1/cluster/nodes", tag = "nodes",
+    responses((status = OK, description = "The members", body = [NodeStatus])))]
+async fn nodes(State(context): State<Shared>) -> ApiResult<Vec<NodeStatus>> {
+    Ok(Json(collect(&context).await?.nodes))
+}
+
+/// Lists the shards, with their leaders and replication lag.
+#[utoipa::path(get, path = "/api/v1/cluster/shards", tag = "shards",
+    responses((status = OK, description = "The shards", body = [ShardStatus])))]
+async fn shards(State(context): State<Shared>) -> ApiResult<Vec<ShardStatus>> {
+    Ok(Json(collect(&context).await?.shards))
+}
+
+/// Lists the problems that the nodes report.
+#[utoipa::path(get, path = "/api/v1/cluster/problems", tag = "cluster",
+    responses((status = OK, description = "The problems", body = [Problem])))]
+async fn problems(State(context): State<Shared>) -> ApiResult<Vec<Problem>> {
+    Ok(Json(collect(&context).await?.problems))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct HistoryParams {
+    /// The first revision to return, starting at 1. Without it, the newest changes are returned.
+    from: Option<u64>,
+    /// The maximum number of changes. Defaults to 100.
+    #[param(minimum = 1)]
+    limit: Option<usize>,
+}
+
+/// Returns the cluster's changes, such as joins and drains, with their reasons.
+#[utoipa::path(get, path = "/api/v1/cluster/history", tag = "cluster", params(HistoryParams),
+    responses((status = OK, description = "The changes", body = History)))]
+async fn history(
+    State(context): State<Shared>,
+    Query(HistoryParams { from, limit }): Query<HistoryParams>,
+) -> ApiResult<History> {
+    let limit = context.page_size(limit)? as u64;
+    let mut history = History { changes: Vec::new(), next: None };
+    if let Some(cluster) = context.node()?.cluster() {
+        let revision = cluster.state().revision;
+        let from = from.unwrap_or(revision.saturating_sub(limit) + 1).min(revision + 1);
+        for change in cluster.history(from, limit).await? {
+            let cluster::ClusterChange { revision: at, at_ms, what, reason, .. } = change;
+            history.changes.push(ClusterChange { revision: at, at_ms, what, reason });
+            history.next = (at < revision).then_some(at + 1);
+        }
+    }
+    Ok(Json(history))
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct GetView {}
+
+/// What one node knows at first hand.
+#[derive(Serialize, Deserialize)]
+struct View {
+    node: u32,
+    ready: bool,
+    problems: Vec<String>,
+    /// The shards of which the node has a replica.
+    shards: Vec<ShardStatus>,
+}
+
+impl NodeQuery for GetView {
+    const NAME: &'static str = "duractor.admin.view";
+    type Reply = View;
+}
+
+impl Answer for GetView {
+    async fn answer(self, context: Shared, node: Node) -> View {
+        let (journal, me) = (node.journal(), context.me());
+        let all = (0..journal.shards()).map(ShardId);
+        let mut problems: Vec<_> =
+            node.check_running().err().iter().map(|e| e.to_string()).collect();
+        let shards = match node.cluster() {
+            Some(cluster) => {
+                problems.extend(cluster.status().problems);
+                let groups = all.map(|shard| cluster.groups().group(shard));
+                groups
+                    .filter(|it| it.role != Role::Outside)
+                    .map(|it| shard_status(&it, me))
+                    .collect()
+            }
+            None => {
+                let full = journal.shortage(ShardId(0)).filter(|it| it.is_disk_full());
+                problems.extend(full.map(|shortage| shortage.error.to_string()));
+                let damage = journal.scrub_status().into_iter().flat_map(|it| it.unrepaired);
+                problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
+                let leader = node.check_running().is_ok().then_some(me);
+                let alone = |shard| {
+                    let mut group = GroupStatus::outside(shard);
+                    (group.leader, group.voters) = (leader, [me].into());
+                    shard_status(&group, me)
+                };
+                all.map(alone).collect()
+            }
+        };
+        View { node: me.node.0, ready: readiness(&context).await.is_ok(), problems, shards }
+    }
+}
+
+/// Describes a shard as one replica sees it. Only the leader knows the lag.
+fn shard_status(group: &GroupStatus, me: Member) -> ShardStatus {
+    let replica = |member: &Member| {
+        let lag_entries = match group.leader == Some(me) {
+            true if *member == me => Some(0),
+            true => group
+                .replicated
+                .get(member)
+                .copied()
+                .flatten()
+                .and_then(|index| Some(group.last_index?.saturating_sub(index))),
+            false => None,
+        };
+        let (voter, lag_ms) = (group.voters.contains(member), lag_entries.filter(|lag| *lag == 0));
+        ReplicaStatus { node: member.node.0, voter, lag_entries, lag_ms }
+    };
+    ShardStatus {
+        shard: group.shard.0,
+        leader: group.leader.map(|leader| leader.node.0),
+        term: group.term.0,
+        last_index: group.last_index,
+        applied_index: group.applied_index,
+        replicas: group.voters.union(&group.learners).map(replica).collect(),
+    }
+}
+
+pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
+    let (node, me) = (context.node()?, context.me());
+    let views = context.ask(None, GetView {}).await?;
+    let own = node.cluster().map(Cluster::status);
+    let mut nodes = match &own {
+        Some(own) => own.members.iter().map(member_status).collect(),
+        None => vec![standalone_status(context)],
+    };
+    let is_up = |number: u32| nodes.iter().any(|it: &NodeStatus| it.node == number && it.up);
+    let answered = |number: u32| views.nodes.iter().any(|view| view.node == number);
+    let mut shards = merge_shards(node.journal().shards(), &views.nodes);
+    for shard in &mut shards {
+        // A follower names its last leader until its election timeout.
+        shard.leader = shard.leader.filter(|leader| {
+            is_up(*leader) || {
+                shard.replicas.iter().filter(|it| it.voter && answered(it.node)).count() * 2
+                    > shard.replicas.iter().filter(|it| it.voter).count()
+            }
+        });
+    }
+    let failures_survived =
+        shards.iter().map(|shard| spare_voters(shard, is_up)).min().unwrap_or(0);
+    let mut problems = merge_problems(&views.nodes);
+    // An unreachable node is already among the problems that the others report.
+    problems.extend(views.unreachable.iter().filter(|it| is_up(it.node)).map(|it| Problem {
+        node: it.node,
+        message: format!("node {}: its status is unknown: {}", it.node, it.message),
+    }));
+    for status in &mut nodes {
+        let node = status.node;
+        let votes = |it: &&ShardStatus| it.replicas.iter().any(|it| it.node == node && it.voter);
+        status.ready = views.nodes.iter().find(|view| view.node == node).map(|view| view.ready);
+        status.leads = shards.iter().filter(|it| it.leader == Some(node)).count() as u32;
+        status.replicas = shards.iter().filter(votes).count() as u32;
+    }
+    let health = match (shards.iter().all(|shard| shard.leader.is_some()), problems.is_empty()) {
+        (true, true) => Health::Healthy,
+        (true, false) => Health::Degraded,
+        (false, _) => Health::Unavailable,
+    };
+    Ok(Status {
+        cluster: context.policy().config.cluster.name.clone(),
+        cluster_id: own.as_ref().map(|own| own.cluster_id.clone()),
+        node: me.node.0,
+        at_ms: context.env.clock.now().0,
+        health,
+        revision: own.as_ref().map_or(0, |own| own.revision),
+        replication: own.as_ref().map_or(1, |own| own.replication),
+        failures_survived,
+        nodes,
+        shards,
+        problems,
+        rebalance: own.and_then(|own| own.balance).map(rebalance_status),
+    })
+}
+
+/// Takes each shard's status from the replica with the newest term, and preferably from its leader.
+fn merge_shards(count: u16, views: &[View]) -> Vec<ShardStatus> {
+    let all = views.iter().flat_map(|view| view.shards.iter().map(move |it| (view.node, it)));
+    let mut ranked: Vec<_> = all.collect();
+    ranked.sort_by_key(|(node, it)| (it.term, it.leader == Some(*node), it.leader.is_some()));
+    let best: BTreeMap<_, _> = ranked.into_iter().map(|(_, it)| (it.shard, it)).collect();
+    let unknown = |shard| shard_status(&GroupStatus::outside(ShardId(shard)), Member::new(1, 1));
+    (0..count)
+        .map(|shard| best.get(&shard).copied().cloned().unwrap_or_else(|| unknown(shard)))
+        .collect()
+}
+
+/// Lists each problem once, although several nodes may report it.
+fn merge_problems(views: &[View]) -> Vec<Problem> {
+    let mut problems = Vec::<Problem>::new();
+    for View { node, problems: reported, .. } in views {
+        for message in reported {
+            let is_about_other = message.starts_with("node ");
+            if !is_about_other || problems.iter().all(|known| known.message != *message) {
+                problems.push(Problem { node: *node, message: message.clone() });
+            }
+        }
+    }
+    problems
+}
+
+/// Returns how many more of a shard's voters can fail before it loses its quorum.
+fn spare_voters(shard: &ShardStatus, is_up: impl Fn(u32) -> bool) -> u32 {
+    let voters = || shard.replicas.iter().filter(|replica| replica.voter);
+    let up = voters().filter(|replica| is_up(replica.node)).count();
+    up.saturating_sub(voters().count() / 2 + 1) as u32
+}
+
+fn member_status(member: &cluster::status::MemberStatus) -> NodeStatus {
+    NodeStatus {
+        node: member.node,
+        member: member.member.clone(),
+        address: member.address.clone(),
+        phase: match member.phase {
+            cluster::Phase::Joining => Phase::Joining,
+            cluster::Phase::Joined => Phase::Joined,
+            cluster::Phase::Leaving => Phase::Leaving,
+            cluster::Phase::Removing | cluster::Phase::Removed => Phase::Removing,
+        },
+        up: member.up,
+        ready: None,
+        drain: member.drain.as_ref().map(|drain| drain_kind(drain.mode)),
+        zone: member.properties.zone.clone(),
+        roles: member.properties.roles.iter().cloned().collect(),
+        version: member.properties.version.clone(),
+        leads: 0,
+        replicas: 0,
+    }
+}
+
+fn standalone_status(context: &Shared) -> NodeStatus {
+    let (me, settings) = (context.me(), context.policy().config.node.clone());
+    NodeStatus {
+        node: me.node.0,
+        member: me.to_string(),
+        address: String::new(),
+        phase: Phase::Joined,
+        up: true,
+        ready: None,
+        drain: None,
+        zone: settings.zone,
+        roles: settings.roles,
+        version: settings.version,
+        leads: 0,
+        replicas: 0,
+    }
+}
+
+pub(super) fn drain_kind(mode: DrainMode) -> DrainKind {
+    if mode == DrainMode::Decommission { DrainKind::Decommission } else { DrainKind::Leaderships }
+}
+
+fn rebalance_status(balance: BalanceStatus) -> RebalanceStatus {
+    let moves = balance.moves.into_iter().map(|it| MoveStatus {
+        shard: it.shard,
+        from: node_of(&it.from),
+        to: it.to.as_deref().and_then(node_of),
+        leadership: it.doing == MovePhase::Leader,
+        lag_entries: it.lacks,
+        copied_bytes: it.copied_bytes,
+        since_ms: it.since_ms,
+    });
+    RebalanceStatus {
+        suspended: balance.held_back,
+        moves: moves.collect(),
+        waiting: balance.waiting,
+    }
+}

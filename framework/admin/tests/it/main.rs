@@ -1,0 +1,3 @@
+//! Tests of the admin API against real nodes on loopback.
+
+mod support;

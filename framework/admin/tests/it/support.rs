@@ -1,0 +1,238 @@
+//! Nodes with an admin server, and a client for it.
+
+#![allow(clippy::unwrap_used, reason = "test support")]
+
+use std::{net::SocketAddr, time::Duration};
+
+use axum::{
+    body::Body,
+    http::{HeaderMap, Method, Request, StatusCode},
+};
+use duractor::{
+    config::{Config, Loader},
+    link::dev::free_addresses,
+    prelude::*,
+};
+use duractor_admin::{
+    Admin,
+    http::{Client, ClientTls, client},
+};
+use futures_util::future::join_all;
+use http_body_util::BodyExt;
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// The token with all rights.
+pub(crate) const ROOT: &str = "root-token";
+/// One user for each role, and a viewer who may read payloads. A user's token is `NAME-token`.
+pub(crate) const USERS: &str = r#"
+[[user]]
+name = "viewer"
+role = "viewer"
+token = "viewer-token"
+
+[[user]]
+name = "payloads"
+role = "viewer"
+payloads = true
+token = "payloads-token"
+
+[[user]]
+name = "operator"
+role = "operator"
+token = "operator-token"
+
+[[user]]
+name = "admin"
+role = "admin"
+token = "admin-token"
+"#;
+/// A limit on waiting, so that a broken test fails instead of hanging.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Event)]
+pub(crate) struct Noted {
+    pub(crate) text: String,
+}
+
+#[derive(Command)]
+#[command(reply = usize)]
+pub(crate) struct Note(pub(crate) String);
+
+/// An entity that keeps a list of texts.
+pub(crate) struct Notes;
+
+impl EventSourced for Notes {
+    const KIND: &'static str = "notes";
+    type State = Vec<String>;
+    type Event = Noted;
+    type Commands = (Note,);
+
+    fn apply(notes: &mut Vec<String>, event: &Noted) {
+        notes.push(event.text.clone());
+    }
+}
+
+impl Handle<Note> for Notes {
+    fn handle(&self, _: &Vec<String>, Note(text): Note, _: &Context) -> Effect<Self, usize> {
+        Self::persist(Noted { text }).reply(Vec::len)
+    }
+}
+
+/// A response. A body that is not JSON becomes a JSON string.
+#[derive(Debug)]
+pub(crate) struct Reply {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Value,
+}
+
+/// A running node and its admin server.
+pub(crate) struct Served {
+    pub(crate) node: Node,
+    pub(crate) admin: Admin,
+    pub(crate) address: SocketAddr,
+    /// Contains `users.toml` and `data`.
+    pub(crate) dir: TempDir,
+    client: Client,
+}
+
+/// Returns a configuration with an admin server on a free port, and the users above.
+pub(crate) fn config(dir: &TempDir, settings: &[(&str, &str)]) -> Config {
+    let path = |name| dir.path().join(name).display().to_string();
+    std::fs::write(path("users.toml"), USERS).unwrap();
+    let loader = Loader::new()
+        .set("node.data_dir", path("data"))
+        .set("cluster.shards", "4")
+        .set("admin.listen", "127.0.0.1:0")
+        .set("admin.token", ROOT)
+        .set("admin.users_file", path("users.toml"))
+        .set("admin.requests_per_s", "100000");
+    settings.iter().fold(loader, |loader, (key, value)| loader.set(key, *value)).load().unwrap()
+}
+
+/// Starts a standalone node. `register` can add kinds besides [`Notes`].
+pub(crate) async fn standalone(
+    settings: &[(&str, &str)],
+    register: fn(NodeBuilder) -> NodeBuilder,
+) -> Served {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(&dir, settings);
+    let builder = Node::builder(&config.node.data_dir).shards(4);
+    Served::start(dir, config, register(builder)).await
+}
+
+/// Starts a cluster of four shards, and waits until every node has its replicas.
+pub(crate) async fn cluster(
+    count: usize,
+    settings: &[(&str, &str)],
+    register: fn(NodeBuilder) -> NodeBuilder,
+) -> Vec<Served> {
+    let addresses: Vec<_> = free_addresses(count).unwrap().iter().map(|a| a.to_string()).collect();
+    let start = async |at: usize| {
+        let (dir, number) = (tempfile::tempdir().unwrap(), (at + 1).to_string());
+        let own = [
+            ("node.number", number.as_str()),
+            ("net.listen", &addresses[at]),
+            ("net.insecure", "true"),
+            ("discovery.seeds", if at == 0 { "" } else { &addresses[0] }),
+            ("timing.settle_ms", "200"),
+        ];
+        let config = config(&dir, &[&own, settings].concat());
+        let builder = Node::clustered(config.clone()).bootstrap(at == 0);
+        Served::start(dir, config, register(builder)).await
+    };
+    let mut nodes = vec![start(0).await];
+    nodes.extend(join_all((1..count).map(start)).await);
+    let voters = |shard: &Value| {
+        shard["replicas"].as_array().unwrap().iter().filter(|it| it["voter"] == true).count()
+    };
+    nodes[0]
+        .until("/api/v1/cluster/status", |status| {
+            let shards = status["shards"].as_array().unwrap();
+            status["health"] == "healthy"
+                && shards.iter().all(|shard| voters(shard) == count.min(3))
+                && status["rebalance"]["moves"] == Value::Array(Vec::new())
+        })
+        .await;
+    nodes
+}
+
+pub(crate) async fn shut_down(nodes: Vec<Served>) {
+    for served in &nodes {
+        served.node.kill().await;
+    }
+    for cluster in nodes.iter().filter_map(|served| served.node.cluster()) {
+        cluster.shutdown().await;
+    }
+}
+
+pub(crate) async fn send(client: &Client, request: Request<Body>) -> Reply {
+    let response = tokio::time::timeout(PATIENCE, client.request(request)).await.unwrap().unwrap();
+    let (parts, body) = response.into_parts();
+    let bytes = body.collect().await.unwrap().to_bytes();
+    let text = || String::from_utf8_lossy(&bytes).into();
+    let body = serde_json::from_slice(&bytes).unwrap_or_else(|_| text());
+    Reply { status: parts.status, headers: parts.headers, body }
+}
+
+impl Served {
+    pub(crate) async fn start(dir: TempDir, config: Config, builder: NodeBuilder) -> Self {
+        let admin = Admin::new(config).unwrap();
+        let address = admin.listen().await.unwrap().unwrap();
+        let node = builder.register(Notes).start().await.unwrap();
+        admin.attach(&node);
+        Self { node, admin, address, dir, client: client(&ClientTls::default()).unwrap() }
+    }
+
+    pub(crate) fn request(
+        &self,
+        method: Method,
+        path: &str,
+        token: Option<&str>,
+    ) -> axum::http::request::Builder {
+        let request =
+            Request::builder().method(method).uri(format!("http://{}{path}", self.address));
+        token
+            .iter()
+            .fold(request, |it, token| it.header("authorization", format!("Bearer {token}")))
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(crate) async fn get_as(&self, token: Option<&str>, path: &str) -> Reply {
+        send(&self.client, self.request(Method::GET, path, token).body(Body::empty()).unwrap())
+            .await
+    }
+
+    /// Returns the body of a successful `GET` with all rights.
+    pub(crate) async fn get(&self, path: &str) -> Value {
+        let reply = self.get_as(Some(ROOT), path).await;
+        assert_eq!(reply.status, StatusCode::OK, "{path}: {}", reply.body);
+        reply.body
+    }
+
+    pub(crate) async fn post_as(&self, token: Option<&str>, path: &str, body: Value) -> Reply {
+        let request = self.request(Method::POST, path, token).body(body.to_string().into());
+        send(&self.client, request.unwrap()).await
+    }
+
+    pub(crate) async fn post(&self, path: &str, body: Value) -> Reply {
+        self.post_as(Some(ROOT), path, body).await
+    }
+
+    /// Polls a route until its body satisfies a condition, and returns that body.
+    pub(crate) async fn until(&self, path: &str, is_done: impl Fn(&Value) -> bool) -> Value {
+        let deadline = tokio::time::Instant::now() + PATIENCE;
+        loop {
+            let Reply { status, body, .. } = self.get_as(Some(ROOT), path).await;
+            if status == StatusCode::OK && is_done(&body) {
+                return body;
+            }
+            assert!(tokio::time::Instant::now() < deadline, "{path} is still {body}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+}

@@ -1,0 +1,3 @@
+//! The `duractor` command.
+
+fn main() {}
