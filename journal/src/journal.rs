@@ -354,6 +354,12 @@ pub trait Journal: Send + Sync + 'static {
         None
     }
 
+    /// Starts a pass of the scrub now, or as soon as the current one is complete. Returns `false`
+    /// if the journal has no scrub or it is disabled.
+    fn start_scrub(&self) -> bool {
+        false
+    }
+
     /// Stops accepting writes, completes the accepted ones, and closes all files. Later calls fail
     /// with [`JournalError::Closed`].
     fn shutdown(&self) -> BoxFuture<'static, ()>;

@@ -3,9 +3,9 @@
 //! [`operator`](crate::operator) contains the commands that call them. Any node accepts them, and
 //! `Cluster` forwards them to the node that can execute them.
 //!
-//! These routes are for operators only: any client that reaches them can take nodes out of service.
-//! They are served on the client port like all other routes, so put a proxy in front that restricts
-//! access to `/cluster`.
+//! These routes need no credentials: any client that reaches them can take nodes out of service. In
+//! production, turn them off with `--no-cluster-routes` and use the admin API, which has the same
+//! operations. Changes through either are recorded in the audit log.
 
 use axum::{
     Json, Router,

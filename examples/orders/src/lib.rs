@@ -30,4 +30,4 @@ pub mod shop;
 pub mod web;
 
 pub use duractor_admin::http as connections;
-pub use serve::{Outside, kinds, serve, serve_member};
+pub use serve::{Listening, Mode, Outside, kinds, serve, serve_configured, serve_member};

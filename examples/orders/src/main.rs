@@ -4,15 +4,21 @@
 //! cluster. `orders demo` kills the service under load and checks every order.
 
 use std::{
-    error::Error, fmt::Display, io::IsTerminal, net::SocketAddr, path::PathBuf, process::ExitCode,
+    error::Error,
+    fmt::Display,
+    io::{IsTerminal, Write},
+    net::SocketAddr,
+    path::PathBuf,
+    process::ExitCode,
 };
 
-use clap::Parser;
+use clap::{Parser, error::ErrorKind};
+use duractor::config::Loader;
 use orders::{
-    Outside, certs, demo,
+    Listening, Mode, Outside, certs, demo,
     operator::{self, Asked, Change, Lead, OperatorError},
 };
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
 
 /// An HTTP order service in which each order is a durable entity. It needs no database.
 #[derive(Parser)]
@@ -20,19 +26,24 @@ use tracing_subscriber::EnvFilter;
 enum Cli {
     /// Runs the service until SIGTERM or Ctrl-C.
     Serve {
-        /// Directory for all data. Created if necessary.
-        #[arg(long, value_name = "DIR", default_value = "orders-data")]
-        data: PathBuf,
+        /// Directory for all data. Created if necessary. Defaults to node.data_dir if that is set,
+        /// and otherwise to orders-data.
+        #[arg(long, value_name = "DIR")]
+        data: Option<PathBuf>,
         /// Address to listen on. Port 0 selects a free port.
         #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
         listen: SocketAddr,
         /// Run as a cluster node with this TOML configuration file, which also sets the data
-        /// directory.
+        /// directory. DURACTOR_CONFIG, or DURACTOR_* variables alone, can configure the node too.
         #[arg(long, value_name = "FILE", conflicts_with = "data")]
         config: Option<PathBuf>,
         /// Create a new cluster with this node as its first member. Use this once, on one node.
-        #[arg(long, requires = "config")]
+        #[arg(long)]
         bootstrap: bool,
+        /// Serve the admin API, the dashboard and the metrics on this address. Set
+        /// DURACTOR_ADMIN_TOKEN to a token with all rights.
+        #[arg(long, value_name = "ADDR")]
+        admin: Option<String>,
         #[command(flatten)]
         outside: Outside,
     },
@@ -99,11 +110,10 @@ const LOG: &str = "info,openraft=error,ractor_cluster=error";
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOG));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    let log = log.with_ansi(std::io::stderr().is_terminal());
+    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     // Otherwise, failing to write a log line, as on a full disk, panics at the logging call.
-    log.log_internal_errors(false).init();
+    let log = log.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
+    tracing_subscriber::registry().with(duractor_admin::log_filter(LOG)).with(log).init();
     match run(Cli::parse()).await {
         Ok(code) => code,
         Err(error) => {
@@ -116,14 +126,36 @@ async fn main() -> ExitCode {
 
 async fn run(cli: Cli) -> Result<ExitCode, Box<dyn Error>> {
     match cli {
-        Cli::Serve { data, listen, config, bootstrap, outside } => {
-            let ready = |address| println!("listening on http://{address}");
-            match config {
-                None => orders::serve(&data, listen, &outside, ready).await?,
-                Some(config) => {
-                    orders::serve_member(&config, bootstrap, listen, &outside, ready).await?;
-                }
+        Cli::Serve { data, listen, config: file, bootstrap, admin, outside } => {
+            let mut loader = file.iter().fold(Loader::new(), Loader::file).environment();
+            if let Some(admin) = admin {
+                loader = loader.set("admin.listen", admin);
             }
+            let mut config = loader.load()?;
+            let mode = match (file.is_some(), bootstrap) {
+                (true, true) => Mode::Bootstrap,
+                (true, false) => Mode::Member,
+                (false, true) => {
+                    let message = "--bootstrap needs a cluster's configuration: pass --config, or \
+                                   set DURACTOR_CONFIG or the DURACTOR_* variables\n";
+                    clap::Error::raw(ErrorKind::MissingRequiredArgument, message).exit()
+                }
+                (false, false) => Mode::Standalone,
+            };
+            let is_unset =
+                mode == Mode::Standalone && config.origin("node.data_dir") == Some("default");
+            if let Some(data) = data.or(is_unset.then(|| "orders-data".into())) {
+                config.node.data_dir = data;
+            }
+            let scheme =
+                if config.admin.tls_cert.as_os_str().is_empty() { "http" } else { "https" };
+            let ready = |Listening { service, admin }| {
+                // One write, because a reader may close the pipe after the first line.
+                let admin = admin.map(|address| format!("admin on {scheme}://{address}\n"));
+                let lines = format!("listening on http://{service}\n{}", admin.unwrap_or_default());
+                let _ = std::io::stdout().write_all(lines.as_bytes());
+            };
+            orders::serve_configured(config, mode, listen, &outside, ready).await?;
             Ok(ExitCode::SUCCESS)
         }
         Cli::Certs(options) => {

@@ -25,6 +25,7 @@ use duractor::{
     cluster::Cluster,
     config::{Config, Loader},
 };
+use duractor_admin::Admin;
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -77,6 +78,14 @@ pub struct Outside {
     /// every node, including this one, and set it on all nodes.
     #[arg(long = "peer", value_name = "N=ADDR", value_parser = peer)]
     peers: Vec<(u32, SocketAddr)>,
+    /// Do not serve the routes under /cluster, which need no credentials. Use this in production,
+    /// and operate the cluster through --admin.
+    #[arg(long)]
+    no_cluster_routes: bool,
+    /// After a shutdown signal, keep serving for this long while /readyz fails, so that a load
+    /// balancer can stop sending requests first.
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = humantime::parse_duration)]
+    shutdown_delay: Duration,
 }
 
 fn peer(text: &str) -> Result<(u32, SocketAddr), String> {
@@ -124,6 +133,26 @@ pub fn kinds(builder: NodeBuilder) -> NodeBuilder {
     builder.register(Depots).register(Outbox)
 }
 
+/// How the node starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// As a standalone node.
+    Standalone,
+    /// As a member of a cluster, which it joins or, with `cluster.bootstrap_expect`, helps to form.
+    Member,
+    /// As the first member of a new cluster.
+    Bootstrap,
+}
+
+/// The addresses on which the service listens, with their actual ports.
+#[derive(Debug, Clone, Copy)]
+pub struct Listening {
+    /// The address for orders.
+    pub service: SocketAddr,
+    /// The address of the admin API, if `admin.listen` is set.
+    pub admin: Option<SocketAddr>,
+}
+
 /// Serves orders from the directory `data` until SIGTERM or SIGINT. Calls `ready` with the bound
 /// address, which has the actual port if `listen` has port 0.
 ///
@@ -136,15 +165,9 @@ pub async fn serve(
     outside: &Outside,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), Box<dyn Error>> {
-    let stop = stop();
-    let start = outside.add(Node::builder(data), 1).start();
-    let Some(node) = unless_stopped(&stop, start).await else { return Ok(()) };
-    let node = node?;
-    let served =
-        run(listen, outside.routes(&node, Router::new()), Duration::ZERO, stop, ready).await;
-    // Finish accepted commands and save due snapshots, even if binding the port failed.
-    node.shutdown().await;
-    served
+    let mut config = Config::default();
+    config.node.data_dir = data.to_owned();
+    serve_configured(config, Mode::Standalone, listen, outside, |at| ready(at.service)).await
 }
 
 /// Like [`serve`], but as a cluster node configured by a TOML file (see [`duractor::config`]).
@@ -163,48 +186,55 @@ pub async fn serve_member(
     outside: &Outside,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), Box<dyn Error>> {
-    let stop = stop();
-    let config: Config = Loader::new().file(config).environment().load()?;
-    let data = config.node.data_dir.clone();
-    let start = async {
-        match bootstrap {
-            true => Cluster::bootstrap(config, Env::production()).await,
-            false => Cluster::start(config, Env::production()).await,
-        }
-    };
-    let Some(cluster) = unless_stopped(&stop, start).await else { return Ok(()) };
-    let cluster = cluster?;
-    let served = serve_in(&cluster, &data, listen, outside, stop, ready).await;
-    cluster.shutdown().await;
-    served
+    let config = Loader::new().file(config).environment().load()?;
+    let mode = if bootstrap { Mode::Bootstrap } else { Mode::Member };
+    serve_configured(config, mode, listen, outside, |at| ready(at.service)).await
 }
 
-/// Runs the part of [`serve_member`] between cluster startup and shutdown.
-async fn serve_in(
-    cluster: &Cluster,
-    data: &Path,
+/// Serves orders and the admin API until SIGTERM or SIGINT.
+///
+/// # Errors
+///
+/// Returns an error if the node cannot start or an address cannot be bound.
+pub async fn serve_configured(
+    config: Config,
+    mode: Mode,
     listen: SocketAddr,
     outside: &Outside,
-    stop: Stop,
-    ready: impl FnOnce(SocketAddr),
+    ready: impl FnOnce(Listening),
 ) -> Result<(), Box<dyn Error>> {
-    // Start before the cluster is ready, because other nodes may send commands as soon as this one
-    // is linked.
-    let builder = Node::builder(data).cluster(cluster);
-    let node = outside.add(builder, cluster.me().node.0).start().await?;
-    let served = async {
-        let Some(is_ready) = unless_stopped(&stop, cluster.wait_ready(READY_TIMEOUT)).await else {
-            return Ok(());
-        };
-        if let Err(error) = is_ready {
-            // It may become ready later. Until then, requests get errors that give the reason.
-            tracing::warn!(%error, "the cluster is not ready; listening anyway");
+    // The admin server starts first, so that it answers probes while the node waits for others.
+    let (stop, admin) = (stop(), Admin::new(config.clone())?);
+    admin.set_ready(false);
+    let admin_address = admin.listen().await?;
+    let builder = Node::builder(&config.node.data_dir);
+    let start = async {
+        match mode {
+            Mode::Standalone => Ok(None),
+            Mode::Member => Cluster::start(config, Env::production()).await.map(Some),
+            Mode::Bootstrap => Cluster::bootstrap(config, Env::production()).await.map(Some),
         }
-        let more = control::routes().route("/cluster", get(status)).with_state(cluster.clone());
-        run(listen, outside.routes(&node, more), REJECT_PERIOD, stop.clone(), ready).await
+    };
+    let Some(cluster) = unless_stopped(&stop, start).await.transpose()? else { return Ok(()) };
+    let served = async {
+        // Start before the cluster is ready, because other nodes may send commands as soon as this
+        // one is linked.
+        let start = match &cluster {
+            Some(cluster) => outside.add(builder.cluster(cluster), cluster.me().node.0).start(),
+            None => outside.add(builder, 1).start(),
+        };
+        let Some(node) = unless_stopped(&stop, start).await.transpose()? else { return Ok(()) };
+        admin.attach(&node);
+        let ready = |service| ready(Listening { service, admin: admin_address });
+        let served = run(&node, &admin, listen, outside, stop, ready).await;
+        // Finish accepted commands and save due snapshots, even if binding the port failed.
+        node.shutdown().await;
+        served
     };
     let served = served.await;
-    node.shutdown().await;
+    if let Some(cluster) = cluster {
+        cluster.shutdown().await;
+    }
     served
 }
 
@@ -233,21 +263,43 @@ async fn status(State(cluster): State<Cluster>) -> Json<Value> {
     }))
 }
 
+/// Serves a running node's routes until `stop`.
 async fn run(
+    node: &Node,
+    admin: &Admin,
     listen: SocketAddr,
-    routes: Router,
-    reject_period: Duration,
+    outside: &Outside,
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), Box<dyn Error>> {
+    let (mut more, mut reject_period) = (Router::new(), Duration::ZERO);
+    if let Some(cluster) = node.cluster() {
+        match unless_stopped(&stop, cluster.wait_ready(READY_TIMEOUT)).await {
+            None => return Ok(()),
+            Some(Ok(())) => {}
+            // It may become ready later. Until then, requests get errors that give the reason.
+            Some(Err(error)) => {
+                tracing::warn!(%error, "the cluster is not ready; listening anyway")
+            }
+        }
+        if !outside.no_cluster_routes {
+            let routes = control::routes().route("/cluster", get(status));
+            more = admin.audit("anonymous", routes.with_state(cluster.clone()));
+        }
+        reject_period = REJECT_PERIOD;
+    }
     let listener = TcpListener::bind(listen).await;
     let listener = listener.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
+    admin.set_ready(true);
     ready(listener.local_addr()?);
     let stopping = Arc::new(AtomicBool::new(false));
+    let routes = outside.routes(node, more);
     let routes = routes.layer(from_fn_with_state(stopping.clone(), reject_when_stopping));
-    let stop_signal = stop.clone();
+    let (stop_signal, admin, delay) = (stop.clone(), admin.clone(), outside.shutdown_delay);
     let stop_requested = async move {
         stop_signal.await;
+        admin.announce_stop();
+        sleep(delay).await;
         if !reject_period.is_zero() {
             stopping.store(true, Relaxed);
             sleep(reject_period).await;
@@ -256,7 +308,7 @@ async fn run(
     let served = connections::serve(listener, routes, Bounds::default(), stop_requested);
     let overdue = async {
         stop.await;
-        sleep(reject_period + GRACE).await;
+        sleep(delay + reject_period + GRACE).await;
     };
     tokio::select! {
         biased;

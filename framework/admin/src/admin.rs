@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -208,6 +208,12 @@ impl Admin {
             admin.announce_stop();
             node.stopped().await;
         });
+    }
+
+    /// Sets whether the application is ready, which `/readyz` requires in addition to the node.
+    /// The default is `true`. Clear it until the application's own port is open, for example.
+    pub fn set_ready(&self, ready: bool) {
+        self.0.context.application_ready.store(ready, Relaxed);
     }
 
     /// Makes `/readyz` fail from now on, so that load balancers stop sending requests. Call it when

@@ -2,7 +2,7 @@
 
 use std::{
     path::Path,
-    sync::{Arc, OnceLock, PoisonError, RwLock},
+    sync::{Arc, OnceLock, PoisonError, RwLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -50,6 +50,8 @@ pub(crate) struct Context {
     pub(crate) limiter: RateLimiter,
     /// Set when the application announces that it is about to stop.
     pub(crate) stopping: OnceLock<()>,
+    /// Whether the application itself is ready.
+    pub(crate) application_ready: AtomicBool,
     /// Set once the node has started.
     pub(crate) node: OnceLock<Node>,
     policy: RwLock<Arc<Policy>>,
@@ -63,6 +65,7 @@ impl Context {
             env,
             limiter: RateLimiter::default(),
             stopping: OnceLock::new(),
+            application_ready: AtomicBool::new(true),
             node: OnceLock::new(),
             policy: RwLock::new(Arc::new(policy)),
         })

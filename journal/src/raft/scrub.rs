@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::sleep;
+use tokio::{sync::Notify, time::timeout};
 
 use super::{
     compare::{Incomplete, Verdict, digests, judge},
@@ -42,6 +42,8 @@ pub(crate) struct Scrub {
     transport: Arc<dyn Transport>,
     damage_reporter: DamageReporter,
     state: Mutex<State>,
+    /// Ends the pause between passes.
+    requested: Notify,
 }
 
 #[derive(Default)]
@@ -58,7 +60,14 @@ impl Scrub {
         damage_reporter: DamageReporter,
     ) -> Arc<Self> {
         let (files, state) = (repairs.log.file_scrub(), Mutex::default());
-        Arc::new(Self { files, repairs, transport, damage_reporter, state })
+        Arc::new(Self {
+            files,
+            repairs,
+            transport,
+            damage_reporter,
+            state,
+            requested: Notify::new(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -72,6 +81,17 @@ impl Scrub {
         let state = self.lock();
         unrepaired.extend(state.differing.values().cloned());
         Some(ScrubStatus { unrepaired, ..state.status.clone() })
+    }
+
+    /// Starts a pass now, or after the current one. Returns `false` if the scrub is disabled.
+    pub(crate) fn request(&self) -> bool {
+        self.requested.notify_one();
+        self.interval().is_some()
+    }
+
+    /// Waits for `time`, or until a pass is requested. Returns whether one was.
+    async fn pause(&self, time: Duration) -> bool {
+        timeout(time, self.requested.notified()).await.is_ok()
     }
 
     fn interval(&self) -> Option<Duration> {
@@ -90,12 +110,15 @@ impl Scrub {
     }
 
     async fn passes(&self, interval: Duration) {
-        sleep(START_DELAY.min(interval)).await;
+        let is_requested = self.pause(START_DELAY.min(interval)).await;
         let mut progress = self.files.load().await;
         self.lock().status.last_pass = progress.completed;
-        if let (Step::Begin, Some(completed)) = (&progress.next, progress.completed) {
+        if is_requested {
+            progress.next = Step::Begin;
+        } else if let (Step::Begin, Some(completed)) = (&progress.next, progress.completed) {
             // The wait is at most one interval, even if the clock has stepped back.
-            sleep(interval.saturating_sub(self.files.env().clock.now().since(completed))).await;
+            let elapsed = self.files.env().clock.now().since(completed);
+            self.pause(interval.saturating_sub(elapsed)).await;
         }
         loop {
             progress.next = self.step(progress.next).await;
@@ -109,7 +132,7 @@ impl Scrub {
                 self.files.save(&progress).await;
             }
             if is_complete {
-                sleep(interval).await;
+                self.pause(interval).await;
             }
         }
     }

@@ -28,7 +28,7 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
         format!("--notify=http://{}/notices", receiver.address),
         format!("--invoices={}", book.display()),
     ];
-    let mut nodes = Nodes::start(dir.path(), options, &outside).await?;
+    let mut nodes = Nodes::start(dir.path(), options, &outside, &[]).await?;
     println!("  {} servers started, data in {}", options.nodes, dir.path().display());
 
     let client = match options.rolling {

@@ -53,7 +53,7 @@ pub(crate) struct Done {
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let dir = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
     let dir = dir.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let server = Server::start_alone(dir.path()).await?;
+    let server = Server::start_alone(dir.path(), &[]).await?;
     let client = Client::new(vec![server.address]);
     println!("  server started, data in {}", dir.path().display());
 
@@ -226,7 +226,7 @@ async fn kill(
 ) -> Result<Server, String> {
     let start = Instant::now();
     server.kill().await.map_err(|error| format!("cannot kill the server: {error}"))?;
-    let server = Server::start_alone(dir).await?;
+    let server = Server::start_alone(dir, &[]).await?;
     client.set_address(server.address);
     client.request(&Method::GET, "/health", None, &Value::Null).await?;
     let took = start.elapsed();

@@ -10,6 +10,7 @@
 //! | `load` | the load generator, the kills, and the final check |
 //! | `nodes` | the same for a cluster of several servers |
 //! | `buyers` | the checkout workload that runs against the cluster meanwhile |
+//! | `keep` | servers that stay up under light load, for trying the dashboard |
 //! | `rolling` | a rolling restart that clients must not notice |
 //! | [`receiver`] | the external service that receives the mailer's notices |
 //! | [`audit`] | consistency checks of money, stock, notices and invoices |
@@ -19,6 +20,7 @@ mod buyers;
 pub mod check;
 mod client;
 mod cluster;
+mod keep;
 mod load;
 mod nodes;
 pub mod plan;
@@ -61,6 +63,10 @@ pub struct Options {
     /// would. An older release may not support this.
     #[arg(long, requires = "rolling", conflicts_with = "from")]
     drain: bool,
+    /// Instead of killing and checking, keep the servers running under light load until Ctrl-C, and
+    /// print the address of the dashboard.
+    #[arg(long, conflicts_with_all = ["rolling", "plant"])]
+    keep: bool,
     /// Inject a fault, to show that the check detects it.
     #[arg(long, value_name = "FAULT", hide = true)]
     plant: Option<Plant>,
@@ -83,6 +89,9 @@ pub(crate) enum Plant {
 /// Returns an error if the server fails to start or stops responding, or if the demo is
 /// interrupted.
 pub async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
+    if options.keep {
+        return keep::run(options).await;
+    }
     let fate = if options.rolling { "Each server is restarted" } else { "The server is killed" };
     println!("An HTTP order service with durable entities. {fate} under load.\n");
     let work = async {

@@ -38,6 +38,8 @@ pub(super) struct Nodes {
     servers: Vec<Option<Server>>,
     /// Additional command-line arguments for every server.
     outside: Vec<String>,
+    /// Additional environment variables for every server.
+    variables: Vec<(&'static str, String)>,
     /// The old version's executable, if it is not this one.
     old: Option<PathBuf>,
 }
@@ -49,6 +51,7 @@ impl Nodes {
         dir: &Path,
         options: &Options,
         outside: &[String],
+        variables: &[(&'static str, &str)],
     ) -> Result<Self, String> {
         let (count, old) = (options.nodes, options.from.clone());
         let ports = free_addresses(2 * usize::from(count)).map_err(|error| error.to_string())?;
@@ -64,7 +67,9 @@ impl Nodes {
             (1..).zip(addresses).map(|(number, address)| format!("--peer={number}={address}"));
         let outside = outside.iter().cloned().chain(peers).collect();
         let addresses = addresses.to_vec();
-        let mut nodes = Self { configs, addresses, servers: Vec::new(), outside, old };
+        let variables =
+            variables.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+        let mut nodes = Self { configs, addresses, servers: Vec::new(), outside, variables, old };
         for number in 1..=count {
             let server = nodes.spawn(number, OLD, number == 1).await?;
             nodes.servers.push(Some(server));
@@ -80,7 +85,14 @@ impl Nodes {
         arguments.extend(self.outside.iter().cloned());
         arguments.extend(bootstrap.then(|| "--bootstrap".to_owned()));
         let program = self.old.as_deref().filter(|_| version == OLD);
-        Server::start(program, &arguments, version).await
+        // Like any setting, `node.version` can be set in the environment.
+        let mut variables = vec![("DURACTOR_NODE_VERSION", version)];
+        variables.extend(self.variables.iter().map(|(name, value)| (*name, value.as_str())));
+        Server::start(program, &arguments, &variables).await
+    }
+
+    pub(super) fn into_servers(self) -> Vec<Server> {
+        self.servers.into_iter().flatten().collect()
     }
 
     /// Kills the node that leads a new order, and updates that order through the other nodes.

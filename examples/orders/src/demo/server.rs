@@ -27,19 +27,19 @@ const INCOMPLETE_HANDOFF: [&str; 2] =
 pub(crate) struct Server {
     child: Child,
     /// Kept open while the server runs, because the server may write to it.
-    _stdout: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
     /// Completes when the server exits, and returns whether it logged [`INCOMPLETE_HANDOFF`].
     log: JoinHandle<bool>,
     pub(crate) address: SocketAddr,
 }
 
 impl Server {
-    /// Runs `serve` of this executable or of `program`, with these arguments and this application
-    /// version, and waits until it listens.
+    /// Runs `serve` of this executable or of `program`, with these arguments and environment
+    /// variables, and waits until it listens.
     pub(crate) async fn start(
         program: Option<&Path>,
         arguments: &[String],
-        version: &str,
+        variables: &[(&str, &str)],
     ) -> Result<Self, String> {
         let program = program.map_or_else(env::current_exe, |program| Ok(program.to_owned()));
         let program = program.map_err(|error| error.to_string())?;
@@ -47,9 +47,13 @@ impl Server {
         let mut child = Command::new(program)
             .arg("serve")
             .args(arguments)
+            // The user's own settings must not point these servers at real data or ports.
+            .env_clear()
+            .envs(
+                env::vars_os().filter(|(name, _)| !name.to_string_lossy().starts_with("DURACTOR_")),
+            )
             .env("RUST_LOG", level)
-            // Like any setting, `node.version` can be set in the environment.
-            .env("DURACTOR_NODE_VERSION", version)
+            .envs(variables.iter().copied())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -72,14 +76,29 @@ impl Server {
             let _ = log.await;
             return Err("the server exited before it started listening".to_owned());
         };
-        Ok(Self { child, _stdout: stdout, log, address })
+        Ok(Self { child, stdout, log, address })
     }
 
     /// Starts the service as a single node on a free port.
-    pub(crate) async fn start_alone(data: &Path) -> Result<Self, String> {
+    pub(crate) async fn start_alone(
+        data: &Path,
+        variables: &[(&str, &str)],
+    ) -> Result<Self, String> {
         let data = data.display().to_string();
         let arguments = ["--listen", "127.0.0.1:0", "--data", &data].map(str::to_owned);
-        Self::start(None, &arguments, "1.0.0").await
+        Self::start(None, &arguments, variables).await
+    }
+
+    /// Returns the URL of the admin API, which the server must have. Call it only once.
+    pub(crate) async fn admin_url(&mut self) -> Result<String, String> {
+        let mut line = String::new();
+        self.stdout.read_line(&mut line).await.map_err(|error| error.to_string())?;
+        let url = line.trim().strip_prefix("admin on ").ok_or("the server has no admin API")?;
+        Ok(url.to_owned())
+    }
+
+    pub(crate) fn process_id(&self) -> u32 {
+        self.child.id().unwrap_or_default()
     }
 
     /// Sends SIGTERM and waits for the server to exit. Fails unless it handed off all its shards.

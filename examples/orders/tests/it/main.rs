@@ -12,3 +12,4 @@ mod http;
 mod invoices;
 mod operator;
 mod schemas;
+mod servers;

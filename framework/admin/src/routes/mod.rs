@@ -5,6 +5,7 @@ mod meta;
 mod nodes;
 mod operations;
 mod probes;
+mod scrub;
 mod status;
 
 pub(crate) use meta::Document;
@@ -18,6 +19,7 @@ pub(crate) fn register(registry: &mut Registry) {
     nodes::register(registry);
     operations::register(registry);
     probes::register(registry);
+    scrub::register(registry);
     status::register(registry);
 }
 

@@ -1,5 +1,7 @@
 //! The liveness and readiness probes.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use axum::{extract::State, http::StatusCode};
 use utoipa_axum::routes;
 
@@ -44,6 +46,9 @@ pub(crate) async fn readiness(context: &Context) -> Result<(), String> {
     let node = context.node().map_err(|error| error.message)?;
     if context.stopping.get().is_some() || node.check_running().is_err() {
         return Err("the node is stopping".to_owned());
+    }
+    if !context.application_ready.load(Relaxed) {
+        return Err("the application is not ready".to_owned());
     }
     match node.cluster() {
         Some(cluster) if !cluster.status().ready => Err("the node is catching up".to_owned()),

@@ -1,3 +1,9 @@
 //! Tests of the admin API against real nodes on loopback.
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod access;
+mod audit;
+mod cluster;
 mod support;
+mod tls;

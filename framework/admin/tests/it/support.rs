@@ -1,7 +1,5 @@
 //! Nodes with an admin server, and a client for it.
 
-#![allow(clippy::unwrap_used, reason = "test support")]
-
 use std::{net::SocketAddr, time::Duration};
 
 use axum::{

@@ -238,6 +238,10 @@ impl Journal for LogJournal {
         self.scrub.status()
     }
 
+    fn start_scrub(&self) -> bool {
+        self.scrub.request()
+    }
+
     fn shutdown(&self) -> BoxFuture<'static, ()> {
         self.registry.close();
         let (supervisor, log) = (self.supervisor.clone(), self.log.clone());

@@ -1,0 +1,109 @@
+//! Tests that need another program, such as Prometheus or Chromium. They are ignored by default.
+//! `.ci/run` installs the programs and runs them, and they fail if a program is missing.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::{net::SocketAddr, path::PathBuf, process::Stdio, time::Duration};
+
+use axum::http::{Method, Request, StatusCode};
+use duractor::link::dev::free_addresses;
+use orders::{certs, web};
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::{
+    process::{Child, Command},
+    time::{Instant, sleep},
+};
+
+/// The admin token of every [`Cluster`].
+pub(crate) const TOKEN: &str = "test-admin-token";
+/// A limit on waiting, so that a broken test fails instead of hanging.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
+
+/// A cluster of `orders` processes with mutual TLS. They are killed when it is dropped.
+pub(crate) struct Cluster {
+    /// The processes of nodes 1 and up.
+    pub(crate) processes: Vec<Child>,
+    /// Each node's address for orders.
+    pub(crate) service: Vec<SocketAddr>,
+    /// Each node's admin address.
+    pub(crate) admin: Vec<SocketAddr>,
+    pub(crate) dir: TempDir,
+}
+
+impl Cluster {
+    /// Starts the nodes with these additional variables, and waits until every shard has its
+    /// replicas.
+    pub(crate) async fn start(count: u16, variables: &[(&str, &str)]) -> Self {
+        let (dir, n) = (tempfile::tempdir().unwrap(), usize::from(count));
+        let ports = free_addresses(3 * n).unwrap();
+        let (service, admin) = (ports[n..2 * n].to_vec(), ports[2 * n..].to_vec());
+        let (path, cluster) = (dir.path().to_owned(), "orders".to_owned());
+        let options = certs::Options { dir: path, cluster, nodes: count, first_port: 0 };
+        let spawn = |(at, config): (usize, &PathBuf)| {
+            Command::new(env!("CARGO_BIN_EXE_orders"))
+                .args(["serve", "--listen", &service[at].to_string()])
+                .args(["--admin", &admin[at].to_string()])
+                .args((at == 0).then_some("--bootstrap"))
+                .arg("--config")
+                .arg(config)
+                .env("RUST_LOG", "error,openraft=off,ractor_cluster=off")
+                .env("DURACTOR_ADMIN_TOKEN", TOKEN)
+                .env("DURACTOR_CLUSTER_SHARDS", "6")
+                .env("DURACTOR_TIMING_SETTLE_MS", "200")
+                .envs(variables.iter().copied())
+                .stdout(Stdio::null())
+                .kill_on_drop(true)
+                .spawn()
+                .unwrap()
+        };
+        let configs = certs::write(&options, &ports[..n]).unwrap();
+        let processes = configs.iter().enumerate().map(spawn).collect();
+        let cluster = Self { processes, service, admin, dir };
+        let is_complete = async || {
+            let (_, status) = cluster.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
+            let ready = status["nodes"].as_array()?.iter().filter(|node| node["ready"] == true);
+            let is_replicated = status["failures_survived"] == (count.min(3) - 1) / 2;
+            (status["health"] == "healthy" && ready.count() == n && is_replicated).then_some(())
+        };
+        eventually("the cluster is healthy", is_complete).await;
+        cluster
+    }
+
+    /// Sends a request without a body to node 1's admin API.
+    pub(crate) async fn ask_admin(
+        &self,
+        method: Method,
+        path: &str,
+    ) -> Option<(StatusCode, Value)> {
+        request(method, &format!("http://{}{path}", self.admin[0]), &Value::Null).await
+    }
+}
+
+/// Sends a request with the admin token, and with a JSON body unless that is null. Returns `None`
+/// if there is no response. A response that is not JSON becomes a JSON string.
+pub(crate) async fn request(
+    method: Method,
+    url: &str,
+    body: &Value,
+) -> Option<(StatusCode, Value)> {
+    let request = Request::builder().method(method).uri(url);
+    let request = request.header("authorization", format!("Bearer {TOKEN}"));
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let request = request.header("content-type", "application/json").body(body.into()).unwrap();
+    let (status, bytes) = web::exchange_within(PATIENCE, &web::pool(), request).await.ok()?;
+    let text = || String::from_utf8_lossy(&bytes).into();
+    Some((status, serde_json::from_slice(&bytes).unwrap_or_else(|_| text())))
+}
+
+/// Polls until `check` returns a value.
+pub(crate) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        if let Some(value) = check().await {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}
