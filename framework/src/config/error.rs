@@ -15,13 +15,25 @@ pub struct Problem {
     pub what: String,
 }
 
+impl Problem {
+    pub(super) fn new(key: &str, origin: &str, what: impl Into<String>) -> Self {
+        Self { key: key.to_owned(), value: None, origin: origin.to_owned(), what: what.into() }
+    }
+}
+
+/// Formats as one line, with control characters escaped.
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.key)?;
-        if let Some(value) = &self.value {
-            write!(f, " = {}", redact(value))?;
-        }
-        write!(f, " ({}): {}", self.origin, self.what)
+        let value = match self.value.as_deref().map(redact) {
+            Some(value) if value.is_empty() || value.trim() != value => format!(" = \"{value}\""),
+            Some(value) => format!(" = {value}"),
+            None => String::new(),
+        };
+        let line = format!("{}{value} ({}): {}", self.key, self.origin, self.what);
+        line.chars().try_for_each(|c| match c.is_control() {
+            true => write!(f, "{}", c.escape_default()),
+            false => write!(f, "{c}"),
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! A command-line flag for every key, to flatten into an application's own arguments.
 
-use std::path::PathBuf;
+use std::{fmt, path::PathBuf};
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, error::Error, value_parser};
 
@@ -30,10 +30,18 @@ use super::{
 /// assert_eq!((config.node.number, config.net.insecure), (2, true));
 /// # Ok::<(), duractor::config::ConfigError>(())
 /// ```
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub struct Flags {
     file: Option<PathBuf>,
     values: Vec<(&'static str, String)>,
+}
+
+/// Shows no values, because they may be secret.
+impl fmt::Debug for Flags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys = Vec::from_iter(self.values.iter().map(|(key, _)| key));
+        f.debug_struct("Flags").field("file", &self.file).field("keys", &keys).finish()
+    }
 }
 
 impl Flags {

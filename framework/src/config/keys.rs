@@ -1,8 +1,9 @@
 //! The configuration keys, with their descriptions, defaults and allowed values.
 
+use super::kind::Kind;
 use crate::net::link::FIRST_CLIENT;
 
-/// The values that a key accepts.
+/// The general form of a key's values. [`Key::range`] describes them exactly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Allowed {
     /// An integer between the two bounds, inclusive.
@@ -291,82 +292,48 @@ impl Key {
     /// Returns whether the key's value is never shown.
     #[must_use]
     pub fn is_secret(&self) -> bool {
-        matches!(self.name, "admin.token" | "admin.webhook_url" | "admin.webhook_token")
+        matches!(self.kind(), Kind::Token | Kind::Url)
     }
 
     /// Returns a description of the allowed values.
     #[must_use]
     pub fn range(&self) -> String {
         let or_empty = if self.default.is_empty() { ", or empty" } else { "" };
-        match self.allowed {
-            Number(min, max) => format!("{min} to {max}"),
-            Switch => "true or false".into(),
-            Name => format!("1 to 64 letters, digits, '-', '_' or '.'{or_empty}"),
-            Names => "a list of names of 1 to 64 letters, digits, '-', '_' or '.'".into(),
-            Version => "a version such as 1.4.0 or 2.0.0-rc.1, or empty".into(),
-            Path => format!("a path{or_empty}"),
-            Address => format!("HOST:PORT{or_empty}"),
-            Addresses => "a list of HOST:PORT".into(),
-            DnsName => "HOST:PORT, an SRV name such as _raft._tcp.example.org, or empty".into(),
-        }
-    }
-
-    /// Returns whether `text` is a valid value for this key.
-    pub(super) fn fits(&self, text: &str) -> bool {
-        let empty_allowed = self.default.is_empty();
-        match self.allowed {
-            Number(min, max) => text.parse::<u64>().is_ok_and(|n| (min..=max).contains(&n)),
-            Switch => text.parse::<bool>().is_ok(),
-            Name if text.is_empty() => empty_allowed,
-            Name => is_name(text),
-            Names | Addresses => {
-                text.is_empty() || text.split(',').all(|one| self.fits_one(one.trim()))
+        match (self.kind(), self.allowed) {
+            (_, Number(min, max)) if self.name == "node.number" => format!(
+                "{min} to {max}, \"hostname\", \"certificate\" or a name such as \"orders-0\""
+            ),
+            (Kind::Quantity(unit), Number(min, max)) => format!("{min} to {max}{}", unit.suffix()),
+            (_, Number(min, max)) => format!("{min} to {max}"),
+            (Kind::NodeNumbers, _) => "a list of node numbers".into(),
+            (Kind::Fingerprints, _) => "a list of SHA-256 fingerprints".into(),
+            (Kind::Token, _) => "printable ASCII characters without spaces, or empty".into(),
+            (Kind::Url, _) => "an HTTP or HTTPS URL, or empty".into(),
+            (_, Switch) => "true or false".into(),
+            (_, Name) => format!("1 to 64 letters, digits, '-', '_' or '.'{or_empty}"),
+            (_, Names) => "a list of names of 1 to 64 letters, digits, '-', '_' or '.'".into(),
+            (_, Version) => "a version such as 1.4.0 or 2.0.0-rc.1, or empty".into(),
+            (_, Path) => format!("a path{or_empty}"),
+            (_, Address) => format!("HOST:PORT{or_empty}"),
+            (_, Addresses) => "a list of HOST:PORT".into(),
+            (_, DnsName) => {
+                "HOST:PORT, an SRV name such as _raft._tcp.example.org, or empty".into()
             }
-            Version => text.is_empty() || text.parse::<super::Version>().is_ok(),
-            Path if text.is_empty() => empty_allowed,
-            Path => !text.chars().any(char::is_control),
-            Address => {
-                if text.is_empty() {
-                    empty_allowed
-                } else {
-                    is_address(text)
-                }
-            }
-            DnsName => text.is_empty() || is_address(text) || is_srv(text),
         }
     }
 
-    /// Returns whether `text` is a valid element of this key's list.
-    pub(super) fn fits_one(&self, text: &str) -> bool {
-        match self.allowed {
-            Names => is_name(text),
-            Addresses => is_address(text),
-            _ => false,
-        }
+    pub(super) fn kind(&self) -> Kind {
+        Kind::of(self.name, matches!(self.allowed, Number(..)))
     }
-}
 
-/// Returns whether `text` is a valid name.
-fn is_name(text: &str) -> bool {
-    let fits = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    (1..=64).contains(&text.len()) && text.chars().all(fits)
-}
+    pub(super) fn is_list(&self) -> bool {
+        matches!(self.allowed, Names | Addresses)
+    }
 
-/// Returns whether `text` is `HOST:PORT`. An IPv6 address must be in brackets.
-fn is_address(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let host_fits = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-        Some(ip) => ip.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => {
-            !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-        }
-    };
-    host_fits && port.parse::<u16>().is_ok()
-}
-
-/// Returns whether `text` is the name of an SRV record.
-fn is_srv(text: &str) -> bool {
-    text.starts_with('_') && text.contains("._") && !text.contains(':')
+    /// Returns the section, and the name within it.
+    pub(super) fn split(&self) -> (&'static str, &'static str) {
+        self.name.split_once('.').unwrap_or(("", self.name))
+    }
 }
 
 #[cfg(test)]
@@ -374,25 +341,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_default_is_valid() {
+    fn keys_are_unique_and_described() {
         for key in KEYS {
-            assert!(key.fits(key.default), "{} = {:?}", key.name, key.default);
             assert!(!key.help.is_empty() && key.name.contains('.'));
         }
         let mut names: Vec<_> = KEYS.iter().map(Key::flag).collect();
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), KEYS.len(), "names are unique");
-    }
-
-    #[test]
-    fn address_syntax_is_validated() {
-        for good in ["a:1", "10.0.0.1:7400", "[::1]:7400", "node-1.example.org:65535"] {
-            assert!(is_address(good), "{good}");
-        }
-        for bad in ["", "a", "a:", ":1", "a:65536", "::1:7400", "[::g]:1", "a b:1", "http://a:1"] {
-            assert!(!is_address(bad), "{bad}");
-        }
-        assert!(is_srv("_raft._tcp.example.org") && !is_srv("example.org"));
     }
 }

@@ -4,14 +4,17 @@
 //! named `DURACTOR_SECTION_KEY`, and flags named `--section-key` (feature `cli`). Every key has a
 //! default. [`keys::KEYS`] lists all keys; the flags, variables, validation and help texts are
 //! derived from it. Unknown keys and out-of-range values are rejected, and all problems are
-//! reported at once.
+//! reported at once. An unknown variable only causes a [warning](Config::warnings).
+//!
+//! Numbers can have units, as in `"1.5s"` or `"64 MiB"`, and values can refer to environment
+//! variables, as in `"${HOSTNAME}:7400"`.
 //!
 //! ```
 //! use duractor::config::{Config, Loader};
 //!
 //! let config = Loader::new()
 //!     .text("node1.toml", "[node]\nnumber = 1\n[cluster]\nname = \"orders\"\n")
-//!     .variables([("DURACTOR_TIMING_HEARTBEAT_MS", "40")])
+//!     .variables([("DURACTOR_TIMING_HEARTBEAT_MS", "40ms")])
 //!     .load()?;
 //! assert_eq!((config.cluster.name.as_str(), config.timing.heartbeat_ms), ("orders", 40));
 //! assert!(config.explain().contains("the variable DURACTOR_TIMING_HEARTBEAT_MS"));
@@ -23,13 +26,23 @@
 //! ```
 
 mod admin;
+mod check;
 mod error;
+mod file;
 #[cfg(feature = "cli")]
 mod flags;
 pub mod keys;
+mod kind;
 mod load;
+mod node_number;
+mod paths;
+mod quantity;
+mod resolve;
 mod sections;
 mod sources;
+mod suggest;
+mod value;
+mod variables;
 mod version;
 
 pub use admin::{AdminSection, Secret};

@@ -1,14 +1,16 @@
 //! The configuration types. See [`keys`](super::keys) for each key's meaning and allowed values.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf};
+use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc};
 
 use duractor_journal::{Limits, LogConfig, NodeId, Timing};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{
     admin::AdminSection,
     error::{ConfigError, Problem, redact},
     keys::{KEYS, Key},
+    sources::{PROGRAM, Provenance},
 };
 
 /// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`] returns the
@@ -48,6 +50,9 @@ pub struct Config {
     /// Settings of the admin API.
     #[serde(default)]
     pub admin: AdminSection,
+    /// `None` if the configuration was deserialized.
+    #[serde(skip)]
+    pub(super) provenance: Option<Arc<Provenance>>,
 }
 
 /// An effective setting. Returned by [`Config::settings`].
@@ -226,9 +231,9 @@ section! {
     #[derive(Default)]
     #[non_exhaustive]
     DenySection {
-        /// Node numbers.
+        /// Node numbers, in decimal.
         nodes: Vec<String>,
-        /// SHA-256 fingerprints of certificates.
+        /// SHA-256 fingerprints of certificates, each as 64 lower-case hexadecimal digits.
         certificates: Vec<String>,
     }
 }
@@ -297,78 +302,52 @@ impl Config {
     /// Returns all effective values with their sources. Secrets are redacted.
     #[must_use]
     pub fn settings(&self) -> Vec<Setting> {
-        let mut values = serde_json::to_value(self).unwrap_or_default();
-        values["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
-        for (name, secret) in self.admin.secrets() {
-            values["admin"][name] = if secret.is_empty() { "" } else { "<secret>" }.into();
-        }
+        let values = self.values().unwrap_or_default();
         let setting = |key: &Key| {
-            let value = values.pointer(&format!("/{}", key.name.replace('.', "/")));
-            let text = value.map(ToString::to_string).unwrap_or_default();
-            let origin = self.origin(key.name).unwrap_or("set by the program").to_owned();
+            let value = values.get(key.name).unwrap_or(&Value::Null);
+            let text = match key.is_secret() && value != "" {
+                true => Value::from("<secret>").to_string(),
+                false => value.to_string(),
+            };
+            let origin = self.origin_of(key.name, value).to_owned();
             Setting { key: key.name, value: redact(&text).to_owned(), origin }
         };
         KEYS.iter().map(setting).collect()
     }
 
-    /// Checks the constraints that involve several keys. Can also be called after changing fields
-    /// directly.
-    ///
-    /// # Errors
-    ///
-    /// Returns a [`ConfigError`] that lists all problems.
-    pub fn check(&self) -> Result<(), ConfigError> {
-        let mut problems = Vec::new();
-        let mut reject = |key: &str, value: String, what: String| {
-            let origin = self.origin(key).unwrap_or("set by the program").to_owned();
-            problems.push(Problem { key: key.to_owned(), value: Some(value), origin, what });
-        };
-        let TimingSection { heartbeat_ms, election_min_ms: min, election_max_ms: max, .. } =
-            self.timing;
-        if min < 3 * heartbeat_ms {
-            let least = 3 * heartbeat_ms;
-            let what = format!("must be at least three heartbeats, {least} or more");
-            reject("timing.election_min_ms", min.to_string(), what);
-        }
-        if max <= min {
-            let what = format!("must be more than timing.election_min_ms, {} or more", min + 1);
-            reject("timing.election_max_ms", max.to_string(), what);
-        }
-        let DiscoverySection { retry_min_ms, retry_max_ms, .. } = self.discovery;
-        if retry_max_ms < retry_min_ms {
-            let what = format!("must be at least discovery.retry_min_ms, {retry_min_ms} or more");
-            reject("discovery.retry_max_ms", retry_max_ms.to_string(), what);
-        }
-        if cfg!(not(feature = "dns")) && !self.discovery.dns.is_empty() {
-            let what = "this program was built without duractor's `dns` feature".to_owned();
-            reject("discovery.dns", self.discovery.dns.clone(), what);
-        }
-        if self.log.max_batch_bytes < self.log.max_payload_bytes {
-            let what = format!(
-                "must be at least log.max_payload_bytes, {} or more",
-                self.log.max_payload_bytes
-            );
-            reject("log.max_batch_bytes", self.log.max_batch_bytes.to_string(), what);
-        }
-        let given = [&self.tls.ca, &self.tls.cert, &self.tls.key];
-        let missing = given.iter().filter(|path| path.as_os_str().is_empty()).count();
-        let files = || "tls.ca, tls.cert and tls.key must be set together".to_owned();
-        if missing == 1 || missing == 2 {
-            reject("tls", format!("{} of 3 files", 3 - missing), files());
-        }
-        if self.net.insecure && missing < 3 {
-            let what = "must be false if certificates are configured".to_owned();
-            reject("net.insecure", "true".into(), what);
-        }
-        let any = ["0.0.0.0:", "[::]:"].iter().any(|any| self.advertised().starts_with(any));
-        if any {
-            let what = "other nodes cannot dial a wildcard address; set it to an address of this \
-                        node"
-                .to_owned();
-            reject("net.advertise", self.advertised().to_owned(), what);
-        }
-        if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
+    /// Returns the source of a key that now has this value.
+    pub(super) fn origin_of(&self, key: &str, value: &Value) -> &str {
+        let loaded = self.provenance.as_ref().and_then(|it| it.values.get(key));
+        self.origin(key).filter(|_| loaded == Some(value)).unwrap_or(PROGRAM)
     }
+
+    /// Returns the value of every key, including the secrets.
+    pub(super) fn values(&self) -> Result<BTreeMap<&'static str, Value>, ConfigError> {
+        let mut tree = serde_json::to_value(self).map_err(conversion_error)?;
+        tree["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
+        for (name, secret) in self.admin.secrets() {
+            tree["admin"][name] = secret.expose().into();
+        }
+        Ok(KEYS.iter().map(|key| (key.name, tree[key.split().0][key.split().1].take())).collect())
+    }
+
+    /// Builds a configuration from the values of all keys. A later value replaces an earlier one.
+    pub(super) fn from_values<'a>(
+        values: impl Iterator<Item = (&'a &'static str, &'a Value)>,
+    ) -> Result<Self, ConfigError> {
+        let mut tree = Value::Null;
+        for (key, value) in values {
+            match key.split_once('.').unwrap_or_default() {
+                ("cluster", name @ "bootstrap_expect") => tree[name] = value.clone(),
+                (section, name) => tree[section][name] = value.clone(),
+            }
+        }
+        serde_json::from_value(tree).map_err(conversion_error)
+    }
+}
+
+fn conversion_error(error: serde_json::Error) -> ConfigError {
+    ConfigError { problems: vec![Problem::new("the configuration", PROGRAM, error.to_string())] }
 }
 
 impl fmt::Debug for Config {

@@ -41,21 +41,20 @@ fn flags_override_variables_which_override_file() {
 #[test]
 fn all_errors_are_reported_together() {
     let file =
-        "[cluster]\nshards = 0\nnmae = \"x\"\n[node]\nnumber = \"3\"\n[log]\nqueue_bytes = 1.5";
+        "[cluster]\nshards = 0\nnmae = \"x\"\n[node]\nnumber = \"-3\"\n[log]\nqueue_bytes = 1.5";
     let message = load_error(
         Loader::new()
             .text("a.toml", file)
-            .variables([("DURACTOR_TIMING_HEARTBEAT_MS", "soon"), ("DURACTOR_NODE_NUMBR", "1")])
+            .variables([("DURACTOR_TIMING_HEARTBEAT_MS", "soon")])
             .set("net.listen", "nowhere")
             .file("/does/not/exist.toml"),
     );
     for line in [
         "cluster.shards = 0 (a.toml): expected 1 to 256",
         "cluster.nmae (a.toml): unknown key; did you mean cluster.name?",
-        "node.number = 3 (a.toml): expected 1 to 2147483647",
+        "node.number = -3 (a.toml): expected 1 to 2147483647",
         "log.queue_bytes = 1.5 (a.toml): expected",
         "timing.heartbeat_ms = soon (the variable DURACTOR_TIMING_HEARTBEAT_MS): expected 5 to",
-        "DURACTOR_NODE_NUMBR (the environment): this variable does not match any key",
         "net.listen = nowhere (the flag --net-listen): expected HOST:PORT",
         "/does/not/exist.toml",
     ] {
@@ -117,16 +116,6 @@ fn invalid_toml_error_names_the_file() {
     assert!(message.contains("a.toml") && message.contains("line 1"), "{message}");
     let message = load_error(Loader::new().text("a.toml", "node = 3"));
     assert!(message.contains("node (a.toml): this is a section"), "{message}");
-}
-
-#[test]
-fn container_platform_variables_are_ignored() {
-    let service_variables = [
-        ("DURACTOR_NODE_SERVICE_HOST", "10.0.0.1"),
-        ("DURACTOR_NODE_PORT_7400_TCP", "tcp://10.0.0.1:7400"),
-        ("DURACTOR_OWN", "1"),
-    ];
-    assert!(Loader::new().variables(service_variables).load().is_ok());
 }
 
 #[test]

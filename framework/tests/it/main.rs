@@ -16,6 +16,8 @@ mod cluster_plan;
 mod cluster_upgrade;
 mod cluster_world;
 mod common;
+mod config_paths;
+mod config_values;
 mod derive;
 mod derive_golden;
 mod durable_state;

@@ -73,8 +73,8 @@ impl Decider {
         self.shared.set_state(&self.records.state);
         self.check_reports(&request)?;
         match request {
-            Request::Join { node, address, token, about } => {
-                self.join(node, address, token, about).await
+            Request::Join { node, address, token, about, only_if_new } => {
+                self.join(node, address, token, about, only_if_new).await
             }
             Request::Leave => self.leave(from).await,
             Request::Remove { node, force, reason } => self.remove(node, force, reason).await,
@@ -133,6 +133,7 @@ impl Decider {
         address: String,
         token: u64,
         about: Option<MemberReport>,
+        only_if_new: bool,
     ) -> Result<Reply, ClusterError> {
         let (level, needed) =
             (about.as_ref().map_or(1, |about| about.level), self.records.state.level);
@@ -155,6 +156,9 @@ impl Decider {
             if known.phase != Phase::Removed {
                 if member == self.shared.me || self.shared.session(member).is_some() {
                     return Err(RejectReason::StillUp { node }.into());
+                }
+                if only_if_new {
+                    return Err(RejectReason::WouldReplaceDisk { node }.into());
                 }
                 // Once the next incarnation is admitted, the old disk can never count again.
                 let lost = lost_without(&self.records.state, &self.shared.view(), member);

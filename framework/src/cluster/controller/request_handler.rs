@@ -186,6 +186,7 @@ mod tests {
             address: "a:1".into(),
             token: 1,
             about: None,
+            only_if_new: false,
         };
         let from = Member::new(2, 1);
         for known in [false, true] {

@@ -2,4 +2,5 @@
 
 pub(crate) mod audit;
 pub(crate) mod identity;
+pub(crate) mod misplaced;
 pub(crate) mod set_aside;

@@ -147,6 +147,12 @@ pub enum RejectReason {
         /// The reason why it did not finish.
         reason: String,
     },
+    /// The node asked to join only if it is new, but the cluster has a disk under its number.
+    #[error("node {node} is already a member, and joining would replace its disk")]
+    WouldReplaceDisk {
+        /// The node's number.
+        node: NodeId,
+    },
 }
 
 // The former name. A deprecated type alias would break `use Refusal::*`.

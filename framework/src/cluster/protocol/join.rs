@@ -8,7 +8,7 @@ use std::{
 
 use duractor_journal::{
     Env, Member, Transport,
-    transport::{Channel, Event, Receiver},
+    transport::{Channel, Event, ProtocolVersion, Receiver},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
@@ -21,7 +21,10 @@ use super::{
 };
 use crate::{
     cluster::{
-        data_dir::identity::{Identity, Stage},
+        data_dir::{
+            identity::{Identity, Stage},
+            misplaced,
+        },
         model::{
             error::{ClusterError, RejectReason},
             event::LEVEL,
@@ -170,6 +173,9 @@ impl Joiner {
                         }
                         last = format!("the cluster leader at {address} does not respond");
                     }
+                    Err(RejectReason::WouldReplaceDisk { .. }) => {
+                        return Err(misplaced::error(&self.config));
+                    }
                     Err(rejection @ RejectReason::OtherCluster { .. }) => {
                         return Err(rejection.into());
                     }
@@ -212,7 +218,12 @@ impl Joiner {
     async fn ask(&self, peer: Member, token: u64) -> Result<Identity, RejectReason> {
         let (node, address) = (self.config.node_id(), self.address.clone());
         let about = MemberReport::initial(Properties::of(&self.config), LEVEL);
-        let request = Request::Join { node, address, token, about: Some(about) };
+        let only_if_new = misplaced::is_possible(&self.config, &self.env).await;
+        // The first release would ignore the condition.
+        if only_if_new && self.transport.version(peer) == ProtocolVersion::V1 {
+            return Err(RejectReason::WouldReplaceDisk { node });
+        }
+        let request = Request::Join { node, address, token, about: Some(about), only_if_new };
         match self.calls.ask(peer, request, REQUEST_TIMEOUT).await? {
             Reply::Welcome { cluster_id, incarnation, shards, members } => {
                 let mut identity =

@@ -126,6 +126,10 @@ pub(crate) enum Request {
         /// The node's report about itself. `None` from releases that do not send one.
         #[serde(default)]
         about: Option<MemberReport>,
+        /// Whether to reject the request if it would replace a member's disk. The first release
+        /// ignores this.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        only_if_new: bool,
     },
     /// Reports the sender's current address.
     Moved {
@@ -545,5 +549,17 @@ mod tests {
         let older = b"\x01{\"type\":\"ask\",\"id\":1,\"request\":{\"ask\":\"join\",\"node\":2,\
             \"address\":\"a:1\",\"token\":3}}";
         assert!(decode(older).is_ok(), "an older release may omit fields from a join request");
+    }
+
+    #[test]
+    fn conditional_join_matches_golden_bytes() {
+        let (node, address) = (NodeId(2), "a:1".to_owned());
+        let request = Request::Join { node, address, token: 7, about: None, only_if_new: true };
+        assert_eq!(
+            serde_json::to_string(&request).expect("encodes"),
+            r#"{"ask":"join","node":2,"address":"a:1","token":7,"about":null,"only_if_new":true}"#
+        );
+        let rejection = serde_json::to_string(&RejectReason::WouldReplaceDisk { node });
+        assert_eq!(rejection.expect("encodes"), r#"{"why":"would-replace-disk","node":2}"#);
     }
 }

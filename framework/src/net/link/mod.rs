@@ -110,7 +110,9 @@ mod wire;
 pub use config::{LinkConfig, LinkError, Security};
 pub use hub::{Membership, MembershipEvents};
 pub use peer_identity::FIRST_CLIENT;
-pub(crate) use peer_identity::{JOINING_INCARNATION, is_client, random_client_id};
+pub(crate) use peer_identity::{
+    Certified, JOINING_INCARNATION, Principal, is_client, random_client_id,
+};
 pub use rejection::{ConnectionRejectReason, RejectionCounts};
 pub use tls::{TlsError, TlsFiles};
 

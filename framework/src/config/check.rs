@@ -1,0 +1,85 @@
+//! The constraints that involve several keys.
+
+use super::{
+    error::{ConfigError, Problem},
+    sections::{Config, DiscoverySection, TimingSection},
+    sources::PROGRAM,
+};
+
+impl Config {
+    /// Checks the constraints that involve several keys. Can also be called after changing fields
+    /// directly.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ConfigError`] that lists all problems.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        let mut problems = Vec::new();
+        let origin = |key: &str| self.origin(key).unwrap_or(PROGRAM);
+        let other = |key: &str, value: u64| format!("{key} = {value} ({})", origin(key));
+        let mut reject = |key: &str, value: String, what: String| {
+            problems.push(Problem { value: Some(value), ..Problem::new(key, origin(key), what) });
+        };
+        let TimingSection { heartbeat_ms, election_min_ms: min, election_max_ms: max, .. } =
+            self.timing;
+        if min < 3 * heartbeat_ms {
+            let least = 3 * heartbeat_ms;
+            let what = format!(
+                "must be at least three heartbeats, {least} or more milliseconds; {}",
+                other("timing.heartbeat_ms", heartbeat_ms)
+            );
+            reject("timing.election_min_ms", min.to_string(), what);
+        }
+        if max <= min {
+            let what = format!(
+                "must be more than timing.election_min_ms, {} or more milliseconds; {}",
+                min + 1,
+                other("timing.election_min_ms", min)
+            );
+            reject("timing.election_max_ms", max.to_string(), what);
+        }
+        let DiscoverySection { retry_min_ms, retry_max_ms, .. } = self.discovery;
+        if retry_max_ms < retry_min_ms {
+            let what = format!(
+                "must be at least discovery.retry_min_ms, {retry_min_ms} or more milliseconds; {}",
+                other("discovery.retry_min_ms", retry_min_ms)
+            );
+            reject("discovery.retry_max_ms", retry_max_ms.to_string(), what);
+        }
+        if cfg!(not(feature = "dns")) && !self.discovery.dns.is_empty() {
+            let what = "this program was built without duractor's `dns` feature".to_owned();
+            reject("discovery.dns", self.discovery.dns.clone(), what);
+        }
+        if self.log.max_batch_bytes < self.log.max_payload_bytes {
+            let what = format!(
+                "must be at least log.max_payload_bytes, {} or more bytes; {}",
+                self.log.max_payload_bytes,
+                other("log.max_payload_bytes", self.log.max_payload_bytes as u64)
+            );
+            reject("log.max_batch_bytes", self.log.max_batch_bytes.to_string(), what);
+        }
+        let files =
+            [("tls.ca", &self.tls.ca), ("tls.cert", &self.tls.cert), ("tls.key", &self.tls.key)];
+        if let Some((given, _)) = files.iter().find(|(_, path)| !path.as_os_str().is_empty()) {
+            let given = format!("{given} is set ({})", origin(given));
+            for (missing, _) in files.iter().filter(|(_, path)| path.as_os_str().is_empty()) {
+                let what = format!("tls.ca, tls.cert and tls.key must be set together; {given}");
+                reject(missing, String::new(), what);
+            }
+            if self.net.insecure {
+                let what = format!("must be false if certificates are configured; {given}");
+                reject("net.insecure", "true".into(), what);
+            }
+        }
+        if ["0.0.0.0:", "[::]:"].iter().any(|any| self.advertised().starts_with(any)) {
+            let mut what = "other nodes cannot dial a wildcard address; set it to an address of \
+                            this node, such as \"${HOSTNAME}:7400\""
+                .to_owned();
+            if self.net.advertise.is_empty() {
+                what += &format!("; it defaults to net.listen ({})", origin("net.listen"));
+            }
+            reject("net.advertise", self.advertised().to_owned(), what);
+        }
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
+    }
+}

@@ -1,0 +1,43 @@
+//! The units and formats of keys, which the exhaustive `Allowed` enum cannot express.
+
+use super::quantity::Unit;
+
+/// How a key's value is interpreted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// As its `Allowed` variant says.
+    Plain,
+    Quantity(Unit),
+    /// A list of node numbers.
+    NodeNumbers,
+    /// A list of SHA-256 fingerprints.
+    Fingerprints,
+    /// A secret bearer token.
+    Token,
+    /// A secret HTTP or HTTPS URL.
+    Url,
+}
+
+impl Kind {
+    /// Returns the kind of a key. The name of a number ends with its unit.
+    pub(super) fn of(name: &str, is_number: bool) -> Self {
+        const UNITS: [(&str, Unit); 5] = [
+            ("_ms", Unit::Milliseconds),
+            ("_bytes", Unit::Bytes),
+            ("bytes_per_s", Unit::BytesPerSecond),
+            ("_per_s", Unit::PerSecond),
+            ("_percent", Unit::Percent),
+        ];
+        match name {
+            "deny.nodes" => Self::NodeNumbers,
+            "deny.certificates" => Self::Fingerprints,
+            "admin.token" | "admin.webhook_token" => Self::Token,
+            "admin.webhook_url" => Self::Url,
+            _ if is_number => {
+                let unit = UNITS.iter().find(|(suffix, _)| name.ends_with(suffix));
+                Self::Quantity(unit.map_or(Unit::Count, |(_, unit)| *unit))
+            }
+            _ => Self::Plain,
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Validation of all values from the merged sources.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use serde_json::Value;
+
+use super::{
+    error::{Problem, redact},
+    keys::{Allowed, KEYS, Key},
+    node_number,
+    paths::{Candidates, Found, absolute, holds_data, is_in_home},
+    sources::{DEFAULT, Given, Sources},
+    value::{Raw, convert, unquote},
+    variables::{self, Expander, OBSOLETE_SEEDS},
+};
+
+pub(super) const NUMBER: &str = "node.number";
+pub(super) const DATA_DIR: &str = "node.data_dir";
+
+/// The canonical value and the origin of each valid key, and all problems.
+#[derive(Default)]
+pub(super) struct Resolved {
+    pub(super) values: BTreeMap<&'static str, Value>,
+    pub(super) origins: BTreeMap<String, String>,
+    pub(super) problems: Vec<Problem>,
+    pub(super) warnings: Vec<Problem>,
+    pub(super) data_dir_in_home: bool,
+}
+
+impl Resolved {
+    pub(super) fn of(sources: &Sources) -> Self {
+        let mut resolved = Self::default();
+        let merged = sources.merge(&mut resolved.problems);
+        let expander = Expander(&sources.variables);
+        // The number can depend on the certificate, and the data directory on the number.
+        let mut keys: Vec<_> = KEYS.iter().collect();
+        keys.sort_by_key(|key| [NUMBER, DATA_DIR].iter().position(|name| *name == key.name));
+        for (key, given) in keys.into_iter().filter_map(|key| Some((key, merged.get(key.name)?))) {
+            resolved.origins.insert(key.name.to_owned(), given.origin.clone());
+            match resolved.value(key, given, expander) {
+                Ok(value) => drop(resolved.values.insert(key.name, value)),
+                Err(cause) => resolved.problems.push(rejection(key, given, &cause)),
+            }
+        }
+        resolved.check_variables(sources);
+        resolved
+    }
+
+    fn text(&self, key: &str) -> &str {
+        self.values.get(key).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    fn value(
+        &mut self,
+        key: &Key,
+        given: &Given<'_>,
+        expander: Expander<'_>,
+    ) -> Result<Value, String> {
+        if key.is_secret() {
+            return convert(key, &given.raw.map_text(&|it| expander.expand_secret(it.trim()))?);
+        }
+        if key.allowed == Allowed::Path {
+            let path = self.path(key, given, expander)?.into_os_string().into_string();
+            return convert(key, &Raw::Text(path.map_err(|_| "the full path is not UTF-8")?));
+        }
+        let raw = given.raw.map_text(&|text| expander.expand(unquote(text)))?;
+        let value = if key.name == NUMBER { self.number(key, &raw) } else { convert(key, &raw) };
+        value.map_err(|cause| match given.raw.text().contains('$') {
+            true => format!("it expands to {}, and {cause}", redact(&raw.text())),
+            false => cause,
+        })
+    }
+
+    fn number(&mut self, key: &Key, raw: &Raw) -> Result<Value, String> {
+        let certificate = Path::new(self.text("tls.cert"));
+        let (number, source) = node_number::resolve(&raw.scalar(key)?, certificate)?;
+        if let (Some(source), Some(origin)) = (source, self.origins.get_mut(NUMBER)) {
+            *origin += &format!(", from {source}");
+        }
+        Ok(number.into())
+    }
+
+    fn path(
+        &mut self,
+        key: &Key,
+        given: &Given<'_>,
+        expander: Expander<'_>,
+    ) -> Result<PathBuf, String> {
+        let text = given.raw.scalar(key)?;
+        if redact(&text) != text {
+            return Err("give the name of the file, not its contents".into());
+        }
+        let candidates = Candidates::new(&text, given.directory, expander);
+        let found = match key.name {
+            DATA_DIR => {
+                self.data_dir_in_home = is_in_home(&text);
+                self.data_dir(candidates, given)?
+            }
+            _ => candidates.find(Path::exists)?,
+        };
+        if let Some(warning) = found.warning {
+            let warning = Problem::new(key.name, &given.origin, warning);
+            self.warnings.push(Problem { value: Some(text), ..warning });
+        }
+        Ok(found.path)
+    }
+
+    fn data_dir(&self, candidates: Candidates<'_>, given: &Given<'_>) -> Result<Found, String> {
+        let node = self.values.get(NUMBER).and_then(Value::as_u64).unwrap_or_default();
+        let mut found = candidates.find(|dir| holds_data(dir, self.text("cluster.name"), node))?;
+        let path = &found.path;
+        // Clients, and programs that choose their own directory, leave the default unused.
+        if !found.is_present && given.origin != DEFAULT && path.is_relative() && !path.exists() {
+            found.warning = Some(format!(
+                "{} does not exist, so the node starts without data. If it has run before, start \
+                 it from the same working directory; an absolute path works from any",
+                absolute(path)
+            ));
+        }
+        Ok(found)
+    }
+
+    fn check_variables(&mut self, sources: &Sources) {
+        let seeds = self.values.get("discovery.seeds").and_then(Value::as_array);
+        let is_alone = seeds.is_none_or(Vec::is_empty) && self.text("discovery.dns").is_empty();
+        for unknown in variables::unknown(&sources.variables) {
+            // A node that relies on this variable would not look for its cluster, and could form a
+            // second one.
+            if is_alone && unknown.key == OBSOLETE_SEEDS {
+                self.problems.push(unknown);
+            } else {
+                self.warnings.push(unknown);
+            }
+        }
+    }
+}
+
+fn rejection(key: &Key, given: &Given<'_>, cause: &str) -> Problem {
+    let text = given.raw.text();
+    let is_key_material = redact(&text) != text;
+    let cause = if is_key_material { "this is the contents of a PEM file" } else { cause };
+    let what = format!("expected {}; {cause}", key.range());
+    let value = (!key.is_secret()).then(|| redact(&text).to_owned());
+    Problem { value, ..Problem::new(key.name, &given.origin, what) }
+}
