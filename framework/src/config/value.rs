@@ -65,15 +65,16 @@ impl Raw {
 /// leave in a value.
 pub(super) fn unquote(text: &str) -> &str {
     let text = text.trim();
-    let inside =
-        |quote| text.strip_prefix(quote)?.strip_suffix(quote).filter(|it| !it.contains(quote));
+    let inside = |quote: char| {
+        text.strip_prefix(quote)?.strip_suffix(quote).filter(|it| !it.contains(quote))
+    };
     inside('"').or_else(|| inside('\'')).map_or(text, str::trim)
 }
 
 /// Returns the canonical form of a value, or the reason why it is not allowed.
 pub(super) fn convert(key: &Key, raw: &Raw) -> Result<Value, String> {
     if key.is_list() {
-        let elements = match raw {
+        let elements: Vec<String> = match raw {
             Raw::List(each) => each.iter().map(|one| one.scalar(key)).collect::<Result<_, _>>()?,
             single => split(&single.scalar(key)?),
         };

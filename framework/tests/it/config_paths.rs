@@ -102,7 +102,7 @@ async fn node_that_cannot_find_its_data_does_not_replace_its_disk() {
     first.shutdown().await;
 
     let elsewhere = place.dir.path().join("elsewhere");
-    let error = start(&elsewhere).await.expect_err("its data is missing").to_string();
+    let error = start(&elsewhere).await.err().expect("its data is missing").to_string();
     assert!(error.contains("elsewhere") && error.contains("working directory"), "{error}");
     assert!(!elsewhere.exists());
     assert_eq!(others[0].state().newest(member.node), Some(member));

@@ -112,7 +112,7 @@ fn rejections_name_the_cause_the_unit_and_the_origin() {
         ("admin.listen", "http://a:1", "remove http://"),
         ("discovery.seeds", "a:1,b", "in \"b\", the port is missing"),
         ("deny.nodes", "two", "not a whole number"),
-        ("deny.certificates", &sha1, "40 digits instead of 64"),
+        ("deny.certificates", sha1.as_str(), "40 digits instead of 64"),
         ("net.advertise", "${NO_SUCH_VARIABLE}:1", "NO_SUCH_VARIABLE is unset"),
         ("tls.cert", "/a/$NO_SUCH_VARIABLE.pem", "NO_SUCH_VARIABLE is unset"),
         ("node.data_dir", "~alice/data", "~USER is not expanded"),

@@ -198,8 +198,8 @@ fn all_configuration_keys_are_listed() {
         };
         writeln!(table, "| `{}` | {default} | {} | {} |", key.name, key.range(), key.help).unwrap();
     }
-    let page = read("docs/clusters.md");
-    assert!(page.contains(&table), "put this into docs/clusters.md:\n\n{table}");
+    let page = read("docs/configuration.md");
+    assert!(page.contains(&table), "put this into docs/configuration.md:\n\n{table}");
 }
 
 #[test]
