@@ -168,6 +168,7 @@ pub use codec::{
 };
 pub use entity::golden::{golden, golden_command, golden_reply, golden_state};
 
+pub use cluster::model::readiness::NotReady;
 pub use entity::{
     context::{Context, SideEffectContext},
     delivery_outcome::{DeliveryError, Outcome},

@@ -6,7 +6,10 @@ use serde::Serialize;
 use super::{
     controller::state_store::changes,
     handle::Cluster,
-    model::{error::ClusterError, event::ClusterEvent},
+    model::{
+        error::ClusterError,
+        event::{ClusterEvent, LaterEvent, StateEvent},
+    },
 };
 
 /// One change to the cluster. Returned by [`Cluster::history`].
@@ -56,8 +59,13 @@ impl Cluster {
 }
 
 impl ClusterChange {
-    fn of((seq, at, event): &(Seq, Timestamp, ClusterEvent)) -> Self {
-        let (what, reason) = (describe(event), reason(event).to_owned());
+    fn of((seq, at, event): &(Seq, Timestamp, StateEvent)) -> Self {
+        let (what, reason) = match event {
+            StateEvent::Original(event) => (describe(event), reason(event).to_owned()),
+            StateEvent::Later(LaterEvent::ReplicationChanged { factor, reason }) => {
+                (format!("the replication factor was set to {factor}"), reason.clone())
+            }
+        };
         Self { revision: seq.0, at_ms: at.0, what, reason }
     }
 }

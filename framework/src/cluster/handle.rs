@@ -21,6 +21,7 @@ use super::{
         execute::{MAX_HOPS, hand_over},
         handoff_hooks::HandoffHooks,
         manager::{Manager, ManagerMessage},
+        readiness::Readiness,
         request_handler::{Rejected, RequestHandler},
         state_store::StateStore,
     },
@@ -28,6 +29,7 @@ use super::{
     links::watch_certificate,
     model::{
         error::{ClusterError, RejectReason},
+        readiness::NotReady,
         state::{ClusterState, Phase},
     },
     planner::balance::Rules,
@@ -56,10 +58,12 @@ pub struct Cluster {
     pub(super) shared: Arc<ClusterContext>,
     connect: Arc<dyn Connect>,
     manager: ActorRef<ManagerMessage>,
+    readiness: Arc<Readiness>,
 }
 
 impl Cluster {
-    /// Forms a new cluster with this node as its first member. The data directory must be empty.
+    /// Forms a new cluster with this node as its first member. The data directory must be empty, or
+    /// be that of a stopped standalone node, whose data and number of shards the cluster then keeps.
     ///
     /// Call this once in a cluster's lifetime, on one node. The other nodes call
     /// [`start`](Self::start) and join.
@@ -70,9 +74,12 @@ impl Cluster {
     ///
     /// - [`ClusterError::AlreadyFormed`] if the data directory already belongs to a cluster.
     /// - [`ClusterError::NotEmpty`] if the data directory contains other files.
+    /// - [`ClusterError::WrongIdentity`] if it is a standalone node's and `node.number` is not 1.
+    /// - [`JournalError::Locked`] if that standalone node is running.
     /// - [`ClusterError::ClusterExists`] if a seed node reports that the cluster already exists.
     ///
-    /// After any other error, `start` resumes the interrupted bootstrap.
+    /// After any other error, call this again. If that returns `AlreadyFormed`, `start` resumes the
+    /// interrupted bootstrap.
     pub async fn bootstrap(config: Config, env: Env) -> Result<Self, ClusterError> {
         Self::bootstrap_with(ClusterComponents::configured(config, env)?).await
     }
@@ -218,7 +225,8 @@ impl Cluster {
         shared.spawn(watch_certificate(shared.clone(), connect.clone()));
         shared.spawn(disconnect_on_log_stop(shared.groups.clone(), connect.clone()));
         tracing::info!(me = %shared.me, address = shared.address, "node started as a cluster member");
-        Ok(Self { shared, connect, manager })
+        let readiness = Readiness::start(&shared);
+        Ok(Self { shared, connect, manager, readiness })
     }
 
     /// Returns this node's member id.
@@ -325,7 +333,18 @@ impl Cluster {
         self.shared.groups.skip_absent_voters()
     }
 
-    /// Waits until this node is a member and all its groups have a leader.
+    /// Checks that this node is caught up and can serve, like
+    /// [`Node::readiness`](crate::Node::readiness), for applications that use only the journal.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the node is not ready.
+    pub fn readiness(&self) -> Result<(), NotReady> {
+        self.readiness.check()
+    }
+
+    /// Waits until this node is a member and all its groups have a leader. Its replicas may still
+    /// lag; see [`readiness`](Self::readiness).
     ///
     /// # Errors
     ///

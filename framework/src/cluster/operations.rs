@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{NodeId, ShardId, wait::Boxed};
+use duractor_journal::{NodeId, ShardId, Transport, transport::ProtocolVersion, wait::Boxed};
 use tokio::time::Instant;
 
 use super::{
@@ -212,6 +212,33 @@ impl Cluster {
     /// See [`rebalance_pause`](Self::rebalance_pause).
     pub async fn rebalance_resume(&self, reason: &str) -> Result<(), ClusterError> {
         self.operate("resuming", Operation::Unpause, reason).await
+    }
+
+    /// Sets the number of nodes that store each event, from 1 to 9. Can be called on any node.
+    ///
+    /// Returns once the new factor is recorded. Rebalancing then adds or removes replicas, a few
+    /// shards at a time, unless it is suspended; [`plan`](Self::plan) shows what remains. A cluster
+    /// with fewer nodes than `factor` keeps a replica on each, and adds more as nodes join.
+    ///
+    /// # Errors
+    ///
+    /// Nothing has been done after these errors:
+    ///
+    /// - [`RejectReason::InvalidReplication`] if the factor is out of range.
+    /// - [`RejectReason::OlderRelease`] if a member's release cannot change the factor.
+    /// - [`RejectReason::WouldBreakQuorum`] if, with a lower factor, the named shards would depend
+    ///   on a node that is down or drained.
+    ///
+    /// After [`ClusterError::TimedOut`], the call may have taken effect. It is safe to repeat.
+    pub async fn set_replication(&self, factor: u8, reason: &str) -> Result<(), ClusterError> {
+        // An older cluster leader could not decode the request, and would never respond.
+        let gate = &self.shared.gate;
+        let older = gate.peers().into_iter().find(|peer| gate.version(*peer) < ProtocolVersion::V2);
+        if let Some(peer) = older {
+            return Err(RejectReason::OlderRelease { node: peer.node }.into());
+        }
+        let operation = Operation::Replication { factor };
+        self.operate("setting the replication factor", operation, reason).await
     }
 
     /// Sets a shard's affinity for certain nodes, or removes it with `None`. If too few nodes

@@ -9,7 +9,7 @@ use super::{
     data_dir::{
         audit,
         identity::{Identity, Stage, first_file, read_log_id, write_log_id},
-        set_aside,
+        set_aside, standalone,
     },
     links,
     model::error::ClusterError,
@@ -90,14 +90,18 @@ impl ClusterComponents {
                 cluster: identity.cluster,
             });
         }
-        self.expect_empty().await?;
+        let kept_shards = standalone::check(&self.config, &self.env).await?;
+        if kept_shards.is_none() {
+            self.expect_empty().await?;
+        }
         let (mut joiner, _) = self.joiner(BTreeSet::new()).await?;
         let no_cluster = joiner.expect_no_cluster(&*self.connect).await;
         drop(joiner);
         self.connect.disconnect().await;
         no_cluster?;
         let cluster_id = self.env.entropy.next_u64();
-        let identity = Identity::new(&self.config, cluster_id, 1, Stage::Forming);
+        let mut identity = Identity::new(&self.config, cluster_id, 1, Stage::Forming);
+        identity.shards = kept_shards.unwrap_or(identity.shards);
         self.write_identity(&identity).await?;
         tracing::info!(cluster = identity.cluster, cluster_id, "forming a new cluster");
         Ok(identity)

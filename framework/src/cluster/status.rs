@@ -11,7 +11,10 @@ use super::{
         properties::Properties,
         state::{ClusterState, Drain, Phase},
     },
-    planner::{balance_status::BalanceStatus, safety_checks::list},
+    planner::{
+        balance_status::BalanceStatus,
+        safety_checks::{failures_survived, list},
+    },
     protocol::connect::Connect,
 };
 
@@ -44,6 +47,9 @@ pub struct ClusterStatus {
     /// The rebalancing status: moves in progress, drains and hot spots. `None` if the leader of
     /// shard 0 has not reported it for 2 seconds.
     pub balance: Option<BalanceStatus>,
+    /// How many more nodes can fail, whichever they are, before a shard loses its quorum. It counts
+    /// the voters that are up now: five nodes with three replicas survive one failure.
+    pub failures_survived: u32,
 }
 
 /// The status of one member.
@@ -161,6 +167,8 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     let groups = (0..shared.groups.shards()).map(|shard| shared.groups.group(ShardId(shard)));
     let groups: Vec<GroupStatus> = groups.collect();
     let forgetful = forgetful(&groups);
+    let voters = groups.iter().map(|group| &group.voters).filter(|voters| !voters.is_empty());
+    let survived_here = failures_survived(voters, |voter| shared.reaches(voter));
     // A failed replica has the role `Outside` until it is restarted.
     let is_local = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
     let groups = groups.into_iter().filter(is_local).map(|group| GroupRow {
@@ -202,6 +210,8 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     let damage = shared.groups.scrub_status().into_iter().flat_map(|scrub| scrub.unrepaired);
     problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
     problems.extend(shared.problems());
+    // Only the cluster leader knows the shards that have no replica on this node.
+    let survived = balance.as_ref().and_then(|balance| balance.failures_survived);
     ClusterStatus {
         me: shared.me.to_string(),
         cluster: identity.cluster,
@@ -214,6 +224,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         clients: shared.clients.count(),
         problems,
         balance,
+        failures_survived: survived.map_or(survived_here, |all| all.min(survived_here)),
     }
 }
 
@@ -255,7 +266,7 @@ fn members(shared: &ClusterContext, state: &ClusterState) -> Vec<MemberStatus> {
         node: member.node.0,
         address: known.address.clone(),
         phase: known.phase,
-        up: *member == shared.me || shared.gate.is_admitted(*member),
+        up: shared.reaches(*member),
         phi: shared.gate.phi(*member).map(|phi| phi as u32),
         since_ms: known.since_ms,
         reason: known.reason.clone(),

@@ -6,7 +6,11 @@ use duractor_journal::{Env, Journal};
 use tokio::sync::Notify;
 
 use super::Node;
-use crate::{entity::error::AskError, support::task::until};
+use crate::{
+    cluster::{Cluster, model::readiness::NotReady},
+    entity::error::AskError,
+    support::task::until,
+};
 
 /// How far the node's shutdown has progressed.
 #[derive(Default)]
@@ -49,6 +53,26 @@ impl Node {
     pub fn check_running(&self) -> Result<(), AskError> {
         self.shared.check_open()?;
         self.lifecycle.stopping.get().map_or(Ok(()), |()| Err(AskError::ShuttingDown))
+    }
+
+    /// Checks that this node is caught up and can serve. Use it for a readiness probe, and to
+    /// decide when a rolling restart may stop the next node. It does no I/O.
+    ///
+    /// A cluster node becomes ready once its replicas have caught up with their leaders, and a node
+    /// that started with an empty disk once it also has its share of replicas. It does not wait for
+    /// shards that are unavailable. It then stays ready through elections and failures of other
+    /// nodes, until it is cut off, removed or stopped, or its log fails. A standalone node is ready
+    /// while it runs.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the node is not ready.
+    pub fn readiness(&self) -> Result<(), NotReady> {
+        match self.check_running() {
+            Ok(()) => self.cluster().map_or(Ok(()), Cluster::readiness),
+            Err(AskError::NodeFailed { .. }) => Err(NotReady::Failed),
+            Err(_) => Err(NotReady::Stopping),
+        }
     }
 
     /// Waits until [`shutdown`](Self::shutdown) or [`kill`](Self::kill) has been called.

@@ -3,8 +3,14 @@
 
 use std::time::Duration;
 
-use duractor::{Context, Effect, EntitySettings, EventSourced, Handle, cluster::Cluster};
-use duractor_journal::{NodeId, ShardId};
+use duractor::{
+    Context, Effect, EntitySettings, Event, EventSourced, Handle,
+    cluster::{
+        Cluster, ClusterError, RejectReason,
+        event::{ClusterEvent, state_entity},
+    },
+};
+use duractor_journal::{AppendBatch, Member, NewEvent, NodeId, Seq, ShardId, Term, Timestamp};
 
 use crate::cluster_world::Place;
 
@@ -144,4 +150,41 @@ async fn delivery_waits_for_release_that_knows_it() {
 #[tokio::test(start_paused = true)]
 async fn delivery_unknown_to_every_release_is_dead_lettered() {
     assert_eq!(sent_to_an_older_node("1.0.0", "1.0.0").await, (0, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn replication_factor_is_fixed_while_a_member_has_an_older_release() {
+    let place = Place::new(1);
+    let mut clusters = place.cluster(3).await;
+    clusters[2].shutdown().await;
+    // Let the node's last report expire, and record that it last ran a release of level 2.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let (roles, zone, rack, version, reason) = Default::default();
+    let (member, weight, level) = (Member::new(3, 1), 100, 2);
+    let event =
+        ClusterEvent::Described { member, roles, zone, rack, version, weight, level, reason };
+    let leader = &clusters[place.world.group_of(0).leader.unwrap().node.0 as usize - 1];
+    let batch = AppendBatch {
+        entity: state_entity(1).unwrap(),
+        epoch: Term(0),
+        expected_seq: Seq(leader.state().revision),
+        timestamp: Timestamp(0),
+        request: None,
+        events: vec![NewEvent::new(event.schema().name, 1, event.encode().unwrap())],
+    };
+    leader.journal().append(batch).await.unwrap();
+
+    let error = clusters[0].set_replication(5, "a test").await.unwrap_err();
+    let is_older =
+        matches!(error, ClusterError::Refused(RejectReason::OlderRelease { node: NodeId(3) }));
+    assert!(is_older, "{error}");
+    assert_eq!(clusters[0].state().level, 2);
+
+    clusters[2] = place.start(3).await.unwrap();
+    place.until("the upgrade", || clusters[0].state().members[&member].level > level).await;
+    clusters[0].set_replication(5, "a test").await.unwrap();
+    place.until("the new factor", || clusters[2].state().replication == 5).await;
+    for cluster in clusters {
+        cluster.shutdown().await;
+    }
 }

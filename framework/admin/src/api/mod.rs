@@ -7,10 +7,12 @@ mod audit;
 mod common;
 mod nodes;
 mod operations;
+mod replication;
 mod status;
 
 pub use audit::*;
 pub use common::*;
 pub use nodes::*;
 pub use operations::*;
+pub use replication::*;
 pub use status::*;

@@ -5,6 +5,7 @@ mod meta;
 mod nodes;
 mod operations;
 mod probes;
+mod replication;
 mod scrub;
 mod status;
 
@@ -19,6 +20,7 @@ pub(crate) fn register(registry: &mut Registry) {
     nodes::register(registry);
     operations::register(registry);
     probes::register(registry);
+    replication::register(registry);
     scrub::register(registry);
     status::register(registry);
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::{extract::State, http::StatusCode};
+use duractor::NotReady;
 use utoipa_axum::routes;
 
 use crate::{
@@ -44,14 +45,12 @@ async fn readyz(State(context): State<Shared>) -> (StatusCode, String) {
 /// Returns why the node is not ready, if it is not. Anyone can read the reason.
 pub(crate) async fn readiness(context: &Context) -> Result<(), String> {
     let node = context.node().map_err(|error| error.message)?;
-    if context.stopping.get().is_some() || node.check_running().is_err() {
-        return Err("the node is stopping".to_owned());
+    if context.stopping.get().is_some() {
+        return Err(NotReady::Stopping.to_string());
     }
+    node.readiness().map_err(|reason| reason.to_string())?;
     if !context.application_ready.load(Relaxed) {
         return Err("the application is not ready".to_owned());
     }
-    match node.cluster() {
-        Some(cluster) if !cluster.status().ready => Err("the node is catching up".to_owned()),
-        _ => Ok(()),
-    }
+    Ok(())
 }

@@ -191,8 +191,6 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
             }
         });
     }
-    let failures_survived =
-        shards.iter().map(|shard| spare_voters(shard, is_up)).min().unwrap_or(0);
     let mut problems = merge_problems(&views.nodes);
     // An unreachable node is already among the problems that the others report.
     problems.extend(views.unreachable.iter().filter(|it| is_up(it.node)).map(|it| Problem {
@@ -219,7 +217,7 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         health,
         revision: own.as_ref().map_or(0, |own| own.revision),
         replication: own.as_ref().map_or(1, |own| own.replication),
-        failures_survived,
+        failures_survived: own.as_ref().map_or(0, |own| own.failures_survived),
         nodes,
         shards,
         problems,
@@ -251,13 +249,6 @@ fn merge_problems(views: &[View]) -> Vec<Problem> {
         }
     }
     problems
-}
-
-/// Returns how many more of a shard's voters can fail before it loses its quorum.
-fn spare_voters(shard: &ShardStatus, is_up: impl Fn(u32) -> bool) -> u32 {
-    let voters = || shard.replicas.iter().filter(|replica| replica.voter);
-    let up = voters().filter(|replica| is_up(replica.node)).count();
-    up.saturating_sub(voters().count() / 2 + 1) as u32
 }
 
 fn member_status(member: &cluster::status::MemberStatus) -> NodeStatus {

@@ -5,5 +5,6 @@
 mod access;
 mod audit;
 mod cluster;
+mod growing;
 mod support;
 mod tls;

@@ -222,6 +222,11 @@ impl ClusterContext {
         self.groups.group(ShardId(0)).role == Role::Leader
     }
 
+    /// Returns whether a member is this node or has a link to it.
+    pub(crate) fn reaches(&self, member: Member) -> bool {
+        member == self.me || self.gate.is_admitted(member)
+    }
+
     /// Returns the groups that this node leads.
     pub(crate) fn led(&self) -> Vec<GroupReport> {
         let executing: BTreeSet<ShardId> = lock(&self.executing).keys().copied().collect();
@@ -264,7 +269,7 @@ impl ClusterContext {
 
     /// Returns whether shards led by this node would stall because its entities are not running
     /// yet.
-    fn cannot_lead(&self) -> bool {
+    pub(crate) fn cannot_lead(&self) -> bool {
         matches!(self.hook_registry.present(), HookLookup::Unavailable)
     }
 

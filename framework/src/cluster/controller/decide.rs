@@ -10,20 +10,23 @@ use crate::cluster::{
     data_dir::identity::Stage,
     model::{
         error::{ClusterError, RejectReason},
-        event::ClusterEvent,
+        event::{ClusterEvent, LaterEvent},
         properties::{Affinity, DrainMode, MemberReport},
         state::{LeaderPreference, Phase},
     },
     planner::{
         auto_events::description,
         dry_run::forecast,
-        safety_checks::{check_drain, check_removal, check_rest, drain_status, list, lost_without},
+        safety_checks::{
+            check_drain, check_removal, check_replication, check_rest, drain_status, list,
+            lost_without,
+        },
     },
     protocol::wire::{Message, Operation, Reply, Request},
 };
 
 /// The time within which a group that has a leader is reported.
-const REPORT_GRACE: Duration = Duration::from_secs(1);
+pub(super) const REPORT_GRACE: Duration = Duration::from_secs(1);
 
 /// Makes cluster decisions and records them as events.
 pub(crate) struct Decider {
@@ -241,6 +244,7 @@ impl Decider {
         let settings = &self.records.state.settings;
         let event = match operation {
             Operation::Drain { node, mode } => return self.drain(node, mode, reason).await,
+            Operation::Replication { factor } => return self.replicate(factor, reason).await,
             Operation::Resume { node } => {
                 let member = self.member(node)?;
                 if self.records.state.drained(member).is_none() {
@@ -317,6 +321,20 @@ impl Decider {
         for shard in self.shared.running_steps().into_keys() {
             self.cancel_change(shard, true);
         }
+        Ok(Reply::Done)
+    }
+
+    async fn replicate(&mut self, factor: u8, reason: String) -> Result<Reply, ClusterError> {
+        let (state, view) = (&self.records.state, self.shared.view());
+        if state.replication == factor {
+            return Ok(Reply::Done);
+        }
+        check_replication(state, &view, factor)?;
+        let event = LaterEvent::ReplicationChanged { factor, reason };
+        if let Some((_, member)) = view.oldest(state).filter(|(level, _)| *level < event.level()) {
+            return Err(RejectReason::OlderRelease { node: member.node }.into());
+        }
+        self.records.record(&event).await?;
         Ok(Reply::Done)
     }
 

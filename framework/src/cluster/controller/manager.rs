@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     context::{ClusterContext, TICK},
-    decide::Decider,
+    decide::{Decider, REPORT_GRACE},
     execute::{cancel_change, execute_step, handle_transfer_request, order},
     handoff_hooks::HookLookup,
     handshake::{check_membership, notify_clients, reject_peer, send_hello},
@@ -352,7 +352,11 @@ impl ManagerState {
         }
         self.last_overview = Some((gist, Instant::now()));
         let moves = self.moves.look(view, &shared.running_steps(), shared.env.clock.now().0);
-        let status = overview(state, view, moves);
+        let mut status = overview(state, view, moves);
+        // A group also goes unreported for a moment whenever its leader changes.
+        if shared.silent_for(&view.groups).iter().any(|(_, silent)| *silent >= REPORT_GRACE) {
+            status.failures_survived = Some(0);
+        }
         shared.take_overview(term, status.clone());
         let message = Message::Overview(Overview { term, status: Box::new(status) });
         for (member, known) in &state.members {

@@ -9,5 +9,6 @@ pub(crate) mod handoff_hooks;
 pub(crate) mod handshake;
 pub(crate) mod manager;
 pub(crate) mod probe;
+pub(crate) mod readiness;
 pub(crate) mod request_handler;
 pub(crate) mod state_store;

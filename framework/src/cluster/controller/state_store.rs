@@ -1,6 +1,6 @@
 //! Storage of the cluster state in the journal: reading the local replica, and appending events.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use duractor_journal::{
     AppendBatch, CommitStatus, EntityId, Env, EventRecord, Journal, JournalError, NewEvent,
@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use crate::{
     cluster::model::{
         error::ClusterError,
-        event::{ClusterEvent, state_entity},
+        event::{ClusterEvent, LaterEvent, StateEvent, state_entity},
         state::ClusterState,
     },
     codec::event::Event,
@@ -57,7 +57,12 @@ impl StateStore {
                     return Err(ClusterError::State { reason });
                 }
                 for event in decode(&record)? {
-                    self.state.apply(&event, record.seq, record.timestamp);
+                    match event {
+                        StateEvent::Original(event) => {
+                            self.state.apply(&event, record.seq, record.timestamp)
+                        }
+                        StateEvent::Later(event) => self.state.apply_later(&event, record.seq),
+                    }
                 }
             }
         }
@@ -98,7 +103,10 @@ impl StateStore {
     /// Other entities are written under the epoch of their shard's owner. This entity has many
     /// writers and no permanent one, so it uses whichever epoch is current, and relies on the
     /// expected sequence number for concurrency control.
-    pub(crate) async fn record(&mut self, event: &ClusterEvent) -> Result<(), ClusterError> {
+    pub(crate) async fn record(
+        &mut self,
+        event: &(impl Event + Debug + Sync),
+    ) -> Result<(), ClusterError> {
         let schema = event.schema();
         let payload =
             event.encode().map_err(|error| ClusterError::State { reason: error.to_string() })?;
@@ -141,7 +149,7 @@ pub(crate) async fn changes(
     journal: &dyn Journal,
     from: Seq,
     max: u64,
-) -> Result<Vec<(Seq, Timestamp, ClusterEvent)>, ClusterError> {
+) -> Result<Vec<(Seq, Timestamp, StateEvent)>, ClusterError> {
     let entity = entity_of(journal)?;
     let mut pieces = journal.replay(&entity, ReplayRange { max, ..ReplayRange::from(from) });
     let mut changes = Vec::new();
@@ -159,9 +167,16 @@ fn entity_of(journal: &dyn Journal) -> Result<EntityId, ClusterError> {
     entity.map_err(|error| ClusterError::State { reason: error.to_string() })
 }
 
-fn decode(record: &EventRecord) -> Result<Vec<ClusterEvent>, ClusterError> {
-    let event = &record.event;
-    let decoded = ClusterEvent::decode(&event.name, event.schema_version, &event.payload);
+fn decode(record: &EventRecord) -> Result<Vec<StateEvent>, ClusterError> {
+    let (name, version) = (&*record.event.name, record.event.schema_version);
+    let payload = &record.event.payload;
+    let decoded = if LaterEvent::schemas().iter().any(|schema| schema.name == name) {
+        let events = LaterEvent::decode(name, version, payload);
+        events.map(|events| events.into_iter().map(StateEvent::Later).collect())
+    } else {
+        let events = ClusterEvent::decode(name, version, payload);
+        events.map(|events| events.into_iter().map(StateEvent::Original).collect())
+    };
     decoded.map_err(|error| ClusterError::State { reason: error.to_string() })
 }
 

@@ -4,3 +4,4 @@ pub(crate) mod audit;
 pub(crate) mod identity;
 pub(crate) mod misplaced;
 pub(crate) mod set_aside;
+pub(crate) mod standalone;

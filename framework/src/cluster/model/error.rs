@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::ConfigError;
 
+/// The highest replication factor.
+pub(crate) const MAX_REPLICATION: u8 = 9;
+
 /// The reason why another node rejected a request. Sent between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "why", rename_all = "kebab-case")]
@@ -153,6 +156,21 @@ pub enum RejectReason {
         /// The node's number.
         node: NodeId,
     },
+    /// The replication factor is out of range.
+    #[error("the replication factor must be 1 to {MAX_REPLICATION}, not {factor}")]
+    InvalidReplication {
+        /// The requested factor.
+        factor: u8,
+    },
+    /// A member's release does not support the operation.
+    #[error(
+        "node {node} runs an older release that does not support this operation; upgrade all \
+         nodes first, or remove the node if it is permanently down"
+    )]
+    OlderRelease {
+        /// One of the nodes that run an older release.
+        node: NodeId,
+    },
 }
 
 // The former name. A deprecated type alias would break `use Refusal::*`.
@@ -217,8 +235,9 @@ pub enum ClusterError {
     },
     /// The data directory contains files, but no node identity.
     #[error(
-        "{} is not empty (it contains {file}) and has no node identity; choose another \
-         directory, or move its contents away", .dir.display()
+        "{} is not empty (it contains {file}) and has no node identity; if it belongs to a \
+         standalone node, start it once as node 1 with `bootstrap` (--bootstrap) to form a new \
+         cluster with its data; otherwise choose another directory, or move its contents away", .dir.display()
     )]
     NotEmpty {
         /// The data directory.

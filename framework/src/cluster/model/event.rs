@@ -12,7 +12,7 @@ pub const STATE_KIND: &str = "duractor.cluster";
 ///
 /// An event is recorded only if every member understands it, so that nodes of two releases can
 /// share a cluster.
-pub const LEVEL: u16 = 2;
+pub const LEVEL: u16 = 3;
 
 /// Returns the id of the entity that holds the cluster state, given the number of shards.
 ///
@@ -259,9 +259,39 @@ impl ClusterEvent {
     }
 }
 
+/// A change of level 3 or higher. These events share the entity with [`ClusterEvent`], which cannot
+/// gain variants because applications can match it exhaustively.
+#[derive(Debug, Clone, PartialEq, Eq, Event)]
+pub(crate) enum LaterEvent {
+    /// The replication factor changed.
+    #[event(name = "replication-changed")]
+    ReplicationChanged { factor: u8, reason: String },
+}
+
+impl LaterEvent {
+    /// Returns the level that a release must support to understand this event.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            Self::ReplicationChanged { .. } => 3,
+        }
+    }
+}
+
+/// Any event of the cluster state.
+pub(crate) enum StateEvent {
+    Original(ClusterEvent),
+    Later(LaterEvent),
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn later_events_match_golden_bytes() {
+        let changed = LaterEvent::ReplicationChanged { factor: 5, reason: "r".into() };
+        crate::golden::<LaterEvent>(&[(&[changed], "replication-changed", 1, "050172")]);
+    }
 
     #[test]
     fn state_entity_is_always_in_shard_0() {

@@ -4,5 +4,6 @@ pub mod error;
 pub mod event;
 pub mod load;
 pub mod properties;
+pub(crate) mod readiness;
 pub mod state;
 pub mod view;

@@ -6,7 +6,7 @@ use duractor_journal::{Member, NodeId, Seq, ShardId, Timestamp};
 use serde::Serialize;
 
 use super::{
-    event::ClusterEvent,
+    event::{ClusterEvent, LaterEvent},
     properties::{Affinity, DrainMode, Properties},
 };
 
@@ -216,6 +216,15 @@ impl ClusterState {
                 }
             }
             set => self.set(set),
+        }
+    }
+
+    /// Applies the next event like [`apply`](Self::apply), if it is of level 3 or higher.
+    pub(crate) fn apply_later(&mut self, event: &LaterEvent, seq: Seq) {
+        self.revision = seq.0;
+        self.level = self.level.max(event.level());
+        match event {
+            LaterEvent::ReplicationChanged { factor, .. } => self.replication = *factor,
         }
     }
 

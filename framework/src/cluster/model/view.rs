@@ -156,10 +156,15 @@ impl View {
     /// current report or its last known level.
     #[must_use]
     pub fn level(&self, state: &ClusterState) -> u16 {
+        self.oldest(state).map_or(1, |(level, _)| level)
+    }
+
+    /// Returns the lowest level among the members, and a member that has it.
+    pub(crate) fn oldest(&self, state: &ClusterState) -> Option<(u16, Member)> {
         let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
         let level = |(member, known): (&Member, &MemberState)| {
-            self.about.get(member).map_or(known.level, |about| about.level)
+            (self.about.get(member).map_or(known.level, |about| about.level), *member)
         };
-        present.map(level).min().unwrap_or(1)
+        present.map(level).min()
     }
 }

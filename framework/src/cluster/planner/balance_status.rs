@@ -12,7 +12,7 @@ use super::{
     dry_run::{RebalancePlan, WhatIf, forecast},
     moves::MoveStatus,
     reachability::{MemberHealth, sights},
-    safety_checks::{DrainStatus, drain_status},
+    safety_checks::{DrainStatus, drain_status, failures_survived},
 };
 use crate::cluster::model::{
     load::ShardLoad,
@@ -63,6 +63,11 @@ pub struct BalanceStatus {
     pub hot_shards: Vec<HotShard>,
     /// The entities with a high load, hottest first. Estimated by sampling.
     pub hot_entities: Vec<HotEntity>,
+    /// The cluster leader's count for
+    /// [`ClusterStatus::failures_survived`](crate::cluster::ClusterStatus::failures_survived).
+    /// `None` if its release does not count.
+    #[serde(default)]
+    pub failures_survived: Option<u32>,
 }
 
 /// A shard with much more load than the others.
@@ -118,6 +123,7 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
         .filter(|(_, known)| known.absent_since_ms.is_some() && known.phase != Phase::Removed);
     let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
     let loads: Vec<&ShardLoad> = view.loads.values().collect();
+    let voters = view.groups.values().map(|group| &group.voters);
     BalanceStatus {
         revision: state.revision,
         held_back,
@@ -132,6 +138,7 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
         commands_per_s: loads.iter().map(|load| load.commands_per_s).sum(),
         hot_shards: hot_shards(&loads, u64::from(state.shards.max(1))),
         hot_entities: hot_entities(&loads),
+        failures_survived: Some(failures_survived(voters, |voter| view.up.contains_key(&voter))),
     }
 }
 

@@ -1,10 +1,13 @@
 //! Safety checks for removing, draining or stopping a member. Pure.
 
+use std::collections::BTreeSet;
+
 use duractor_journal::{Member, ShardId};
 use serde::{Deserialize, Serialize};
 
+use super::{desired::placement, placement::Placement};
 use crate::cluster::model::{
-    error::RejectReason,
+    error::{MAX_REPLICATION, RejectReason},
     properties::DrainMode,
     state::{ClusterState, Phase},
     view::{GroupReport, View},
@@ -115,7 +118,51 @@ pub fn check_drain(
 }
 
 fn has_quorum(group: &GroupReport, counts: impl Fn(&Member) -> bool) -> bool {
-    group.voters.iter().filter(|voter| counts(voter)).count() * 2 > group.voters.len()
+    spare_voters(&group.voters, |voter| counts(&voter)).is_some()
+}
+
+/// Returns how many more voters a group can lose and keep its quorum, or `None` if it has none.
+pub(crate) fn spare_voters(
+    voters: &BTreeSet<Member>,
+    is_up: impl Fn(Member) -> bool,
+) -> Option<usize> {
+    voters.iter().filter(|voter| is_up(**voter)).count().checked_sub(voters.len() / 2 + 1)
+}
+
+/// Returns how many more nodes can fail, whichever they are, before one of the groups with these
+/// voters loses its quorum.
+pub(crate) fn failures_survived<'a>(
+    groups: impl Iterator<Item = &'a BTreeSet<Member>>,
+    is_up: impl Fn(Member) -> bool,
+) -> u32 {
+    groups.map(|voters| spare_voters(voters, &is_up).unwrap_or(0)).min().unwrap_or(0) as u32
+}
+
+/// Checks that the replication factor can be changed: it is in range, and lowering it leaves every
+/// shard with a quorum of members that are up and will not be stopped for maintenance.
+pub(crate) fn check_replication(
+    state: &ClusterState,
+    view: &View,
+    factor: u8,
+) -> Result<(), RejectReason> {
+    if !(1..=MAX_REPLICATION).contains(&factor) {
+        return Err(RejectReason::InvalidReplication { factor });
+    }
+    // Voters are added only if they are up.
+    if factor >= state.replication {
+        return Ok(());
+    }
+    let counts = |member: Member| view.up.contains_key(&member) && state.drained(member).is_none();
+    let lowered = Placement { replication: factor, ..placement(state, view) };
+    let (mut missing, mut shards) = (None, Vec::new());
+    for (shard, place) in (0..).map(ShardId).zip(lowered.places()) {
+        let voters = place.voters.iter().filter_map(|node| state.newest(*node)).collect();
+        if spare_voters(&voters, counts).is_none() {
+            missing = missing.or(voters.into_iter().find(|voter| !counts(*voter)));
+            shards.push(shard);
+        }
+    }
+    missing.map_or(Ok(()), |it| Err(RejectReason::WouldBreakQuorum { node: it.node, shards }))
 }
 
 /// The progress of a node's drain, and whether the node can be stopped.

@@ -55,6 +55,11 @@ pub trait Groups: Journal {
         None
     }
 
+    /// See [`LogJournal::is_fresh`]. Returns `false` if the journal does not know.
+    fn is_fresh(&self) -> bool {
+        false
+    }
+
     /// See [`LogJournal::delay_ms`]. Returns 0 if the journal does not measure it.
     fn delay_ms(&self) -> u64 {
         0
@@ -114,6 +119,10 @@ impl Groups for LogJournal {
 
     fn log_id(&self) -> Option<u64> {
         Some(LogJournal::log_id(self))
+    }
+
+    fn is_fresh(&self) -> bool {
+        LogJournal::is_fresh(self)
     }
 
     fn delay_ms(&self) -> u64 {

@@ -289,6 +289,11 @@ pub(crate) enum Operation {
         /// The preferred leader, or `None` for no preference.
         node: Option<NodeId>,
     },
+    /// Sets the replication factor. Sent only if all peers are of version 2.
+    Replication {
+        /// The number of nodes that store each event.
+        factor: u8,
+    },
 }
 
 /// An instruction from the leader of shard 0 to the leader of a group.
@@ -445,6 +450,22 @@ mod tests {
             let released = serde_json::from_str(line).unwrap();
             assert!(extends(&written, &released), "{line} became {written}");
         }
+    }
+
+    #[test]
+    fn replication_messages_match_golden_bytes() {
+        let operation = Operation::Replication { factor: 5 };
+        let request = Request::Operate { operation, reason: "r".into() };
+        let golden =
+            r#"{"ask":"operate","operation":{"do":"replication","factor":5},"reason":"r"}"#;
+        assert_eq!(serde_json::to_string(&request).unwrap(), golden);
+        let rejections = [
+            RejectReason::InvalidReplication { factor: 0 },
+            RejectReason::OlderRelease { node: NodeId(2) },
+        ];
+        let golden =
+            r#"[{"why":"invalid-replication","factor":0},{"why":"older-release","node":2}]"#;
+        assert_eq!(serde_json::to_string(&rejections).unwrap(), golden);
     }
 
     #[test]

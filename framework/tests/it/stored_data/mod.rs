@@ -5,6 +5,7 @@
 
 mod app;
 mod archive;
+mod growing;
 mod writer;
 
 use std::{

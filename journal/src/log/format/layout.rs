@@ -219,30 +219,33 @@ impl Meta {
         known: Option<u64>,
     ) -> Result<Meta, JournalError> {
         let path = Meta::path(dir);
-        match disk.open(&path) {
-            Ok(file) => {
-                let header = FileHeader::read(&path, &*file)?;
-                let shards = u16::try_from(header.first).unwrap_or(0);
-                if header.kind != FileKind::Meta || shards == 0 || shards > MAX_SHARDS {
-                    return Err(JournalError::corrupt(path, 0, "META has invalid contents"));
-                }
-                if known.is_some_and(|known| known != header.log_id) {
-                    return Err(JournalError::corrupt(
-                        path,
-                        0,
-                        "the directory contains a different log than expected",
-                    ));
-                }
-                Ok(Meta { log_id: header.log_id, shards })
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound && known.is_some() => {
-                Err(JournalError::corrupt(path, 0, "the expected log is missing"))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        match (Meta::read(disk, dir)?, known) {
+            (Some(meta), Some(known)) if meta.log_id != known => Err(JournalError::corrupt(
+                path,
+                0,
+                "the directory contains a different log than expected",
+            )),
+            (Some(meta), _) => Ok(meta),
+            (None, Some(_)) => Err(JournalError::corrupt(path, 0, "the expected log is missing")),
+            (None, None) => {
                 Meta::create(disk, dir, new).map_err(|e| JournalError::io("creating", path, &e))
             }
-            Err(error) => Err(JournalError::io("opening", path, &error)),
         }
+    }
+
+    /// Reads `META`, or returns `None` if it does not exist.
+    pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Meta>, JournalError> {
+        let path = Meta::path(dir);
+        let header = match disk.open(&path) {
+            Ok(file) => FileHeader::read(&path, &*file)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(JournalError::io("opening", path, &error)),
+        };
+        let shards = u16::try_from(header.first).unwrap_or(0);
+        if header.kind != FileKind::Meta || shards == 0 || shards > MAX_SHARDS {
+            return Err(JournalError::corrupt(path, 0, "META has invalid contents"));
+        }
+        Ok(Some(Meta { log_id: header.log_id, shards }))
     }
 
     /// Writes `META`, replacing any existing file.

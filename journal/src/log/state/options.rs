@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::{id::DEFAULT_SHARDS, record::Limits};
+use crate::{
+    disk::Disk, error::JournalError, id::DEFAULT_SHARDS, log::format::layout::Meta, record::Limits,
+};
 
 /// The settings of a [`LogJournal`](crate::LogJournal). Create one with [`LogConfig::new`], and
 /// then set the fields that you want to change.
@@ -102,6 +104,16 @@ impl LogConfig {
             scrub_interval_ms: 24 * 60 * 60 * 1_000,
             scrub_bytes_per_s: 8 << 20,
         }
+    }
+
+    /// Returns the number of shards with which the log in [`dir`](Self::dir) was created, or `None`
+    /// if there is no log. Blocks while it reads one small file.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`JournalError`] if that file cannot be read or fails verification.
+    pub fn stored_shards(&self, disk: &dyn Disk) -> Result<Option<u16>, JournalError> {
+        Ok(Meta::read(disk, &self.dir)?.map(|meta| meta.shards))
     }
 }
 

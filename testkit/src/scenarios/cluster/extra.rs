@@ -24,6 +24,8 @@ pub(crate) struct Extra {
     /// Whether load balancing moves leaderships quickly and at low load.
     pub(crate) balanced: bool,
     pub(crate) cycle: Option<Cycle>,
+    /// Whether an operator changes the replication factor.
+    pub(crate) replication: bool,
 }
 
 /// A ring of entities that deliver to each other.
@@ -71,6 +73,7 @@ impl Extra {
             balanced,
             seed: rng.next_u64(),
             cycle: (planted.is_none() && matches!(seed % 5, 0 | 4)).then(|| Cycle::draw(seed)),
+            replication: planted.is_none() && seed % 7 == 5,
         }
     }
 }

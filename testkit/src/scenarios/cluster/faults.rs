@@ -81,6 +81,10 @@ pub(crate) async fn inject_faults(world: Arc<World>) {
         if !world.is_ending() {
             inject_one(&world, fault, &mut rng, &members).await;
         }
+        if world.plan.extra.replication && rng.chance(0.3) {
+            let node = world.any_node(&mut rng);
+            operator_actions::begin(&world, OperatorAction::Replicate, node, &mut rng, &members);
+        }
     }
     // Wait for the membership change in progress.
     drop(members.lock().await);

@@ -91,6 +91,20 @@ pub(crate) async fn await_replicated(world: &Arc<World>) {
     }
 }
 
+/// Waits until every node reports that it is ready.
+pub(crate) async fn await_ready(world: &Arc<World>) {
+    let until = Instant::now() + REPLICATED_WITHIN;
+    loop {
+        let clusters = world.processes().into_iter().filter_map(|process| process.up().cluster);
+        let mut reasons = clusters.filter_map(|it| Some((it.me(), it.readiness().err()?)));
+        let Some((member, reason)) = reasons.next() else { return };
+        if Instant::now() > until {
+            return world.violated(format!("V: node {member} never became ready: {reason}"));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
 /// Returns whether every node is up and every group has all of its replicas.
 pub(crate) fn is_fully_replicated(world: &World) -> bool {
     machines::is_fully_replicated(world, world.plan.shards)

@@ -193,7 +193,10 @@ async fn all(world: &Arc<World>) -> u64 {
         }
         match step {
             0 => settle::serve_again(world).await,
-            1 => health::await_replicated(world).await,
+            1 => {
+                health::await_replicated(world).await;
+                health::await_ready(world).await;
+            }
             2 => {
                 deliveries::settled(world).await;
                 cycles::settled(world).await;

@@ -1,6 +1,6 @@
-//! Operator actions: draining nodes, rolling restarts and pausing rebalancing, plus a node that is
-//! down long enough for its replicas to be reassigned. At the end of a run, a drain is rehearsed
-//! without faults, when its guarantees must hold exactly.
+//! Operator actions: draining nodes, rolling restarts, pausing rebalancing and changing the
+//! replication factor, plus a node that is down long enough for its replicas to be reassigned. At
+//! the end of a run, a drain is rehearsed without faults, when its guarantees must hold exactly.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,10 @@ use tokio::{
 };
 
 use super::{
-    health::{REPLICATED_WITHIN, SERVES_WITHIN, await_available, ready, soon_replicated},
+    health::{
+        REPLICATED_WITHIN, SERVES_WITHIN, await_available, is_fully_replicated, ready,
+        soon_replicated,
+    },
     world::World,
 };
 use crate::simulator::{machines::Site, network::Stop, rng::Rng};
@@ -35,6 +38,8 @@ pub(crate) enum OperatorAction {
     Pause,
     /// A node is down long enough for its replicas to be reassigned.
     Away,
+    /// The replication factor is changed for a while.
+    Replicate,
 }
 
 /// Starts an action once no other membership change is in progress.
@@ -64,6 +69,7 @@ pub(crate) fn begin(
             }
             OperatorAction::Pause => pause(&world, &mut rng).await,
             OperatorAction::Away => away(&world, node).await,
+            OperatorAction::Replicate => replicate(&world, &mut rng).await,
         }
     });
 }
@@ -173,6 +179,34 @@ async fn pause(world: &Arc<World>, rng: &mut Rng) {
     let resume = |cluster: Cluster| async move { cluster.rebalance_resume("upkeep is over").await };
     while !matches!(ask(world, resume).await, Some(Ok(()))) {
         sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Changes the replication factor, and restores it before any other action can lose a disk.
+async fn replicate(world: &Arc<World>, rng: &mut Rng) {
+    const USUAL: u8 = 3;
+    let set = async |factor: u8| {
+        let set = |cluster: Cluster| async move { cluster.set_replication(factor, "upkeep").await };
+        let result = ask(world, set).await;
+        world.log_step(64, || format!("the replication factor is {factor}: {result:?}"));
+        result.is_some_and(|set| set.inspect_err(|error| check_error(world, error)).is_ok())
+    };
+    if set([1, 1, 2, 4][rng.index(4)]).await {
+        world.count("replication_changed");
+        sleep(Duration::from_millis(rng.below(1_500))).await;
+    } else {
+        sleep(MESSAGE_LIFETIME).await;
+    }
+    while !set(USUAL).await {
+        sleep(Duration::from_millis(100)).await;
+    }
+    // A node that still knows the lower factor would count its shards as fully replicated.
+    let is_known = || {
+        let mut processes = world.processes().into_iter().map(|process| process.up().cluster);
+        processes.all(|cluster| cluster.is_some_and(|it| it.state().replication == USUAL))
+    };
+    while !(world.is_ending() || is_known() && is_fully_replicated(world)) {
+        sleep(Duration::from_millis(50)).await;
     }
 }
 

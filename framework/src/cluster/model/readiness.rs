@@ -1,0 +1,45 @@
+//! The reasons why a node is not ready.
+
+use duractor_journal::ShardId;
+
+/// The reason why a node is not ready. Returned by [`Node::readiness`](crate::Node::readiness).
+///
+/// The messages contain no paths, addresses, names or payloads, so a probe can show them without
+/// authentication. [`ClusterStatus::problems`](crate::cluster::ClusterStatus::problems) has the
+/// details.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotReady {
+    /// The node is shutting down, or has been shut down.
+    #[error("the node is stopping")]
+    Stopping,
+    /// The node's log has failed.
+    #[error("the node has failed and must be restarted")]
+    Failed,
+    /// The node is leaving the cluster, or was removed or replaced.
+    #[error("the node is leaving the cluster, or was removed from it")]
+    Removed,
+    /// The node is not a full member yet, or does not run its entities yet.
+    #[error("the node is still starting, or joining its cluster")]
+    Starting,
+    /// The node reaches too few members to serve.
+    #[error("the node reaches too few members of its cluster")]
+    CutOff,
+    /// Some replicas have not caught up since the node started or was last cut off.
+    #[error("the node is catching up in {}", list(.shards))]
+    CatchingUp {
+        /// The shards of those replicas.
+        shards: Vec<ShardId>,
+    },
+    /// The node started with an empty disk and is not yet a voter in all of its shards.
+    #[error("the node has not received its replicas of {} yet", list(.shards))]
+    AwaitingReplicas {
+        /// The shards that it has yet to receive.
+        shards: Vec<ShardId>,
+    },
+}
+
+fn list(shards: &[ShardId]) -> String {
+    let numbers: Vec<_> = shards.iter().map(|shard| shard.0.to_string()).collect();
+    format!("{} {}", if shards.len() == 1 { "shard" } else { "shards" }, numbers.join(", "))
+}

@@ -1,0 +1,106 @@
+//! Growing a deployment: from a standalone node to a cluster, and changing the replication factor.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+use std::time::Duration;
+
+use duractor::{
+    cluster::{ClusterError, RejectReason},
+    prelude::*,
+};
+use duractor_testkit::sim::{Sim, World};
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Event)]
+pub(crate) struct Counted;
+
+#[derive(Command)]
+#[command(reply = u64)]
+pub(crate) struct Count;
+
+/// An entity that deletes its events, so that a replica is complete only with its snapshots.
+pub(crate) struct Counter;
+
+impl EventSourced for Counter {
+    const KIND: &'static str = "counter";
+    type State = u64;
+    type Event = Counted;
+    type Commands = (Count,);
+
+    fn settings(&self) -> EntitySettings {
+        EntitySettings::default().snapshot_every(5).keep_snapshots(1).delete_events(true)
+    }
+
+    fn apply(count: &mut u64, _: &Counted) {
+        *count += 1;
+    }
+}
+
+impl Handle<Count> for Counter {
+    fn handle(&self, _: &u64, _: Count, _: &Context) -> Effect<Self, u64> {
+        Self::persist(Counted).reply(|count| *count)
+    }
+}
+
+pub(crate) fn sim(nodes: u32) -> Sim {
+    Sim::new(|node, _: &World| node.register(Counter)).nodes(nodes).shards(5)
+}
+
+/// Increments ten counters, which must all reach `expected`.
+async fn count(world: &World, expected: u64) {
+    for key in 0..10 {
+        assert_eq!(world.ask::<Counter, _>(key.to_string(), Count).await.unwrap(), expected);
+    }
+}
+
+async fn set_replication(world: &World, factor: u8) {
+    let cluster = world.cluster(1).unwrap();
+    cluster.set_replication(factor, "a test").await.unwrap();
+    let is_moved = async || {
+        let plan = cluster.plan().await.unwrap();
+        plan.moves.is_empty() && plan.unknown.is_empty()
+    };
+    world.until("the replicas have moved", TIMEOUT, is_moved).await;
+}
+
+async fn survives(world: &World, failures: u32) {
+    let agree = async || {
+        let mut clusters = (1..=world.nodes()).filter_map(|node| world.cluster(node));
+        clusters.all(|cluster| cluster.status().failures_survived == failures)
+    };
+    world.until(&format!("{failures} failures are survived"), TIMEOUT, agree).await;
+}
+
+#[test]
+fn replication_factor_goes_down_and_up_without_losing_data() {
+    let outcome = sim(5).run(1, async |world: World| {
+        survives(&world, 1).await;
+        for round in 1..=6 {
+            count(&world, round).await;
+        }
+        set_replication(&world, 1).await;
+        survives(&world, 0).await;
+        count(&world, 7).await;
+        set_replication(&world, 5).await;
+        survives(&world, 2).await;
+        world.crash(4);
+        survives(&world, 1).await;
+        world.crash(5);
+        survives(&world, 0).await;
+        count(&world, 8).await;
+
+        let cluster = world.cluster(2).unwrap();
+        let rejected = async |factor| match cluster.set_replication(factor, "a test").await {
+            Err(ClusterError::Refused(reason)) => reason,
+            other => panic!("factor {factor}: {other:?}"),
+        };
+        assert!(matches!(rejected(3).await, RejectReason::WouldBreakQuorum { .. }));
+        for factor in [0, 10] {
+            assert_eq!(rejected(factor).await, RejectReason::InvalidReplication { factor });
+        }
+        let history = cluster.history(1, 1_000).await.unwrap();
+        assert_eq!(history.last().unwrap().what, "the replication factor was set to 5");
+    });
+    outcome.passed();
+}

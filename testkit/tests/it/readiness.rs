@@ -1,0 +1,122 @@
+//! Readiness of complete nodes with real journal groups.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+use std::time::Duration;
+
+use duractor::{NotReady, ShardId};
+use duractor_testkit::sim::World;
+
+use crate::growing::{Count, Counter, TIMEOUT, sim};
+
+const SHARDS: [ShardId; 5] = [ShardId(0), ShardId(1), ShardId(2), ShardId(3), ShardId(4)];
+
+fn readiness(world: &World, node: u32) -> Result<(), NotReady> {
+    world.node(node).map_or(Err(NotReady::Starting), |node| node.readiness())
+}
+
+async fn ready(world: &World, nodes: &[u32]) {
+    let all = async || nodes.iter().all(|node| readiness(world, *node).is_ok());
+    world.until(&format!("nodes {nodes:?} are ready"), TIMEOUT, all).await;
+}
+
+async fn stay_ready(world: &World, nodes: &[u32], time: Duration) {
+    let until = world.elapsed() + time;
+    while world.elapsed() < until {
+        nodes.iter().for_each(|node| assert_eq!(readiness(world, *node), Ok(()), "node {node}"));
+        world.advance(Duration::from_millis(10)).await;
+    }
+}
+
+fn applied(world: &World, node: u32) -> [Option<u64>; 5] {
+    SHARDS.map(|shard| world.cluster(node).unwrap().groups().group(shard).applied_index)
+}
+
+#[test]
+fn restarted_node_is_ready_once_it_has_caught_up_under_load() {
+    let outcome = sim(3).run(1, async |world: World| {
+        ready(&world, &[1, 2, 3]).await;
+        world.clients(2, async |world: World, _| {
+            let key = world.rng().below(10).to_string();
+            drop(world.ask::<Counter, _>(key, Count).await);
+        });
+        for (node, others) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
+            world.kill(node);
+            stay_ready(&world, &others, Duration::from_secs(2)).await;
+            let missed = applied(&world, others[0]);
+            // The node finds its leaders long before it can store what it has missed.
+            world.slow_disk(node, Duration::from_millis(100));
+            world.restart(node);
+            ready(&world, &[node]).await;
+            let has = applied(&world, node);
+            assert!(has.iter().zip(&missed).all(|(has, missed)| has >= missed), "{has:?}");
+            world.heal();
+        }
+        stay_ready(&world, &[1, 2, 3], Duration::from_secs(1)).await;
+    });
+    outcome.passed();
+}
+
+#[test]
+fn node_that_cannot_store_what_it_missed_is_not_ready() {
+    let outcome = sim(3).run(1, async |world: World| {
+        ready(&world, &[1, 2, 3]).await;
+        world.partition(&[3], &[1, 2]);
+        stay_ready(&world, &[1, 2], Duration::from_secs(3)).await;
+        assert_eq!(readiness(&world, 3), Err(NotReady::CutOff));
+        world.ask::<Counter, _>("one", Count).await.unwrap();
+        world.heal();
+        world.stall_disk(3, TIMEOUT);
+        stay_ready(&world, &[1, 2], Duration::from_secs(12)).await;
+        let reason = readiness(&world, 3);
+        assert!(matches!(reason, Err(NotReady::CatchingUp { .. })), "{reason:?}");
+        world.heal();
+        ready(&world, &[3]).await;
+
+        let node = world.node(3).unwrap();
+        world.shut_down(3).await;
+        assert_eq!(node.readiness(), Err(NotReady::Stopping));
+    });
+    outcome.passed();
+}
+
+#[test]
+fn node_with_an_empty_disk_is_ready_once_it_has_its_replicas() {
+    let outcome = sim(3).run(1, async |world: World| {
+        world.replace_disk(3);
+        ready(&world, &[3]).await;
+        let cluster = world.cluster(3).unwrap();
+        assert_eq!(cluster.me().incarnation, 2);
+        for shard in SHARDS {
+            assert!(cluster.groups().group(shard).voters.contains(&cluster.me()), "{shard}");
+        }
+    });
+    outcome.passed();
+}
+
+#[test]
+fn unavailable_shard_makes_no_node_unready() {
+    for shard in [ShardId(0), ShardId(1)] {
+        let outcome = sim(5).run(1, async move |world: World| {
+            ready(&world, &[1, 2, 3, 4, 5]).await;
+            let votes = |node: &u32| {
+                let cluster = world.cluster(*node).unwrap();
+                cluster.groups().group(shard).voters.contains(&cluster.me())
+            };
+            let lost: Vec<u32> = (1..=5).filter(votes).take(2).collect();
+            let rest: Vec<u32> = (1..=5).filter(|node| !lost.contains(node)).collect();
+            lost.iter().for_each(|node| world.kill(*node));
+            stay_ready(&world, &rest, Duration::from_secs(3)).await;
+            for node in &rest {
+                assert_eq!(world.cluster(*node).unwrap().status().failures_survived, 0);
+            }
+
+            rest.iter().for_each(|node| world.kill(*node));
+            rest.iter().for_each(|node| world.restart(*node));
+            // A node starts without its unavailable shards after a minute.
+            world.advance(TIMEOUT / 2).await;
+            ready(&world, &rest).await;
+        });
+        outcome.passed();
+    }
+}
