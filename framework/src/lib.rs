@@ -229,6 +229,16 @@ pub use self::{
     services::transaction::{Done, Ticket},
 };
 
+/// The values that [`Node::metrics`] and [`Node::traffic`] return.
+pub mod monitoring {
+    pub use duractor_journal::Histogram;
+
+    pub use crate::runtime::metrics::{
+        recorder::TARGET,
+        series::{Series, Traffic, Value},
+    };
+}
+
 /// The types and traits needed to define an entity.
 pub mod prelude {
     pub use crate::{

@@ -16,6 +16,7 @@ use crate::{
     id::{EntityId, Position, Seq, ShardId, Term},
     record::{AppendBatch, EventRecord, Limits},
     scrub::ScrubStatus,
+    stats::JournalStats,
     transport::Member,
 };
 
@@ -363,4 +364,9 @@ pub trait Journal: Send + Sync + 'static {
     /// Stops accepting writes, completes the accepted ones, and closes all files. Later calls fail
     /// with [`JournalError::Closed`].
     fn shutdown(&self) -> BoxFuture<'static, ()>;
+
+    /// Returns the journal's statistics, or `None` if it keeps none. Must not block.
+    fn stats(&self) -> Option<JournalStats> {
+        None
+    }
 }

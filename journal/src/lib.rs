@@ -11,6 +11,7 @@
 //! | [`disk`], [`env`](mod@env), [`transport`] | injectable dependencies on the outside world |
 //! | [`error`] | errors, and whether a failed write may have taken effect |
 //! | `scrub` | the [status](ScrubStatus) of the background scrub |
+//! | `histogram`, `stats` | [statistics](JournalStats) for monitoring |
 //! | [`journal`] | the [`Journal`] trait: append, replay, head, delete, tail |
 //! | `check` | batch validation |
 //! | [`memory`] | the in-memory journal |
@@ -34,6 +35,7 @@ pub mod error;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
+mod histogram;
 pub mod id;
 pub mod journal;
 pub mod log;
@@ -46,6 +48,7 @@ pub mod record;
 mod scrub;
 #[doc(hidden)]
 pub mod spawn;
+mod stats;
 pub mod transport;
 #[doc(hidden)]
 pub mod wait;
@@ -55,6 +58,9 @@ pub use self::{journal as port, raft as group};
 
 pub use env::Env;
 pub use error::{CommitStatus, Corruption, JournalError};
+#[doc(hidden)]
+pub use histogram::AtomicHistogram;
+pub use histogram::Histogram;
 pub use id::{EntityId, InvalidId, Position, Seq, ShardId, Term, Timestamp};
 pub use journal::{
     Ack, AppendDone, Appended, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
@@ -68,6 +74,7 @@ pub use memory::MemoryJournal;
 pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};
 pub use scrub::ScrubStatus;
+pub use stats::{JournalStats, Lag, ReplicaStats};
 pub use transport::{Member, NodeId, Transport};
 
 // Former names.

@@ -31,6 +31,7 @@ use crate::{
     context::{Context, Policy, Shared},
     error::{AdminError, ApiError},
     http::{Bounds, server::serve_with, tls::ServerTls},
+    prometheus,
     registry::{Install, Registry, admit, audited},
     routes::{self, Document, readiness},
 };
@@ -118,6 +119,9 @@ impl Admin {
     /// From now on, users and certificates are reloaded when their files change, and SIGHUP no
     /// longer ends the process.
     ///
+    /// Unless the process has a global [`metrics`] recorder, this installs one, so that `/metrics`
+    /// includes the application's metrics. To use your own recorder, install it first.
+    ///
     /// # Errors
     ///
     /// Returns an error if a setting or one of the files is invalid.
@@ -127,6 +131,7 @@ impl Admin {
     /// Panics outside a Tokio runtime.
     pub fn new(config: Config) -> Result<Self, AdminError> {
         let (users, tls) = (Users::load(&config.admin)?, ServerTls::load(&config.admin)?);
+        prometheus::install_recorder();
         let data_dir = config.node.data_dir.clone();
         let context = Context::new(Env::production(), &data_dir, Policy { config, users });
         let mut registry = Registry::new(context.clone());

@@ -20,6 +20,7 @@ use crate::{
     access::{RateLimiter, Users},
     api::{ErrorCode, PerNode, Problem},
     audit::AuditLog,
+    disk::DiskMeter,
     error::ApiError,
 };
 
@@ -47,6 +48,7 @@ pub(crate) struct Context {
     pub(crate) env: Env,
     pub(crate) started_ms: u64,
     pub(crate) audit: Arc<AuditLog>,
+    pub(crate) disk: DiskMeter,
     pub(crate) limiter: RateLimiter,
     /// Set when the application announces that it is about to stop.
     pub(crate) stopping: OnceLock<()>,
@@ -62,6 +64,7 @@ impl Context {
         Arc::new(Self {
             started_ms: env.clock.now().0,
             audit: AuditLog::new(env.clone(), data_dir),
+            disk: DiskMeter::new(env.clone(), data_dir),
             env,
             limiter: RateLimiter::default(),
             stopping: OnceLock::new(),

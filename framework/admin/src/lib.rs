@@ -20,17 +20,19 @@
 //! needs a bearer token or a client certificate. `/openapi.json` describes the routes, and [`api`]
 //! has the types of their bodies.
 
-// Each module imports only those before it: api, error, http, audit, logging, access, context,
-// registry, routes, admin.
+// Each module imports only those before it: api, error, http, audit, logging, disk, prometheus,
+// access, context, registry, routes, admin.
 
 mod access;
 mod admin;
 pub mod api;
 pub mod audit;
 mod context;
+mod disk;
 mod error;
 pub mod http;
 mod logging;
+mod prometheus;
 mod registry;
 mod routes;
 

@@ -97,9 +97,10 @@ pub(crate) fn asked<E: Handle<C>, C: Command>(
 /// Wraps a command whose caller waits on another node.
 pub(crate) fn remote<E: Handle<C>, C: Command>(
     command: C,
-    options: Options,
+    mut options: Options,
     reply: RemoteReply,
 ) -> BoxEnvelope {
+    options.arrived = Some(Instant::now());
     Box::new(Delivery::<E, C> {
         stage: Stage::Fresh(command),
         options,
@@ -109,7 +110,7 @@ pub(crate) fn remote<E: Handle<C>, C: Command>(
 
 /// Wraps a command that has no caller waiting for a reply.
 pub(crate) fn reported<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
-    let options = Options::default();
+    let options = Options { arrived: Some(Instant::now()), ..Options::default() };
     Box::new(Delivery::<E, C> { stage: Stage::Fresh(command), options, reply: None })
 }
 
@@ -234,7 +235,7 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
             }
             _ => return None,
         };
-        let sent = if reply_result.is_ok() { Sent::Replied } else { Sent::Rejected };
+        let sent = Sent::of(&reply_result);
         match (self.reply, reply_result) {
             (Some(Reply::Local(reply)), reply_result) => {
                 Some(reply.send(reply_result).map_or(Sent::DeadLettered, |()| sent))

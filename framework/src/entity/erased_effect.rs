@@ -14,6 +14,7 @@ use crate::{
         context::{Context, SideEffectContext},
         erased::{DynEntity, DynState, Events},
         error::AskError,
+        rejection::Rejection,
         system_state::{AssignedNumbers, Origin, SystemRequest, SystemState},
         txn::{ReadySender, TxId},
     },
@@ -31,6 +32,8 @@ pub type SideError = BoxError;
 pub(crate) struct Options {
     pub(crate) request_id: Option<RequestId>,
     pub(crate) expected_revision: Option<Seq>,
+    /// When the command arrived on this node, if its latency is measured.
+    pub(crate) arrived: Option<Instant>,
     /// Whether a read can skip confirming that this node is still the owner.
     pub(crate) lease_read: bool,
     /// The command is not started after this instant.
@@ -160,9 +163,16 @@ pub(crate) type Completion = oneshot::Sender<Result<(), AskError>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sent {
     Replied,
-    Rejected,
+    Rejected(Rejection),
     /// The caller had stopped waiting.
     DeadLettered,
+}
+
+impl Sent {
+    /// Returns the outcome if the caller receives this result.
+    pub(crate) fn of<T>(result: &Result<T, AskError>) -> Self {
+        result.as_ref().err().map_or(Self::Replied, |error| Self::Rejected(Rejection::of(error)))
+    }
 }
 
 /// The actions that a handler requested, without the reply.

@@ -94,7 +94,7 @@ impl Envelope for StepEnvelope {
 
     fn send(self: Box<Self>) -> Option<Sent> {
         let reply_result = self.reply_result?;
-        let sent = if reply_result.is_ok() { Sent::Replied } else { Sent::Rejected };
+        let sent = Sent::of(&reply_result);
         match self.reply {
             Some(reply) => reply.send(reply_result),
             None => {

@@ -29,6 +29,7 @@ use crate::{
         error::NodeError,
         handoff::Entities,
         mailbox::EntityRegistry,
+        metrics::Metrics,
         node_context::{DynRegistry, NodeContext, Shard},
         ownership_watcher::{AllKinds, OwnershipWatcher},
         remote_inspect,
@@ -144,7 +145,8 @@ pub(super) async fn assemble(
     if !quiet {
         let _ = shared.wakeups.set(agendas.clone());
     }
-    let root = start_root(shared.clone(), all.clone(), sweep).await?;
+    let metrics = Arc::new(Metrics::new(shared.clone(), all.clone(), cluster.clone()));
+    let root = start_root(shared.clone(), all.clone(), metrics.clone(), sweep).await?;
     // Register the hooks before starting anything that must stop when its shard moves to another
     // node.
     if let Some(cluster) = &cluster {
@@ -177,6 +179,7 @@ pub(super) async fn assemble(
         shared,
         kinds,
         all,
+        metrics,
         root,
         cluster,
         owns_cluster: false,

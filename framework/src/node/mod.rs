@@ -26,7 +26,10 @@ use crate::{
         dispatch,
         entity_ref::{EntityRef, find_kind},
         error::NodeError,
-        metrics::publish,
+        metrics::{
+            Metrics,
+            series::{Series, Traffic},
+        },
         node_context::NodeContext,
         ownership_watcher::AllKinds,
         supervisor::{Root, RootMessage, actor_error},
@@ -70,6 +73,7 @@ pub struct Node {
     shared: Arc<NodeContext>,
     kinds: Arc<Kinds>,
     all: AllKinds,
+    metrics: Arc<Metrics>,
     root: Root,
     cluster: Option<Cluster>,
     /// Whether the node started the cluster, and therefore shuts it down.
@@ -235,20 +239,25 @@ impl Node {
     }
 
     /// Returns the counts of command outcomes so far.
-    ///
-    /// The node also publishes metrics about once a second, and at the end of a shutdown, to the
-    /// [`metrics`](https://docs.rs/metrics) recorder that is active on its threads. In a cluster,
-    /// all of them have the label `node`.
-    ///
-    /// - Counters: `duractor_commands_accepted_total`, `_replied_total`, `_rejected_total` and
-    ///   `_dead_lettered_total`.
-    /// - Gauges: `duractor_commands_open`, `duractor_disk_full` (1 if the log is out of disk
-    ///   space), `duractor_entities_active` by `kind`, `duractor_shard_commands_per_second` by
-    ///   `shard`, and `duractor_hottest_entity_commands_per_second`.
-    /// - The [status of the scrub](duractor_journal::ScrubStatus), as `duractor_scrub_*`.
     #[must_use]
     pub fn command_stats(&self) -> CommandStats {
         self.shared.counters.counts()
+    }
+
+    /// Returns the current values of the node's metrics, ordered by name. In a cluster, all of them
+    /// have the label `node`.
+    ///
+    /// The node also publishes them about once a second, and at the end of a shutdown, to the
+    /// [`metrics`](https://docs.rs/metrics) recorder that is active on its threads.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<Series> {
+        self.metrics.series()
+    }
+
+    /// Returns the node's throughput, latency and errors.
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        self.metrics.traffic()
     }
 
     /// The former name of [`command_stats`](Self::command_stats).
@@ -337,7 +346,7 @@ impl Node {
         self.shared.release_shards();
         self.shared.journal.shutdown().await;
         self.shared.snapshots.shutdown().await;
-        publish(&self.shared, self.all.iter().map(AsRef::as_ref));
+        self.metrics.publish();
         if let (Some(cluster), true) = (&self.cluster, self.owns_cluster) {
             cluster.shutdown().await;
         }

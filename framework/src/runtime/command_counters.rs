@@ -1,8 +1,23 @@
 //! Command counters. Every accepted command is counted in exactly one outcome.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::{
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
 
-use crate::entity::erased_effect::Sent;
+use duractor_journal::{AtomicHistogram, Histogram};
+
+use crate::entity::{erased_effect::Sent, error::AskError, rejection::Rejection};
+
+/// The number of latency histograms. Threads use different ones, so that they do not contend.
+const STRIPES: usize = 32;
+
+thread_local! {
+    static STRIPE: usize = {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        THREADS.fetch_add(1, Relaxed) % STRIPES
+    };
+}
 
 /// Counters of command outcomes. They are cheap, so they are always enabled.
 #[derive(Debug, Default)]
@@ -11,6 +26,10 @@ pub(crate) struct CommandCounters {
     replied: AtomicU64,
     rejected: AtomicU64,
     dead_lettered: AtomicU64,
+    rejections: [AtomicU64; Rejection::ALL.len()],
+    latency: Box<[AtomicHistogram; STRIPES]>,
+    /// The time that each entity took to start.
+    pub(crate) recoveries: Box<AtomicHistogram>,
 }
 
 /// Counts of a node's commands by outcome.
@@ -51,10 +70,46 @@ impl CommandCounters {
     pub(crate) fn finish(&self, sent: Sent) {
         let count = match sent {
             Sent::Replied => &self.replied,
-            Sent::Rejected => &self.rejected,
+            Sent::Rejected(reason) => {
+                self.count_at_entity(reason);
+                &self.rejected
+            }
             Sent::DeadLettered => &self.dead_lettered,
         };
         count.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a command that a mailbox did not accept.
+    pub(crate) fn refuse(&self, error: &AskError) {
+        self.count_at_entity(Rejection::of(error));
+    }
+
+    fn count_at_entity(&self, reason: Rejection) {
+        if !reason.is_counted_by_caller() {
+            self.rejections[reason as usize].fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Counts the error that a caller on this node received, unless the entity's node counts it.
+    pub(crate) fn ask_failed(&self, error: &AskError) {
+        let reason = Rejection::of(error);
+        if reason.is_counted_by_caller() {
+            self.rejections[reason as usize].fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Records a command's latency.
+    pub(crate) fn took(&self, latency: Duration) {
+        self.latency[STRIPE.with(|stripe| *stripe)].record(latency);
+    }
+
+    pub(crate) fn latency(&self) -> Histogram {
+        self.latency.iter().map(AtomicHistogram::read).sum()
+    }
+
+    pub(crate) fn rejections(&self) -> Vec<(&'static str, u64)> {
+        let count = |reason: Rejection| self.rejections[reason as usize].load(Relaxed);
+        Rejection::ALL.map(|(reason, label)| (label, count(reason))).into()
     }
 
     pub(crate) fn counts(&self) -> CommandStats {

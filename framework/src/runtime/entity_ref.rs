@@ -30,7 +30,7 @@ use crate::{
         replica_cache::ReplicaRead,
     },
     sharding::router::{Outgoing, Route, Router, Unattended},
-    support::task::{begin, deadline},
+    support::task::{begin, deadline, deadline_from},
 };
 
 /// The delay between attempts to confirm that this node has the newest events.
@@ -392,13 +392,19 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
     /// Sends the command and returns a future that waits for the reply.
     fn into_future(self) -> Self::IntoFuture {
         let Ask { entity: EntityRef { kind, id, .. }, command, timeout, mut options } = self;
-        let deadline = deadline(timeout);
+        let deadline = deadline_from(*options.arrived.insert(Instant::now()), timeout);
         options.deadline = Some(deadline);
         if let Some(router) = kind.shared.router.clone() {
             return Routed::begin::<E, C>(kind, router, id, command, (options, deadline));
         }
         let sent = offer::<E, C>(&kind, &id, command, options);
-        Box::pin(async move { await_reply(sent?, &id, deadline).await })
+        Box::pin(async move {
+            let reply = match sent {
+                Ok(sent) => await_reply(sent, &id, deadline).await,
+                Err(error) => Err(error),
+            };
+            reply.inspect_err(|error| kind.shared.counters.ask_failed(error))
+        })
     }
 }
 
@@ -551,7 +557,11 @@ impl Routed {
             };
             match result {
                 Ok(reply) => return Ok(reply),
-                Err(error) => self.way.failed(error, || self.kind.shared.closed_error()).await?,
+                Err(error) => {
+                    let shared = &self.kind.shared;
+                    let retry = self.way.failed(error, || shared.closed_error()).await;
+                    retry.inspect_err(|error| shared.counters.ask_failed(error))?;
+                }
             }
         }
     }

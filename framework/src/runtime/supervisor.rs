@@ -17,7 +17,7 @@ use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use crate::{
     runtime::{
         error::NodeError,
-        metrics::publish,
+        metrics::Metrics,
         node_context::{DynRegistry, NodeContext, ShardMessage, Spawned, Startable},
         watchdog::WatchdogWorker,
     },
@@ -99,6 +99,7 @@ pub(crate) type Root = ActorRef<RootMessage>;
 struct RootActor {
     shared: Arc<NodeContext>,
     kinds: Arc<Vec<Arc<dyn DynRegistry>>>,
+    metrics: Arc<Metrics>,
     /// When metrics are next published.
     next_publish_ms: AtomicU64,
     _watchdog: WatchdogWorker,
@@ -140,7 +141,7 @@ impl Actor for RootActor {
                 // With short idle timeouts, sweeps run many times per second.
                 if now >= self.next_publish_ms.load(Relaxed) {
                     self.next_publish_ms.store(now + METRICS_INTERVAL_MS, Relaxed);
-                    publish(&self.shared, self.kinds.iter().map(AsRef::as_ref));
+                    self.metrics.publish();
                 }
             }
             RootMessage::Failed => self.kinds.iter().for_each(|kind| kind.close_all(true)),
@@ -166,10 +167,11 @@ impl Actor for RootActor {
 pub(crate) async fn start_root(
     shared: Arc<NodeContext>,
     kinds: Arc<Vec<Arc<dyn DynRegistry>>>,
+    metrics: Arc<Metrics>,
     sweep: Duration,
 ) -> Result<Root, NodeError> {
     let _watchdog = shared.watchdog.start(&shared.env);
-    let actor = RootActor { shared, kinds, next_publish_ms: AtomicU64::new(0), _watchdog };
+    let actor = RootActor { shared, kinds, metrics, next_publish_ms: AtomicU64::new(0), _watchdog };
     let (root, _) = Actor::spawn(None, actor, sweep).await.map_err(spawn_error)?;
     Ok(root)
 }

@@ -68,7 +68,7 @@ pub(crate) fn tell<T>(
     to: oneshot::Sender<Result<T, AskError>>,
     outcome: Result<T, AskError>,
 ) -> Sent {
-    let sent = if outcome.is_ok() { Sent::Replied } else { Sent::Rejected };
+    let sent = Sent::of(&outcome);
     to.send(outcome).map_or(Sent::DeadLettered, |()| sent)
 }
 

@@ -23,7 +23,12 @@ const STEPS: usize = 1000;
 
 /// Returns the deadline for a user-supplied timeout.
 pub(crate) fn deadline(limit: Duration) -> Instant {
-    Instant::now() + limit.min(MAX_TIMEOUT)
+    deadline_from(Instant::now(), limit)
+}
+
+/// Like [`deadline`], for a caller that has already read the clock.
+pub(crate) fn deadline_from(now: Instant, limit: Duration) -> Instant {
+    now + limit.min(MAX_TIMEOUT)
 }
 
 /// Spawns a boxed future. Boxing keeps Tokio's task code from being compiled for each future type.

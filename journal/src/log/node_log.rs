@@ -34,6 +34,7 @@ use super::{
 use crate::{
     env::Env,
     error::JournalError,
+    histogram::Histogram,
     id::{EntityId, Position, ShardId},
     journal::{Head, RecordChunks, ReplayRange},
     wait::until,
@@ -245,6 +246,11 @@ impl NodeLog {
     /// See [`LogJournal::delay_ms`](crate::LogJournal::delay_ms).
     pub(crate) fn delay_ms(&self) -> u64 {
         self.shared.sync_latency.delay_ms()
+    }
+
+    /// Returns the durations of the group commits' fsyncs.
+    pub(crate) fn fsyncs(&self) -> Histogram {
+        self.shared.fsyncs.read()
     }
 
     /// Returns the number and size of the log's sealed files and segments.

@@ -6,6 +6,7 @@
 //! | File | Contents |
 //! |---|---|
 //! | `status.rs` | the public status of a group |
+//! | `timeline.rs` | the age of the entries that other replicas lack |
 //! | `runtime.rs` | a deterministic, Tokio-based runtime for openraft |
 //! | `types.rs` | conversions between openraft's types and ours |
 //! | `digest_wire.rs` | the messages that compare replicas |
@@ -64,6 +65,7 @@ pub(crate) mod scrub;
 pub(crate) mod state_machine;
 pub(crate) mod status;
 pub(crate) mod supervisor;
+mod timeline;
 pub(crate) mod types;
 pub(crate) mod votes;
 pub(crate) mod wire;

@@ -11,12 +11,13 @@ use std::{
 use openraft::{
     Raft, errors::ClientWriteError, raft::ClientWriteResult, storage::RaftStateMachine,
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::types::{Group, Reply, from_log_id};
 use crate::{
     buggify::buggify,
     error::JournalError,
+    histogram::AtomicHistogram,
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{Ack, Appended},
     log::{
@@ -149,6 +150,8 @@ pub(crate) struct Proposals {
     work: Notify,
     /// Notified when a write completes.
     completed: Notify,
+    /// The time from proposing each entry to its commit.
+    pub(super) commits: AtomicHistogram,
 }
 
 impl Proposals {
@@ -171,6 +174,7 @@ impl Proposals {
             all_waiting,
             work: Notify::new(),
             completed: Notify::new(),
+            commits: AtomicHistogram::default(),
         })
     }
 
@@ -307,8 +311,13 @@ impl Proposals {
                 self.work.notified().await;
                 continue;
             };
-            let this = self.clone();
-            let reply = Reply::new(move |result| this.complete(tag, result));
+            let (this, began) = (self.clone(), Instant::now());
+            let reply = Reply::new(move |result: ClientWriteResult<Group>| {
+                if result.is_ok() {
+                    this.commits.record(began.elapsed());
+                }
+                this.complete(tag, result);
+            });
             if raft.client_write_ff(ops.tagged(tag), Some(reply)).await.is_err() {
                 return;
             }

@@ -6,16 +6,22 @@ use std::sync::{
 };
 
 use futures_util::stream;
-use tokio::sync::{Notify, mpsc};
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::{
+    sync::{Notify, mpsc},
+    time::Instant,
+};
 
 use super::{
     lease::LeaseLimit,
     replica::Replica,
     status::{GroupStatus, Role},
+    timeline::Timeline,
 };
 use crate::{
     id::{ShardId, Term},
     journal::{Ownership, Ownerships},
+    stats::{Lag, ReplicaStats},
     transport::Member,
 };
 
@@ -28,6 +34,31 @@ struct ShardState {
     problem: Option<String>,
     ownership: Ownership,
     seen: Option<(StatusSummary, GroupStatus)>,
+    history: History,
+}
+
+/// What a shard's statistics need from its earlier statuses. It outlives restarts of the replica.
+#[derive(Default)]
+struct History {
+    elections: u64,
+    /// The last term in which the replica was a candidate or the leader.
+    stood: Term,
+    leader_changes: u64,
+    leader: Option<Member>,
+    timeline: Timeline,
+}
+
+impl History {
+    fn observe(&mut self, status: &GroupStatus) {
+        if matches!(status.role, Role::Candidate | Role::Leader) && status.term > self.stood {
+            (self.elections, self.stood) = (self.elections + 1, status.term);
+        }
+        if let Some(leader) = status.leader {
+            let before = self.leader.replace(leader);
+            self.leader_changes += u64::from(before.is_some_and(|before| before != leader));
+        }
+        self.timeline.observe(status, Instant::now());
+    }
 }
 
 #[derive(Default)]
@@ -50,7 +81,13 @@ pub(crate) struct ReplicaRegistry {
 impl ReplicaRegistry {
     pub(crate) fn new(shards: u16) -> Arc<Self> {
         let ownership = Ownership::Other { leader: None };
-        let slot = |_| ShardState { replica: None, problem: None, ownership, seen: None };
+        let slot = |_| ShardState {
+            replica: None,
+            problem: None,
+            ownership,
+            seen: None,
+            history: History::default(),
+        };
         let state = State { slots: (0..shards).map(slot).collect(), ..State::default() };
         Arc::new(Self {
             state: Mutex::new(state),
@@ -133,18 +170,47 @@ impl ReplicaRegistry {
         self.moved.notify_waiters();
     }
 
-    /// Notifies watchers if the role, leader, term or membership has changed.
+    /// Records a replica's status, and notifies watchers if the role, leader, term or membership
+    /// has changed.
     pub(crate) fn changed(&self, shard: ShardId, status: &GroupStatus) {
         let members = status.voters.iter().chain(&status.learners);
         let sum = members.fold(0, |sum: u64, m| sum.rotate_left(5) ^ m.to_u64());
         let seen = (status.role, status.leader, status.term, status.voters.len(), sum);
         let mut state = self.lock();
         let Some(slot) = state.slots.get_mut(usize::from(shard.0)) else { return };
+        slot.history.observe(status);
         if slot.seen.as_ref().is_some_and(|(before, _)| *before == seen) {
             return;
         }
         slot.seen = Some((seen, status.clone()));
         state.watchers.retain(|watcher| watcher.send(shard).is_ok());
+    }
+
+    /// Returns the statistics of a shard's replica, if it is running and a member of its group.
+    pub(crate) fn stats(&self, shard: ShardId) -> Option<ReplicaStats> {
+        let replica = self.replica(shard)?;
+        let committed = replica.raft.metrics().borrow_watched().local_committed;
+        let status = Some(replica.status()).filter(|status| status.role != Role::Outside)?;
+        let (state, now) = (self.lock(), Instant::now());
+        let history = &state.slots.get(usize::from(shard.0))?.history;
+        let lag = |(member, matched): (&Member, &Option<u64>)| {
+            let entries = status.last_index.zip(*matched).map(|(last, at)| last.saturating_sub(at));
+            (*member, Lag { entries, age: history.timeline.age_after(*matched, now) })
+        };
+        Some(ReplicaStats {
+            shard,
+            role: status.role,
+            leader: status.leader,
+            term: status.term,
+            last_index: status.last_index,
+            // The engine may have advanced between the two readings.
+            commit_index: committed.map(|id| id.index).max(status.applied_index),
+            applied_index: status.applied_index,
+            elections: history.elections,
+            leader_changes: history.leader_changes,
+            lag: status.replicated.iter().map(lag).collect(),
+            voters: status.voters,
+        })
     }
 
     pub(crate) fn ownerships(&self) -> Ownerships {

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+pub use crate::stats::Role;
 use crate::{
     id::{Position, ShardId, Term},
     transport::{Member, Transport},
@@ -52,21 +53,6 @@ impl Replication {
     pub fn new(transport: Arc<dyn Transport>) -> Self {
         Self { transport, timing: Timing::default(), recovery_wait: None }
     }
-}
-
-/// A replica's role in its group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Role {
-    /// The replica accepts writes.
-    Leader,
-    /// The replica votes and follows the leader.
-    Follower,
-    /// The replica is requesting votes.
-    Candidate,
-    /// The replica follows the leader but does not vote.
-    Learner,
-    /// The replica is not, or not yet, a member of the group.
-    Outside,
 }
 
 /// The status of a shard's group, as seen by this node's replica.

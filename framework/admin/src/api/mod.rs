@@ -8,6 +8,7 @@ mod common;
 mod nodes;
 mod operations;
 mod replication;
+mod stats;
 mod status;
 
 pub use audit::*;
@@ -15,4 +16,5 @@ pub use common::*;
 pub use nodes::*;
 pub use operations::*;
 pub use replication::*;
+pub use stats::*;
 pub use status::*;

@@ -2,6 +2,7 @@
 
 mod audit;
 mod meta;
+mod metrics;
 mod nodes;
 mod operations;
 mod probes;
@@ -17,6 +18,7 @@ use crate::registry::Registry;
 pub(crate) fn register(registry: &mut Registry) {
     audit::register(registry);
     meta::register(registry);
+    metrics::register(registry);
     nodes::register(registry);
     operations::register(registry);
     probes::register(registry);

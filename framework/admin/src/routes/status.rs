@@ -7,7 +7,7 @@ use duractor::{
     Member, Node, ShardId,
     cluster::{self, BalanceStatus, Cluster, DrainMode, NodeQuery, moves::MovePhase},
 };
-use duractor_journal::{GroupStatus, Role};
+use duractor_journal::{GroupStatus, ReplicaStats, Role};
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
@@ -121,10 +121,11 @@ impl Answer for GetView {
         let shards = match node.cluster() {
             Some(cluster) => {
                 problems.extend(cluster.status().problems);
+                let stats = journal.stats().unwrap_or_default().replicas;
                 let groups = all.map(|shard| cluster.groups().group(shard));
                 groups
                     .filter(|it| it.role != Role::Outside)
-                    .map(|it| shard_status(&it, me))
+                    .map(|it| shard_status(&it, me, &stats))
                     .collect()
             }
             None => {
@@ -136,7 +137,7 @@ impl Answer for GetView {
                 let alone = |shard| {
                     let mut group = GroupStatus::outside(shard);
                     (group.leader, group.voters) = (leader, [me].into());
-                    shard_status(&group, me)
+                    shard_status(&group, me, &[])
                 };
                 all.map(alone).collect()
             }
@@ -146,7 +147,8 @@ impl Answer for GetView {
 }
 
 /// Describes a shard as one replica sees it. Only the leader knows the lag.
-fn shard_status(group: &GroupStatus, me: Member) -> ShardStatus {
+fn shard_status(group: &GroupStatus, me: Member, stats: &[ReplicaStats]) -> ShardStatus {
+    let stats = stats.iter().find(|stats| stats.shard == group.shard);
     let replica = |member: &Member| {
         let lag_entries = match group.leader == Some(me) {
             true if *member == me => Some(0),
@@ -158,7 +160,11 @@ fn shard_status(group: &GroupStatus, me: Member) -> ShardStatus {
                 .and_then(|index| Some(group.last_index?.saturating_sub(index))),
             false => None,
         };
-        let (voter, lag_ms) = (group.voters.contains(member), lag_entries.filter(|lag| *lag == 0));
+        let lag_ms = match lag_entries {
+            Some(0) => Some(0),
+            _ => stats.and_then(|it| it.lag.get(member)).map(|lag| lag.age.as_millis() as u64),
+        };
+        let voter = group.voters.contains(member);
         ReplicaStatus { node: member.node.0, voter, lag_entries, lag_ms }
     };
     ShardStatus {
@@ -231,7 +237,8 @@ fn merge_shards(count: u16, views: &[View]) -> Vec<ShardStatus> {
     let mut ranked: Vec<_> = all.collect();
     ranked.sort_by_key(|(node, it)| (it.term, it.leader == Some(*node), it.leader.is_some()));
     let best: BTreeMap<_, _> = ranked.into_iter().map(|(_, it)| (it.shard, it)).collect();
-    let unknown = |shard| shard_status(&GroupStatus::outside(ShardId(shard)), Member::new(1, 1));
+    let unknown =
+        |shard| shard_status(&GroupStatus::outside(ShardId(shard)), Member::new(1, 1), &[]);
     (0..count)
         .map(|shard| best.get(&shard).copied().cloned().unwrap_or_else(|| unknown(shard)))
         .collect()

@@ -6,5 +6,6 @@ mod access;
 mod audit;
 mod cluster;
 mod growing;
+mod metrics;
 mod support;
 mod tls;

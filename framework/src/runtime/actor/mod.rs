@@ -202,6 +202,7 @@ impl Incarnation {
                 }
                 let (entity, events) = (&self.mailbox.id, core.seq().0);
                 let took = started.elapsed();
+                self.mailbox.kind.shared.counters.recoveries.record(took);
                 tracing::debug!(%entity, events, ?took, generation = self.generation, "recovered");
                 #[cfg(feature = "planted")]
                 if crate::support::planted::is(crate::support::planted::Planted::PreparedForgotten)

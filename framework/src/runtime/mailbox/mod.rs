@@ -247,6 +247,7 @@ impl Mailbox {
                 let (entity, reason) = (self.id.clone(), reason.clone());
                 let quarantined = AskError::Quarantined { entity, reason };
                 let error = self.check_owned().err().unwrap_or(quarantined);
+                shared.counters.refuse(&error);
                 return Err(RejectedCommand { error, envelope });
             }
             _ => {}
@@ -261,6 +262,7 @@ impl Mailbox {
                 inner.phase = Phase::Gone;
                 self.kind.remove(self);
             }
+            shared.counters.refuse(&error);
             return Err(RejectedCommand { error, envelope });
         }
         self.load.fetch_add(1, Relaxed);
@@ -404,6 +406,12 @@ impl Mailbox {
             if let Some(delivery) = delivery_of(&envelope) {
                 self.lock().crowding.remove(&delivery);
             }
+        }
+        // The framework's own entities keep some commands waiting on purpose, such as for a lock.
+        if let Some(arrived) = envelope.options().arrived
+            && !is_reserved(self.kind.rules.entity.kind())
+        {
+            self.kind.shared.counters.took(arrived.elapsed());
         }
         match envelope.send() {
             Some(sent) => self.kind.shared.counters.finish(sent),

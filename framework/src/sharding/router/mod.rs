@@ -321,6 +321,7 @@ impl Router {
         let options = Options {
             request_id,
             expected_revision: ask.expected_revision.map(Seq),
+            arrived: None,
             lease_read: ask.lease_read,
             deadline: Some(until),
             reported: false,

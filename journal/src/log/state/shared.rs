@@ -27,6 +27,7 @@ use crate::{
     disk::DiskLock,
     env::Env,
     error::JournalError,
+    histogram::AtomicHistogram,
     id::ShardId,
     log::{
         format::entry::Entry,
@@ -102,6 +103,7 @@ pub(crate) struct LogContext {
     pub installing: tokio::sync::Mutex<()>,
     pub full: DiskFullBackoff,
     pub sync_latency: SyncLatency,
+    pub fsyncs: AtomicHistogram,
     /// Rate limit for checkpoints sent to other replicas.
     pub copying: Throttle,
     /// Rate limit for the scrub's reads.
@@ -176,6 +178,7 @@ impl LogContext {
             installing: tokio::sync::Mutex::default(),
             full: DiskFullBackoff::default(),
             sync_latency: SyncLatency::default(),
+            fsyncs: AtomicHistogram::default(),
             work: Notify::new(),
             sealed_one: Notify::new(),
             ended: Notify::new(),

@@ -26,6 +26,7 @@ use crate::{
     },
     record::{AppendBatch, Limits},
     scrub::ScrubStatus,
+    stats::JournalStats,
 };
 
 /// How long shutdown waits for a quorum to commit the accepted writes.
@@ -232,6 +233,16 @@ impl Journal for LogJournal {
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
         self.with_repair(self.log.tail(shard, after), shard)
+    }
+
+    fn stats(&self) -> Option<JournalStats> {
+        let replicas = (0..self.shards()).filter_map(|shard| self.registry.stats(ShardId(shard)));
+        Some(JournalStats {
+            commits: self.proposals.iter().map(|proposals| proposals.commits.read()).sum(),
+            fsyncs: self.log.fsyncs(),
+            log_bytes: self.log.usage().bytes,
+            replicas: replicas.collect(),
+        })
     }
 
     fn scrub_status(&self) -> Option<ScrubStatus> {

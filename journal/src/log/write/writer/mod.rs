@@ -652,7 +652,9 @@ impl Writer {
 
     fn write_buffer(&mut self) -> io::Result<()> {
         self.active.file.write_at(self.end, &self.buffer)?;
+        let began = Instant::now();
         self.sync()?;
+        self.shared.fsyncs.record(began.elapsed());
         self.end += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())

@@ -1,0 +1,172 @@
+//! Reading a node's counters and status into series.
+
+use duractor_journal::{Histogram, ReplicaStats, Role, ScrubStatus, ShardId};
+
+use super::{
+    names::{self, Name},
+    series::{Series, Traffic, Value},
+};
+use crate::{
+    cluster::{Cluster, ClusterStatus},
+    runtime::{node_context::NodeContext, ownership_watcher::AllKinds},
+};
+
+const ROLES: [(Role, &str); 4] = [
+    (Role::Leader, "leader"),
+    (Role::Follower, "follower"),
+    (Role::Candidate, "candidate"),
+    (Role::Learner, "learner"),
+];
+
+/// A list of series, and the labels that the next ones get.
+#[derive(Default)]
+struct Collected {
+    series: Vec<Series>,
+    labels: Vec<(&'static str, String)>,
+}
+
+impl Collected {
+    fn add(&mut self, (name, help): Name, value: Value) {
+        self.series.push(Series { name, help, labels: self.labels.clone(), value });
+    }
+
+    fn counter(&mut self, name: Name, value: u64) {
+        self.add(name, Value::Counter(value));
+    }
+
+    fn gauge(&mut self, name: Name, value: impl Into<u64>) {
+        self.add(name, Value::Gauge(value.into() as f64));
+    }
+
+    fn histogram(&mut self, name: Name, value: Histogram) {
+        self.add(name, Value::Histogram(Box::new(value)));
+    }
+
+    /// Gives one more label to the series that `add` adds.
+    fn with(&mut self, label: &'static str, value: impl ToString, add: impl FnOnce(&mut Self)) {
+        self.labels.push((label, value.to_string()));
+        add(self);
+        self.labels.pop();
+    }
+}
+
+pub(super) fn traffic(shared: &NodeContext, kinds: &AllKinds) -> Traffic {
+    let loads = shared.load.shards().into_iter();
+    let local = loads.filter(|load| shared.journal.has_replica(load.shard));
+    Traffic {
+        commands: shared.counters.counts(),
+        rejections: shared.counters.rejections(),
+        latency: shared.counters.latency(),
+        entities_active: kinds.iter().map(|kind| kind.active() as u64).sum(),
+        shards: local.map(|load| (load.shard, load.commands_per_s)).collect(),
+    }
+}
+
+/// Returns all series, ordered by name. Keys are never labels, because their number is unbounded.
+pub(super) fn all(
+    shared: &NodeContext,
+    kinds: &AllKinds,
+    cluster: Option<&Cluster>,
+) -> Vec<Series> {
+    let mut out = Collected::default();
+    out.labels.extend(shared.router.as_ref().map(|router| ("node", router.me().to_string())));
+    commands(&mut out, traffic(shared, kinds));
+    entities(&mut out, shared, kinds);
+    out.gauge(names::NODE_FAILED, shared.has_failed());
+    let status = cluster.map(Cluster::status);
+    if let Some(status) = &status {
+        members(&mut out, status);
+    }
+    journal(&mut out, shared, status.as_ref());
+    if let Some(status) = shared.journal.scrub_status() {
+        scrub(&mut out, &status);
+    }
+    out.series.sort_by_key(|series| series.name);
+    out.series
+}
+
+fn commands(out: &mut Collected, traffic: Traffic) {
+    let Traffic { commands, rejections, latency, shards, .. } = traffic;
+    out.counter(names::ACCEPTED, commands.accepted);
+    out.counter(names::REPLIED, commands.replied);
+    out.counter(names::REJECTED, commands.rejected);
+    out.counter(names::DEAD_LETTERED, commands.dead_lettered);
+    out.gauge(names::OPEN, commands.open());
+    out.histogram(names::COMMAND_DURATION, latency);
+    for (reason, count) in rejections {
+        out.with("reason", reason, |out| out.counter(names::REJECTIONS, count));
+    }
+    for (shard, per_s) in shards {
+        out.with("shard", shard.0, |out| out.gauge(names::SHARD_RATE, per_s));
+    }
+}
+
+fn entities(out: &mut Collected, shared: &NodeContext, kinds: &AllKinds) {
+    let hot = shared.load.shards().into_iter().flat_map(|load| load.entities);
+    out.gauge(names::HOTTEST_RATE, hot.map(|(_, per_s)| per_s).max().unwrap_or(0));
+    out.histogram(names::RECOVERY_DURATION, shared.counters.recoveries.read());
+    for kind in kinds.iter() {
+        out.with("kind", kind.name(), |out| out.gauge(names::ACTIVE, kind.active() as u64));
+    }
+}
+
+fn members(out: &mut Collected, status: &ClusterStatus) {
+    out.gauge(names::PROBLEMS, status.problems.len() as u64);
+    out.gauge(names::CLIENTS, status.clients as u64);
+    let failed = status.groups.iter().filter(|group| group.problem.is_some());
+    out.gauge(names::REPLICAS_FAILED, failed.count() as u64);
+    for peer in status.members.iter().filter(|member| member.member != status.me) {
+        out.with("peer", &peer.member, |out| out.gauge(names::PEER_DOWN, !peer.up));
+    }
+}
+
+fn journal(out: &mut Collected, shared: &NodeContext, cluster: Option<&ClusterStatus>) {
+    // A disk shortage affects all shards equally, so checking one is enough.
+    let shortage = shared.journal.shortage(ShardId(0));
+    out.gauge(names::DISK_FULL, shortage.is_some_and(|shortage| shortage.is_disk_full()));
+    let Some(stats) = shared.journal.stats() else { return };
+    out.gauge(names::LOG_BYTES, stats.log_bytes);
+    out.histogram(names::COMMIT_DURATION, stats.commits);
+    out.histogram(names::FSYNC_DURATION, stats.fsyncs);
+    for stats in &stats.replicas {
+        out.with("shard", stats.shard.0, |out| replica(out, stats, cluster));
+    }
+}
+
+fn replica(out: &mut Collected, stats: &ReplicaStats, cluster: Option<&ClusterStatus>) {
+    for (role, name) in ROLES {
+        out.with("state", name, |out| out.gauge(names::STATE, stats.role == role));
+    }
+    out.gauge(names::LEADERLESS, stats.leader.is_none());
+    out.gauge(names::TERM, stats.term.0);
+    out.gauge(names::LAST_INDEX, stats.last_index.unwrap_or(0));
+    out.gauge(names::APPLIED_INDEX, stats.applied_index.unwrap_or(0));
+    out.gauge(names::VOTERS, stats.voters.len() as u64);
+    let down = cluster.map_or(0, |cluster| {
+        let is_up = |voter: &String| cluster.members.iter().any(|it| it.up && it.member == *voter);
+        stats.voters.iter().filter(|voter| !is_up(&voter.to_string())).count()
+    });
+    out.gauge(names::VOTERS_DOWN, down as u64);
+    out.gauge(names::COMMIT_INDEX, stats.commit_index.unwrap_or(0));
+    out.counter(names::ELECTIONS, stats.elections);
+    out.counter(names::LEADER_CHANGES, stats.leader_changes);
+    for (peer, lag) in &stats.lag {
+        out.with("peer", peer, |out| {
+            out.add(names::LAG_SECONDS, Value::Gauge(lag.age.as_secs_f64()));
+            if let Some(entries) = lag.entries {
+                out.gauge(names::LAG_ENTRIES, entries);
+            }
+        });
+    }
+}
+
+fn scrub(out: &mut Collected, scrub: &ScrubStatus) {
+    out.counter(names::SCRUB_VERIFIED, scrub.verified_bytes);
+    out.counter(names::SCRUB_COMPARED, scrub.compared);
+    out.counter(names::SCRUB_SKIPPED, scrub.skipped);
+    out.counter(names::SCRUB_FOUND, scrub.found);
+    out.gauge(names::SCRUB_UNREPAIRED, scrub.unrepaired.len() as u64);
+    if let Some(at) = scrub.last_pass {
+        out.gauge(names::SCRUB_LAST_PASS, at.0 / 1_000);
+    }
+}

@@ -1,0 +1,72 @@
+//! The names and descriptions of the metrics. `docs/metrics.md` lists the same names.
+
+/// A metric's name and description.
+pub(super) type Name = (&'static str, &'static str);
+
+macro_rules! names {
+    ($($id:ident = $name:literal: $help:literal;)*) => {
+        $(pub(super) const $id: Name = ($name, $help);)*
+    };
+}
+
+names! {
+    ACCEPTED = "duractor_commands_accepted_total": "Commands accepted into a mailbox.";
+    REPLIED = "duractor_commands_replied_total":
+        "Accepted commands that were executed and replied to.";
+    REJECTED = "duractor_commands_rejected_total": "Accepted commands that failed with an error.";
+    DEAD_LETTERED = "duractor_commands_dead_lettered_total":
+        "Accepted commands whose caller stopped waiting before the reply.";
+    OPEN = "duractor_commands_open": "Accepted commands that have no reply yet.";
+    REJECTIONS = "duractor_rejections_total":
+        "Commands that failed, whether or not they were accepted, by reason.";
+    COMMAND_DURATION = "duractor_command_duration_seconds":
+        "Time from a command's arrival on the node to its reply.";
+    SHARD_RATE = "duractor_shard_commands_per_second": "Command rate of a shard on this node.";
+    HOTTEST_RATE = "duractor_hottest_entity_commands_per_second":
+        "Approximate command rate of the busiest entity.";
+    ACTIVE = "duractor_entities_active": "Entities in memory.";
+    RECOVERY_DURATION = "duractor_recovery_duration_seconds":
+        "Time to load an entity into memory.";
+
+    NODE_FAILED = "duractor_node_failed": "1 if the node has stopped and must be restarted.";
+    PROBLEMS = "duractor_problems": "Problems in the node's cluster status.";
+    PEER_DOWN = "duractor_peer_down": "1 if this node cannot reach the member.";
+    CLIENTS = "duractor_clients_connected": "Clients connected to this node.";
+
+    STATE = "duractor_raft_state": "1 for the replica's Raft role, and 0 for the other roles.";
+    LEADERLESS = "duractor_raft_leaderless": "1 if the replica knows of no leader.";
+    TERM = "duractor_raft_term": "The replica's Raft term.";
+    LAST_INDEX = "duractor_raft_last_index": "Index of the last entry in the replica's log.";
+    COMMIT_INDEX = "duractor_raft_commit_index":
+        "Index of the last entry that the replica knows to be committed.";
+    APPLIED_INDEX = "duractor_raft_applied_index":
+        "Index of the last entry that the replica has applied.";
+    ELECTIONS = "duractor_raft_elections_total":
+        "Terms in which the replica was a candidate or the leader.";
+    LEADER_CHANGES = "duractor_raft_leader_changes_total":
+        "Changes of the leader that the replica has seen.";
+    VOTERS = "duractor_raft_voters": "Voters of the shard.";
+    VOTERS_DOWN = "duractor_raft_voters_down": "Voters of the shard that this node cannot reach.";
+    REPLICAS_FAILED = "duractor_raft_replicas_failed": "Replicas on this node that have failed.";
+    LAG_ENTRIES = "duractor_replication_lag_entries": "Entries of the leader that a replica lacks.";
+    LAG_SECONDS = "duractor_replication_lag_seconds":
+        "Age of the oldest entry of the leader that a replica lacks.";
+    COMMIT_DURATION = "duractor_commit_duration_seconds":
+        "Time from proposing a log entry until it is durable on a quorum and applied.";
+
+    FSYNC_DURATION = "duractor_fsync_duration_seconds": "Duration of an fsync of the log.";
+    LOG_BYTES = "duractor_log_bytes": "Size of the log's segments and sealed files.";
+    DISK_FULL = "duractor_disk_full": "1 if the log cannot get more disk space.";
+    SCRUB_VERIFIED = "duractor_scrub_verified_bytes_total":
+        "Bytes whose checksums the scrub has verified.";
+    SCRUB_COMPARED = "duractor_scrub_shards_compared_total":
+        "Completed comparisons of a shard with its other replicas.";
+    SCRUB_SKIPPED = "duractor_scrub_shards_skipped_total":
+        "Comparisons of a shard that could not be completed.";
+    SCRUB_FOUND = "duractor_scrub_damage_found_total":
+        "Damaged files and differing shards that the scrub has found.";
+    SCRUB_UNREPAIRED = "duractor_scrub_damage_unrepaired":
+        "Damaged files and differing shards that are not repaired.";
+    SCRUB_LAST_PASS = "duractor_scrub_last_pass_timestamp_seconds":
+        "When the scrub last completed a pass, in Unix time.";
+}
