@@ -204,12 +204,25 @@ fn all_configuration_keys_are_listed() {
 
 #[test]
 fn all_metrics_are_listed() {
-    let source = read("framework/src/runtime/metrics.rs");
+    let source = read("framework/src/runtime/metrics/names.rs")
+        + &read("framework/admin/src/routes/metrics.rs");
     let known: BTreeSet<_> =
         source.split('"').filter(|text| text.starts_with("duractor_")).collect();
-    let rows = table("docs/operations.md", "### Metrics");
-    let listed: BTreeSet<_> = rows.iter().flat_map(|row| code(&row[0])).collect();
-    assert_eq!(known, listed, "docs/operations.md");
+    let page = read("docs/metrics.md");
+    let rows = page.lines().filter(|line| line.starts_with("| `duractor_"));
+    assert_eq!(known, rows.map(|row| code(row)[0]).collect(), "docs/metrics.md");
+}
+
+#[test]
+fn each_alert_links_to_its_runbook() {
+    let (rules, page) = (read("examples/deploy/monitoring/alerts.yml"), read("docs/runbooks.md"));
+    let values = |text: &str, key: &str| -> Vec<String> {
+        text.lines().filter_map(|line| Some(line.trim().strip_prefix(key)?.to_owned())).collect()
+    };
+    let alerts = values(&rules, "- alert: ");
+    assert_eq!(alerts, values(&page, "## "));
+    let anchors: Vec<_> = alerts.iter().map(|alert| alert.to_lowercase()).collect();
+    assert_eq!(anchors, values(&rules, "runbook_url: docs/runbooks.md#"));
 }
 
 /// Returns each pair of a bug and a scenario that detects it, by their command-line names.

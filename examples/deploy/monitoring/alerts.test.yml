@@ -1,0 +1,250 @@
+# Unit tests for alerts.yml. Each check lists all alerts that are firing at that time.
+
+rule_files: [alerts.yml]
+evaluation_interval: 30s
+
+tests:
+  - name: A restart of under a minute is quiet, and a longer outage is not
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1 0 1 1 0+0x16
+      - series: 'up{job="duractor", instance="b"}'
+        values: 1+0x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="DuractorNodeDown", instance="a"}', value: 1}
+
+  - name: A missing job is noticed
+    interval: 1m
+    input_series:
+      - series: 'up{job="other", instance="a"}'
+        values: 0+0x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="DuractorNoMetrics"}', value: 1}
+
+  - name: Two of three nodes are down
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_raft_voters{job="duractor", instance="a", shard="0"}'
+        values: 3+0x20
+      - series: 'duractor_raft_voters_down{job="duractor", instance="a", shard="0"}'
+        values: 2+0x20
+      - series: 'duractor_raft_leaderless{job="duractor", instance="a", shard="0"}'
+        values: 1+0x20
+      - series: 'duractor_raft_state{job="duractor", instance="a", shard="0", state="leader"}'
+        values: 0+0x20
+      - series: 'duractor_peer_down{job="duractor", instance="a", peer="2.1"}'
+        values: 1+0x20
+      - series: 'duractor_replication_lag_seconds{job="duractor", instance="a", shard="0", peer="2.1"}'
+        values: 100+0x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="DuractorPeerUnreachable", peer="2.1"}', value: 1}
+          - {labels: '{alertname="DuractorQuorumLost"}', value: 1}
+          - {labels: '{alertname="DuractorShardWithoutLeader"}', value: 1}
+
+  - name: An isolated node does not make the shard unavailable
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_raft_voters{job="duractor", instance="a", shard="0"}'
+        values: 3+0x20
+      - series: 'duractor_raft_voters_down{job="duractor", instance="a", shard="0"}'
+        values: 2+0x20
+      - series: 'duractor_raft_leaderless{job="duractor", instance="a", shard="0"}'
+        values: 1+0x20
+      - series: 'duractor_raft_state{job="duractor", instance="a", shard="0", state="leader"}'
+        values: 1+0x20
+      - series: 'duractor_raft_voters{job="duractor", instance="b", shard="0"}'
+        values: 3+0x20
+      - series: 'duractor_raft_voters_down{job="duractor", instance="b", shard="0"}'
+        values: 1+0x20
+      - series: 'duractor_raft_leaderless{job="duractor", instance="b", shard="0"}'
+        values: 0+0x20
+      - series: 'duractor_raft_state{job="duractor", instance="b", shard="0", state="leader"}'
+        values: 1+0x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+
+  - name: Failures of one node
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_node_failed{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_node_failed{job="duractor", instance="b"}'
+        values: 0+0x20
+      - series: 'duractor_raft_replicas_failed{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_raft_replicas_failed{job="duractor", instance="b"}'
+        values: 0+0x20
+      - series: 'duractor_disk_full{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_disk_full{job="duractor", instance="b"}'
+        values: 0+0x20
+      - series: 'duractor_scrub_damage_unrepaired{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_scrub_damage_unrepaired{job="duractor", instance="b"}'
+        values: 0+0x20
+      - series: 'duractor_ready{job="duractor", instance="a"}'
+        values: 0+0x20
+      - series: 'duractor_ready{job="duractor", instance="b"}'
+        values: 1+0x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="DuractorNodeFailed", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorDiskFull", instance="a"}', value: 1}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="DuractorNodeFailed", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorDiskFull", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorReplicaFailed", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorDamageUnrepaired", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorNodeNotReady", instance="a"}', value: 1}
+
+  - name: Unstable replication
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_replication_lag_seconds{job="duractor", instance="a", shard="0", peer="2.1"}'
+        values: 31+0x20
+      - series: 'duractor_replication_lag_seconds{job="duractor", instance="a", shard="0", peer="3.1"}'
+        values: 29+0x20
+      - series: 'duractor_raft_leader_changes_total{job="duractor", instance="a", shard="0"}'
+        values: 0+1x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="DuractorReplicationLag", peer="2.1"}', value: 1}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DuractorReplicationLag", peer="2.1"}', value: 1}
+          - {labels: '{alertname="DuractorFrequentLeaderChanges"}', value: 1}
+
+  - name: Slow and nearly full disks
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_disk_available_bytes{job="duractor", instance="a"}'
+        values: 14+0x20
+      - series: 'duractor_disk_size_bytes{job="duractor", instance="a"}'
+        values: 100+0x20
+      - series: 'duractor_fsync_duration_seconds_bucket{job="duractor", instance="a", le="0.25"}'
+        values: 0+95x20
+      - series: 'duractor_fsync_duration_seconds_bucket{job="duractor", instance="a", le="0.5"}'
+        values: 0+100x20
+      - series: 'duractor_fsync_duration_seconds_bucket{job="duractor", instance="a", le="+Inf"}'
+        values: 0+100x20
+      - series: 'duractor_disk_available_bytes{job="duractor", instance="b"}'
+        values: 16+0x20
+      - series: 'duractor_disk_size_bytes{job="duractor", instance="b"}'
+        values: 100+0x20
+      - series: 'duractor_fsync_duration_seconds_bucket{job="duractor", instance="b", le="0.25"}'
+        values: 0+100x20
+      - series: 'duractor_fsync_duration_seconds_bucket{job="duractor", instance="b", le="0.5"}'
+        values: 0+100x20
+      - series: 'duractor_fsync_duration_seconds_bucket{job="duractor", instance="b", le="+Inf"}'
+        values: 0+100x20
+      - series: 'duractor_command_duration_seconds_bucket{job="duractor", instance="a", le="1"}'
+        values: 0+95x20
+      - series: 'duractor_command_duration_seconds_bucket{job="duractor", instance="a", le="2.5"}'
+        values: 0+100x20
+      - series: 'duractor_command_duration_seconds_bucket{job="duractor", instance="a", le="+Inf"}'
+        values: 0+100x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="DuractorDiskAlmostFull", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorSlowDisk", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorSlowCommands"}', value: 1}
+
+  - name: Revision mismatches are not failures
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_commands_accepted_total{job="duractor", instance="a"}'
+        values: 0+100x20
+      - series: 'duractor_rejections_total{job="duractor", instance="a", reason="revision_mismatch"}'
+        values: 0+50x20
+      - series: 'duractor_rejections_total{job="duractor", instance="a", reason="timeout"}'
+        values: 0+4x9 46+10x10
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DuractorCommandsFailing"}', value: 1}
+
+  - name: Quarantines and abandoned deliveries
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_entities_quarantined{job="duractor", instance="a"}'
+        values: 0 0 1 1 1 0+0x20
+      - series: 'duractor_deliveries_abandoned_total{job="duractor", instance="a"}'
+        values: 0 0 1+0x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="DuractorEntitiesQuarantined"}', value: 1}
+          - {labels: '{alertname="DuractorDeliveriesAbandoned"}', value: 1}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+
+  - name: Expiry is relative to the lifetime
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_certificate_start_timestamp_seconds{job="duractor", instance="a", certificate="node"}'
+        values: -3600+0x20
+      - series: 'duractor_certificate_expiry_timestamp_seconds{job="duractor", instance="a", certificate="node"}'
+        values: 1200+0x20
+      - series: 'duractor_certificate_start_timestamp_seconds{job="duractor", instance="b", certificate="node"}'
+        values: 0+0x20
+      - series: 'duractor_certificate_expiry_timestamp_seconds{job="duractor", instance="b", certificate="node"}'
+        values: 86400+0x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="DuractorCertificateExpiring", instance="a", certificate="node"}', value: 1}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DuractorCertificateExpiring", instance="a", certificate="node"}', value: 1}
+          - {labels: '{alertname="DuractorCertificateExpired", instance="a", certificate="node"}', value: 1}

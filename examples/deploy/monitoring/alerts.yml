@@ -1,0 +1,173 @@
+# Alert rules for Duractor. Each links to its section of docs/runbooks.md; to make the links work in
+# notifications, replace "docs/" with the address of your copy of the documentation.
+#
+# Test with: promtool test rules alerts.test.yml
+
+groups:
+  - name: duractor
+    rules:
+      - alert: DuractorNodeDown
+        expr: up{job=~"duractor.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          runbook_url: docs/runbooks.md#duractornodedown
+
+      - alert: DuractorNoMetrics
+        expr: absent(up{job=~"duractor.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no Duractor targets."
+          runbook_url: docs/runbooks.md#duractornometrics
+
+      - alert: DuractorNodeFailed
+        expr: duractor_node_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The node at {{ $labels.instance }} has stopped and must be restarted."
+          runbook_url: docs/runbooks.md#duractornodefailed
+
+      - alert: DuractorNodeNotReady
+        expr: duractor_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The node at {{ $labels.instance }} is not ready."
+          runbook_url: docs/runbooks.md#duractornodenotready
+
+      - alert: DuractorPeerUnreachable
+        expr: max by (job, peer) (duractor_peer_down) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.peer }} is unreachable from another node."
+          runbook_url: docs/runbooks.md#duractorpeerunreachable
+
+      - alert: DuractorQuorumLost
+        expr: |
+          count by (job) (
+            count by (job, shard) (duractor_raft_voters_down > 0 and 2 * duractor_raft_voters_down >= duractor_raft_voters)
+            unless on (job, shard) (duractor_raft_state{state="leader"} == 1 and on (job, instance, shard) 2 * duractor_raft_voters_down < duractor_raft_voters)
+          )
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} shards have lost their quorum."
+          runbook_url: docs/runbooks.md#duractorquorumlost
+
+      - alert: DuractorShardWithoutLeader
+        expr: count by (job) (min by (job, shard) (duractor_raft_leaderless) == 1)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} shards have no leader."
+          runbook_url: docs/runbooks.md#duractorshardwithoutleader
+
+      - alert: DuractorReplicaFailed
+        expr: duractor_raft_replicas_failed > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} replicas at {{ $labels.instance }} have failed."
+          runbook_url: docs/runbooks.md#duractorreplicafailed
+
+      - alert: DuractorReplicationLag
+        expr: |
+          max by (job, peer) (duractor_replication_lag_seconds) > 30
+          unless on (job, peer) duractor_peer_down == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.peer }} is {{ $value | humanizeDuration }} behind."
+          runbook_url: docs/runbooks.md#duractorreplicationlag
+
+      - alert: DuractorFrequentLeaderChanges
+        expr: max by (job) (increase(duractor_raft_leader_changes_total[15m])) > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A shard's leader changed more than 10 times in 15 minutes."
+          runbook_url: docs/runbooks.md#duractorfrequentleaderchanges
+
+      - alert: DuractorDiskFull
+        expr: duractor_disk_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full."
+          runbook_url: docs/runbooks.md#duractordiskfull
+
+      - alert: DuractorDiskAlmostFull
+        expr: duractor_disk_available_bytes / duractor_disk_size_bytes < 0.15
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
+          runbook_url: docs/runbooks.md#duractordiskalmostfull
+
+      - alert: DuractorSlowDisk
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(duractor_fsync_duration_seconds_bucket[5m]))) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1% of the fsyncs at {{ $labels.instance }} take more than 250 ms."
+          runbook_url: docs/runbooks.md#duractorslowdisk
+
+      - alert: DuractorDamageUnrepaired
+        expr: duractor_scrub_damage_unrepaired > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The scrub found damage at {{ $labels.instance }} that is not repaired."
+          runbook_url: docs/runbooks.md#duractordamageunrepaired
+
+      - alert: DuractorCommandsFailing
+        expr: |
+          sum by (job) (rate(duractor_rejections_total{reason!="revision_mismatch"}[5m]))
+            > 0.05 * sum by (job) (rate(duractor_commands_accepted_total[5m]))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 5% of the commands are failing."
+          runbook_url: docs/runbooks.md#duractorcommandsfailing
+
+      - alert: DuractorSlowCommands
+        expr: histogram_quantile(0.99, sum by (job, le) (rate(duractor_command_duration_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1% of the commands take more than a second."
+          runbook_url: docs/runbooks.md#duractorslowcommands
+
+      - alert: DuractorEntitiesQuarantined
+        expr: sum by (job) (duractor_entities_quarantined) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} entities are quarantined."
+          runbook_url: docs/runbooks.md#duractorentitiesquarantined
+
+      - alert: DuractorDeliveriesAbandoned
+        expr: sum by (job) (increase(duractor_deliveries_abandoned_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Deliveries between entities were abandoned."
+          runbook_url: docs/runbooks.md#duractordeliveriesabandoned
+
+      - alert: DuractorCertificateExpiring
+        expr: |
+          (duractor_certificate_expiry_timestamp_seconds - time())
+            / (duractor_certificate_expiry_timestamp_seconds - duractor_certificate_start_timestamp_seconds) < 0.2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate at {{ $labels.instance }} has less than 20% of its lifetime left."
+          runbook_url: docs/runbooks.md#duractorcertificateexpiring
+
+      - alert: DuractorCertificateExpired
+        expr: duractor_certificate_expiry_timestamp_seconds <= time()
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate at {{ $labels.instance }} has expired."
+          runbook_url: docs/runbooks.md#duractorcertificateexpired
