@@ -98,7 +98,9 @@ fn parse_error(error: &str, text: &str) -> String {
     if is_public(setting) {
         message += &format!(", in `{setting}`");
     }
-    if line.contains(['“', '”', '„', '‘', '’']) {
+    if line.starts_with("```") {
+        message += "; remove the Markdown code fence";
+    } else if line.contains(['“', '”', '„', '‘', '’']) {
         message += "; replace the typographic quotes with \"";
     } else if line.contains('\u{a0}') {
         message += "; replace the no-break spaces with ordinary ones";

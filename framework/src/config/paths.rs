@@ -1,8 +1,8 @@
 //! Finding the file or directory that a path in the configuration refers to.
 //!
 //! A relative path is relative to the working directory. If nothing is there, it is also looked up
-//! next to the configuration file. A name that literally contains `~` or `$` is used if it is there,
-//! because the first release expanded nothing.
+//! next to the configuration file. A name that literally contains `~` or `$` is used if it is
+//! there, because the first release expanded nothing.
 
 use std::{
     fs,

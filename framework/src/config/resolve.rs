@@ -113,7 +113,9 @@ impl Resolved {
         let mut found = candidates.find(|dir| holds_data(dir, self.text("cluster.name"), node))?;
         let path = &found.path;
         // Clients, and programs that choose their own directory, leave the default unused.
-        if !found.is_present && given.origin != DEFAULT && path.is_relative() && !path.exists() {
+        let is_used = given.origin != DEFAULT
+            || self.values.get("cluster.bootstrap_expect").is_some_and(|nodes| *nodes != 0);
+        if !found.is_present && is_used && path.is_relative() && !path.exists() {
             found.warning = Some(format!(
                 "{} does not exist, so the node starts without data. If it has run before, start \
                  it from the same working directory; an absolute path works from any",

@@ -49,6 +49,9 @@ fn data_and_certificates_are_found_next_to_the_file() {
     assert_eq!(config.warnings(), []);
     assert_eq!((config.node.data_dir, config.tls.ca), (dir.join("state"), dir.join("a.pem")));
 
+    assert_eq!(load(dir, "").warnings(), []);
+    let forming = load(dir, "cluster.bootstrap_expect = 3");
+    assert!(forming.warnings()[0].what.contains("does not exist"), "it could form a new cluster");
     store_data(&dir.join("data"), 1);
     assert_eq!(load(dir, "").node.data_dir, dir.join("data"), "the default");
     let other = load(dir, "node.number = 2");

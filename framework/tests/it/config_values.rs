@@ -243,6 +243,8 @@ fn files_from_windows_are_read() {
         fs::write(&path, bytes).unwrap();
         assert_eq!(Loader::new().file(&path).load().unwrap().node.number, 4);
     }
+    assert!(error(toml("```toml\n[node]\n```")).contains("Markdown code fence"));
+    assert!(error(toml("node.zone = “a”")).contains("typographic quotes"));
     fs::write(&path, b"[node]\nzone = \"Z\xfcrich\"").unwrap();
     assert!(error(Loader::new().file(&path)).contains("line 2 is not valid UTF-8"));
 }
