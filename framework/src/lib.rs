@@ -95,6 +95,7 @@
 //! | run one task, or a fixed number of tasks, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
 //! | run a task on a schedule | [`NodeBuilder::scheduled`], [`Schedule`] |
 //! | run work only on the leader | [`Leader`], [`NodeBuilder::leader_handler`] |
+//! | react to failures and other changes in the cluster | [`Node::events`] |
 //! | use distributed locks | [`Node::lock`], [`Guard`]; [`Semaphore`], [`Barrier`], [`Session`] |
 //! | check whether a failed command took effect, and whether to retry | [`AskError::commit_status`], [`AskError::is_transient`] |
 //! | configure limits and snapshots | [`EntitySettings`], [`NodeBuilder`] |
@@ -183,6 +184,9 @@ pub use entity::{
 pub use node::{
     Node, NodeBuilder,
     client::{Client, ClientAsk, ClientRef},
+    events::{
+        ClusterHealth, InvalidNodeEventId, NodeEvent, NodeEventId, NodeEventKind, NodeEvents,
+    },
 };
 pub use runtime::{
     command_counters::CommandStats,

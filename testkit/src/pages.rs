@@ -30,6 +30,7 @@ pages! {
     Clusters: "clusters.md",
     Clients: "clients.md",
     Operations: "operations.md",
+    ClusterEvents: "cluster-events.md",
     Performance: "performance.md",
 }
 

@@ -34,6 +34,7 @@ use crate::{
     prometheus,
     registry::{Install, Registry, admit, audited},
     routes::{self, Document, readiness},
+    webhook::{self, Webhook},
 };
 
 /// How often the files with users and certificates are read again.
@@ -132,6 +133,7 @@ impl Admin {
     pub fn new(config: Config) -> Result<Self, AdminError> {
         let (users, tls) = (Users::load(&config.admin)?, ServerTls::load(&config.admin)?);
         prometheus::install_recorder();
+        Webhook::load(&config.admin)?;
         let data_dir = config.node.data_dir.clone();
         let context = Context::new(Env::production(), &data_dir, Policy { config, users });
         let mut registry = Registry::new(context.clone());
@@ -203,6 +205,7 @@ impl Admin {
             return;
         }
         self.0.queries.iter().for_each(|install| install(context, node));
+        webhook::start(context.clone(), node.clone());
         let (admin, node) = (self.clone(), node.clone());
         tokio::spawn(async move {
             tokio::select! {

@@ -15,6 +15,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, join_all},
 };
+use tokio::sync::Semaphore;
 
 use crate::{
     access::{RateLimiter, Users},
@@ -27,6 +28,8 @@ use crate::{
 /// How long another node has to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_PAGE: usize = 100;
+/// The most event streams that a node serves. Each holds one of the server's connections.
+pub(crate) const MAX_EVENT_STREAMS: usize = 64;
 
 /// The state of the routes.
 pub(crate) type Shared = Arc<Context>;
@@ -50,6 +53,7 @@ pub(crate) struct Context {
     pub(crate) audit: Arc<AuditLog>,
     pub(crate) disk: DiskMeter,
     pub(crate) limiter: RateLimiter,
+    pub(crate) event_streams: Arc<Semaphore>,
     /// Set when the application announces that it is about to stop.
     pub(crate) stopping: OnceLock<()>,
     /// Whether the application itself is ready.
@@ -67,6 +71,7 @@ impl Context {
             disk: DiskMeter::new(env.clone(), data_dir),
             env,
             limiter: RateLimiter::default(),
+            event_streams: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
             stopping: OnceLock::new(),
             application_ready: AtomicBool::new(true),
             node: OnceLock::new(),

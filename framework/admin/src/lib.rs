@@ -21,7 +21,7 @@
 //! has the types of their bodies.
 
 // Each module imports only those before it: api, error, http, audit, logging, disk, prometheus,
-// access, context, registry, routes, admin.
+// access, context, registry, routes, webhook, admin.
 
 mod access;
 mod admin;
@@ -35,6 +35,7 @@ mod logging;
 mod prometheus;
 mod registry;
 mod routes;
+mod webhook;
 
 pub use admin::{Admin, WithAdmin};
 pub use error::AdminError;

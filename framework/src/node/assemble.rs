@@ -13,7 +13,7 @@ use duractor_journal::{EntityId, Env, Journal, LogConfig, LogJournal, ShardId, i
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
 use futures_util::future::{BoxFuture, join};
 
-use super::Node;
+use super::{Node, events::EventSource, parts::Lifecycle};
 use crate::{
     cluster::{Cluster, HandoffHooks, SNAPSHOTS},
     codec::{Schema, SchemaError, check_schemas, command::Command, event::Event},
@@ -174,7 +174,8 @@ pub(super) async fn assemble(
         root.cast(RootMessage::Keep(AbortOnDrop::new(&wakeup_task))).map_err(actor_error)?;
     }
     tracing::info!(shards = shared.journal.shards(), kinds = all.len(), "the node is up");
-    let sessions = Arc::default();
+    let (sessions, lifecycle) = (Arc::default(), Arc::<Lifecycle>::default());
+    let events = EventSource::new(shared.clone(), cluster.clone(), lifecycle.clone());
     Ok(Node {
         shared,
         kinds,
@@ -187,7 +188,8 @@ pub(super) async fn assemble(
         sessions,
         session,
         leader,
-        lifecycle: Arc::default(),
+        lifecycle,
+        events,
     })
 }
 

@@ -5,10 +5,12 @@
 //! | this module | the running [`Node`] |
 //! | `assemble` | opening the stores and starting the actors |
 //! | `builder` | [`NodeBuilder`] and its options, including singletons and similar tasks, and joining a cluster |
+//! | `events` | the stream of cluster events |
 
 mod assemble;
 mod builder;
 pub(crate) mod client;
+pub(crate) mod events;
 mod parts;
 
 pub use builder::NodeBuilder;
@@ -83,6 +85,7 @@ pub struct Node {
     session: SessionOptions,
     leader: Leader,
     lifecycle: Arc<parts::Lifecycle>,
+    events: Arc<events::EventSource>,
 }
 
 impl Node {

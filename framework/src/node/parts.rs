@@ -30,6 +30,14 @@ impl Lifecycle {
         self.stopped.get_or_init(|| ());
         self.begin_stop();
     }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stopping.get().is_some()
+    }
+
+    pub(super) async fn stopping(&self) {
+        until(&self.changed, || self.stopping.get().copied()).await;
+    }
 }
 
 impl Node {
@@ -77,7 +85,7 @@ impl Node {
 
     /// Waits until [`shutdown`](Self::shutdown) or [`kill`](Self::kill) has been called.
     pub async fn stopping(&self) {
-        until(&self.lifecycle.changed, || self.lifecycle.stopping.get().copied()).await;
+        self.lifecycle.stopping().await;
     }
 
     /// Waits until [`shutdown`](Self::shutdown) or [`kill`](Self::kill) has completed.

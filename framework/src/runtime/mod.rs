@@ -17,6 +17,7 @@ pub(crate) mod mailbox;
 pub(crate) mod metrics;
 pub(crate) mod node_context;
 pub(crate) mod ownership_watcher;
+pub(crate) mod quarantine_log;
 pub(crate) mod registry;
 pub(crate) mod remote_inspect;
 pub(crate) mod replica_cache;

@@ -34,7 +34,10 @@ use crate::{
         pending_work::PendingWork,
         txn::RawStep,
     },
-    runtime::{clock_watch::ClockWatch, command_counters::CommandCounters, watchdog::Watchdog},
+    runtime::{
+        clock_watch::ClockWatch, command_counters::CommandCounters, quarantine_log::QuarantineLog,
+        watchdog::Watchdog,
+    },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
         router::{Host, InboundCommand, Router},
@@ -270,6 +273,7 @@ pub(crate) struct NodeContext {
     pub(crate) handoff_hooks: OnceLock<Arc<dyn HandoffHooks>>,
     /// Whether members run different releases, so that one may decode what another cannot.
     pub(crate) mixed_versions: AtomicBool,
+    pub(crate) quarantine_log: QuarantineLog,
     status: Status,
     /// The number of entities in memory plus the tasks that work for them.
     busy: AtomicUsize,
@@ -319,6 +323,7 @@ impl NodeContext {
             wakeups: OnceLock::new(),
             handoff_hooks: OnceLock::new(),
             mixed_versions: AtomicBool::new(false),
+            quarantine_log: QuarantineLog::default(),
             status: Status::default(),
             busy: AtomicUsize::new(0),
             quiet: Notify::new(),

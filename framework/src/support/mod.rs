@@ -5,5 +5,6 @@ pub(crate) mod coverage;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;
+pub(crate) mod ring;
 pub(crate) mod task;
 pub(crate) mod throttle;

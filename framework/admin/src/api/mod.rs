@@ -5,6 +5,7 @@
 
 mod audit;
 mod common;
+mod events;
 mod nodes;
 mod operations;
 mod replication;
@@ -13,6 +14,7 @@ mod status;
 
 pub use audit::*;
 pub use common::*;
+pub use events::*;
 pub use nodes::*;
 pub use operations::*;
 pub use replication::*;

@@ -1,6 +1,7 @@
 //! The routes. Each module registers its own.
 
 mod audit;
+mod events;
 mod meta;
 mod metrics;
 mod nodes;
@@ -17,6 +18,7 @@ use crate::registry::Registry;
 
 pub(crate) fn register(registry: &mut Registry) {
     audit::register(registry);
+    events::register(registry);
     meta::register(registry);
     metrics::register(registry);
     nodes::register(registry);

@@ -7,5 +7,6 @@ mod audit;
 mod cluster;
 mod growing;
 mod metrics;
+mod events;
 mod support;
 mod tls;

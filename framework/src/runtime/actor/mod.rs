@@ -240,6 +240,7 @@ impl Incarnation {
             }
             Err(Halt::Quarantine(reason) | Halt::Missing { reason, .. }) => {
                 tracing::error!(entity = %self.mailbox.id, reason, "quarantined");
+                self.mailbox.kind.shared.quarantine_log.push(&self.mailbox.id);
                 self.mailbox.quarantine(&reason);
                 myself.stop(None);
                 Ok(())

@@ -1,0 +1,160 @@
+//! Posting cluster events to `admin.webhook_url`.
+//!
+//! No message contains any part of the URL's path or query, which often hold a secret.
+
+use std::{error::Error, time::Duration};
+
+use axum::{
+    body::{Body, Bytes},
+    http::{HeaderValue, Method, Request, StatusCode, Uri, header},
+};
+use duractor::{Node, NodeEvents, config::AdminSection};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    api::NodeEvent,
+    context::Shared,
+    error::AdminError,
+    http::{Client, ClientTls, client},
+};
+
+/// The group of subscribers in which one node receives each event.
+const GROUP: &str = "duractor.webhook";
+/// The limit on connecting, sending and receiving the response's headers.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The age at which an event is no longer retried.
+const MAX_AGE: Duration = Duration::from_secs(15 * 60);
+/// How often to check whether a reload has set or cleared the URL.
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Where events are posted.
+pub(crate) struct Webhook {
+    url: Uri,
+    authorization: Option<HeaderValue>,
+}
+
+/// Why a request failed.
+struct Failure {
+    reason: String,
+    /// The least delay before a retry, or `None` if a retry would fail too.
+    retry_after: Option<Duration>,
+}
+
+impl Webhook {
+    /// Checks the settings. Returns `None` if no URL is set.
+    pub(crate) fn load(settings: &AdminSection) -> Result<Option<Self>, AdminError> {
+        let (url, token) = (settings.webhook_url.expose().trim(), settings.webhook_token.expose());
+        if url.is_empty() {
+            return Ok(None);
+        }
+        let invalid = |key, reason: &str| AdminError::Setting { key, reason: reason.into() };
+        let is_http = |url: &Uri| {
+            matches!(url.scheme_str(), Some("http" | "https"))
+                && url.host().is_some_and(|host| !host.is_empty())
+        };
+        let url = url.parse().ok().filter(is_http).ok_or_else(|| {
+            invalid("admin.webhook_url", "expected a URL that starts with http:// or https://")
+        })?;
+        if url.authority().is_some_and(|authority| authority.as_str().contains('@')) {
+            let reason = "a user name in the URL is not supported; use admin.webhook_token";
+            return Err(invalid("admin.webhook_url", reason));
+        }
+        let mut bearer = HeaderValue::try_from(format!("Bearer {}", token.trim()))
+            .map_err(|_| invalid("admin.webhook_token", "the token has control characters"))?;
+        bearer.set_sensitive(true);
+        Ok(Some(Self { url, authorization: (!token.trim().is_empty()).then_some(bearer) }))
+    }
+
+    async fn post(self, client: &Client, body: Bytes) -> Result<(), Failure> {
+        let mut request = Request::new(Body::from(body));
+        (*request.method_mut(), *request.uri_mut()) = (Method::POST, self.url);
+        let headers = request.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let agent = concat!("duractor/", env!("CARGO_PKG_VERSION"));
+        headers.insert(header::USER_AGENT, HeaderValue::from_static(agent));
+        headers.extend(self.authorization.map(|value| (header::AUTHORIZATION, value)));
+        let transient = |reason| Failure { reason, retry_after: Some(Duration::ZERO) };
+        let response = timeout(REQUEST_TIMEOUT, client.request(request))
+            .await
+            .map_err(|_| transient(format!("no response within {REQUEST_TIMEOUT:?}")))?
+            .map_err(|error| transient(root_cause(&error)))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(());
+        }
+        let is_transient = status.is_server_error()
+            || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status);
+        let seconds = response.headers().get(header::RETRY_AFTER);
+        let seconds = seconds.and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(0);
+        let retry_after = is_transient.then_some(Duration::from_secs(seconds));
+        Err(Failure { reason: format!("the response was {status}"), retry_after })
+    }
+}
+
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}
+
+fn current(context: &Shared) -> Option<Webhook> {
+    Webhook::load(&context.policy().config.admin).ok().flatten()
+}
+
+/// Posts events whenever a URL is set, until the node has shut down.
+pub(crate) fn start(context: Shared, node: Node) {
+    let subscribe = {
+        let (context, node) = (context.clone(), node.clone());
+        move || current(&context).map(|_| node.events_in_group(GROUP))
+    };
+    let mut events = subscribe();
+    let run = async move {
+        loop {
+            if let Some(events) = events {
+                forward(&context, events).await;
+            }
+            sleep(SETTINGS_INTERVAL).await;
+            events = subscribe();
+        }
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            () = node.stopped() => {}
+            () = run => {}
+        }
+    });
+}
+
+/// Posts events in order, until they end or the URL is cleared.
+async fn forward(context: &Shared, mut events: NodeEvents) {
+    let client = match client(&ClientTls::default()) {
+        Ok(client) => client,
+        Err(error) => return tracing::error!(%error, "cannot create the webhook's client"),
+    };
+    while current(context).is_some() {
+        match timeout(SETTINGS_INTERVAL, events.recv()).await {
+            Ok(Some(event)) => deliver(context, &client, &event).await,
+            Ok(None) => return,
+            Err(_) => {}
+        }
+    }
+}
+
+async fn deliver(context: &Shared, client: &Client, event: &duractor::NodeEvent) {
+    let json = NodeEvent::of(event, &context.policy().config.cluster.name);
+    let body = Bytes::from(serde_json::to_vec(&json).unwrap_or_default());
+    let mut backoff = MIN_BACKOFF;
+    while let Some(webhook) = current(context) {
+        let Err(Failure { reason, retry_after }) = webhook.post(client, body.clone()).await else {
+            return;
+        };
+        let is_recent = context.env.clock.now() < event.at.plus(MAX_AGE);
+        let Some(least) = retry_after.filter(|_| is_recent) else {
+            return tracing::error!(%event, reason, "cannot post to the webhook; event dropped");
+        };
+        tracing::warn!(%event, reason, "cannot post to the webhook; retrying");
+        sleep(backoff.max(least).min(MAX_BACKOFF)).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+    }
+}

@@ -1,0 +1,214 @@
+//! A node's buffer of events, and the subscriptions that read it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, Waker},
+};
+
+use duractor_journal::{NodeId, Timestamp, env::Clock};
+use futures_util::{Stream, StreamExt};
+
+use super::{
+    event::{NodeEvent, NodeEventId, NodeEventKind},
+    observer::Change,
+};
+use crate::support::ring::Ring;
+
+/// The number of events that a subscriber can fall behind.
+const CAPACITY: usize = 1024;
+
+/// The events that this node has observed.
+pub(super) struct Feed {
+    pub(super) me: NodeId,
+    pub(super) run: u64,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Each event, with the groups that receive it on this node.
+    events: Ring<(NodeEvent, BTreeSet<String>), CAPACITY>,
+    subscribers: BTreeMap<u64, Subscriber>,
+    last_subscriber: u64,
+    closed: bool,
+}
+
+struct Subscriber {
+    /// The group, and when the subscriber joined it.
+    group: Option<(String, Timestamp)>,
+    waker: Option<Waker>,
+}
+
+impl Feed {
+    pub(super) fn new(me: NodeId, clock: Arc<dyn Clock>) -> Self {
+        Self { me, run: clock.now().0, clock, state: Mutex::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn id(&self, number: u64) -> NodeEventId {
+        NodeEventId { observer: self.me, run: self.run, number }
+    }
+
+    pub(super) fn publish(&self, changes: Vec<Change>) {
+        let (at, mut state) = (self.clock.now(), self.lock());
+        for Change { node, kind, groups } in changes {
+            let id = self.id(state.events.last() + 1);
+            state.events.push((NodeEvent { id, at, node, kind }, groups));
+        }
+        wake_all(state);
+    }
+
+    /// Ends the subscriptions once they have received the buffered events.
+    pub(super) fn close(&self) {
+        let mut state = self.lock();
+        state.closed = true;
+        wake_all(state);
+    }
+
+    /// Returns the groups that have a subscriber, and when the oldest one joined.
+    pub(super) fn groups(&self) -> BTreeMap<String, u64> {
+        let state = self.lock();
+        let newest_first = state.subscribers.values().rev().filter_map(|it| it.group.clone());
+        newest_first.map(|(group, since)| (group, since.0)).collect()
+    }
+
+    pub(super) fn subscribe(
+        self: &Arc<Self>,
+        after: Option<NodeEventId>,
+        group: Option<&str>,
+    ) -> NodeEvents {
+        let (now, mut state) = (self.clock.now(), self.lock());
+        state.last_subscriber += 1;
+        let (key, last) = (state.last_subscriber, state.events.last());
+        let group = group.map(|group| (group.to_owned(), now));
+        state.subscribers.insert(key, Subscriber { group, waker: None });
+        let known = after.filter(|id| *id == self.id(id.number) && id.number <= last);
+        let has_gap = after.is_some() && known.is_none();
+        NodeEvents { feed: self.clone(), key, read: known.map_or(last, |id| id.number), has_gap }
+    }
+}
+
+fn wake_all(mut state: MutexGuard<'_, State>) {
+    let wakers: Vec<_> = state.subscribers.values_mut().filter_map(|it| it.waker.take()).collect();
+    drop(state);
+    wakers.into_iter().for_each(Waker::wake);
+}
+
+/// A subscription to a node's [events](crate::Node::events). It is a [`Stream`], which ends when
+/// the node begins to shut down.
+#[must_use = "dropping a subscription ends it"]
+pub struct NodeEvents {
+    feed: Arc<Feed>,
+    key: u64,
+    /// The number of the last event that was returned or skipped.
+    read: u64,
+    /// Whether the subscription was to resume from a position that this node does not know.
+    has_gap: bool,
+}
+
+impl NodeEvents {
+    /// Waits for the next event. Returns `None` once the node has begun to shut down.
+    ///
+    /// # Cancel safety
+    ///
+    /// No event is lost if the future is dropped.
+    pub async fn recv(&mut self) -> Option<NodeEvent> {
+        self.next().await
+    }
+
+    /// Returns the position from which [`Node::events_after`](crate::Node::events_after) continues
+    /// this subscription.
+    #[must_use]
+    pub fn position(&self) -> NodeEventId {
+        self.feed.id(self.read)
+    }
+
+    fn missed(&self, count: Option<u64>) -> NodeEvent {
+        let (at, node) = (self.feed.clock.now(), self.feed.me);
+        NodeEvent { id: self.position(), at, node, kind: NodeEventKind::Missed { count } }
+    }
+}
+
+impl Stream for NodeEvents {
+    type Item = NodeEvent;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<NodeEvent>> {
+        let this = self.get_mut();
+        if std::mem::take(&mut this.has_gap) {
+            return Poll::Ready(Some(this.missed(None)));
+        }
+        let mut state = this.feed.lock();
+        let State { events, subscribers, closed, .. } = &mut *state;
+        let Some(subscriber) = subscribers.get_mut(&this.key) else { return Poll::Ready(None) };
+        let (dropped, unread) = events.after(this.read);
+        if dropped > 0 {
+            this.read += dropped;
+            return Poll::Ready(Some(this.missed(Some(dropped))));
+        }
+        for (event, groups) in unread {
+            this.read += 1;
+            if subscriber.group.as_ref().is_none_or(|(group, _)| groups.contains(group)) {
+                return Poll::Ready(Some(event.clone()));
+            }
+        }
+        subscriber.waker = Some(cx.waker().clone());
+        if *closed { Poll::Ready(None) } else { Poll::Pending }
+    }
+}
+
+impl Drop for NodeEvents {
+    fn drop(&mut self) {
+        let subscriber = self.feed.lock().subscribers.remove(&self.key);
+        drop(subscriber);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::Env;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn publish(feed: &Feed, count: usize) {
+        let change =
+            |_| Change { node: NodeId(2), kind: NodeEventKind::NodeUp, groups: BTreeSet::new() };
+        feed.publish((0..count).map(change).collect());
+    }
+
+    fn next(events: &mut NodeEvents) -> Option<(u64, NodeEventKind)> {
+        events.recv().now_or_never().flatten().map(|event| (event.id.number, event.kind))
+    }
+
+    #[test]
+    fn slow_subscriber_learns_how_many_events_it_missed() {
+        let feed = Arc::new(Feed::new(NodeId(1), Env::production().clock));
+        publish(&feed, 3);
+        let mut events = feed.subscribe(None, None);
+        publish(&feed, CAPACITY + 5);
+        assert_eq!(next(&mut events), Some((8, NodeEventKind::Missed { count: Some(5) })));
+        let rest: Vec<_> = std::iter::from_fn(|| next(&mut events)).map(|it| it.0).collect();
+        assert_eq!(rest, (9..9 + CAPACITY as u64).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn foreign_position_starts_with_a_gap() {
+        let feed = Arc::new(Feed::new(NodeId(1), Env::production().clock));
+        publish(&feed, 3);
+        let known = feed.id(2);
+        assert_eq!(next(&mut feed.subscribe(Some(known), None)), Some((3, NodeEventKind::NodeUp)));
+        let other_node = NodeEventId { observer: NodeId(2), ..known };
+        for id in [other_node, NodeEventId { run: 1, ..known }, feed.id(u64::MAX)] {
+            let mut events = feed.subscribe(Some(id), None);
+            assert_eq!(next(&mut events), Some((3, NodeEventKind::Missed { count: None })));
+            assert_eq!(next(&mut events), None);
+        }
+        assert!(feed.lock().subscribers.is_empty());
+    }
+}
