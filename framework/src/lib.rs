@@ -90,6 +90,7 @@
 //! | define its events and commands | [`Event`] and [`event`], [`Command`]; [`golden`] and [`golden_state`] to test their encoding |
 //! | send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
 //! | send commands from a process outside the cluster | [`Client`] |
+//! | attach a correlation id or a trace context to commands and events | [`Metadata`], [`Tracer`] |
 //! | list all entities of a kind | [`Node::keys`] |
 //! | build a read model over all entities of a kind | [`Projection`], [`NodeBuilder::projection`] |
 //! | run one task, or a fixed number of tasks, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
@@ -178,8 +179,10 @@ pub use entity::{
     erased_effect::BoxError,
     error::AskError,
     event_sourced::{CommandSet, EventSourced},
+    metadata::{Metadata, MetadataError},
     pending_work::{PendingDelivery, PendingReminder, PendingWork},
     settings::{EntitySettings, Eviction},
+    trace::{TraceContext, Tracer},
 };
 pub use node::{
     Node, NodeBuilder,

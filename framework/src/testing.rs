@@ -167,7 +167,7 @@ pub fn context(
     now: Timestamp,
     request_id: Option<RequestId>,
 ) -> Context {
-    Context { entity, revision, now, request_id, origin: None }
+    Context { request_id, ..Context::new(entity, revision, now) }
 }
 
 /// Returns the settings of the entity's kind.
@@ -185,8 +185,8 @@ pub fn shared<E: EventSourced>(entity: &EntityRef<E>) -> Arc<E> {
 /// Returns all of an entity's records, including framework events, once this node has everything
 /// committed before the call.
 ///
-/// Without a local replica, the records come from another node and lack epochs, tags, metadata and
-/// stored replies.
+/// Without a local replica, the records come from another node and lack epochs, tags and stored
+/// replies.
 ///
 /// # Errors
 ///

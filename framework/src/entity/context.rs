@@ -9,7 +9,7 @@ use std::{
 
 use duractor_journal::{EntityId, RequestId, Seq, Timestamp};
 
-use crate::entity::system_state::Origin;
+use crate::entity::{metadata::Metadata, system_state::Origin};
 
 /// Information available to a handler in addition to the state and the command.
 #[derive(Debug, Clone)]
@@ -19,9 +19,14 @@ pub struct Context {
     pub(crate) now: Timestamp,
     pub(crate) request_id: Option<RequestId>,
     pub(crate) origin: Option<Box<Origin>>,
+    pub(crate) metadata: Metadata,
 }
 
 impl Context {
+    pub(crate) fn new(entity: EntityId, revision: Seq, now: Timestamp) -> Self {
+        Self { entity, revision, now, request_id: None, origin: None, metadata: Metadata::new() }
+    }
+
     /// Returns the id of the entity that handles the command.
     #[must_use]
     pub fn id(&self) -> &EntityId {
@@ -57,6 +62,15 @@ impl Context {
     #[must_use]
     pub fn request_id(&self) -> Option<&RequestId> {
         self.request_id.as_ref()
+    }
+
+    /// Returns the command's metadata, which is stored with each of its events. A delivery and its
+    /// outcome have that of the command that made the delivery.
+    ///
+    /// Do not base decisions on it: it is dropped in some cases, such as during an upgrade.
+    #[must_use]
+    pub fn metadata(&self) -> &Metadata {
+        &self.metadata
     }
 
     /// Returns a key that identifies this command across retries, so that external systems can

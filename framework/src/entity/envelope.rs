@@ -109,8 +109,8 @@ pub(crate) fn remote<E: Handle<C>, C: Command>(
 }
 
 /// Wraps a command that has no caller waiting for a reply.
-pub(crate) fn reported<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
-    let options = Options { arrived: Some(Instant::now()), ..Options::default() };
+pub(crate) fn unattended<E: Handle<C>, C: Command>(command: C, options: Options) -> BoxEnvelope {
+    let options = Options { arrived: Some(Instant::now()), ..options };
     Box::new(Delivery::<E, C> { stage: Stage::Fresh(command), options, reply: None })
 }
 

@@ -15,6 +15,7 @@ use crate::{
         erased::{DynEntity, DynState, Events},
         error::AskError,
         rejection::Rejection,
+        metadata::Metadata,
         system_state::{AssignedNumbers, Origin, SystemRequest, SystemState},
         txn::{ReadySender, TxId},
     },
@@ -45,6 +46,7 @@ pub(crate) struct Options {
     pub(crate) timer: bool,
     /// The command's source, if that is not a caller.
     pub(crate) origin: Option<Box<Origin>>,
+    pub(crate) metadata: Metadata,
 }
 
 impl Options {

@@ -23,6 +23,7 @@ use crate::{
         erased::{BoxEntity, erase},
         event_sourced::EventSourced,
         system_state::is_reserved,
+        trace::Tracer,
         txn_coordinator::Coordinator,
     },
     runtime::{error::NodeError, mailbox::EntityRegistry, node_context::NodeContext},
@@ -65,6 +66,7 @@ impl Node {
             session: SessionOptions::default(),
             handlers: Vec::new(),
             forward: None,
+            tracer: None,
             release: Release::default(),
         }
     }
@@ -97,6 +99,7 @@ pub struct NodeBuilder {
     handlers: Vec<AddHandler>,
     forward: Option<Arc<dyn Forward>>,
     release: Release,
+    tracer: Option<Arc<dyn Tracer>>,
 }
 
 type AddHandler = Box<dyn FnOnce(&mut Handlers) -> Result<(), NodeError> + Send + Sync>;
@@ -155,6 +158,11 @@ impl NodeBuilder {
     /// Sets the options of the node's own session, which its locks, semaphores and barriers use.
     pub fn session(self, session: SessionOptions) -> Self {
         Self { session, ..self }
+    }
+
+    /// Connects commands to the application's traces. See [`Tracer`].
+    pub fn tracer(self, tracer: impl Tracer) -> Self {
+        Self { tracer: Some(Arc::new(tracer)), ..self }
     }
 
     /// Sets the injectable dependencies: the clock, entropy and file system. Defaults to the real
@@ -376,6 +384,9 @@ impl NodeBuilder {
             self.recoveries,
             self.max_open,
         );
+        if let Some(tracer) = self.tracer {
+            shared.tracer.get_or_init(|| tracer);
+        }
         lease_manager.attach(&shared);
         let (cluster, forward) = (self.cluster.clone(), self.forward);
         let leader = Leader::new(&shared, Setup { cluster, transport, handlers, forward }, &env);

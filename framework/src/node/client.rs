@@ -5,7 +5,7 @@ use std::{
     future::IntoFuture,
     marker::PhantomData,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -21,7 +21,7 @@ use crate::{
     config::Config,
     entity::{
         command_set::check_known, effect::Handle, erased_effect::Options, error::AskError,
-        event_sourced::EventSourced,
+        event_sourced::EventSourced, metadata::Metadata, trace::Tracer,
     },
     runtime::entity_ref::{generate_request_id, send_in_background},
     services::{
@@ -106,6 +106,7 @@ struct Inner {
     shapes: ClientShapes,
     closed: AtomicBool,
     entropy: Arc<dyn Entropy>,
+    tracer: OnceLock<Box<dyn Tracer>>,
 }
 
 impl Client {
@@ -148,10 +149,19 @@ impl Client {
         let shapes = ClientShapes::new(router.clone(), shards);
         // If this fails, the first command tries again.
         let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
-        let inner = Inner { connection, router, shards, shapes, closed, entropy };
+        let inner =
+            Inner { connection, router, shards, shapes, closed, entropy, tracer: OnceLock::new() };
         let client = Self { inner: Arc::new(inner) };
         tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
         Ok(client)
+    }
+
+    /// Makes commands without a trace context take that of the sender's current span. Only the
+    /// first call on a client and its clones has an effect.
+    #[must_use]
+    pub fn with_tracer(self, tracer: impl Tracer) -> Self {
+        self.inner.tracer.get_or_init(|| Box::new(tracer));
+        self
     }
 
     /// Returns a reference to an entity. The entity need not exist: one without events has the
@@ -306,6 +316,12 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
         self
     }
 
+    /// Attaches metadata to the command. See [`Ask::metadata`](crate::Ask::metadata).
+    pub fn metadata(mut self, metadata: Metadata) -> Self {
+        self.options.metadata = metadata;
+        self
+    }
+
     /// Allows a read to rely on the leader's lease. See
     /// [`Ask::lease_read`](crate::Ask::lease_read).
     pub fn lease_read(mut self) -> Self {
@@ -329,6 +345,9 @@ impl<E: Handle<C>, C: Command> IntoFuture for ClientAsk<E, C> {
         let Self { entity, command, timeout, mut options } = self;
         let deadline = deadline(timeout);
         options.deadline = Some(deadline);
+        if let Some(tracer) = entity.inner.tracer.get() {
+            options.metadata.join_current_trace(&**tracer);
+        }
         Box::pin(async move {
             check_known::<E, C>()?;
             let payload = command.encode().map_err(AskError::Codec)?;

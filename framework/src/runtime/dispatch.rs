@@ -15,6 +15,7 @@ use crate::{
         envelope::RemoteReply,
         erased_effect::Options,
         error::AskError,
+        metadata::Metadata,
         system_state::{Call, Origin},
     },
     runtime::node_context::NodeContext,
@@ -45,11 +46,11 @@ pub(crate) async fn dispatch(
     shared: &Arc<NodeContext>,
     to: &EntityId,
     call: &Call,
-    origin: Option<Origin>,
+    from: (Option<Origin>, Metadata),
     (repeatable, deadline): (bool, Instant),
 ) -> Result<Bytes, AskError> {
     let (reply, _) =
-        EncodedCommand::new(shared, to, call, origin, (repeatable, deadline)).run().await?;
+        EncodedCommand::new(shared, to, call, from, (repeatable, deadline)).run().await?;
     Ok(reply)
 }
 
@@ -65,7 +66,7 @@ pub(crate) async fn ask<C: Command>(
     tries: (bool, Instant),
 ) -> Result<C::Reply, AskError> {
     let call = Call::of(command).map_err(AskError::Codec)?;
-    let reply = dispatch(shared, to, &call, None, tries).await?;
+    let reply = dispatch(shared, to, &call, (None, Metadata::new()), tries).await?;
     decode_reply::<C>(&reply).map_err(AskError::Codec)
 }
 
@@ -79,10 +80,12 @@ pub(crate) async fn ask_tracking_attempts<C: Command>(
     shared: &Arc<NodeContext>,
     to: &EntityId,
     command: &C,
+    metadata: &Metadata,
     tries: (bool, Instant),
 ) -> Result<(C::Reply, bool), AskError> {
     let call = Call::of(command).map_err(AskError::Codec)?;
-    let (reply, unknown) = EncodedCommand::new(shared, to, &call, None, tries).run().await?;
+    let (reply, unknown) =
+        EncodedCommand::new(shared, to, &call, (None, metadata.clone()), tries).run().await?;
     Ok((decode_reply::<C>(&reply).map_err(AskError::Codec)?, unknown))
 }
 
@@ -91,11 +94,11 @@ impl<'a> EncodedCommand<'a> {
         shared: &'a Arc<NodeContext>,
         to: &'a EntityId,
         call: &'a Call,
-        origin: Option<Origin>,
+        (origin, metadata): (Option<Origin>, Metadata),
         (repeatable, deadline): (bool, Instant),
     ) -> Self {
         let origin = origin.map(Box::new);
-        let options = Options { deadline: Some(deadline), origin, ..Options::default() };
+        let options = Options { deadline: Some(deadline), origin, metadata, ..Options::default() };
         let shard = to.shard(shared.journal.shards());
         let way = Route::new(shared.router.clone(), shard, repeatable, deadline);
         Self { shared, to, shard, call, options, deadline, way }

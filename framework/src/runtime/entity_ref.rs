@@ -16,15 +16,16 @@ use crate::{
         command_set::check_known,
         context::{Kinds, SideEffectContext},
         effect::Handle,
-        envelope::{asked, reported},
+        envelope::{asked, unattended},
         erased_effect::Options,
         error::AskError,
         event_sourced::EventSourced,
+        metadata::Metadata,
         pending_work::PendingWork,
         system_state::is_reserved,
     },
     runtime::{
-        history::{RecordedEvent, Records, read, records},
+        history::{RecordedEvent, Records, read, read_with_metadata, records},
         mailbox::{EntityRegistry, Mailbox},
         remote_inspect,
         replica_cache::ReplicaRead,
@@ -152,7 +153,9 @@ impl<E: EventSourced> EntityRef<E> {
         let shard = self.id.shard(self.kind.shared.journal.shards());
         let away = self.kind.shared.router.as_ref().filter(|_| !self.kind.owns(shard));
         let Some(router) = away else {
-            return Ok(self.kind.offer(&self.id, reported::<E, C>(command))?);
+            let mut options = Options::default();
+            join_current_trace(&self.kind, E::KIND, &mut options);
+            return Ok(self.kind.offer(&self.id, unattended::<E, C>(command, options))?);
         };
         let unattended = router.unattended()?;
         // Timers need a runtime, and the caller may be an application thread without one.
@@ -192,6 +195,19 @@ impl<E: EventSourced> EntityRef<E> {
         max: u64,
     ) -> Result<Vec<RecordedEvent<E::Event>>, AskError> {
         read(self.newest_records(from).await?, max).await
+    }
+
+    /// Returns the [`history`](Self::history) with each event's metadata.
+    ///
+    /// # Errors
+    ///
+    /// See [`history`](Self::history).
+    pub async fn history_with_metadata(
+        &self,
+        from: Seq,
+        max: u64,
+    ) -> Result<Vec<(RecordedEvent<E::Event>, Metadata)>, AskError> {
+        read_with_metadata(self.newest_records(from).await?, max).await
     }
 
     /// Returns the records behind [`history`](Self::history), from the local replica if it catches
@@ -301,6 +317,13 @@ impl<E: EventSourced> EntityRef<E> {
     }
 }
 
+/// Adds the caller's trace context to a command for one of the application's entities.
+fn join_current_trace(registry: &EntityRegistry, kind: &str, options: &mut Options) {
+    if let Some(tracer) = registry.shared.tracer.get().filter(|_| !is_reserved(kind)) {
+        options.metadata.join_current_trace(&**tracer);
+    }
+}
+
 /// Generates a random, unique request id.
 pub(crate) fn generate_request_id(entropy: &dyn Entropy) -> Option<RequestId> {
     // Cannot fail: the id is neither empty nor too long.
@@ -357,6 +380,17 @@ impl<E: Handle<C>, C: Command> Ask<E, C> {
         self
     }
 
+    /// Attaches metadata, such as a correlation id or a trace context, and replaces any that was
+    /// attached before. The handler can read it, it is stored with the command's events, and the
+    /// command's deliveries inherit it.
+    ///
+    /// It does not identify the command: a duplicate request gets the original reply, whatever its
+    /// metadata. It is dropped if the entity runs on a node of a release without metadata.
+    pub fn metadata(mut self, metadata: Metadata) -> Self {
+        self.options.metadata = metadata;
+        self
+    }
+
     /// Allows the shard's owner to serve a read on its lease alone, without waiting for the journal
     /// to confirm that it still leads.
     ///
@@ -394,6 +428,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
         let Ask { entity: EntityRef { kind, id, .. }, command, timeout, mut options } = self;
         let deadline = deadline_from(*options.arrived.insert(Instant::now()), timeout);
         options.deadline = Some(deadline);
+        join_current_trace(&kind, E::KIND, &mut options);
         if let Some(router) = kind.shared.router.clone() {
             return Routed::begin::<E, C>(kind, router, id, command, (options, deadline));
         }

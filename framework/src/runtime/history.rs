@@ -5,10 +5,10 @@ use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 
 use crate::{
     codec::event::Event,
-    entity::{error::AskError, system_state::is_reserved},
+    entity::{error::AskError, metadata::Metadata, system_state::is_reserved},
 };
 
-/// A stored event with its metadata. Returned by [`EntityRef::history`](crate::EntityRef::history).
+/// A stored event. Returned by [`EntityRef::history`](crate::EntityRef::history).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordedEvent<V> {
     /// The event's sequence number. Events that an upcaster produced from one stored event share
@@ -38,10 +38,17 @@ pub(crate) fn records(journal: &dyn Journal, entity: &EntityId, from: Seq) -> Re
 
 /// Reads events until it has `max` of them or the stream ends.
 pub(crate) async fn read<V: Event>(
-    mut chunks: Records,
+    chunks: Records,
     max: u64,
 ) -> Result<Vec<RecordedEvent<V>>, AskError> {
-    let mut events: Vec<RecordedEvent<V>> = Vec::new();
+    Ok(read_with_metadata(chunks, max).await?.into_iter().map(|(event, _)| event).collect())
+}
+
+pub(crate) async fn read_with_metadata<V: Event>(
+    mut chunks: Records,
+    max: u64,
+) -> Result<Vec<(RecordedEvent<V>, Metadata)>, AskError> {
+    let mut events: Vec<(RecordedEvent<V>, Metadata)> = Vec::new();
     // The log entry of the last event read.
     let mut entry = None;
     while let Some(chunk) = chunks.next().await {
@@ -51,7 +58,7 @@ pub(crate) async fn read<V: Event>(
                 // Framework events are hidden, but they come last in a batch, and the last event
                 // carries the request id. If the user event already has one, this record belongs to
                 // a later command in the same entry.
-                if let (Some(last), Some(request)) = (events.last_mut(), record.request) {
+                if let (Some((last, _)), Some(request)) = (events.last_mut(), record.request) {
                     last.request_id.get_or_insert(request.id);
                 }
             } else if events.len() as u64 >= max {
@@ -70,15 +77,13 @@ pub(crate) async fn read<V: Event>(
 
 fn decode<V: Event>(
     record: EventRecord,
-) -> Result<impl Iterator<Item = RecordedEvent<V>>, AskError> {
+) -> Result<impl Iterator<Item = (RecordedEvent<V>, Metadata)>, AskError> {
     let EventRecord { seq, timestamp, request, event, .. } = record;
     let events = V::decode(&event.name, event.schema_version, &event.payload);
     let events = events.map_err(AskError::Codec)?.into_iter();
     let request_id = request.map(|request| request.id);
-    Ok(events.map(move |event| RecordedEvent {
-        seq,
-        timestamp,
-        request_id: request_id.clone(),
-        event,
+    let metadata = Metadata::stored(event.metadata);
+    Ok(events.map(move |event| {
+        (RecordedEvent { seq, timestamp, request_id: request_id.clone(), event }, metadata.clone())
     }))
 }

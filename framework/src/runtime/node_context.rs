@@ -32,6 +32,7 @@ use crate::{
         erased_effect::{Completion, Options},
         error::{AskError, has_stopped},
         pending_work::PendingWork,
+        trace::Tracer,
         txn::RawStep,
     },
     runtime::{
@@ -273,6 +274,7 @@ pub(crate) struct NodeContext {
     pub(crate) handoff_hooks: OnceLock<Arc<dyn HandoffHooks>>,
     /// Whether members run different releases, so that one may decode what another cannot.
     pub(crate) mixed_versions: AtomicBool,
+    pub(crate) tracer: OnceLock<Arc<dyn Tracer>>,
     pub(crate) quarantine_log: QuarantineLog,
     status: Status,
     /// The number of entities in memory plus the tasks that work for them.
@@ -323,6 +325,7 @@ impl NodeContext {
             wakeups: OnceLock::new(),
             handoff_hooks: OnceLock::new(),
             mixed_versions: AtomicBool::new(false),
+            tracer: OnceLock::new(),
             quarantine_log: QuarantineLog::default(),
             status: Status::default(),
             busy: AtomicUsize::new(0),

@@ -4,12 +4,12 @@
 //! work, querying its backlog, and clearing its quarantine. These requests are routed to the
 //! entity's node like user commands, under reserved names.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{
     EntityId, EventRecord, NewEvent, Position, ReplayRange, Request, RequestId, Seq, Term,
-    Timestamp,
+    Timestamp, transport::ProtocolVersion,
 };
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -35,9 +35,16 @@ struct History {
     from: u64,
 }
 
+/// Like [`History`], with each record's metadata. Needs protocol version 2.
+#[derive(Command)]
+#[command(reply = Vec<(HistoryRecord, BTreeMap<String, String>)>, name = "duractor.history-2")]
+struct HistoryWithMetadata {
+    from: u64,
+}
+
 /// The parts of a record that a history needs. Exchanged between releases, so its fields must not
 /// change.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct HistoryRecord {
     seq: u64,
     position: u64,
@@ -64,8 +71,8 @@ struct Backlog {}
 #[command(reply = bool, name = "duractor.release")]
 struct Release {}
 
-/// Streams the entity's records, without tags and metadata, from the node that runs it. The
-/// timeout applies to each batch, so that it does not limit the length of a history.
+/// Streams the entity's records, without tags, from the node that runs it. The timeout applies to
+/// each batch, so that it does not limit the length of a history.
 pub(crate) fn records(
     shared: &Arc<NodeContext>,
     entity: &EntityId,
@@ -76,14 +83,34 @@ pub(crate) fn records(
     let next = move |from: Seq| {
         let (shared, entity) = (shared.clone(), entity.clone());
         async move {
-            let (request, until) = (History { from: from.0 }, deadline(timeout));
-            let lines = dispatch::ask(&shared, &entity, &request, (true, until)).await?;
-            let records: Vec<_> = lines.into_iter().map(|line| line.record(&entity)).collect();
+            let records = batch(&shared, &entity, from, deadline(timeout)).await?;
             let next = records.last().map(|last| last.seq.next());
             Ok::<_, AskError>(next.map(|next| (records, next)))
         }
     };
     stream::try_unfold(from, next).boxed()
+}
+
+/// Fetches one batch of records. They lack metadata while a peer runs a release without it.
+async fn batch(
+    shared: &Arc<NodeContext>,
+    entity: &EntityId,
+    Seq(from): Seq,
+    until: Instant,
+) -> Result<Vec<EventRecord>, AskError> {
+    if shared.router.as_ref().is_none_or(|router| router.all_peers_have(ProtocolVersion::V2)) {
+        let restore = |(line, metadata): (HistoryRecord, _)| {
+            let mut record = line.record(entity);
+            record.event.metadata = metadata;
+            record
+        };
+        match dispatch::ask(shared, entity, &HistoryWithMetadata { from }, (true, until)).await {
+            Err(AskError::UnknownCommand { .. }) => {}
+            lines => return Ok(lines?.into_iter().map(restore).collect()),
+        }
+    }
+    let lines = dispatch::ask(shared, entity, &History { from }, (true, until)).await?;
+    Ok(lines.into_iter().map(|line| line.record(entity)).collect())
 }
 
 /// Fetches an entity's pending work from the node that runs it.
@@ -118,6 +145,7 @@ pub(crate) async fn release(
 /// Returns whether `command` names one of the inspection commands.
 pub(crate) fn is_known(command: &str) -> bool {
     [History::NAME, Outstanding::NAME, Backlog::NAME, Release::NAME].contains(&command)
+        || command == HistoryWithMetadata::NAME
 }
 
 /// Handles an inspection command for an entity that this node runs.
@@ -142,14 +170,22 @@ async fn execute(
     let shard = entity.shard(shared.journal.shards());
     shared.check_accepts(shard)?;
     let reply = match command {
-        History::NAME => {
+        // Both commands have the same fields.
+        History::NAME | HistoryWithMetadata::NAME => {
             let request = History::decode(version, payload).map_err(AskError::Codec)?;
             shared.confirm(shard).await?;
             let mut pieces = shared.journal.replay(&entity, ReplayRange::from(Seq(request.from)));
             let piece = pieces.next().await.transpose().map_err(AskError::Journal)?;
-            let lines: Vec<_> =
-                piece.unwrap_or_default().into_iter().map(HistoryRecord::of).collect();
-            encode_reply::<History>(&lines)
+            let records = piece.unwrap_or_default().into_iter();
+            if command == History::NAME {
+                encode_reply::<History>(&records.map(HistoryRecord::of).collect())
+            } else {
+                let split = |mut record: EventRecord| {
+                    let metadata = std::mem::take(&mut record.event.metadata);
+                    (HistoryRecord::of(record), metadata)
+                };
+                encode_reply::<HistoryWithMetadata>(&records.map(split).collect())
+            }
         }
         Outstanding::NAME => {
             Outstanding::decode(version, payload).map_err(AskError::Codec)?;
@@ -213,6 +249,12 @@ mod tests {
             version: 1,
             payload: Bytes::from_static(b"p"),
         };
+        golden_command(&[(&HistoryWithMetadata { from: 300 }, 1, "duractor.history-2:ac02")]);
+        let lines = vec![(line.clone(), [("k".to_owned(), "v".to_owned())].into())];
+        assert_eq!(
+            &encode_reply::<HistoryWithMetadata>(&lines).expect("encodes")[..],
+            b"\x12duractor.history-2\x01\x01\x07\x05\xac\x02\x01\x01r\x01e\x01\x01p\x01\x01k\x01v"
+        );
         let history = encode_reply::<History>(&vec![line]).expect("encodes");
         let bytes = b"\x10duractor.history\x01\x01\x07\x05\xac\x02\x01\x01r\x01e\x01\x01p";
         assert_eq!(&history[..], bytes);

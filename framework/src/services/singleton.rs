@@ -10,16 +10,17 @@
 //! started.
 
 use std::{
+    collections::BTreeMap,
     future::Future,
     panic::AssertUnwindSafe,
     sync::{
-        Arc, Weak,
+        Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use duractor_journal::{EntityId, InvalidId, Journal, ShardId, Term, Timestamp};
+use duractor_journal::{EntityId, InvalidId, Journal, Position, ShardId, Term, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep};
 
@@ -29,6 +30,7 @@ use crate::{
         erased_effect::{BoxError, panic_text},
         error::AskError,
         event_sourced::EventSourced,
+        metadata::Metadata,
     },
     runtime::{
         entity_ref::EntityRef,
@@ -176,9 +178,23 @@ pub struct Singleton {
     begun: Arc<AtomicU64>,
     shared: Weak<NodeContext>,
     kinds: Weak<Kinds>,
+    /// The metadata of the events that a projection's worker is projecting.
+    projected: Arc<Mutex<BTreeMap<Position, Metadata>>>,
 }
 
 impl Singleton {
+    /// In [`Projection::project`](crate::Projection::project), returns the metadata of the chunk's
+    /// event at this [position](crate::Committed::position). For any other position it is empty.
+    #[must_use]
+    pub fn event_metadata(&self, position: Position) -> Metadata {
+        let projected = self.projected.lock().unwrap_or_else(PoisonError::into_inner);
+        projected.get(&position).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set_event_metadata(&self, metadata: BTreeMap<Position, Metadata>) {
+        *self.projected.lock().unwrap_or_else(PoisonError::into_inner) = metadata;
+    }
+
     /// Returns the singleton's name.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -309,7 +325,9 @@ pub(crate) fn supervise_all(
         let kinds = shared.kinds.get().cloned().unwrap_or_default();
         let weak = Arc::downgrade(shared);
         let (epoch, run, begun) = (Term(0), 0, Arc::default());
-        let singleton = Singleton { name, index, shard, epoch, run, begun, shared: weak, kinds };
+        let projected = Arc::default();
+        let singleton =
+            Singleton { name, index, shard, epoch, run, begun, shared: weak, kinds, projected };
         AbortOnDrop::new(&tokio::spawn(supervise(shared.clone(), singleton, plan.run.clone())))
     };
     Ok(runs.map(keep).collect())

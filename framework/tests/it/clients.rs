@@ -396,3 +396,17 @@ async fn command_with_another_shape_is_not_sent() {
     client.shutdown().await;
     stop(members).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metadata_from_a_client_is_stored() {
+    let site = Site::new();
+    let members = site.members(1).await;
+    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    let metadata = duractor::Metadata::new().with("correlation_id", "c-1").unwrap();
+    let add = client.entity::<Counter>("a").unwrap().ask(Add { by: 1 });
+    add.metadata(metadata.clone()).await.unwrap();
+    let counter = members[0].node.entity::<Counter>("a").unwrap();
+    assert_eq!(counter.history_with_metadata(duractor::Seq(1), 1).await.unwrap()[0].1, metadata);
+    client.shutdown().await;
+    stop(members).await;
+}

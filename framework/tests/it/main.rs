@@ -30,6 +30,7 @@ mod link_contract;
 mod link_kit;
 mod link_peers;
 mod locks;
+mod metadata;
 mod ownership;
 mod pending_work;
 mod pipeline;

@@ -83,7 +83,11 @@ impl StateMachine {
             return Err(reject(JournalError::TooLarge { entity, what, bytes, limit }));
         }
         let schema = event.schema();
-        Ok((event, NewEvent::new(schema.name, schema.version, payload)))
+        let mut encoded = NewEvent::new(schema.name, schema.version, payload);
+        if event.inherits() {
+            encoded.metadata.clone_from(self.context.metadata.entries());
+        }
+        Ok((event, encoded))
     }
 
     /// Returns the size of a batch in bytes, or rejects it if it is too large. A rejection by the
@@ -151,6 +155,7 @@ impl StateMachine {
         encoded: &mut Vec<NewEvent>,
     ) -> usize {
         let bytes = written.payload.len();
+        self.meta.inherit(&event, &written.metadata);
         encoded.push(written);
         self.meta.apply(event, now, &rules.settings);
         self.context.revision = self.seq().next();

@@ -44,6 +44,7 @@ use crate::{
         erased::{BoxEntity, BoxState, Events},
         erased_effect::{BoxEnvelope, ErasedEffect, PostCommit, TimerChange, panic_text},
         error::AskError,
+        metadata::Metadata,
         settings::EntitySettings,
         system_state::{Reserved, SystemState},
     },
@@ -143,8 +144,7 @@ impl StateMachine {
         seq: Seq,
         (window, meta): (DedupWindow, SystemState),
     ) -> Self {
-        let now = Timestamp::default();
-        let context = Context { entity, revision: seq, now, request_id: None, origin: None };
+        let context = Context::new(entity, seq, Timestamp::default());
         Self {
             state,
             context,
@@ -185,12 +185,15 @@ impl StateMachine {
     /// Applies one stored system event during recovery.
     pub(crate) fn replay_reserved(
         &mut self,
-        events: Vec<Reserved>,
+        (events, stored): (Vec<Reserved>, &NewEvent),
         seq: Seq,
         at: Timestamp,
         settings: &EntitySettings,
     ) {
-        events.into_iter().for_each(|event| self.meta.apply(event, at, settings));
+        for event in events {
+            self.meta.inherit(&event, &stored.metadata);
+            self.meta.apply(event, at, settings);
+        }
         self.context.revision = seq;
     }
 
@@ -283,6 +286,11 @@ impl StateMachine {
         self.shortage = shortage.map(Box::new);
     }
 
+    /// Sets the metadata that handlers see and that events are written with, until the next call.
+    pub(crate) fn set_metadata(&mut self, metadata: Metadata) {
+        self.context.metadata = metadata;
+    }
+
     /// Runs a read-only command against the state, and rejects it if it would change anything.
     /// Returns false if its handler panicked.
     pub(crate) fn inspect(
@@ -296,6 +304,7 @@ impl StateMachine {
         if self.reject_revision_mismatch(envelope) {
             return true;
         }
+        self.set_metadata(envelope.options().metadata.clone());
         let entity = self.context.entity.clone();
         let looked = catch_unwind(AssertUnwindSafe(|| {
             let effect = envelope.handle(&*rules.entity, &*self.state, &self.context);
@@ -305,6 +314,7 @@ impl StateMachine {
                 envelope.reject(AskError::NotARead { entity: entity.clone() });
             }
         }));
+        self.set_metadata(Metadata::new());
         if let Err(panic) = &looked {
             let reason = panic_text(panic.as_ref());
             envelope.reject(AskError::Crashed { entity, reason });
@@ -517,7 +527,7 @@ impl StateMachine {
                 name: rules.name(schema.name),
                 schema_version: schema.version,
                 tags,
-                metadata: BTreeMap::new(),
+                metadata: self.context.metadata.entries().clone(),
                 payload,
             });
         }
@@ -629,6 +639,7 @@ impl StateMachine {
             after,
             passivate,
             snapshot,
+            span: None,
         });
     }
 }

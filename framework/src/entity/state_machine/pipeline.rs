@@ -4,6 +4,7 @@ use std::{collections::VecDeque, mem};
 
 use bytes::Bytes;
 use duractor_journal::{CommitStatus, JournalError, Seq};
+use tracing::Span;
 
 use crate::entity::{
     erased_effect::{BoxEnvelope, PostCommit},
@@ -24,6 +25,8 @@ pub(crate) struct PendingReply {
     pub(crate) passivate: bool,
     /// The state at `until`, to be saved once that event is committed.
     pub(crate) snapshot: Option<Bytes>,
+    /// The span of a traced command, which ends with this entry.
+    pub(crate) span: Option<Box<Span>>,
 }
 
 /// What a command did, and therefore what its reply waits for.
@@ -111,6 +114,13 @@ impl Pipeline {
         self.confirmation_needed |=
             self.confirmed != u64::MAX && matches!(held.what, ReplyKind::Read);
         self.entries.push_back(held);
+    }
+
+    /// Keeps a span open until the newest reply has been sent.
+    pub(crate) fn keep_open(&mut self, span: Span) {
+        if let Some(held) = self.entries.back_mut() {
+            held.span = Some(Box::new(span));
+        }
     }
 
     /// Makes all later reads wait for a confirmation of ownership.

@@ -290,7 +290,12 @@ impl StateMachine {
             // Nothing is changed. The transaction stays prepared until its events can be decoded.
             Err(error) => return self.reject(envelope, AskError::Codec(error)),
         };
-        let mut encoded: Vec<_> = stored.into_iter().map(NewEvent::from).collect();
+        let metadata = self.meta.prepared_metadata();
+        let restore = |stored: StoredEvent| NewEvent {
+            metadata: metadata.entries().clone(),
+            ..NewEvent::from(stored)
+        };
+        let mut encoded: Vec<_> = stored.into_iter().map(restore).collect();
         // The batch that unlocks the entity may use the last free space, because the entity cannot
         // be read until then.
         let unlocks = matches!(event, Reserved::Decided { .. });

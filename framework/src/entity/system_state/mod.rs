@@ -13,6 +13,7 @@
 //! | `inbox` | the deliveries from other entities that have been executed |
 //! | `reminders` | commands that the entity sends itself later |
 //! | `held` | the preparation of an undecided transaction |
+//! | `inherited` | the metadata of deliveries and of that preparation |
 //!
 //! To store something new, add a variant of [`Reserved`], a component with its [`Section`], and a
 //! [`SystemRequest`] through which a command requests it.
@@ -20,6 +21,7 @@
 mod call;
 mod held;
 pub(crate) mod inbox;
+mod inherited;
 pub(crate) mod outbox;
 pub(crate) mod reminders;
 mod requests;
@@ -36,6 +38,7 @@ pub(crate) use self::{
 use self::{
     held::Preparations,
     inbox::{Inbox, LastDelivery},
+    inherited::Inherited,
     outbox::{DeadLetter, Outbox, Pending},
     reminders::{Reminder, Reminders},
 };
@@ -125,6 +128,7 @@ struct Parts {
     inbox: Inbox,
     reminders: Reminders,
     prepared: Preparations,
+    inherited: Inherited,
 }
 
 impl SystemState {
@@ -183,7 +187,7 @@ impl SystemState {
 
     /// Applies an event that was written at `at`.
     pub(crate) fn apply(&mut self, event: Reserved, at: Timestamp, settings: &EntitySettings) {
-        let Parts { outbox, inbox, reminders, prepared } =
+        let Parts { outbox, inbox, reminders, prepared, .. } =
             &mut **self.parts.get_or_insert_default();
         match event {
             Reserved::Deliver { number, to, call, then } => {
@@ -209,7 +213,7 @@ impl SystemState {
     /// Encodes the system state for a snapshot.
     pub(crate) fn pack(&self) -> Result<Vec<Packed>, CodecError> {
         let Some(parts) = &self.parts else { return Ok(Vec::new()) };
-        let Parts { outbox, inbox, reminders, prepared } = &**parts;
+        let Parts { outbox, inbox, reminders, prepared, .. } = &**parts;
         let mut sections = vec![outbox.section(), inbox.section(), reminders.section()];
         if prepared.last() > 0 {
             sections.push(prepared.section());

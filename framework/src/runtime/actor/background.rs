@@ -311,7 +311,8 @@ impl Incarnation {
             }
             if let Entry::Vacant(free) = inner.running.entry(work_item.clone()) {
                 let (mailbox, turns) = (self.mailbox.clone(), inner.turns.clone());
-                let work = deliver(mailbox, turns, number, pending.clone());
+                let metadata = core.meta().delivery_metadata(number);
+                let work = deliver(mailbox, turns, number, pending.clone(), metadata);
                 free.insert(begin(&self.mailbox, self.generation, work_item, work));
             }
         }

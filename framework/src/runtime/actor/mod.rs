@@ -12,6 +12,7 @@
 
 mod await_ownership;
 mod background;
+mod command_span;
 mod fetch;
 mod permit;
 mod persisting;

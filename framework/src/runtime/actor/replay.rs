@@ -72,7 +72,7 @@ fn take(core: &mut StateMachine, record: EventRecord, rules: &Rules) -> Result<(
     let taken = catch_unwind(AssertUnwindSafe(|| {
         if is_reserved(&event.name) {
             let events = Reserved::decode(&event.name, event.schema_version, &event.payload)?;
-            core.replay_reserved(events, seq, record.timestamp, settings);
+            core.replay_reserved((events, event), seq, record.timestamp, settings);
             return Ok(());
         }
         core.replay(rules, event, seq)

@@ -9,9 +9,11 @@ use duractor_journal::{RequestId, Timestamp};
 use ractor::{ActorProcessingErr, ActorRef};
 use tokio::time::Instant;
 
-use super::{End, Incarnation};
+use super::{End, Incarnation, command_span};
 use crate::{
-    entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::Decision},
+    entity::{
+        erased_effect::BoxEnvelope, error::AskError, metadata::Metadata, state_machine::Decision,
+    },
     runtime::{
         mailbox::{Signal, Work},
         watchdog::Activity,
@@ -77,6 +79,16 @@ impl Incarnation {
             return self.mailbox.reject(envelope, expired());
         }
         core.set_backpressure(self.mailbox.kind.shared.journal.shortage(self.mailbox.shard));
+        let (mut traced, has_metadata) = (None, !envelope.options().metadata.is_empty());
+        if has_metadata {
+            let tracer = self.mailbox.kind.shared.tracer.get();
+            let begun =
+                tracer.and_then(|it| command_span::begin(&**it, &self.mailbox.id, &*envelope));
+            let (span, metadata) = begun.unzip();
+            core.set_metadata(metadata.unwrap_or_else(|| envelope.options().metadata.clone()));
+            traced = span;
+        }
+        let entered = traced.as_ref().map(tracing::Span::enter);
         // The span adds the command to everything logged while it is handled. Nothing is formatted
         // if the span is disabled.
         let span = tracing::debug_span!(
@@ -91,6 +103,13 @@ impl Incarnation {
             let _watched = self.mailbox.watched(Activity::Command(envelope.handler_name()));
             core.command(&self.mailbox.kind.rules, wall, envelope)
         });
+        drop(entered);
+        if has_metadata {
+            core.set_metadata(Metadata::new());
+        }
+        if let (Some(span), Decision::Held | Decision::Submit(_)) = (traced, &decision) {
+            core.pipeline().keep_open(span);
+        }
         self.mailbox.put_back(unstashed.into_iter());
         let is_step = core.is_held() || self.watch.is_some();
         match decision {

@@ -26,6 +26,7 @@ use crate::{
         envelope::RemoteReply,
         erased_effect::{BoxEnvelope, Options},
         error::{AskError, is_unreadable},
+        metadata::Metadata,
         system_state::{Call, Origin, outbox::Pending},
     },
     net::framing::short,
@@ -117,6 +118,7 @@ pub(super) async fn deliver(
     turns: Arc<DeliveryLimits>,
     number: u64,
     pending: Pending,
+    metadata: Metadata,
 ) -> WorkOutcome {
     let settings = mailbox.kind.settings();
     let (mut rejected, mut backoff, mut is_first) = (0, Backoff(RETRY_MIN), true);
@@ -131,7 +133,8 @@ pub(super) async fn deliver(
         let permit = turns.of(is_first).acquire().await;
         let (shared, within) =
             (&mailbox.kind.shared, (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT))));
-        let result = dispatch(shared, &pending.to, &pending.call, Some(origin), within).await;
+        let from = (Some(origin), metadata.clone());
+        let result = dispatch(shared, &pending.to, &pending.call, from, within).await;
         drop(permit);
         is_first = false;
         let error = match result {
@@ -159,7 +162,7 @@ pub(super) async fn deliver(
         // is nonzero.
         backoff.wait((rejected == 0).then_some(&mailbox.backing_off)).await;
     };
-    record(&mailbox, number, &pending, outcome).await
+    record(&mailbox, number, &pending, outcome, metadata).await
 }
 
 /// Returns whether the receiver was reached and rejected the command, so that retrying is unlikely
@@ -175,6 +178,7 @@ async fn record(
     number: u64,
     pending: &Pending,
     outcome: Result<Bytes, String>,
+    metadata: Metadata,
 ) -> WorkOutcome {
     let given_up = outcome.as_ref().err().cloned();
     let origin = Origin::Outcome { number, given_up };
@@ -184,7 +188,7 @@ async fn record(
         Err(error) => return abandon(mailbox, origin, &error.to_string()).await,
     };
     let call = Call { command: then.command.clone(), version: then.version, payload };
-    handle(mailbox, origin, call).await
+    handle(mailbox, origin, call, metadata).await
 }
 
 pub(super) async fn remind(
@@ -194,11 +198,16 @@ pub(super) async fn remind(
     call: Call,
 ) -> WorkOutcome {
     tracing::debug!(entity = %mailbox.id, name, "a reminder is due");
-    handle(&mailbox, Origin::Reminder { id, given_up: None }, call).await
+    handle(&mailbox, Origin::Reminder { id, given_up: None }, call, Metadata::new()).await
 }
 
 /// Has the entity handle one of its own commands, retrying until it succeeds or clearly cannot.
-async fn handle(mailbox: &Arc<Mailbox>, origin: Origin, call: Call) -> WorkOutcome {
+async fn handle(
+    mailbox: &Arc<Mailbox>,
+    origin: Origin,
+    call: Call,
+    metadata: Metadata,
+) -> WorkOutcome {
     let limit = mailbox.kind.settings().delivery_attempts;
     let scheduler = mailbox.kind.shared.wakeups.get();
     let crashes = work_key(&origin)
@@ -208,7 +217,7 @@ async fn handle(mailbox: &Arc<Mailbox>, origin: Origin, call: Call) -> WorkOutco
         return abandon(mailbox, origin, "the handler fails on every attempt").await;
     }
     let (mut rejected, mut backoff) = (0, Backoff(RETRY_MIN));
-    while let Err(error) = offer(mailbox, &origin, &call).await {
+    while let Err(error) = offer(mailbox, &origin, &call, &metadata).await {
         if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
@@ -232,7 +241,12 @@ async fn handle(mailbox: &Arc<Mailbox>, origin: Origin, call: Call) -> WorkOutco
     WorkOutcome::Ended
 }
 
-async fn offer(mailbox: &Arc<Mailbox>, origin: &Origin, call: &Call) -> Result<(), AskError> {
+async fn offer(
+    mailbox: &Arc<Mailbox>,
+    origin: &Origin,
+    call: &Call,
+    metadata: &Metadata,
+) -> Result<(), AskError> {
     let Call { command, version, payload } = call.clone();
     let (kind, id) = (&mailbox.kind, &mailbox.id);
     let Some(door) = door(&*kind.rules.entity, &command) else {
@@ -246,7 +260,8 @@ async fn offer(mailbox: &Arc<Mailbox>, origin: &Origin, call: &Call) -> Result<(
         // The receiver has been dropped if the incarnation has ended.
         let _ = result_tx.send(reply_result.map(drop));
     });
-    let options = Options { origin: Some(Box::new(origin.clone())), ..Options::default() };
+    let (origin, metadata) = (Some(Box::new(origin.clone())), metadata.clone());
+    let options = Options { origin, metadata, ..Options::default() };
     // If the command cannot be decoded, `result_rx` receives the error.
     if let Some(envelope) = door(RawCommand { version, payload, options, reply }) {
         kind.offer(id, envelope)?;

@@ -492,7 +492,7 @@ mod tests {
         let mut table = Table { size: ALL, holders };
         let entity = EntityId::new(Semaphores::KIND, "a").unwrap();
         let (revision, now_ms) = (Seq(4_101), Timestamp(0));
-        let cx = Context { entity, revision, now: now_ms, request_id: None, origin: None };
+        let cx = Context::new(entity, revision, now_ms);
         let mut acquire = |session: u128, permits: u32, table: &Table| {
             let (id, wanted, waits) = (SessionId(session), BTreeSet::new(), Vec::new());
             let renewal = Renewal { session: id, era: 0, ttl: TTL, next: 0, wanted, waits };
@@ -530,7 +530,7 @@ mod tests {
         assert_eq!(lease_table.renew(now, renewal), Renewed::Yes);
         let entity = EntityId::new(Semaphores::KIND, "a").unwrap();
         let (revision, now_ms) = (Seq(MANY), Timestamp(0));
-        let cx = Context { entity, revision, now: now_ms, request_id: None, origin: None };
+        let cx = Context::new(entity, revision, now_ms);
         // Lets each waiter retry in turn. Returns the number of grants and the number of holder
         // checks.
         let mut retry_all = |table: &mut Table| {

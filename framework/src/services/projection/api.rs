@@ -74,7 +74,8 @@ pub trait Projection: Send + Sync + 'static {
     type Entity: EventSourced;
 
     /// Applies the next events of a shard to the read model. `worker` gives access to entities and
-    /// to the fencing token. If the shard is lost, the future is dropped at its next `await`.
+    /// to the fencing token, and has the events' [metadata](Singleton::event_metadata). If the
+    /// shard is lost, the future is dropped at its next `await`.
     ///
     /// # Errors
     ///

@@ -1,6 +1,8 @@
 //! A projection's worker in one shard, which reads the shard's tail and records its position.
 
-use std::{future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration,
+};
 
 use duractor_journal::{EventRecord, Position, ShardId, id::MAX_SHARDS};
 use futures_util::{FutureExt, StreamExt};
@@ -17,6 +19,7 @@ use crate::{
         erased_effect::{BoxError, panic_text},
         error::AskError,
         event_sourced::EventSourced,
+        metadata::Metadata,
         system_state::is_reserved,
     },
     runtime::{entity_ref::EntityRef, error::NodeError},
@@ -92,7 +95,9 @@ async fn follow<P: Projection>(
         };
         let Some(through) = records.last().map(|last| last.position) else { continue };
         skipped += records.len();
-        let events = events_of::<P::Entity>(records)?;
+        let mut metadata = BTreeMap::new();
+        let events = events_of::<P::Entity>(records, &mut metadata)?;
+        worker.set_event_metadata(metadata);
         if !events.is_empty() || skipped >= MAX_SKIPPED_RECORDS {
             let chunk = Chunk { shard, after: progress.at, through, events };
             projection.project(chunk, worker).await?;
@@ -104,9 +109,10 @@ async fn follow<P: Projection>(
     }
 }
 
-/// Decodes the events of one kind from records, skipping system events.
+/// Decodes the events of one kind from records, skipping system events, and collects their metadata.
 fn events_of<E: EventSourced>(
     records: Vec<EventRecord>,
+    metadata: &mut BTreeMap<Position, Metadata>,
 ) -> Result<Vec<Committed<E::Event>>, BoxError> {
     let mut events = Vec::new();
     for EventRecord { entity, seq, position, timestamp, event, .. } in records {
@@ -118,6 +124,9 @@ fn events_of<E: EventSourced>(
         for one in decoded {
             let (key, tags) = (entity.key().to_owned(), event.tags.clone());
             events.push(Committed { key, seq, position, timestamp, tags, event: one });
+        }
+        if !event.metadata.is_empty() {
+            metadata.insert(position, Metadata::stored(event.metadata));
         }
     }
     Ok(events)

@@ -30,7 +30,9 @@ use crate::{
         CodecError,
         command::{Command, decode_reply},
     },
-    entity::{command_set::check_known, effect::Handle, error::AskError, txn::Part},
+    entity::{
+        command_set::check_known, effect::Handle, error::AskError, metadata::Metadata, txn::Part,
+    },
     runtime::{entity_ref::EntityRef, node_context::NodeContext},
     support::task::deadline,
 };
@@ -125,6 +127,7 @@ pub struct Transaction {
     once: bool,
     /// Whether all of the entities deduplicate requests.
     all_deduplicate: bool,
+    metadata: Metadata,
 }
 
 /// Key for looking up the reply to one command of a transaction.
@@ -179,6 +182,7 @@ impl Transaction {
             timeout: TIMEOUT,
             once,
             all_deduplicate,
+            metadata: Metadata::new(),
         }
     }
 
@@ -221,6 +225,12 @@ impl Transaction {
     /// contacted, and that error says nothing about other runs.
     pub fn request_id(mut self, id: RequestId) -> Self {
         self.request_id = Some(id);
+        self
+    }
+
+    /// Attaches metadata to every command. See [`Ask::metadata`](crate::Ask::metadata).
+    pub fn metadata(mut self, metadata: Metadata) -> Self {
+        self.metadata = metadata;
         self
     }
 
@@ -277,6 +287,9 @@ impl Transaction {
 
     async fn run_inner(mut self) -> Result<TransactionReplies, TransactionError> {
         self.check()?;
+        if let Some(tracer) = self.shared.tracer.get() {
+            self.metadata.join_current_trace(&**tracer);
+        }
         let deadline = deadline(self.timeout);
         let (shared, parts) = (self.shared, Arc::<[Part]>::from(self.parts));
         let id = self.request_id.map(|id| transaction_key(&id, &parts));
@@ -288,15 +301,18 @@ impl Transaction {
         let mut wait = BACKOFF_MIN;
         let mut unknown = false;
         loop {
-            let work = (shared.clone(), parts.clone(), id.clone());
+            let work = (shared.clone(), parts.clone(), id.clone(), self.metadata.clone());
             // Spawn a task, so that entities do not stay locked if the caller drops this future.
             // Use the node's runtime, because the caller's may shut down or be paused until its
             // next `block_on`.
             let attempt = shared.runtime.spawn(async move {
-                let (shared, parts, id) = work;
+                let (shared, parts, id, metadata) = work;
                 match together {
-                    true => single_shard::ask(&shared, &parts, id, (repeatable, deadline)).await,
-                    false => two_phase::run(&shared, &parts, id, deadline).await,
+                    true => {
+                        single_shard::ask(&shared, &parts, id, &metadata, (repeatable, deadline))
+                            .await
+                    }
+                    false => two_phase::run(&shared, &parts, id, &metadata, deadline).await,
                 }
             });
             let error = match attempt.await {

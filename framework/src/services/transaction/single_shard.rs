@@ -26,6 +26,7 @@ use crate::{
         envelope::RemoteReply,
         erased_effect::Options,
         error::{AskError, is_batch_rejected},
+        metadata::Metadata,
         txn::{DoTogether, Part, Prepare, Promise, RawStep, Ready, Settled, Stopped, Together},
     },
     runtime::{
@@ -41,11 +42,13 @@ pub(super) async fn ask(
     shared: &Arc<NodeContext>,
     parts: &[Part],
     request_id: Option<String>,
+    metadata: &Metadata,
     tries: (bool, Instant),
 ) -> Result<Vec<Bytes>, TransactionError> {
     let first = &parts[0];
     let command = DoTogether { parts: parts.to_vec(), request_id };
-    let done = dispatch::ask_tracking_attempts(shared, &first.entity, &command, tries).await;
+    let done =
+        dispatch::ask_tracking_attempts(shared, &first.entity, &command, metadata, tries).await;
     let (together, unknown) = done.map_err(|error| transaction_error(first, error))?;
     let (part, reason) = match together {
         Together::Done(replies) => return Ok(replies),
@@ -111,7 +114,8 @@ async fn execute(
         .await
         .unwrap_or_else(|_| Err(not_claimed(shard)))?;
     let until = deadline.min(Instant::now() + PREPARE_TIMEOUT);
-    let options = Options { request_id, deadline: Some(until), ..Options::default() };
+    let metadata = options.metadata.clone();
+    let options = Options { request_id, deadline: Some(until), metadata, ..Options::default() };
     let asked: Vec<_> = parts.iter().map(|part| consider(kinds, part, &options)).collect();
     let mut voted = Vec::with_capacity(asked.len());
     for (asked, part) in asked.into_iter().zip(&parts) {

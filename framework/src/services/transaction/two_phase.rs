@@ -35,6 +35,7 @@ use super::{
 use crate::{
     entity::{
         error::AskError,
+        metadata::Metadata,
         txn::{Decide, Part, Prepare, Promise, Stopped, TxId},
         txn_coordinator::{Commit, Inspect, Verdict, coordinator},
     },
@@ -58,6 +59,7 @@ pub(super) async fn run(
     shared: &Arc<NodeContext>,
     parts: &Arc<[Part]>,
     id: Option<String>,
+    metadata: &Metadata,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, TransactionError> {
     let attempt = shared.env.entropy.next_u64();
@@ -68,7 +70,7 @@ pub(super) async fn run(
         return Ok(replies);
     }
     let until = deadline.min(Instant::now() + PREPARE_TIMEOUT);
-    let done = match prepare(shared, parts, &tx, may_repeat, until).await {
+    let done = match prepare(shared, parts, &tx, may_repeat, metadata, until).await {
         Ok(promised) => commit(shared, parts, tx.clone(), promised, deadline).await,
         Err(error) => {
             notify(shared, parts, tx.clone(), None);
@@ -106,6 +108,7 @@ async fn prepare(
     parts: &[Part],
     tx: &TxId,
     may_repeat: bool,
+    metadata: &Metadata,
     deadline: Instant,
 ) -> Result<(Vec<u64>, Vec<Bytes>), TransactionError> {
     let left = deadline.saturating_duration_since(Instant::now()) + GRACE;
@@ -118,7 +121,11 @@ async fn prepare(
             patience_ms: left.as_millis() as u64,
         };
         let entity = part.entity.clone();
-        async move { dispatch::ask(shared, &entity, &prepare, (true, deadline)).await }
+        async move {
+            let tries = (true, deadline);
+            let asked = dispatch::ask_tracking_attempts(shared, &entity, &prepare, metadata, tries);
+            asked.await.map(|(promise, _)| promise)
+        }
     };
     let promises = join_all(parts.iter().map(ask)).await;
     let (mut numbers, mut replies) = (Vec::new(), Vec::new());

@@ -35,7 +35,7 @@ use bytes::Bytes;
 use duractor_journal::{
     CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, Transport,
     buggify::buggify,
-    transport::{Channel, Event, Priority, Receiver, SendError},
+    transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -56,6 +56,7 @@ use crate::{
         envelope::RemoteReply,
         erased_effect::Options,
         error::AskError,
+        metadata::Metadata,
         system_state::{Origin, is_reserved},
     },
     net::{framing::Rejection, link::is_client, pending_requests::PendingRequests},
@@ -166,6 +167,11 @@ impl Router {
         self.sessions.load(Relaxed)
     }
 
+    /// Returns whether every connected member understands a protocol version.
+    pub(crate) fn all_peers_have(&self, version: ProtocolVersion) -> bool {
+        self.transport.peers().into_iter().all(|peer| self.transport.version(peer) >= version)
+    }
+
     /// Records a shard's leader.
     pub(crate) fn learn(&self, shard: ShardId, leader: Option<Member>) {
         if let Some(known) = self.leaders.get(usize::from(shard.0)) {
@@ -219,6 +225,8 @@ impl Router {
         let full = |open: usize| AskError::NodeBusy { open: open as u64 };
         let mut request = self.pending.ask(to, MAX_WAITING).map_err(full)?;
         let left = deadline.saturating_duration_since(Instant::now());
+        let has_metadata =
+            !options.metadata.is_empty() && self.transport.version(to) >= ProtocolVersion::V2;
         let ask = Ask {
             id: request.id,
             kind: entity.kind().to_owned(),
@@ -230,6 +238,7 @@ impl Router {
             expected_revision: options.expected_revision.map(|revision| revision.0),
             payload: (*payload).clone(),
             lease_read: options.lease_read,
+            metadata: if has_metadata { options.metadata.clone() } else { Metadata::new() },
         };
         let unavailable = |reason: String| AskError::Unavailable { shard, reason };
         let frame = match options.origin.as_deref() {
@@ -327,6 +336,7 @@ impl Router {
             reported: false,
             timer: false,
             origin,
+            metadata: std::mem::take(&mut ask.metadata),
         };
         let Ask { command, version, payload, .. } = ask;
         let relay = pass_on.then(|| {
@@ -496,6 +506,34 @@ mod tests {
         assert!(matches!(error, AskError::Remote { effect: CommitStatus::None, .. }), "{error}");
         let next = RetryState::new(ShardId(0), true).failed(Some(PEER), error);
         assert!(matches!(next, Next::Failed(_)), "{next:?}");
+    }
+
+    /// A link to a peer with this version, which records the kind of each frame.
+    struct Recording(ProtocolVersion, std::sync::Mutex<Vec<u8>>);
+
+    impl MockTransport for Recording {
+        fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
+            self.1.lock().expect("lock").push(frame[1]);
+            Err(SendError::NotConnected)
+        }
+
+        fn version(&self) -> ProtocolVersion {
+            self.0
+        }
+    }
+
+    #[tokio::test]
+    async fn metadata_is_sent_only_to_peers_that_understand_it() {
+        for (version, kind) in [(ProtocolVersion::V1, 1), (ProtocolVersion::V2, 6)] {
+            let link = Wire::new(Recording(version, Default::default()));
+            let router = Router::start(link.clone(), 1, &Env::production());
+            let metadata = Metadata::new().with("k", "v").expect("valid");
+            let (payload, options) = (&Bytes::new(), &Options { metadata, ..Options::default() });
+            let entity = &EntityId::new("order", "1").expect("valid");
+            let outgoing = Outgoing { entity, command: "Add", version: 1, payload, options };
+            router.ask(PEER, &outgoing, false, Instant::now()).await.expect_err("not connected");
+            assert_eq!(*link.1.lock().expect("lock"), [kind]);
+        }
     }
 
     /// Cause: fire-and-forget commands to other nodes were unbounded. Consequence: a loop that sent

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::CodecError,
-    entity::{error::AskError, system_state::Origin},
+    entity::{error::AskError, metadata::Metadata, system_state::Origin},
     net::framing::{Rejection, open, pack, short, unpack},
 };
 
@@ -19,6 +19,9 @@ pub(crate) const KEYS_COMMAND: &str = "duractor.keys";
 pub(crate) const SCHEMAS_COMMAND: &str = "duractor.schemas.read";
 
 const VERSION: u8 = 1;
+/// The kind of a frame that has a command's metadata, followed by the command's own kind and
+/// fields. Needs protocol version 2.
+const WITH_METADATA: u8 = 6;
 
 /// A message between nodes about commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,6 +53,9 @@ pub(super) struct Ask {
     /// Encoded in the frame's kind.
     #[serde(skip)]
     pub(super) lease_read: bool,
+    /// Encoded in front of the command.
+    #[serde(skip)]
+    pub(super) metadata: Metadata,
 }
 
 /// The entity that delivers a command, and the data that identifies duplicates.
@@ -189,6 +195,14 @@ impl Rejection {
 }
 
 impl Ask {
+    /// Encodes a frame of this kind that contains the command.
+    fn pack(&self, kind: u8, fields: &impl Serialize) -> Result<Bytes, String> {
+        match self.metadata.is_empty() {
+            true => pack(VERSION, kind, fields),
+            false => pack(VERSION, WITH_METADATA, &(self.metadata.entries(), kind, fields)),
+        }
+    }
+
     /// Returns the target entity and the request id. The error text is intended for the log.
     pub(super) fn target(&self) -> Result<(EntityId, Option<RequestId>), String> {
         let entity = EntityId::new(&self.kind, &self.key).map_err(|error| error.to_string())?;
@@ -209,16 +223,30 @@ impl Sender {
 impl Frame {
     pub(super) fn encode(&self) -> Result<Bytes, String> {
         match self {
-            Frame::Ask(ask) => pack(VERSION, if ask.lease_read { 4 } else { 1 }, ask),
+            Frame::Ask(ask) => ask.pack(if ask.lease_read { 4 } else { 1 }, ask),
             Frame::Ready { id, entities } => pack(VERSION, 5, &(id, entities)),
             Frame::Reply { id, reply } => pack(VERSION, 2, &(id, reply)),
-            Frame::Deliver { ask, sender } => pack(VERSION, 3, &(ask, sender)),
+            Frame::Deliver { ask, sender } => ask.pack(3, &(ask, sender)),
         }
     }
 
     /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
         let (what, fields) = open(VERSION, frame)?;
+        if what != WITH_METADATA {
+            return Self::of_kind(what, fields);
+        }
+        let ((entries, what), fields) =
+            postcard::take_from_bytes(fields).map_err(|error| error.to_string())?;
+        let mut frame = Self::of_kind(what, fields)?;
+        let (Frame::Ask(ask) | Frame::Deliver { ask, .. }) = &mut frame else {
+            return Err(format!("frame kind {what} cannot have metadata"));
+        };
+        ask.metadata = Metadata::received(entries);
+        Ok(frame)
+    }
+
+    fn of_kind(what: u8, fields: &[u8]) -> Result<Self, String> {
         Ok(match what {
             1 => Frame::Ask(unpack(fields)?),
             4 => Frame::Ask(Ask { lease_read: true, ..unpack(fields)? }),
@@ -282,6 +310,7 @@ mod tests {
             expected_revision: None,
             payload: Bytes::from_static(b"\x2a"),
             lease_read: false,
+            metadata: Metadata::new(),
         }
     }
 
@@ -308,7 +337,17 @@ mod tests {
             text.clone_into(&mut rejection.text);
             Frame::Reply { id: 7, reply: Err(rejection) }
         };
-        let frames: [(Frame, &[u8]); 9] = [
+        let tagged = Ask { metadata: Metadata::new().with("k", "v").unwrap(), ..ask() };
+        let frames: [(Frame, &[u8]); 11] = [
+            (
+                Frame::Ask(tagged.clone()),
+                b"\x01\x06\x01\x01k\x01v\x01\x07\x05order\x0217\x03Pay\x01\x88\x27\x01\x01r\x00\x01\x2a",
+            ),
+            (
+                Frame::Deliver { ask: tagged, sender: sender.clone() },
+                b"\x01\x06\x01\x01k\x01v\x03\x07\x05order\x0217\x03Pay\x01\x88\x27\x01\x01r\x00\x01\x2a\
+                  \x05order\x0218\x03\xac\x02\x01",
+            ),
             (
                 worded(&limit, "order/17 refused the command: more than 4 stashed commands"),
                 b"\x01\x02\x07\x01\x00\x00\x3aorder/17 refused the command: \

@@ -1,0 +1,255 @@
+//! Metadata and trace contexts on commands, events and deliveries.
+
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use duractor::{
+    BoxError, Chunk, EntityId, Metadata, Outcome, Projection, Seq, Singleton, TraceContext, Tracer,
+    prelude::*,
+};
+use tokio::{sync::mpsc, time::timeout};
+use tracing::{Instrument, Span};
+
+use crate::common::{
+    World,
+    group::{Group, View, Wires},
+};
+
+/// The correlation id that the handler saw.
+#[derive(Debug, PartialEq, Event)]
+struct Saw(Option<String>);
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Write;
+
+/// Writes, delivers `Write` to another entity, and writes again on the outcome.
+#[derive(Command)]
+#[command(reply = ())]
+struct Pass(String);
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Written(Outcome<Write>);
+
+impl From<Outcome<Write>> for Written {
+    fn from(outcome: Outcome<Write>) -> Self {
+        Self(outcome)
+    }
+}
+
+struct Log;
+/// The receiver of deliveries, which a node can leave unregistered.
+struct Sink;
+
+impl EventSourced for Log {
+    const KIND: &'static str = "log";
+    type State = ();
+    type Event = Saw;
+    type Commands = (Write, Pass, Written);
+
+    fn apply((): &mut (), _: &Saw) {}
+}
+
+impl EventSourced for Sink {
+    const KIND: &'static str = "sink";
+    type State = ();
+    type Event = Saw;
+    type Commands = (Write,);
+
+    fn apply((): &mut (), _: &Saw) {}
+}
+
+fn saw(cx: &Context) -> Saw {
+    Saw(cx.metadata().get("correlation_id").map(str::to_owned))
+}
+
+impl Handle<Write> for Log {
+    fn handle(&self, (): &(), _: Write, cx: &Context) -> Effect<Self, ()> {
+        Self::persist(saw(cx)).no_reply()
+    }
+}
+
+impl Handle<Write> for Sink {
+    fn handle(&self, (): &(), _: Write, cx: &Context) -> Effect<Self, ()> {
+        Self::persist(saw(cx)).no_reply()
+    }
+}
+
+impl Handle<Pass> for Log {
+    fn handle(&self, (): &(), Pass(to): Pass, cx: &Context) -> Effect<Self, ()> {
+        Self::persist(saw(cx)).deliver_then::<Sink, _, Written>(to, Write).no_reply()
+    }
+}
+
+impl Handle<Written> for Log {
+    fn handle(&self, (): &(), _: Written, cx: &Context) -> Effect<Self, ()> {
+        Self::persist(saw(cx)).no_reply()
+    }
+}
+
+fn correlated(id: &str) -> Metadata {
+    let trace = TraceContext::new(0xa1, 0xb2, true).unwrap().with_state("v=1");
+    Metadata::new().with("correlation_id", id).unwrap().with_trace(trace)
+}
+
+/// Waits for `count` events and returns their metadata, which their handlers must have seen too.
+async fn stored<E: EventSourced<Event = Saw>>(
+    node: &Node,
+    key: &str,
+    count: usize,
+) -> Vec<Metadata> {
+    let read = async {
+        loop {
+            let entity = node.entity::<E>(key).unwrap();
+            let events = entity.history_with_metadata(Seq(1), 100).await.unwrap();
+            if events.len() >= count {
+                return events;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let events = timeout(Duration::from_secs(600), read).await.unwrap();
+    for (recorded, metadata) in &events {
+        assert_eq!(recorded.event.0.as_deref(), metadata.get("correlation_id"));
+    }
+    events.into_iter().map(|(_, metadata)| metadata).collect()
+}
+
+fn shard<E: EventSourced>(key: &str) -> duractor::ShardId {
+    EntityId::new(E::KIND, key).unwrap().shard(4)
+}
+
+/// Returns a key whose shard is, or is not, that of the log `a`.
+fn key<E: EventSourced>(same_shard: bool) -> String {
+    let mut keys = (0..).map(|n: u32| n.to_string());
+    keys.find(|key| (shard::<E>(key) == shard::<Log>("a")) == same_shard).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn metadata_crosses_nodes_with_commands_deliveries_and_history() {
+    let (group, wires) = (Group::new(), Wires::new());
+    let views = [1, 2, 3].map(|n| View::new(&group, n));
+    let mut nodes = Vec::new();
+    for view in &views {
+        let voters = |_| (1..=3).map(|n| duractor::Member::new(n, 1)).collect();
+        let builder = view.builder().replicas(wires.end(view.me), voters);
+        nodes.push(builder.register(Log).register(Sink).start().await.unwrap());
+    }
+    let to = key::<Sink>(false);
+    group.elect(Some(&views[0]), &views.each_ref());
+    group.move_shard(shard::<Sink>(&to), &views[1], &views.each_ref());
+    views[2].leave();
+    let (outside, metadata) = (&nodes[2], correlated("c"));
+    let log = outside.entity::<Log>("a").unwrap();
+    log.ask(Pass(to.clone())).metadata(metadata.clone()).await.unwrap();
+    assert_eq!(stored::<Sink>(outside, &to, 1).await, [correlated("c")]);
+    stored::<Log>(outside, "a", 2).await;
+    // The entity must not carry one command's metadata over to the next.
+    log.ask(Write).await.unwrap();
+    let expected = [metadata.clone(), metadata, Metadata::new()];
+    assert_eq!(stored::<Log>(outside, "a", 3).await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn delivery_keeps_its_metadata_across_a_restart() {
+    let world = World::new();
+    let node = world.builder().register(Log).start().await.unwrap();
+    let log = node.entity::<Log>("a").unwrap();
+    log.ask(Pass("b".into())).metadata(correlated("c")).await.unwrap();
+    log.ask(Pass("b".into())).await.unwrap();
+    node.kill().await;
+    let node = world.builder().register(Log).register(Sink).start().await.unwrap();
+    assert_eq!(stored::<Sink>(&node, "b", 2).await, [correlated("c"), Metadata::new()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transactions_store_metadata_on_every_participant() {
+    for same_shard in [true, false] {
+        let node = World::new().builder().register(Log).start().await.unwrap();
+        let keys = ["a".to_owned(), key::<Log>(same_shard)];
+        let mut transaction = node.transaction().metadata(correlated("t"));
+        for key in &keys {
+            transaction.ask(&node.entity::<Log>(key).unwrap(), Write);
+        }
+        transaction.run().await.unwrap();
+        for key in &keys {
+            assert_eq!(stored::<Log>(&node, key, 1).await, [correlated("t")]);
+        }
+    }
+}
+
+struct Forward(mpsc::UnboundedSender<Metadata>);
+
+impl Projection for Forward {
+    const NAME: &'static str = "forward";
+    type Entity = Log;
+
+    async fn project(&self, chunk: Chunk<Saw>, worker: &Singleton) -> Result<(), BoxError> {
+        for event in &chunk.events {
+            self.0.send(worker.event_metadata(event.position))?;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn projections_read_each_events_metadata() {
+    let (sender, mut projected) = mpsc::unbounded_channel();
+    let builder = World::new().builder().register(Log).projection(Forward(sender));
+    let node = builder.start().await.unwrap();
+    let sent = [correlated("1"), Metadata::new(), correlated("3")];
+    for metadata in &sent {
+        node.entity::<Log>("a").unwrap().ask(Write).metadata(metadata.clone()).await.unwrap();
+    }
+    for metadata in sent {
+        assert_eq!(timeout(Duration::from_secs(60), projected.recv()).await, Ok(Some(metadata)));
+    }
+}
+
+/// A tracer that numbers the spans of one trace, and records each one's parent.
+#[derive(Clone, Default)]
+struct Numbering(Arc<Mutex<Spans>>);
+
+#[derive(Default)]
+struct Spans {
+    numbers: BTreeMap<u64, u64>,
+    parents: Vec<u64>,
+}
+
+impl Tracer for Numbering {
+    fn context(&self, span: &Span) -> Option<TraceContext> {
+        let number = *self.0.lock().unwrap().numbers.get(&span.id()?.into_u64())?;
+        TraceContext::new(7, number, true)
+    }
+
+    fn set_parent(&self, span: &Span, parent: &TraceContext) {
+        let Spans { numbers, parents } = &mut *self.0.lock().unwrap();
+        parents.push(parent.span_id());
+        numbers.insert(span.id().unwrap().into_u64(), parents.len() as u64);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tracer_links_request_command_delivery_and_outcome() {
+    let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry());
+    let tracer = Numbering::default();
+    let builder = World::new().builder().register(Log).register(Sink).tracer(tracer.clone());
+    let node = builder.start().await.unwrap();
+    let request = tracing::info_span!("request");
+    tracer.set_parent(&request, &TraceContext::new(7, 99, true).unwrap());
+    let log = node.entity::<Log>("a").unwrap();
+    async { log.ask(Pass("b".into())).await.unwrap() }.instrument(request).await;
+
+    let spans = |all: Vec<Metadata>| -> Vec<_> {
+        all.iter().map(|metadata| metadata.trace().unwrap().span_id()).collect()
+    };
+    assert_eq!(spans(stored::<Log>(&node, "a", 2).await), [2, 4]);
+    assert_eq!(spans(stored::<Sink>(&node, "b", 1).await), [3]);
+    assert_eq!(tracer.0.lock().unwrap().parents, [99, 1, 2, 2]);
+}
