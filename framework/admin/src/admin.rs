@@ -14,16 +14,11 @@ use axum::{
 };
 use duractor::{
     Env, Node, NodeBuilder,
-    config::{Config, Loader},
+    config::{Config, Loader, Reloadable, Watcher},
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use sd_notify::NotifyState;
-use tokio::{
-    net::TcpListener,
-    signal::unix::{SignalKind, signal},
-    sync::oneshot,
-    time::{sleep, timeout},
-};
+use tokio::{net::TcpListener, sync::oneshot, time::sleep};
 
 use crate::{
     access::Users,
@@ -37,8 +32,6 @@ use crate::{
     webhook::{self, Webhook},
 };
 
-/// How often the files with users and certificates are read again.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The admin server's connections must leave file descriptors for the log.
 const BOUNDS: Bounds = Bounds { count: 256, head: Duration::from_secs(30) };
 
@@ -117,8 +110,8 @@ impl Admin {
     /// Creates the API for the node that has this configuration. `node.data_dir` must be the
     /// node's data directory, which holds the audit log.
     ///
-    /// From now on, users and certificates are reloaded when their files change, and SIGHUP no
-    /// longer ends the process.
+    /// From now on, users, certificates and the [reloadable](Reloadable) settings are reloaded
+    /// when their files change and on SIGHUP, which no longer ends the process.
     ///
     /// Unless the process has a global [`metrics`] recorder, this installs one, so that `/metrics`
     /// includes the application's metrics. To use your own recorder, install it first.
@@ -135,7 +128,9 @@ impl Admin {
         prometheus::install_recorder();
         Webhook::load(&config.admin)?;
         let data_dir = config.node.data_dir.clone();
-        let context = Context::new(Env::production(), &data_dir, Policy { config, users });
+        let watcher = Watcher::new(config.clone(), Env::production());
+        let policy = Policy { config, users, problems: Vec::new() };
+        let context = Context::new(Env::production(), &data_dir, policy);
         let mut registry = Registry::new(context.clone());
         routes::register(&mut registry);
         let (router, document, queries) = registry.finish();
@@ -144,7 +139,7 @@ impl Admin {
         let (_alive, dropped) = oneshot::channel();
         let dropped = dropped.shared();
         let inner = Arc::new(Inner { context, router, queries, tls, dropped, _alive });
-        tokio::spawn(keep_reloading(Arc::downgrade(&inner)));
+        tokio::spawn(keep_reloading(Arc::downgrade(&inner), watcher));
         Ok(Self(inner))
     }
 
@@ -263,46 +258,55 @@ fn notify_systemd(state: NotifyState) {
     }
 }
 
-/// Reloads users and certificates periodically and on SIGHUP. After an error, the previous ones
-/// stay in use.
-fn keep_reloading(admin: Weak<Inner>) -> impl Future<Output = ()> {
-    let mut hangups = signal(SignalKind::hangup()).ok();
-    async move {
-        let mut last_error = None;
-        loop {
-            match &mut hangups {
-                Some(hangups) => drop(timeout(RELOAD_INTERVAL, hangups.recv()).await),
-                None => sleep(RELOAD_INTERVAL).await,
-            }
-            let Some(inner) = admin.upgrade() else { return };
-            let env = inner.context.env.clone();
-            let error = env.offload(move || inner.reload().err()).await.flatten();
-            let error = error.map(|error| error.to_string());
-            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-                tracing::error!(
-                    error,
-                    "cannot reload the admin API's settings; keeping the old ones"
-                );
-            }
-            last_error = error;
-        }
+/// Reloads settings, users and certificates once a second and on SIGHUP.
+async fn keep_reloading(admin: Weak<Inner>, mut watcher: Watcher) {
+    loop {
+        watcher.tick().await;
+        let Some(inner) = admin.upgrade() else { return };
+        // A cluster node reports the file's problems itself.
+        let problem = watcher.problem().filter(|_| inner.context.cluster().is_err());
+        let problem = problem.map(|what| format!("the configuration: {what}"));
+        let (env, wanted) = (inner.context.env.clone(), watcher.wanted().clone());
+        env.offload(move || inner.reload(&wanted, problem)).await;
     }
 }
 
 impl Inner {
-    fn reload(&self) -> Result<(), AdminError> {
+    /// Puts the settings and the files that they name into effect. Users or certificates that
+    /// cannot be loaded stay as they are.
+    fn reload(&self, wanted: &Config, problem: Option<String>) {
         let current = self.context.policy();
-        let config = current.config.clone();
-        let tls = ServerTls::load(&config.admin);
-        let users = Users::load(&config.admin).map(|users| {
-            if users != current.users {
-                tracing::info!("reloaded the users of the admin API");
+        let (mut config, mut problems) = (current.config.clone(), Vec::from_iter(problem));
+        let mut changed = config.merge_reloadable(wanted, Reloadable::AdminLimits);
+        let users = match Users::load(&wanted.admin) {
+            Ok(users) => {
+                changed.extend(config.merge_reloadable(wanted, Reloadable::AdminUsers));
+                users
             }
-            self.context.set_policy(Policy { config, users });
-        });
-        if let (Some(current), Some(new)) = (&self.tls, tls?) {
-            current.replace(new);
+            Err(error) => {
+                problems.push(format!("the admin API keeps its previous users: {error}"));
+                current.users.clone()
+            }
+        };
+        match (&self.tls, ServerTls::load(&wanted.admin)) {
+            (Some(tls), Ok(Some(new))) => {
+                tls.replace(new);
+                changed.extend(config.merge_reloadable(wanted, Reloadable::AdminCertificates));
+            }
+            (_, Ok(_)) => {}
+            (_, Err(error)) => {
+                problems.push(format!("the admin API keeps its previous certificates: {error}"));
+            }
         }
-        users
+        if !changed.is_empty() {
+            tracing::info!(keys = changed.join(", "), "reloaded settings");
+        }
+        if users != current.users {
+            tracing::info!("reloaded the users of the admin API");
+        }
+        for problem in problems.iter().filter(|problem| !current.problems.contains(problem)) {
+            tracing::warn!(problem, "cannot reload everything that has changed");
+        }
+        self.context.set_policy(Policy { config, users, problems });
     }
 }

@@ -44,6 +44,8 @@ pub(crate) trait Answer: NodeQuery + Clone {
 pub(crate) struct Policy {
     pub(crate) config: Config,
     pub(crate) users: Users,
+    /// Why the latest reload was incomplete.
+    pub(crate) problems: Vec<String>,
 }
 
 /// A node's admin state.

@@ -21,14 +21,14 @@ use super::{
     model::error::ClusterError,
     protocol::{
         connect::Connect,
-        discovery::{self, Dialled, Discovery, Finder},
+        discovery::{Dialled, Discovery, Finder},
         peer_filter::PeerFilter,
         wire::{Message, decode},
     },
 };
 use crate::{
     config::Config,
-    net::link::random_client_id,
+    net::link::{Certificates, random_client_id},
     support::task::{AbortOnDrop, until},
 };
 
@@ -65,7 +65,7 @@ impl ClientComponents {
             return Err(ClusterError::Links { reason });
         }
         let connect = links::configured(&config, &env)?;
-        let discovery = discovery::configured(&config);
+        let discovery = links::discovery(&config, &connect);
         Ok(Self { config, env, connect, discovery })
     }
 }
@@ -153,6 +153,11 @@ impl ClientConnection {
     /// Returns the most recently reported members and their addresses.
     pub(crate) fn members(&self) -> BTreeMap<Member, String> {
         self.lock().members.clone()
+    }
+
+    /// Returns the certificates in use.
+    pub(crate) fn certificates(&self) -> Option<Certificates> {
+        self.connect.certificates()
     }
 
     /// Closes all links and waits until they are closed.

@@ -42,7 +42,11 @@ use super::{
     start::{ClusterComponents, Opened},
     status::{ClusterStatus, not_ready, status},
 };
-use crate::{config::Config, support::task::deadline};
+use crate::{
+    config::Config,
+    net::link::{Certificates, LinkTraffic},
+    support::task::deadline,
+};
 
 /// The polling interval while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -199,6 +203,7 @@ impl Cluster {
         let records = StateStore::new(groups.clone(), env.clone())?;
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
         let shared = ClusterContext::new((config, env), identity, address, gate.clone(), groups);
+        let _ = shared.connect.set(connect.clone());
         if !entities {
             shared.hook_registry.no_members();
         }
@@ -304,6 +309,25 @@ impl Cluster {
     #[must_use]
     pub fn address(&self) -> &str {
         &self.shared.address
+    }
+
+    /// Returns the configuration in effect: [`config`](Self::config) with the node's settings that
+    /// have been [reloaded](crate::config::Reloadable) since. The admin API keeps its own.
+    #[must_use]
+    pub fn current_config(&self) -> Arc<Config> {
+        self.shared.settings()
+    }
+
+    /// Returns the certificates in use, or `None` if this node does not use TLS.
+    #[must_use]
+    pub fn certificates(&self) -> Option<Certificates> {
+        self.connect.certificates()
+    }
+
+    /// Returns the bytes that this node has exchanged with each peer.
+    #[must_use]
+    pub fn link_traffic(&self) -> Vec<LinkTraffic> {
+        self.connect.traffic()
     }
 
     /// Returns this node's copy of the cluster state.

@@ -1,58 +1,63 @@
 //! The TCP implementation of a cluster node's links.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use duractor_journal::{Env, Member, Timestamp, Transport};
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
-    controller::context::ClusterContext,
+    controller::context::{ClusterContext, lock},
     model::error::ClusterError,
-    protocol::connect::{Connect, NoNetwork},
+    protocol::{
+        connect::{Connect, NoNetwork},
+        discovery::{self, Discovery, DiscoveryError},
+    },
+    reload::{Reloader, deny_list, tls_files},
 };
 use crate::{
     config::Config,
     net::{
         host::{Host, system_resolver},
-        link::{LinkConfig, Links, Security, TlsFiles},
+        link::{Certificates, LinkConfig, LinkTraffic, Links, Security, Validity, expiry_problems},
     },
+    support::task::{AbortOnDrop, spawn},
 };
 
-/// A certificate is reported as a problem if it expires within this many days.
-const EXPIRY_WARNING_DAYS: u64 = 30;
-const DAY_MS: u64 = 86_400_000;
 /// The interval between certificate expiry checks.
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A transport factory for the configured TCP links.
+/// A transport factory for the configured TCP links. It follows the configuration's files from
+/// `connect` to `disconnect`, so also while a node waits to be admitted.
 pub(super) struct TcpConnector {
-    config: Config,
     env: Env,
-    /// The listen address, which may be a host name.
-    listen: tokio::sync::Mutex<Host>,
+    reloader: Arc<Reloader>,
+    /// The listen address, which may be a host name. `None` for a node without links.
+    listen: Option<tokio::sync::Mutex<Host>>,
     now: Mutex<Option<Arc<Links>>>,
+    reloading: Mutex<Option<AbortOnDrop>>,
 }
 
 /// Returns the configured transport factory: mutual TLS, or no links if there are neither
 /// certificates nor other nodes.
 pub(super) fn configured(config: &Config, env: &Env) -> Result<Arc<dyn Connect>, ClusterError> {
-    let no_files = config.tls.key.as_os_str().is_empty();
-    match (no_files && !config.net.insecure, is_alone(config)) {
-        (true, true) => Ok(Arc::new(NoNetwork)),
-        (true, false) => Err(ClusterError::Links {
+    let has_links = !config.tls.key.as_os_str().is_empty() || config.net.insecure;
+    if !has_links && !is_alone(config) {
+        return Err(ClusterError::Links {
             reason: "set tls.ca, tls.cert and tls.key; or, only for nodes on a single machine, \
                      net.insecure"
                 .into(),
-        }),
-        (false, _) => {
-            let (config, env) = (config.clone(), env.clone());
-            let listen = Host::new(&config.net.listen, system_resolver()).into();
-            Ok(Arc::new(TcpConnector { config, env, listen, now: Mutex::default() }))
-        }
+        });
     }
+    Ok(Arc::new(TcpConnector {
+        env: env.clone(),
+        reloader: Reloader::new(config, env),
+        listen: has_links.then(|| Host::new(&config.net.listen, system_resolver()).into()),
+        now: Mutex::default(),
+        reloading: Mutex::default(),
+    }))
 }
 
 /// Returns whether the configuration names no other nodes.
@@ -61,34 +66,53 @@ pub(super) fn is_alone(config: &Config) -> bool {
     discovery.seeds.is_empty() && discovery.dns.is_empty()
 }
 
+/// Returns the configured discovery sources, with seeds that follow a reloaded configuration.
+pub(super) fn discovery(config: &Config, connect: &Arc<dyn Connect>) -> Vec<Arc<dyn Discovery>> {
+    let mut sources = discovery::configured(config);
+    // The seeds are always the first source.
+    sources[0] =
+        Arc::new(Seeds { first: config.discovery.seeds.clone(), connect: connect.clone() });
+    sources
+}
+
+struct Seeds {
+    first: Vec<String>,
+    connect: Arc<dyn Connect>,
+}
+
+impl Discovery for Seeds {
+    fn find(&self) -> BoxFuture<'static, Result<Vec<String>, DiscoveryError>> {
+        let reloaded = self.connect.reloaded();
+        let seeds = reloaded.as_ref().map_or(&self.first, |config| &config.discovery.seeds);
+        std::future::ready(Ok(seeds.clone())).boxed()
+    }
+}
+
 impl TcpConnector {
     fn now(&self) -> Option<Arc<Links>> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.now).clone()
     }
 
-    async fn start(&self, me: Member) -> Result<Arc<dyn Transport>, ClusterError> {
+    async fn start(&self, me: Member) -> Result<Option<Arc<Links>>, ClusterError> {
+        let Some(listen) = &self.listen else { return Ok(None) };
         let links_error = |reason: String| ClusterError::Links { reason };
-        let found = self.listen.lock().await.addresses().await;
-        let name = &self.config.net.listen;
+        let found = listen.lock().await.addresses().await;
+        let config = self.reloader.config();
+        let name = &config.net.listen;
         let listen =
             found.map_err(|error| links_error(format!("net.listen = {name}: {error}")))?[0];
-        let security = if self.config.net.insecure {
+        let security = if config.net.insecure {
             Security::Insecure
         } else {
-            Security::Tls(TlsFiles {
-                ca: self.config.tls.ca.clone(),
-                certificate: self.config.tls.cert.clone(),
-                key: self.config.tls.key.clone(),
-            })
+            Security::Tls(tls_files(&config))
         };
-        let mut links = LinkConfig::new(me, self.config.cluster.name.clone(), listen, security);
+        let mut links = LinkConfig::new(me, config.cluster.name.clone(), listen, security);
         links.env = self.env.clone();
-        links.silence_ms = self.config.timing.peer_timeout_ms;
-        links.max_clients = self.config.net.max_clients;
+        links.silence_ms = config.timing.peer_timeout_ms;
+        links.max_clients = config.net.max_clients;
         links.heartbeat_ms = (links.silence_ms / 5).clamp(1, 24_000);
-        let links = Links::start(links).await.map_err(|error| links_error(error.to_string()))?;
-        *self.now.lock().unwrap_or_else(PoisonError::into_inner) = Some(links.clone());
-        Ok(links)
+        let links = Links::start_denying(links, deny_list(&config)).await;
+        links.map(Some).map_err(|error| links_error(error.to_string()))
     }
 }
 
@@ -96,13 +120,21 @@ impl Connect for TcpConnector {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
         Box::pin(async move {
             self.disconnect().await;
-            self.start(me).await
+            let links = self.start(me).await?;
+            lock(&self.now).clone_from(&links);
+            let reloading = spawn(self.reloader.clone().run(links.clone()).boxed());
+            *lock(&self.reloading) = Some(AbortOnDrop::new(&reloading));
+            match links {
+                Some(links) => Ok(links as Arc<dyn Transport>),
+                None => NoNetwork.connect(me).await,
+            }
         })
     }
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let links = self.now.lock().unwrap_or_else(PoisonError::into_inner).take();
+            lock(&self.reloading).take();
+            let links = lock(&self.now).take();
             if let Some(links) = links {
                 links.shutdown().await;
             }
@@ -124,24 +156,35 @@ impl Connect for TcpConnector {
     fn is_resolving(&self, address: &str) -> bool {
         self.now().is_some_and(|links| links.is_resolving(address))
     }
-}
 
-/// Reports this node's certificate expiry once a day, starting a month in advance. Established
-/// links survive expiry, so it would otherwise show only when a node starts or a link breaks.
-pub(super) async fn watch_certificate(shared: Arc<ClusterContext>, connect: Arc<dyn Connect>) {
-    let Some(until) = connect.valid_until() else { return };
-    loop {
-        shared.problem("the certificate", expiry(until, shared.env.clock.now()));
-        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+    fn certificates(&self) -> Option<Certificates> {
+        self.now()?.certificates()
+    }
+
+    fn traffic(&self) -> Vec<LinkTraffic> {
+        self.now().map(|links| links.traffic()).unwrap_or_default()
+    }
+
+    fn reloaded(&self) -> Option<Arc<Config>> {
+        self.reloader.reloaded()
+    }
+
+    fn problems(&self) -> Vec<String> {
+        self.reloader.problems()
     }
 }
 
-/// Describes the problem, if any, with a certificate that is valid until the given time.
-fn expiry(until: Timestamp, now: Timestamp) -> Option<String> {
-    let days = now.0.abs_diff(until.0) / DAY_MS;
-    match now < until {
-        true if days >= EXPIRY_WARNING_DAYS => None,
-        true => Some(format!("it expires in {days} days")),
-        false => Some(format!("it expired {days} days ago, so no new links can be established")),
+/// Reports certificates whose renewal is overdue. Established links survive expiry, so it would
+/// otherwise show only when a node starts or a link breaks.
+pub(super) async fn watch_certificate(shared: Arc<ClusterContext>, connect: Arc<dyn Connect>) {
+    while let Some(not_after) = connect.valid_until() {
+        let (own, ca) = match connect.certificates() {
+            Some(certificates) => (certificates.own, certificates.ca),
+            None => (Validity { not_before: Timestamp(0), not_after }, None),
+        };
+        for (about, what) in expiry_problems(own, ca, shared.env.clock.now()) {
+            shared.problem(about, what);
+        }
+        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
     }
 }

@@ -37,6 +37,7 @@ mod operations;
 pub(crate) mod planner;
 pub(crate) mod protocol;
 mod query;
+mod reload;
 mod start;
 pub mod status;
 

@@ -140,7 +140,7 @@ impl Cluster {
 
     /// Steps down with the configured timeout. Called when the `Node` shuts down.
     pub(crate) async fn step_down_as_configured(&self) {
-        let within = Duration::from_millis(self.shared.config.cluster.hand_over_ms);
+        let within = Duration::from_millis(self.shared.settings().cluster.hand_over_ms);
         if !within.is_zero() {
             self.step_down(within).await;
         }
@@ -315,12 +315,12 @@ impl Cluster {
     }
 
     pub(super) fn operation_timeout(&self) -> Duration {
-        Duration::from_millis(self.shared.config.timing.operation_timeout_ms)
+        Duration::from_millis(self.shared.settings().timing.operation_timeout_ms)
     }
 
     /// Returns the error for an operation that exceeded the operation timeout.
     pub(super) fn timed_out(&self, what: &'static str, last: String) -> ClusterError {
-        let after_ms = self.shared.config.timing.operation_timeout_ms;
+        let after_ms = self.shared.settings().timing.operation_timeout_ms;
         ClusterError::TimedOut { what, after_ms, last }
     }
 

@@ -16,7 +16,7 @@ use super::{
     planner::balance::Rules,
     protocol::{
         connect::{Connect, FileJournalOpener, OpenGroups},
-        discovery::{self, Discovered, Discovery, Finder},
+        discovery::{Discovered, Discovery, Finder},
         groups::Groups,
         join::Joiner,
         peer_filter::PeerFilter,
@@ -74,7 +74,7 @@ impl ClusterComponents {
     /// Creates components with the given links, a file-based journal and the configured discovery.
     #[must_use]
     pub fn new(config: Config, env: Env, connect: Arc<dyn Connect>) -> Self {
-        let discovery = discovery::configured(&config);
+        let discovery = links::discovery(&config, &connect);
         let open = Arc::new(FileJournalOpener);
         Self { config, env, connect, open, discovery, entities: true, rules: None }
     }

@@ -210,6 +210,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     let damage = shared.groups.scrub_status().into_iter().flat_map(|scrub| scrub.unrepaired);
     problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
     problems.extend(shared.problems());
+    problems.extend(connect.problems());
     // Only the cluster leader knows the shards that have no replica on this node.
     let survived = balance.as_ref().and_then(|balance| balance.failures_survived);
     ClusterStatus {

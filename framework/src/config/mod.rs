@@ -37,6 +37,7 @@ mod load;
 mod node_number;
 mod paths;
 mod quantity;
+mod reloadable;
 mod resolve;
 mod sections;
 mod sources;
@@ -44,14 +45,17 @@ mod suggest;
 mod value;
 mod variables;
 mod version;
+mod watcher;
 
 pub use admin::{AdminSection, Secret};
 pub use error::{ConfigError, Problem};
 #[cfg(feature = "cli")]
 pub use flags::Flags;
 pub use load::Loader;
+pub use reloadable::Reloadable;
 pub use sections::{
     ClusterSection, Config, DenySection, DiscoverySection, LogSection, NetSection, NodeSection,
     RecoverySection, ScrubSection, Setting, TimingSection, TlsSection,
 };
 pub use version::Version;
+pub use watcher::Watcher;

@@ -23,6 +23,7 @@ use crate::{
         command_set::check_known, effect::Handle, erased_effect::Options, error::AskError,
         event_sourced::EventSourced, metadata::Metadata, trace::Tracer,
     },
+    net::link::Certificates,
     runtime::entity_ref::{generate_request_id, send_in_background},
     services::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
@@ -115,6 +116,9 @@ impl Client {
     /// Uses the settings `cluster.name`, `tls`, `net.insecure` and `discovery`. From `timing` it
     /// uses `join_timeout_ms` (how long to keep trying) and `peer_timeout_ms` (how long a silent
     /// member still counts as reachable).
+    ///
+    /// The certificates, the seeds and the `deny` lists are reloaded when their files change and on
+    /// SIGHUP, which therefore no longer ends the process.
     ///
     /// # Errors
     ///
@@ -212,6 +216,12 @@ impl Client {
     #[must_use]
     pub fn linked(&self) -> Vec<Member> {
         self.inner.connection.transport().peers()
+    }
+
+    /// Returns the certificates in use, or `None` with `net.insecure`.
+    #[must_use]
+    pub fn certificates(&self) -> Option<Certificates> {
+        self.inner.connection.certificates()
     }
 
     /// Closes all links. Pending asks fail with an unknown outcome, and new asks fail with

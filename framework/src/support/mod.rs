@@ -2,6 +2,7 @@
 
 pub(crate) mod clock_step;
 pub(crate) mod coverage;
+pub(crate) mod hangup;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;

@@ -25,22 +25,22 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SHARDS: u16 = 3;
 
 #[derive(Event)]
-enum Counted {
+pub(crate) enum Counted {
     Added { by: i64 },
 }
 
 #[derive(Command)]
 #[command(reply = i64)]
-struct Add {
-    by: i64,
+pub(crate) struct Add {
+    pub(crate) by: i64,
 }
 
 #[derive(Command)]
 #[command(reply = i64)]
-struct Get;
+pub(crate) struct Get;
 
 #[derive(Default)]
-struct Counter;
+pub(crate) struct Counter;
 
 impl EventSourced for Counter {
     const KIND: &'static str = "counter";

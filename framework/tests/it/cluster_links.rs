@@ -273,7 +273,9 @@ async fn expiring_certificate_is_reported_as_problem() {
     let env = Env { clock: Arc::new(FixedClock(now)), ..Env::production() };
     let cluster = Cluster::bootstrap(config(home.path(), &ca, 1, &[]), env).await.unwrap();
     let what = "the certificate: it expires in 10 days".to_owned();
-    until("the problem to be reported", &[&cluster], || cluster.status().problems.contains(&what))
-        .await;
+    let of_ca = "the certificate of the CA: it expires in 10 days".to_owned();
+    let both = [what, of_ca];
+    let is_reported = || both.iter().all(|what| cluster.status().problems.contains(what));
+    until("the problems to be reported", &[&cluster], is_reported).await;
     cluster.shutdown().await;
 }

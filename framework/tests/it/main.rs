@@ -2,6 +2,7 @@
 //! parallel.
 
 mod backpressure;
+mod certificates;
 mod clients;
 mod clock_steps;
 mod cluster_balance;

@@ -37,7 +37,7 @@ struct Entry {
 }
 
 /// What identifies a user.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Credential {
     /// The SHA-256 hash of a token. Comparing hashes leaks nothing about tokens through timing.
     Token(String),
@@ -56,7 +56,7 @@ impl Credential {
 }
 
 /// The users, by credential.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Users(BTreeMap<Credential, User>);
 
 impl Users {

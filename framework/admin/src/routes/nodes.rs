@@ -1,7 +1,11 @@
 //! Routes that each node answers for itself: configuration, versions and the log filter.
 
 use axum::{Json, extract::State};
-use duractor::{Node, cluster::NodeQuery};
+use duractor::{
+    Node,
+    cluster::{Cluster, NodeQuery},
+    config::Reloadable,
+};
 use serde::{Deserialize, Serialize};
 use utoipa_axum::routes;
 
@@ -44,8 +48,13 @@ impl NodeQuery for GetConfig {
 }
 
 impl Answer for GetConfig {
-    async fn answer(self, context: Shared, _: Node) -> NodeConfig {
-        let settings = context.policy().config.settings().into_iter();
+    async fn answer(self, context: Shared, node: Node) -> NodeConfig {
+        let mut config = context.policy().config.clone();
+        if let Some(current) = node.cluster().map(Cluster::current_config) {
+            config.merge_reloadable(&current, Reloadable::Cluster);
+            config.merge_reloadable(&current, Reloadable::Certificates);
+        }
+        let settings = config.settings().into_iter();
         let settings =
             settings.map(|it| Setting { key: it.key.into(), value: it.value, origin: it.origin });
         NodeConfig { node: context.me().node.0, settings: settings.collect() }

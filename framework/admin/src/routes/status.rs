@@ -142,6 +142,7 @@ impl Answer for GetView {
                 all.map(alone).collect()
             }
         };
+        problems.extend(context.policy().problems.iter().cloned());
         View { node: me.node.0, ready: readiness(&context).await.is_ok(), problems, shards }
     }
 }

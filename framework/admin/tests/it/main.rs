@@ -5,8 +5,9 @@
 mod access;
 mod audit;
 mod cluster;
+mod events;
 mod growing;
 mod metrics;
-mod events;
+mod reload;
 mod support;
 mod tls;

@@ -36,6 +36,7 @@ use crate::{
         },
         planner::{balance_status::BalanceStatus, moves::RunningStep, reachability::reached},
         protocol::{
+            connect::Connect,
             groups::Groups,
             peer_filter::PeerFilter,
             queries::QueryHandlers,
@@ -65,7 +66,9 @@ pub(crate) struct Session {
 
 /// One node's view of its cluster.
 pub(crate) struct ClusterContext {
-    pub(crate) config: Config,
+    /// The configuration at startup. See [`settings`](Self::settings) for keys that reload.
+    pub(crate) config: Arc<Config>,
+    pub(crate) connect: OnceLock<Arc<dyn Connect>>,
     pub(crate) env: Env,
     pub(crate) me: Member,
     pub(crate) address: String,
@@ -137,7 +140,8 @@ impl ClusterContext {
         let calls = RpcClient::new(gate.clone(), env.entropy.next_u64());
         let me = identity.member();
         Arc::new(Self {
-            config,
+            config: Arc::new(config),
+            connect: OnceLock::new(),
             env,
             me,
             address,
@@ -170,6 +174,12 @@ impl ClusterContext {
             removal: OnceLock::new(),
             tasks: Mutex::default(),
         })
+    }
+
+    /// Returns the configuration in effect.
+    pub(crate) fn settings(&self) -> Arc<Config> {
+        let reloaded = self.connect.get().and_then(|connect| connect.reloaded());
+        reloaded.unwrap_or_else(|| self.config.clone())
     }
 
     pub(crate) fn identity(&self) -> Identity {
@@ -409,9 +419,9 @@ impl ClusterContext {
             handing: busy.values().flat_map(|step| &step.handing).copied().collect(),
             receiving: busy.values().flat_map(|step| &step.to).copied().collect(),
             failed: lock(&self.failed).clone(),
-            settle_ms: self.config.timing.settle_ms,
-            replace_after_ms: self.config.cluster.replace_after_ms,
-            moves: self.config.cluster.moves,
+            settle_ms: self.settings().timing.settle_ms,
+            replace_after_ms: self.settings().cluster.replace_after_ms,
+            moves: self.settings().cluster.moves,
             about,
             loads,
         }

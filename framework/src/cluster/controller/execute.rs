@@ -57,7 +57,7 @@ pub(crate) fn execute_step(shared: &Arc<ClusterContext>, revision: u64, step: St
     tracing::info!(shard = shard.0, %leader, ?order, "changing a shard's Raft group");
     let ours = shared.clone();
     shared.spawn(async move {
-        let wait = Duration::from_millis(ours.config.timing.operation_timeout_ms);
+        let wait = Duration::from_millis(ours.settings().timing.operation_timeout_ms);
         let done = if leader == ours.me {
             run(&ours, shard, order, Some(basis)).await
         } else {
@@ -247,7 +247,7 @@ async fn request_transfer(
     let (order, hops) = (Order::Transfer { to: next }, Some(hops - 1));
     // The request is not based on a revision, so it is never outdated.
     let request = Request::Order { revision: u64::MAX, shard, order, basis: None, hops };
-    let wait = Duration::from_millis(shared.config.timing.operation_timeout_ms);
+    let wait = Duration::from_millis(shared.settings().timing.operation_timeout_ms);
     shared.calls.ask(target, request, wait).await.map(drop)
 }
 
@@ -355,7 +355,7 @@ async fn attempt(
     cancelled: &Notify,
 ) -> Result<(), JournalError> {
     let shard = group.shard;
-    let limit = Duration::from_millis(shared.config.timing.operation_timeout_ms);
+    let limit = Duration::from_millis(shared.settings().timing.operation_timeout_ms);
     let hooks = match (shared.hook_registry.present(), &order) {
         (HookLookup::HandoffHooks(hooks), _) => Some(hooks),
         // Transfers are also allowed while the node starts, which can be slow: nothing runs there

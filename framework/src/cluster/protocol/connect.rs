@@ -10,7 +10,11 @@ use duractor_journal::{
 use futures_util::future::BoxFuture;
 
 use super::groups::Groups;
-use crate::cluster::model::error::ClusterError;
+use crate::{
+    cluster::model::error::ClusterError,
+    config::Config,
+    net::link::{Certificates, LinkTraffic},
+};
 
 /// A factory for a node's transport. It is called again once the node is assigned an incarnation,
 /// after the previous transport is closed.
@@ -46,6 +50,26 @@ pub trait Connect: Send + Sync + 'static {
     fn is_resolving(&self, address: &str) -> bool {
         let _ = address;
         false
+    }
+
+    /// Returns the certificates in use.
+    fn certificates(&self) -> Option<Certificates> {
+        None
+    }
+
+    /// Returns the bytes exchanged with each peer.
+    fn traffic(&self) -> Vec<LinkTraffic> {
+        Vec::new()
+    }
+
+    /// Returns the configuration in effect, or `None` if no setting has been reloaded.
+    fn reloaded(&self) -> Option<Arc<Config>> {
+        None
+    }
+
+    /// Returns the problems with reloading, and with the certificates of connected peers.
+    fn problems(&self) -> Vec<String> {
+        Vec::new()
     }
 }
 

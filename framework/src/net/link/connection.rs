@@ -3,7 +3,10 @@
 
 use std::{
     io,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     task::Context,
     time::Duration,
 };
@@ -20,6 +23,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::{
     peer_identity::Certified,
     rejection::{ConnectionRejectReason, Rejection},
+    renewal::Credentials,
     tls::Tls,
     wire::classify_io_error,
 };
@@ -36,6 +40,7 @@ pub(crate) struct Secured {
     pub(crate) wire: Wire,
     pub(crate) certified: Option<Certified>,
     pub(crate) insecure: bool,
+    pub(crate) credentials: Option<Credentials>,
 }
 
 /// A switch that closes a connection while other tasks read and write it.
@@ -95,29 +100,37 @@ fn enable_keepalive(stream: &TcpStream, silence_ms: u64) -> io::Result<()> {
 /// long the peer may be silent.
 pub(crate) async fn secure(
     stream: TcpStream,
-    tls: Option<&Tls>,
+    tls: Option<Arc<Tls>>,
     silence_ms: u64,
     dials: bool,
 ) -> Result<Secured, Rejection> {
     stream.set_nodelay(true).map_err(classify_io_error)?;
     enable_keepalive(&stream, silence_ms).map_err(classify_io_error)?;
     let Some(tls) = tls else {
-        return Ok(Secured { wire: Box::new(stream), certified: None, insecure: true });
+        return Ok(Secured {
+            wire: Box::new(stream),
+            certified: None,
+            insecure: true,
+            credentials: None,
+        });
     };
-    let (wire, certified): (Wire, _) = if dials {
+    let (wire, credentials): (Wire, _) = if dials {
         let name = ServerName::try_from("node.duractor.invalid")
             .map_err(|error| Rejection::new(ConnectionRejectReason::Tls, error))?;
         let connector = TlsConnector::from(tls.client.clone());
         let stream = connector.connect(name, stream).await.map_err(classify_io_error)?;
-        let certified = Certified::of(stream.get_ref().1.peer_certificates());
-        (Box::new(stream), certified)
+        let credentials = Credentials::of(stream.get_ref().1, &tls);
+        (Box::new(stream), credentials)
     } else {
         let acceptor = TlsAcceptor::from(tls.server.clone());
         let stream = acceptor.accept(stream).await.map_err(classify_io_error)?;
-        let certified = Certified::of(stream.get_ref().1.peer_certificates());
-        (Box::new(stream), certified)
+        let credentials = Credentials::of(stream.get_ref().1, &tls);
+        (Box::new(stream), credentials)
     };
-    Ok(Secured { wire, certified, insecure: false })
+    let credentials =
+        credentials.map_err(|error| Rejection::new(ConnectionRejectReason::Tls, error))?;
+    let certified = Certified::of(Some(&credentials.theirs));
+    Ok(Secured { wire, certified, insecure: false, credentials: Some(credentials) })
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -20,8 +20,9 @@ use super::{
     hub::EventHub,
     peer::Link,
     peer_identity::{FIRST_CLIENT, is_client},
+    policy::{CurrentPolicy, Policy},
     rejection::{ConnectionRejectReason, Rejection, RejectionLog},
-    tls::Tls,
+    traffic::TrafficTable,
     wire::{Purpose, SenderIdentity, Token},
 };
 use crate::net::host::Resolver;
@@ -58,7 +59,8 @@ fn client_name(met: &PeerInfo) -> &str {
 /// State shared by all link components.
 pub(crate) struct LinkContext {
     pub(crate) config: LinkConfig,
-    pub(crate) tls: Option<Tls>,
+    pub(crate) policy: Arc<CurrentPolicy>,
+    pub(crate) traffic: TrafficTable,
     pub(crate) resolver: Resolver,
     /// A random id generated at process start, which distinguishes a restarted node from one that
     /// redials.
@@ -73,11 +75,12 @@ pub(crate) struct LinkContext {
 }
 
 impl LinkContext {
-    pub(crate) fn new(config: LinkConfig, tls: Option<Tls>, resolver: Resolver) -> Arc<Self> {
+    pub(crate) fn new(config: LinkConfig, policy: Policy, resolver: Resolver) -> Arc<Self> {
         let boot = config.env.entropy.next_u64();
         Arc::new(Self {
             config,
-            tls,
+            policy: CurrentPolicy::new(policy),
+            traffic: TrafficTable::default(),
             resolver,
             boot,
             book: RejectionLog::default(),
@@ -118,7 +121,7 @@ impl LinkContext {
 
     /// Returns whether this address may be dialed.
     pub(crate) fn may_dial(&self, ip: IpAddr) -> bool {
-        self.tls.is_some() || ip.is_loopback()
+        self.policy.get().tls.is_some() || ip.is_loopback()
     }
 
     /// Starts a link for an outgoing session whose peer has been identified. Also returns the lost
@@ -138,6 +141,8 @@ impl LinkContext {
     }
 
     fn begin(&self, met: &PeerInfo, dialled: bool) -> Result<Arc<Link>, Rejection> {
+        let policy = self.policy.get();
+        policy.deny.check(met.peer, met.credentials.as_ref().map_or(&[], |it| &it.theirs))?;
         let mut table = self.table();
         if table.closed {
             return Err(Rejection::new(
@@ -155,13 +160,14 @@ impl LinkContext {
                 ));
             }
         }
-        if is_client(met.peer) && old.is_none() && table.clients() >= self.config.max_clients {
+        if is_client(met.peer) && old.is_none() && table.clients() >= policy.max_clients {
             let detail =
                 format!("{} are connected, so {} is rejected", table.clients(), client_name(met));
             return Err(Rejection::new(ConnectionRejectReason::Clients, detail));
         }
         let number = self.next_number.fetch_add(1, SeqCst);
-        let link = Link::new(met, number, dialled, &self.config, self.hub.receivers.clone());
+        let (receivers, traffic) = (self.hub.receivers.clone(), self.traffic.of(met.peer));
+        let link = Link::new(met, number, dialled, &self.config, receivers, traffic);
         table.links.insert(met.peer, link.clone());
         table.by_token.insert(link.token, link.clone());
         drop(table);
@@ -355,6 +361,7 @@ mod tests {
             cookie: String::new(),
             lost,
             name: None,
+            credentials: None,
         }
     }
 
@@ -364,7 +371,7 @@ mod tests {
     }
 
     fn link(peer: u32) -> Arc<Link> {
-        Link::new(&met(peer, 7, vec![]), 1, false, &config(), Arc::default())
+        Link::new(&met(peer, 7, vec![]), 1, false, &config(), Arc::default(), Arc::default())
     }
 
     #[test]
@@ -461,7 +468,7 @@ mod tests {
         let (sender, mut events) = mpsc::unbounded_channel();
         let receivers = Arc::new(Receivers::default());
         receivers.set(Channel::Journal, Arc::new(Forward(sender)));
-        let link = Link::new(&met(2, 7, vec![]), 1, false, &config(), receivers);
+        let link = Link::new(&met(2, 7, vec![]), 1, false, &config(), receivers, Arc::default());
         *link.phase() = Phase::Up;
         // An unknown kind, a frame for an unknown channel, and a frame for the journal.
         let records =

@@ -159,7 +159,7 @@ async fn session(
         Ok((link, lost))
     };
     let handshake = async {
-        let secured = secure(stream, core.tls.as_ref(), core.config.silence_ms, true).await?;
+        let secured = secure(stream, core.policy.get().tls, core.config.silence_ms, true).await?;
         let entropy = &*core.config.env.entropy;
         dial(secured, &core.speaker(), Purpose::Session, entropy, &decide).await
     };
@@ -186,7 +186,7 @@ async fn join(
     let stream = TcpStream::connect(address)
         .await
         .map_err(|error| Rejection::new(ConnectionRejectReason::Closed, error))?;
-    let secured = secure(stream, core.tls.as_ref(), core.config.silence_ms, true).await?;
+    let secured = secure(stream, core.policy.get().tls, core.config.silence_ms, true).await?;
     let purpose = match class {
         Priority::Bulk => Purpose::Bulk(link.token),
         Priority::Data | Priority::Control => Purpose::Data(link.token),
@@ -274,7 +274,7 @@ mod tests {
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut config = LinkConfig::new(Member::new(node, 1), "shop", listen, Security::Insecure);
         (config.heartbeat_ms, config.silence_ms) = (20_000, 60_000);
-        (Links::start_inner(config, resolver).await.unwrap(), sender)
+        (Links::start_inner(config, Default::default(), resolver).await.unwrap(), sender)
     }
 
     async fn expect(events: &mut MembershipEvents, wanted: Membership) {

@@ -16,6 +16,7 @@ use super::{
     lane,
     peer::{Forming, Link},
     phi::THRESHOLD,
+    review,
 };
 
 /// Attaches a lane's connection to its link.
@@ -50,6 +51,7 @@ pub(crate) fn announce_if_complete(core: &LinkContext, link: &Arc<Link>) {
         }
     }
     watch_for_silence(&core.config, link);
+    review::start(core.policy.clone(), link);
     // The link may have ended before these tasks were registered with it.
     if !link.is_up() {
         link.tear_down();

@@ -48,7 +48,12 @@ pub(crate) fn handshake(data: &[u8]) {
         _ => None,
     };
     let wire = Box::new(join(Cursor::new(input.to_vec()), sink()));
-    let secured = Secured { wire, insecure: certified.is_none(), certified: certified.clone() };
+    let secured = Secured {
+        wire,
+        insecure: certified.is_none(),
+        certified: certified.clone(),
+        credentials: None,
+    };
     let met = if how & 1 == 0 {
         accept(secured, &me, &ConstantEntropy, &|_: &PeerInfo| Ok(())).now_or_never()
     } else {
@@ -67,7 +72,9 @@ pub(crate) fn handshake(data: &[u8]) {
 
 /// Fuzzes certificate parsing.
 pub(crate) fn certificate(data: &[u8]) {
-    let _ = Certified::of(Some(&[CertificateDer::from(data)]));
+    let der = CertificateDer::from(data);
+    let _ = Certified::of(Some(std::slice::from_ref(&der)));
+    assert!(super::fingerprint::equivalents(&der).count() >= 1);
 }
 
 /// A receiver that counts the bytes that it gets.
@@ -96,6 +103,7 @@ pub(crate) fn records(data: &[u8]) {
     let link = link(receivers);
     *link.phase() = Phase::Up;
     link.control_frame(records.to_vec().into());
+    let _ = link.take_renewal().and_then(|record| super::renewal::Renewal::decode(&record));
     let taken = *taken.0.lock().unwrap_or_else(PoisonError::into_inner);
     assert!(taken <= records.len(), "received {taken} bytes from an input of {}", records.len());
 }
@@ -131,6 +139,7 @@ fn link(receivers: Arc<Receivers>) -> Arc<Link> {
         cookie: String::new(),
         lost: Vec::new(),
         name: None,
+        credentials: None,
     };
-    Link::new(&met, 1, false, &config, receivers)
+    Link::new(&met, 1, false, &config, receivers, Arc::default())
 }

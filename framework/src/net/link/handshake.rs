@@ -11,6 +11,7 @@ use super::{
     connection::{Secured, Wire},
     peer_identity::{Certified, is_client},
     rejection::{ConnectionRejectReason, MYSELF, Rejection},
+    renewal::Credentials,
     wire::{
         Confirm, Hello, Nonce, Purpose, Response, SenderIdentity, Token, Welcome, read_message,
         send_message, send_rejection,
@@ -34,6 +35,8 @@ pub(crate) struct PeerInfo {
     pub(crate) lost: Vec<Token>,
     /// The identity in the peer's certificate.
     pub(crate) name: Option<String>,
+    /// `None` if links are insecure.
+    pub(crate) credentials: Option<Credentials>,
 }
 
 /// A callback that decides whether to accept a connection once the peer is authenticated.
@@ -114,6 +117,7 @@ async fn accept_on<T>(
     let mut met = peer_info(&hello, &hello.speaker, version, mine);
     met.lost = confirm.lost;
     met.name = secured.certified.as_ref().map(Certified::uri);
+    met.credentials = secured.credentials.take();
     let decided = decide(&met)?;
     send_message(wire, &Welcome { echo: hello.nonce }).await?;
     Ok((met, decided))
@@ -139,7 +143,8 @@ async fn dial_on<T>(
             format!("by {}", response.speaker.member),
         ));
     }
-    let met = peer_info(hello, &response.speaker, version, response.nonce);
+    let mut met = peer_info(hello, &response.speaker, version, response.nonce);
+    met.credentials = secured.credentials.take();
     let (decided, lost) = decide(&met)?;
     send_message(wire, &Confirm { echo: response.nonce, lost }).await?;
     let (welcome, _): (Welcome, _) = read_message(wire).await?;
@@ -172,6 +177,7 @@ fn peer_info(
         cookie,
         lost: Vec::new(),
         name: None,
+        credentials: None,
     }
 }
 
@@ -287,7 +293,7 @@ mod tests {
         let mut input = Vec::new();
         send_message(&mut input, &hello).await.ok().unwrap();
         let wire = Box::new(join(Cursor::new(input), sink()));
-        let secured = Secured { wire, certified: None, insecure: true };
+        let secured = Secured { wire, certified: None, insecure: true, credentials: None };
         let (me, entropy) = (speaker(Member::new(1, 1)), Env::production().entropy);
         let met = accept(secured, &me, &*entropy, &|_: &PeerInfo| Ok(())).await;
         assert_eq!(
@@ -313,7 +319,7 @@ mod tests {
             [&b"DURALINK"[..], &[kind, 1, 0, highest, 0, body.len() as u8, 0], &body].concat()
         });
         let wire = Box::new(join(Cursor::new(input.concat()), sink()));
-        Secured { wire, certified: None, insecure: true }
+        Secured { wire, certified: None, insecure: true, credentials: None }
     }
 
     #[tokio::test]

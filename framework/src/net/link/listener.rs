@@ -99,7 +99,7 @@ async fn authenticate(
     core: &Arc<LinkContext>,
     stream: TcpStream,
 ) -> Result<Authenticated, Rejection> {
-    let secured = secure(stream, core.tls.as_ref(), core.config.silence_ms, false).await?;
+    let secured = secure(stream, core.policy.get().tls, core.config.silence_ms, false).await?;
     let guard = SetupGuard::new(core);
     let (wire, met, link) =
         accept(secured, &core.speaker(), &*core.config.env.entropy, &|met| match met.purpose {

@@ -6,12 +6,16 @@
 //! |---|---|
 //! | `rejection` | reasons for rejecting a connection, with counters and logging |
 //! | `peer_identity` | the identity in a certificate: a node or a client |
+//! | `fingerprint`, `validity` | a certificate's fingerprint and its validity period |
 //! | `tls` | mutual TLS 1.3 |
+//! | `policy` | the settings that can change: certificates, denied peers and the limit on clients |
+//! | `renewal` | the proof that a connected peer holds a new certificate |
 //! | `config` | link configuration |
 //! | [`dev`] | certificates for development |
 //! | `wire`, `control_frame` | wire formats: handshake messages and the records that follow |
 //! | `connection` | TLS or plain connections, and closing one that other tasks use |
 //! | `handshake` | peer authentication and replay protection |
+//! | `traffic` | counters of the bytes exchanged with each peer |
 //! | `credit` | credit-based flow control |
 //! | `phi`, `heartbeat` | the phi accrual failure detector, and heartbeat monitoring |
 //! | `receivers` | the receiver registered for each channel |
@@ -22,9 +26,11 @@
 //! | `gateway` | the only actor that peers can send to |
 //! | `stream` | the session's connection, adapted for ractor_cluster |
 //! | `lane` | a dedicated connection for Data or Bulk frames |
+//! | `review` | renewing certificates on a link, and closing it if its peer is no longer trusted |
 //! | `forming` | link establishment, from first connection to announcement; heartbeats |
 //! | `supervisor` | the supervisor of a link's session |
 //! | `listener`, `dialer` | accepting and dialing connections |
+//! | `reload` | loading certificates, and changing the policy |
 //!
 //! A link is one session with one peer, over three connections that the same side dials:
 //!
@@ -88,6 +94,7 @@ mod credit;
 pub mod dev;
 mod dialer;
 mod early;
+mod fingerprint;
 mod forming;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
@@ -100,11 +107,17 @@ mod listener;
 mod peer;
 mod peer_identity;
 mod phi;
+mod policy;
 mod receivers;
 mod rejection;
+mod reload;
+mod renewal;
+mod review;
 mod stream;
 mod supervisor;
 mod tls;
+mod traffic;
+mod validity;
 mod wire;
 
 pub use config::{LinkConfig, LinkError, Security};
@@ -113,15 +126,23 @@ pub use peer_identity::FIRST_CLIENT;
 pub(crate) use peer_identity::{
     Certified, JOINING_INCARNATION, Principal, is_client, random_client_id,
 };
+pub(crate) use policy::DenyList;
 pub use rejection::{ConnectionRejectReason, RejectionCounts};
 pub use tls::{TlsError, TlsFiles};
+pub use traffic::{LinkTraffic, TrafficPeer};
+pub(crate) use validity::expiry_problems;
+pub use validity::{Certificates, Validity};
 
 // Former names.
 #[doc(hidden)]
 #[allow(deprecated, reason = "re-exports the aliases")]
 pub use rejection::{Refusal, Refusals};
 
-use self::{core::LinkContext, gateway::Gateway};
+use self::{
+    core::LinkContext,
+    gateway::Gateway,
+    policy::{GRACE, Policy},
+};
 use super::host::{Resolver, system_resolver};
 
 /// A node's links to other nodes: the [`Transport`] of a real cluster.
@@ -149,25 +170,35 @@ impl Links {
     ///
     /// Nothing is left running after an error.
     pub async fn start(config: LinkConfig) -> Result<Arc<Self>, LinkError> {
-        Self::start_boxed(config).await
+        Self::start_denying(config, DenyList::default()).await
     }
 
+    /// Starts links that reject the given peers from the first connection on.
     #[inline(never)]
-    fn start_boxed(config: LinkConfig) -> Boxed<'static, Result<Arc<Self>, LinkError>> {
-        Boxed::new(Self::start_inner(config, system_resolver()))
+    pub(crate) fn start_denying(
+        config: LinkConfig,
+        deny: DenyList,
+    ) -> Boxed<'static, Result<Arc<Self>, LinkError>> {
+        Boxed::new(Self::start_inner(config, deny, system_resolver()))
     }
 
-    async fn start_inner(config: LinkConfig, resolver: Resolver) -> Result<Arc<Self>, LinkError> {
+    async fn start_inner(
+        config: LinkConfig,
+        deny: DenyList,
+        resolver: Resolver,
+    ) -> Result<Arc<Self>, LinkError> {
         config.check()?;
         let tls = match &config.security {
             Security::Insecure => None,
-            Security::Tls(files) => Some(load(&config, files.clone()).await?),
+            Security::Tls(files) => Some(reload::load(&config, files.clone(), None).await?),
         };
         let listener = match is_client(config.me) {
             true => None,
             false => Some(listen_at(config.listen).await?),
         };
-        let core = LinkContext::new(config, tls, resolver);
+        let (secure, max_clients) = (tls.is_some(), config.max_clients);
+        let policy = Policy { tls, deny: Arc::new(deny), max_clients, grace: GRACE };
+        let core = LinkContext::new(config, policy, resolver);
         let weak = Arc::downgrade(&core);
         let overseer =
             supervisor::spawn_root_supervisor(weak.clone()).await.map_err(actor_error)?;
@@ -184,7 +215,7 @@ impl Links {
             }
             None => (None, SocketAddr::from(([0, 0, 0, 0], 0))),
         };
-        let (me, secure) = (core.config.me, core.tls.is_some());
+        let me = core.config.me;
         tracing::info!(%me, %address, secure, "links are up");
         Ok(Arc::new(Self { core, address, accept_task }))
     }
@@ -226,7 +257,7 @@ impl Links {
     /// `None` for insecure links.
     #[must_use]
     pub fn valid_until(&self) -> Option<Timestamp> {
-        self.core.tls.as_ref()?.valid_until
+        self.core.policy.get().tls?.valid_until
     }
 
     /// Returns a stream of peers connecting, disconnecting and reconnecting. It starts with the
@@ -269,14 +300,6 @@ async fn listen_at(listen: SocketAddr) -> Result<(TcpListener, SocketAddr), Link
     let listener = TcpListener::bind(listen).await.map_err(listen_error)?;
     let address = listener.local_addr().map_err(listen_error)?;
     Ok((listener, address))
-}
-
-async fn load(config: &LinkConfig, files: TlsFiles) -> Result<tls::Tls, LinkError> {
-    let (cluster, me) = (config.cluster.clone(), config.me);
-    let clock = config.env.clock.clone();
-    let loaded = config.env.offload(move || tls::load(&files, (&cluster, me), clock)).await;
-    let stopped = || LinkError::Actor { reason: "the runtime is shutting down".to_owned() };
-    Ok(loaded.ok_or_else(stopped)??)
 }
 
 fn actor_error(error: ractor::SpawnErr) -> LinkError {

@@ -26,6 +26,8 @@ use super::{
     heartbeat::HeartbeatMonitor,
     peer_identity::is_client,
     receivers::Receivers,
+    renewal::{Credentials, MAX_RENEWAL_BYTES},
+    traffic::Counters,
     wire::{Head, Kind, RECORD_HEAD, Token},
 };
 use crate::support::task::until;
@@ -102,6 +104,13 @@ pub(crate) struct Link {
     tasks: Mutex<Vec<AbortHandle>>,
     supervisor: OnceLock<ActorCell>,
     reason: OnceLock<&'static str>,
+    /// The certificates of the session's TLS handshake.
+    pub(crate) credentials: Option<Credentials>,
+    /// The peer's latest renewal record, until it is reviewed.
+    renewal: Mutex<Option<Bytes>>,
+    /// The name in the peer's certificate, and what is wrong with that certificate.
+    problem: Mutex<Option<(String, String)>>,
+    traffic: Arc<Counters>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -115,6 +124,7 @@ impl Link {
         dialled: bool,
         config: &LinkConfig,
         receivers: Arc<Receivers>,
+        traffic: Arc<Counters>,
     ) -> Arc<Self> {
         Arc::new(Self {
             peer: met.peer,
@@ -145,6 +155,10 @@ impl Link {
             tasks: Mutex::default(),
             supervisor: OnceLock::new(),
             reason: OnceLock::new(),
+            credentials: met.credentials.clone(),
+            renewal: Mutex::default(),
+            problem: Mutex::default(),
+            traffic,
         })
     }
 
@@ -206,6 +220,14 @@ impl Link {
         self.reason.get().copied()
     }
 
+    pub(crate) fn problem(&self) -> Option<(String, String)> {
+        lock(&self.problem).clone()
+    }
+
+    pub(crate) fn set_problem(&self, problem: Option<(String, String)>) {
+        *lock(&self.problem) = problem;
+    }
+
     /// Frees the link's resources after its end has been announced.
     pub(crate) fn tear_down(&self) {
         self.gate.close();
@@ -254,13 +276,24 @@ impl Link {
         }
         match class {
             Priority::Control => self.record(Kind::Frame(class), channel as u8, &frame),
-            Priority::Data => self.data.push(channel as u8, frame),
-            Priority::Bulk => self.bulk.push(channel as u8, frame),
+            Priority::Data => self.enqueue(&self.data, channel, frame),
+            Priority::Bulk => self.enqueue(&self.bulk, channel, frame),
         }
         Ok(())
     }
 
+    fn enqueue(&self, lane: &LaneQueue, channel: Channel, frame: Bytes) {
+        self.traffic.sent(frame.len());
+        lock(&lane.frames).push_back((channel as u8, frame));
+        lane.more.notify_one();
+    }
+
+    pub(crate) fn send_renewal(&self, record: &[u8]) {
+        self.record(Kind::Renewal, 0, record);
+    }
+
     fn record(&self, kind: Kind, channel: u8, bytes: &[u8]) {
+        self.traffic.sent(bytes.len());
         let mut outbox = lock(&self.outbox);
         let head = Head { kind, channel, length: bytes.len() };
         outbox.records.extend_from_slice(&head.encode());
@@ -311,13 +344,6 @@ impl Link {
     }
 }
 
-impl LaneQueue {
-    fn push(&self, channel: u8, frame: Bytes) {
-        lock(&self.frames).push_back((channel, frame));
-        self.more.notify_one();
-    }
-}
-
 // Receiving.
 impl Link {
     /// Handles a control frame from the session.
@@ -358,12 +384,19 @@ impl Link {
 
     /// Handles one record. Returns false if it is invalid.
     fn take_record(&self, head: Head, bytes: Bytes) -> bool {
+        self.traffic.received(bytes.len());
         match head.kind {
             Kind::Beat => {
                 self.heartbeat.record_heartbeat();
                 true
             }
             Kind::Credit => self.take_credit(&bytes),
+            Kind::Renewal if bytes.len() > MAX_RENEWAL_BYTES => false,
+            // Verifying it here would delay the votes and heartbeats of all peers.
+            Kind::Renewal => {
+                *lock(&self.renewal) = Some(bytes);
+                true
+            }
             Kind::Unknown(_) => true,
             // Clients do not need Control frames, and theirs would delay those of members.
             Kind::Frame(Priority::Control) if is_client(self.peer) => false,
@@ -374,6 +407,10 @@ impl Link {
             // These classes have their own lanes.
             Kind::Frame(Priority::Data | Priority::Bulk) => false,
         }
+    }
+
+    pub(crate) fn take_renewal(&self) -> Option<Bytes> {
+        lock(&self.renewal).take()
     }
 
     fn take_credit(&self, bytes: &[u8]) -> bool {
@@ -391,6 +428,7 @@ impl Link {
         if *phase != Phase::Up {
             return false;
         }
+        self.traffic.received(frame.len());
         self.dispatch(class, channel, frame);
         true
     }

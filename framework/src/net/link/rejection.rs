@@ -21,7 +21,8 @@ pub enum ConnectionRejectReason {
     Closed,
     /// The peer did not use TLS, or TLS failed.
     Tls,
-    /// The peer has no certificate, or none that chains to the cluster's CA.
+    /// The peer has no certificate or none that chains to the cluster's CA, or it is listed in
+    /// `deny.nodes` or `deny.certificates`.
     Certificate,
     /// The peer did not follow the link protocol.
     Protocol,
@@ -98,6 +99,10 @@ pub type Refusals = RejectionCounts;
 /// The rejection detail for a connection from a process to itself.
 pub(crate) const MYSELF: &str = "it is this process";
 
+/// The start of the rejection detail for a denied peer. [`ConnectionRejectReason`] cannot gain a
+/// variant for this.
+const DENIED: &str = "deny.";
+
 /// A rejected or failed connection.
 #[derive(Debug)]
 pub(crate) struct Rejection {
@@ -116,6 +121,19 @@ impl Rejection {
         Self { reason, by_peer: true, detail: detail.to_string() }
     }
 
+    /// Rejects a denied peer. `detail` starts with the name of a key in the `deny` section.
+    pub(crate) fn denied(detail: impl fmt::Display) -> Self {
+        Self::new(ConnectionRejectReason::Certificate, format_args!("{DENIED}{detail}"))
+    }
+
+    /// Returns the reason in words.
+    fn summary(&self) -> &dyn fmt::Display {
+        match self.reason {
+            ConnectionRejectReason::Certificate if self.detail.starts_with(DENIED) => &"denied",
+            _ => &self.reason,
+        }
+    }
+
     /// Returns whether this process dialed itself.
     pub(crate) fn is_myself(&self) -> bool {
         self.reason == ConnectionRejectReason::Myself && self.detail == MYSELF
@@ -125,7 +143,7 @@ impl Rejection {
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let by = if self.by_peer { "rejected by the peer: " } else { "" };
-        write!(f, "{by}{}: {}", self.reason, self.detail)
+        write!(f, "{by}{}: {}", self.summary(), self.detail)
     }
 }
 
@@ -193,7 +211,9 @@ impl RejectionLog {
         };
         // Both are normal: peers dial each other at once, and a node's own address is among its
         // seeds.
-        if *reason == ConnectionRejectReason::Duplicate || rejection.is_myself() {
+        let is_normal = *reason == ConnectionRejectReason::Duplicate || rejection.is_myself();
+        let reason = rejection.summary();
+        if is_normal {
             tracing::debug!(%with, by_peer, %reason, detail, suppressed, "connection rejected");
         } else {
             tracing::warn!(%with, by_peer, %reason, detail, suppressed, "connection rejected");

@@ -291,6 +291,8 @@ pub(crate) enum Kind {
     Credit,
     /// A heartbeat.
     Beat,
+    /// The sender's new certificate. Only peers of version 2 or later understand it.
+    Renewal,
     /// A kind that a later release added. The record is skipped, and uses no credit.
     Unknown(u8),
 }
@@ -304,12 +306,13 @@ impl Kind {
             // Code 4 is retired. It denoted a fragment of a Data frame sent through the session.
             Self::Credit => 5,
             Self::Beat => 6,
+            Self::Renewal => 7,
             Self::Unknown(number) => number,
         }
     }
 
     fn of(number: u8) -> Option<Self> {
-        if number > Self::Beat.number() {
+        if number > Self::Renewal.number() {
             return Some(Self::Unknown(number));
         }
         [
@@ -318,6 +321,7 @@ impl Kind {
             Self::Frame(Priority::Bulk),
             Self::Credit,
             Self::Beat,
+            Self::Renewal,
         ]
         .into_iter()
         .find(|kind| kind.number() == number)
@@ -402,6 +406,7 @@ mod tests {
             (Kind::Frame(Priority::Bulk), 3),
             (Kind::Credit, 5),
             (Kind::Beat, 6),
+            (Kind::Renewal, 7),
         ] {
             assert_eq!(Head { kind, channel: 4, length: 300 }.encode(), [number, 4, 44, 1, 0, 0]);
         }
