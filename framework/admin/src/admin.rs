@@ -24,6 +24,7 @@ use crate::{
     access::Users,
     api::ErrorCode,
     context::{Context, Policy, Shared},
+    dashboard,
     error::{AdminError, ApiError},
     http::{Bounds, server::serve_with, tls::ServerTls},
     prometheus,
@@ -135,7 +136,9 @@ impl Admin {
         routes::register(&mut registry);
         let (router, document, queries) = registry.finish();
         let document = Document(serde_json::to_vec(&document).unwrap_or_default().into());
-        let (router, tls) = (router.layer(Extension(document)), tls.map(Arc::new));
+        let router =
+            router.layer(Extension(document)).route("/dashboard", dashboard::route(&context));
+        let tls = tls.map(Arc::new);
         let (_alive, dropped) = oneshot::channel();
         let dropped = dropped.shared();
         let inner = Arc::new(Inner { context, router, queries, tls, dropped, _alive });
@@ -144,7 +147,8 @@ impl Admin {
     }
 
     /// Returns the routes, to merge into or nest in the application's router. They check tokens
-    /// themselves. Client certificates work only with [`listen`](Self::listen).
+    /// themselves. Client certificates work only with [`listen`](Self::listen). The dashboard is
+    /// at `/dashboard`.
     pub fn router(&self) -> Router {
         self.0.router.clone().layer(Extension(self.clone()))
     }
@@ -182,7 +186,8 @@ impl Admin {
         };
         let not_allowed =
             reject(ErrorCode::MethodNotAllowed, "the route does not have this method");
-        let routes = router.clone().method_not_allowed_fallback(not_allowed);
+        let routes = router.clone().route("/", dashboard::route(context));
+        let routes = routes.method_not_allowed_fallback(not_allowed);
         let routes =
             routes.fallback(reject(ErrorCode::NotFound, "no such route; see /openapi.json"));
         let stop = dropped.clone().map(drop).boxed();

@@ -21,13 +21,14 @@
 //! has the types of their bodies.
 
 // Each module imports only those before it: api, error, http, audit, logging, disk, prometheus,
-// access, context, registry, routes, webhook, admin.
+// access, context, registry, routes, dashboard, webhook, admin.
 
 mod access;
 mod admin;
 pub mod api;
 pub mod audit;
 mod context;
+mod dashboard;
 mod disk;
 mod error;
 pub mod http;

@@ -3,6 +3,9 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod dashboard;
+mod schemathesis;
+
 use std::{net::SocketAddr, path::PathBuf, process::Stdio, time::Duration};
 
 use axum::http::{Method, Request, StatusCode};

@@ -1,0 +1,205 @@
+//! The dashboard in headless Chromium, driven through WebDriver.
+//!
+//! Set `DASHBOARD_SCREENSHOTS` to a directory to save a screenshot of each page.
+
+use std::{os::unix::fs::MetadataExt, process::Stdio};
+
+use axum::http::Method;
+use base64::{Engine, prelude::BASE64_STANDARD};
+use duractor::link::dev::free_addresses;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::process::{Child, Command};
+
+use super::{Cluster, TOKEN, eventually, request};
+
+const MARKUP: &str = "<img src=x onerror=window.injected=1>";
+
+/// A browser session. Dropping it kills the driver and the browser.
+struct Browser {
+    driver: Child,
+    session: String,
+    _profile: TempDir,
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let group = format!("-{}", self.driver.id().unwrap());
+        let _ = std::process::Command::new("kill").args(["-KILL", "--", &group]).status();
+    }
+}
+
+impl Browser {
+    async fn start() -> Self {
+        let (address, profile) = (free_addresses(1).unwrap()[0], tempfile::tempdir().unwrap());
+        let driver = Command::new("chromedriver")
+            .arg(format!("--port={}", address.port()))
+            .env("TMPDIR", profile.path())
+            .stdout(Stdio::null())
+            .process_group(0)
+            .spawn()
+            .expect("chromedriver must be on PATH");
+        let is_root = profile.path().metadata().unwrap().uid() == 0;
+        let flags = "--headless --disable-gpu --disable-quic --no-first-run --disable-sync \
+                     --disable-background-networking --disable-component-update --hide-scrollbars";
+        let mut args: Vec<_> = flags.split_whitespace().collect();
+        args.extend([
+            "--window-size=1360,960",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+        ]);
+        args.extend(is_root.then_some("--no-sandbox"));
+        let options = json!({ "goog:chromeOptions": { "args": args }, "goog:loggingPrefs": { "browser": "SEVERE" } });
+        let body = json!({ "capabilities": { "alwaysMatch": options } });
+        let mut browser =
+            Self { driver, session: format!("http://{address}/session"), _profile: profile };
+        let start = async || request(Method::POST, &browser.session, &body).await;
+        let (_, created) = eventually("the driver listens", start).await;
+        let id = created["value"]["sessionId"].as_str().unwrap_or_else(|| panic!("{created}"));
+        browser.session += &format!("/{id}");
+        browser
+    }
+
+    async fn command(&self, path: &str, body: Value) -> Value {
+        let method = if body.is_null() { Method::GET } else { Method::POST };
+        let (status, reply) =
+            request(method, &format!("{}/{path}", self.session), &body).await.unwrap();
+        assert_eq!(status, 200, "{path}: {reply}");
+        reply["value"].clone()
+    }
+
+    async fn evaluate(&self, expression: &str) -> Value {
+        self.command(
+            "execute/sync",
+            json!({ "script": format!("return {expression}"), "args": [] }),
+        )
+        .await
+    }
+
+    async fn until(&self, condition: &str) {
+        eventually(condition, async || (self.evaluate(condition).await == true).then_some(()))
+            .await;
+    }
+
+    async fn shows(&self, text: &str) {
+        self.until(&format!("document.body.innerText.includes({})", json!(text))).await;
+    }
+
+    /// Clicks an element, or types into it, once it exists.
+    async fn touch(&self, selector: &str, keys: Option<&str>) {
+        self.until(&format!("!!document.querySelector({})", json!(selector))).await;
+        let found =
+            self.command("element", json!({ "using": "css selector", "value": selector })).await;
+        let id = found.as_object().unwrap().values().next().unwrap().as_str().unwrap();
+        match keys {
+            Some(text) => {
+                self.command(&format!("element/{id}/value"), json!({ "text": text })).await
+            }
+            None => self.command(&format!("element/{id}/click"), json!({})).await,
+        };
+    }
+
+    async fn screenshot(&self, name: &str) {
+        if let Ok(dir) = std::env::var("DASHBOARD_SCREENSHOTS") {
+            let image = self.command("screenshot", Value::Null).await;
+            let image = BASE64_STANDARD.decode(image.as_str().unwrap()).unwrap();
+            std::fs::write(format!("{dir}/{name}.png"), image).unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs chromium and chromedriver; .ci/run installs them"]
+async fn operator_watches_inspects_and_drains() {
+    let users = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&users, "[[user]]\nname = 'reader'\nrole = 'viewer'\ntoken = 'viewer-token'")
+        .unwrap();
+    let variables = [("DURACTOR_ADMIN_USERS_FILE", users.path().to_str().unwrap())];
+    let (mut cluster, browser) = tokio::join!(Cluster::start(3, &variables), Browser::start());
+    let (service, admin) = (cluster.service[0], cluster.admin[0]);
+    let post = async |path: &str, body: Value| {
+        let (status, reply) =
+            request(Method::POST, &format!("http://{service}{path}"), &body).await.unwrap();
+        assert!(status.is_success(), "{reply}");
+        reply
+    };
+    let order = post("/orders", json!({ "customer": MARKUP })).await;
+    let key: String =
+        format!("{MARKUP}\u{202e}/..").bytes().map(|byte| format!("%{byte:02X}")).collect();
+    post(&format!("/accounts/{key}/deposit"), json!({ "cents": 7 })).await;
+
+    // The Enter key is U+E007.
+    browser.command("url", json!({ "url": format!("http://{admin}/") })).await;
+    browser.touch("[name=token]", Some("wrong\u{e007}")).await;
+    browser.shows("the bearer token is not valid").await;
+    browser.screenshot("sign-in").await;
+    browser.evaluate("document.querySelector('[name=token]').value = ''").await;
+    browser.touch("[name=token]", Some(&format!("{TOKEN}\u{e007}"))).await;
+    browser.shows("3 / 3").await;
+    let is_charted = "state.points.filter((it) => it.commands > 0 && it.p99 > 0).length > 1 \
+                      && document.querySelectorAll('path.line').length == 4";
+    eventually("the charts show the load", async || {
+        post("/accounts/load/deposit", json!({ "cents": 1 })).await;
+        (browser.evaluate(is_charted).await == true).then_some(())
+    })
+    .await;
+    browser.screenshot("overview").await;
+
+    let leads = "document.querySelectorAll('[data-node=\"2\"] .chip.leader').length";
+    browser.touch("nav [href='#shards']", None).await;
+    browser.until(&format!("{leads} > 0")).await;
+    browser.touch("[data-node='2'] button", None).await;
+    browser.touch("dialog input", Some(&format!("{MARKUP}\u{e007}"))).await;
+    browser.until(&format!("{leads} == 0 && !document.querySelector('dialog').open")).await;
+    browser.until("document.querySelector('[data-node=\"2\"] button').innerText == 'Resume'").await;
+    browser.until("document.querySelectorAll('.feed li').length > 0").await;
+    browser.screenshot("shards").await;
+    browser.touch("[data-node='2'] button", None).await;
+    browser.touch("dialog input", Some("done\u{e007}")).await;
+    browser.until(&format!("{leads} > 0")).await;
+
+    browser.touch("nav [href='#audit']", None).await;
+    browser.shows("POST /api/v1/cluster/nodes/2/resume").await;
+    browser.shows(MARKUP).await;
+    browser.screenshot("audit").await;
+
+    browser.evaluate("location.hash = '#entities?kind=account'").await;
+    browser.touch(".keys a[title^='<img']", None).await;
+    browser.shows(&format!("account/{MARKUP}\\u202e/..")).await;
+    browser.shows("\"cents\": 7").await;
+    let open_order = format!("location.hash = '#entities?kind=order&key=' + {}", order["id"]);
+    browser.evaluate(&open_order).await;
+    browser.shows(&format!("\"customer\": \"{MARKUP}\"")).await;
+    browser.screenshot("entities").await;
+    assert_eq!(
+        browser.evaluate("[window.injected, document.images.length]").await,
+        json!([null, 0])
+    );
+
+    let background = "getComputedStyle(document.body).backgroundColor";
+    let light = browser.evaluate(background).await;
+    browser.touch("nav footer button", None).await;
+    assert_ne!(browser.evaluate(background).await, light);
+    browser.touch("nav [href='#problems']", None).await;
+    cluster.processes[2].kill().await.unwrap();
+    browser.shows("node 3.1: unreachable").await;
+    browser.screenshot("problems").await;
+
+    // A viewer, with the token in the address, sees no payloads and can change nothing.
+    browser
+        .command("url", json!({ "url": format!("http://{admin}/dashboard#token=viewer-token") }))
+        .await;
+    browser.shows("reader").await;
+    assert_eq!(browser.evaluate("location.hash").await, "");
+    browser.touch("nav [href='#shards']", None).await;
+    browser.until("document.querySelectorAll('.node button:disabled').length == 3").await;
+    browser.until("state.status.shards.every((it) => it.leader != null && it.leader != 3)").await;
+    browser.screenshot("node-down").await;
+    browser.evaluate(&open_order).await;
+    browser.shows("needs the payloads permission").await;
+    assert_eq!(browser.evaluate("document.body.innerText.includes('customer')").await, false);
+
+    // Only the 401 responses above may have been logged.
+    let log = browser.command("se/log", json!({ "type": "browser" })).await;
+    let errors = log.as_array().unwrap().iter().filter(|entry| entry["source"] != "network");
+    assert_eq!(errors.collect::<Vec<_>>(), Vec::<&Value>::new());
+}

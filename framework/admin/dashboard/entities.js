@@ -1,0 +1,96 @@
+// The entity browser: keys, and one entity's state, events and pending work.
+
+/** Returns a request's result, or `{ error }`, so that one failure does not hide the rest. */
+const attempt = (request) => request.catch((error) => ({ error: error.message }));
+
+const releaseButton = ({ kind, key }) =>
+  action("Release", `Release ${kind}/${key}`,
+    "The entity tries to recover again. If the cause remains, it is quarantined again.",
+    async (reason) =>
+      (await post(`${entityPath(kind)}/release?${new URLSearchParams({ key })}`, { reason })).message);
+
+function keyList({ kinds, kind, keys }, parameters) {
+  const open = (target) => { location.hash = link("entities", target); };
+  const onsubmit = (event) => {
+    event.preventDefault();
+    open({ kind, key: event.target.elements.key.value });
+  };
+  const options = kinds.map((it) => h("option", { selected: it.kind === kind }, it.kind));
+  const page = parameters.after ? { kind, after: parameters.after } : { kind };
+  const links = (keys.keys ?? []).map((key) => h("a", {
+    href: link("entities", { ...page, key }), title: key, "aria-current": key === parameters.key && "true",
+  }, key));
+  const paging = [
+    parameters.after && h("a", { href: link("entities", { kind }) }, "First"),
+    keys.next != null && h("a", { href: link("entities", { kind, after: keys.next }) }, "Next"),
+  ];
+  return card("Keys", paging,
+    h("form.body", { onsubmit },
+      h("select", { "aria-label": "Kind", onchange: (e) => open({ kind: kinds[e.target.selectedIndex].kind }) }, options),
+      h("input", { name: "key", required: true, placeholder: "Go to key", "aria-label": "Key", autocomplete: "off" }),
+      keys.error && notice("bad", keys.error)),
+    links.length ? h("div.keys", null, links) : empty("No entities."));
+}
+
+function timeline({ events = [], previous, error }, parameters) {
+  const item = (event) => h(`li.${event.system ? "" : "accent"}`, null,
+    h("div.row", null, h("b", null, event.name), h("span.muted", null, `#${event.seq} · v${event.version}`),
+      event.request_id && h("code.muted", { title: "Request id" }, event.request_id),
+      h("span.end", null, time(event.at_ms))),
+    event.payload !== undefined && json(event.payload),
+    Object.entries(event.metadata ?? {}).map(([name, value]) => h("code.muted", null, `${name}: ${value}`)),
+    event.error && !event.system && notice("warn", event.error));
+  const { before, ...newest } = parameters;
+  const paging = [
+    before && h("a", { href: link("entities", newest) }, "Newest"),
+    previous != null && h("a", { href: link("entities", { ...newest, before: previous }) }, "Older"),
+  ];
+  return card("Events", paging, error ? h("div.body", null, notice("bad", error))
+    : events.length ? h("div.body", null, h("ol.timeline", null, events.toReversed().map(item)))
+    : empty("No events are stored."));
+}
+
+function entityDetail({ entity, current, events }, parameters) {
+  if (!entity) return h("div.card", null, h("header"), empty("Choose a key to see its state and events."));
+  if (!entity.kind) return notice("bad", entity.error);
+  const facts = [`shard ${entity.shard}`, `node ${entity.owner}`, `revision ${entity.revision}`];
+  const work = [
+    ...entity.deliveries.map((it) => [pill("", "delivery"), it.command, entityLink(it.to), time(it.since_ms)]),
+    ...entity.abandoned.map((it) => [pill("bad", "abandoned"), it.command, entityLink(it.to), time(it.since_ms)]),
+    ...entity.reminders.map((it) => [pill("", "reminder"), it.command, it.name, time(it.due_ms)]),
+  ];
+  return h("div.stack", null,
+    card(h("code", null, `${entity.kind}/${entity.key}`),
+      [facts.map((fact) => pill("", fact)), entity.active && pill("good", "in memory"),
+        entity.quarantine && releaseButton(entity)],
+      h("div.body.stack", null,
+        entity.quarantine && notice("bad", `Quarantined: ${entity.quarantine.reason}`),
+        [entity.error, current?.error].filter(Boolean).map((error) => notice("warn", error)),
+        !current && h("p.muted", null, "Reading states and payloads needs the payloads permission."),
+        current?.state !== undefined && json(current.state))),
+    work.length > 0 && card("Pending work", null, table(["Type", "Command", "For", "Time"], work)),
+    timeline(events, parameters));
+}
+
+const entitiesPage = {
+  title: "Entities",
+  icon: "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9",
+  // Listing keys scans shards and reading a state loads the entity, so this page does not poll.
+  async load(parameters) {
+    const { kinds } = await get("/entities");
+    const busiest = kinds.toSorted((a, b) => b.active - a.active)[0];
+    const { kind = busiest?.kind, key, after, before } = parameters;
+    if (kind == null) return { kinds, keys: {} };
+    const [path, { payloads }, isChosen] = [entityPath(kind), state.user, key != null];
+    const page = { key, limit: 50, ...(before ? { before } : { newest: true }) };
+    const [keys, entity, current, events] = await Promise.all([
+      attempt(get(`/entities/${encodeURIComponent(kind)}`, { after })),
+      isChosen && attempt(get(path, { key })),
+      isChosen && payloads && attempt(get(`${path}/state`, { key })),
+      isChosen && attempt(get(`${path}/${payloads ? "events" : "timeline"}`, page)),
+    ]);
+    return { kinds, kind, keys, entity, current, events };
+  },
+  render: (data, parameters) =>
+    h("div.browser", null, keyList(data, parameters), entityDetail(data, parameters)),
+};

@@ -1,0 +1,76 @@
+// The overview: key figures, live charts, nodes and events.
+
+/** Draws the recent points. Each series is `[label, field, tone]`. */
+function chart(title, format, series) {
+  const [width, height, left, top, bottom] = [380, 170, 52, 8, 20];
+  const { points } = state;
+  const peak = Math.max(0, ...points.flatMap((point) => series.map(([, field]) => point[field] ?? 0)));
+  const unit = 10 ** Math.floor(Math.log10(peak || 1));
+  const max = [1, 2, 4, 6, 8, 10].map((step) => step * unit).find((it) => it >= peak);
+  const now = points.at(-1)?.at ?? 0;
+  // The window grows with the data, so that a new page does not show an almost empty chart.
+  const span = [30_000, 60_000].find((it) => now - (points[0]?.at ?? 0) <= it) ?? HISTORY_MS;
+  const x = (at) => (width - 6 - ((now - at) / span) * (width - 6 - left)).toFixed(1);
+  const y = (value) => top + (1 - value / max) * (height - top - bottom);
+  const grid = [0, max / 2, max].map((value) => [
+    h("line", { x1: left, x2: width - 6, y1: y(value), y2: y(value) }),
+    h("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, format(value)),
+  ]);
+  const lines = series.map(([, field, tone]) => {
+    const known = points.filter((point) => point[field] != null);
+    if (known.length < 2) return null;
+    const d = `M${known.map((point) => `${x(point.at)},${y(point[field]).toFixed(1)}`).join("L")}`;
+    const area = `${d}V${y(0)}H${x(known[0].at)}Z`;
+    return [h(`path.area.${tone}`, { d: area }), h(`path.line.${tone}`, { d })];
+  });
+  const keys = series.map(([label, field, tone]) =>
+    h(`span.key.${tone}`, null, `${label} ${format(points.at(-1)?.[field])}`));
+  return card(title, keys,
+    h("svg.chart", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": title }, grid, lines,
+      h("text", { x: left, y: height - 3 }, `${span / 1000} s ago`),
+      h("text", { x: width - 6, y: height - 3, "text-anchor": "end" }, "now")));
+}
+
+function eventFeed() {
+  const items = state.events.map((event) =>
+    h("li", null, time(event.at_ms), h("span", null, event.message)));
+  return card("Events", null, items.length
+    ? h("ul.feed", null, items)
+    : empty("Leader changes, failures and quarantines appear here as they happen."));
+}
+
+const overviewPage = {
+  title: "Overview",
+  icon: "M3 12h4l3-8 4 16 3-8h4",
+  render() {
+    const { nodes, shards, failures_survived: spare, replication } = state.status;
+    const [last, stats] = [state.points.at(-1), [...state.stats.values()]];
+    const tile = (value, label, tone = "") =>
+      h("div.card.tile", null, h("span", null, label), h(`b.${tone}`, null, value));
+    const share = (items, label, isGood) => {
+      const good = items.filter(isGood).length;
+      return tile(`${good} / ${items.length}`, label, good < items.length ? "bad" : "");
+    };
+    const rows = nodes.map((node) => [
+      [h("b", null, node.node), " ", h("span.muted", null, node.address)], nodeState(node),
+      node.leads, count(last?.byNode.get(node.node)),
+      bytes(state.stats.get(node.node)?.disk_used_bytes), node.version || "–",
+    ]);
+    return [
+      h("div.tiles", null,
+        share(nodes, "Nodes up", (node) => node.up),
+        share(shards, "Shards with a leader", (shard) => shard.leader != null),
+        tile(spare, "Node failures survived", spare === 0 && replication > 1 ? "warn" : ""),
+        tile(count(last && Math.round(last.commands)), "Commands per second"),
+        tile(count(sum(stats, (it) => it.entities_active)), "Entities in memory")),
+      h("div.charts", null,
+        chart("Throughput", count, [["commands/s", "commands", "accent"]]),
+        chart("Latency", duration, [["p50", "p50", "accent"], ["p99", "p99", "second"]]),
+        chart("Errors", count, [["failed/s", "errors", "bad"]])),
+      h("div.split", null,
+        card("Nodes", h("a", { href: "#shards" }, "Shard map"),
+          table(["Node", "State", "Leads", "Commands/s", "Disk", "Version"], rows)),
+        eventFeed()),
+    ];
+  },
+};

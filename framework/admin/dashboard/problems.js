@@ -1,0 +1,42 @@
+// Problems, quarantined entities and abandoned deliveries.
+
+const retryButton = ({ from: { kind, key }, number, needs_force: risk }) =>
+  action("Retry", `Retry delivery ${number}`, risk ?? "The command is delivered again.", async (reason) => {
+    const path = `${entityPath(kind)}/deliveries/retry?${new URLSearchParams({ key })}`;
+    return (await post(path, { reason, number, force: risk != null })).message;
+  });
+
+const problemsPage = {
+  title: "Problems",
+  icon: "M12 4l9 16H3zM12 10v4M12 17v.1",
+  everyMs: 3000,
+  async load({ after, scan }, previous) {
+    // Finding abandoned deliveries is a scan, so it runs only on request and is not repeated.
+    const abandoned = scan == null ? null
+      : previous.abandoned ?? await attempt(get("/deliveries/abandoned", { after: scan || null }));
+    return { quarantine: await attempt(get("/quarantine", { after })), abandoned };
+  },
+  render({ quarantine, abandoned }) {
+    const problems = state.status.problems.map((it) => [h("b", null, it.node), it.message]);
+    const entities = (quarantine.entities ?? []).map((it) =>
+      [entityLink(it), it.node, time(it.since_ms), it.reason, releaseButton(it)]);
+    const deliveries = (abandoned?.deliveries ?? []).map((it) =>
+      [entityLink(it.from), entityLink(it.to), it.command, it.reason, retryButton(it)]);
+    const more = (parameters, label) => h("a", { href: link("problems", parameters) }, label);
+    const failures = (result) => [result?.error && notice("bad", result.error), missing(result?.unreachable)];
+    const isScanning = !abandoned || abandoned.next != null;
+    return [
+      card("Reported by the nodes", null, table(["Node", "Problem"], problems, "No node reports a problem.")),
+      failures(quarantine),
+      card("Quarantined entities",
+        [quarantine.total > 0 && pill("bad", count(quarantine.total)),
+          quarantine.next != null && more({ after: quarantine.next }, "Next")],
+        table(["Entity", "Node", "Since", "Reason", ""], entities, "None found.")),
+      failures(abandoned),
+      card("Abandoned deliveries",
+        isScanning && more({ scan: abandoned?.next ?? "" }, abandoned ? "Continue the scan" : "Scan"),
+        table(["From", "To", "Command", "Reason", ""], deliveries,
+          abandoned ? `None found${isScanning ? " so far" : ""}.` : "Scan the entities to find them.")),
+    ];
+  },
+};
