@@ -132,7 +132,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Box<dyn Error>> {
                 loader = loader.set("admin.listen", admin);
             }
             let mut config = loader.load()?;
-            let mode = match (file.is_some(), bootstrap) {
+            let mode = match (config.is_clustered(), bootstrap) {
                 (true, true) => Mode::Bootstrap,
                 (true, false) => Mode::Member,
                 (false, true) => {

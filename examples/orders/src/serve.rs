@@ -22,7 +22,7 @@ use axum::{
 use clap::Args;
 use duractor::{
     Env, Node, NodeBuilder, SessionOptions, ShardId,
-    cluster::Cluster,
+    cluster::{Cluster, ClusterError},
     config::{Config, Loader},
 };
 use duractor_admin::Admin;
@@ -274,7 +274,7 @@ async fn run(
 ) -> Result<(), Box<dyn Error>> {
     let (mut more, mut reject_period) = (Router::new(), Duration::ZERO);
     if let Some(cluster) = node.cluster() {
-        match unless_stopped(&stop, cluster.wait_ready(READY_TIMEOUT)).await {
+        match unless_stopped(&stop, wait_ready(node, cluster)).await {
             None => return Ok(()),
             Some(Ok(())) => {}
             // It may become ready later. Until then, requests get errors that give the reason.
@@ -317,6 +317,21 @@ async fn run(
                                         still in flight"),
     }
     Ok(())
+}
+
+/// Waits until all of the node's shards have a leader, or until the node is ready without them.
+async fn wait_ready(node: &Node, cluster: &Cluster) -> Result<(), ClusterError> {
+    let without_some_shards = async {
+        while node.readiness().is_err() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        ready = cluster.wait_ready(READY_TIMEOUT) => ready,
+        ready = without_some_shards => ready,
+    }
 }
 
 /// During shutdown, rejects new requests without effect so that clients use other nodes. Requests
