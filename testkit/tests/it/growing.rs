@@ -5,10 +5,16 @@
 use std::time::Duration;
 
 use duractor::{
-    cluster::{ClusterError, RejectReason},
+    NodeError,
+    cluster::{ClusterError, RejectReason, event::STATE_KIND},
+    config::Loader,
     prelude::*,
 };
-use duractor_testkit::sim::{Sim, World};
+use duractor_journal::LogJournal;
+use duractor_testkit::{
+    SimEnv, run_sim,
+    sim::{Sim, World},
+};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -99,8 +105,78 @@ fn replication_factor_goes_down_and_up_without_losing_data() {
         for factor in [0, 10] {
             assert_eq!(rejected(factor).await, RejectReason::InvalidReplication { factor });
         }
+        let schemas = world.node(2).unwrap().stored_schemas().await.unwrap();
+        schemas.event_shape(STATE_KIND, "replication-changed", 1).unwrap();
         let history = cluster.history(1, 1_000).await.unwrap();
         assert_eq!(history.last().unwrap().what, "the replication factor was set to 5");
     });
     outcome.passed();
+}
+
+async fn start(sim: &SimEnv, bootstrap: Option<bool>) -> Result<Node, NodeError> {
+    let loader = Loader::new().set("node.data_dir", "/data").set("log.segment_bytes", "16384");
+    let config = loader.load().unwrap();
+    let builder = match bootstrap {
+        Some(bootstrap) => Node::clustered(config).bootstrap(bootstrap),
+        None => {
+            let mut log = config.log_config();
+            log.shards = 2;
+            Node::builder("/data").journal(LogJournal::open(log, sim.env()).await?)
+        }
+    };
+    builder.env(sim.env()).register(Counter).start().await
+}
+
+/// Increments a counter and takes a lock. Returns the count and the fencing token.
+async fn use_node(node: &Node) -> (u64, u64) {
+    let count = node.entity::<Counter>("one").unwrap().ask(Count).await.unwrap();
+    let guard = node.lock("fence").unwrap().acquire().await.unwrap();
+    let token = guard.token();
+    guard.release().await.unwrap();
+    (count, token)
+}
+
+#[test]
+fn conversion_of_a_standalone_directory_survives_a_crash_at_every_step() {
+    let convert = async |sim: SimEnv, step: u64| {
+        let node = start(&sim, None).await.unwrap();
+        let mut token = 0;
+        for _ in 0..7 {
+            token = use_node(&node).await.1;
+        }
+        node.shutdown().await;
+
+        sim.disk().crash_at(step);
+        if let Ok(node) = start(&sim, Some(true)).await {
+            node.kill().await;
+            node.cluster().unwrap().shutdown().await;
+        }
+        let has_crashed = sim.disk().is_down();
+        sim.disk().heal();
+        sim.crash();
+        let node = match start(&sim, Some(true)).await {
+            Err(NodeError::Cluster(ClusterError::AlreadyFormed { .. })) => {
+                start(&sim, Some(false)).await
+            }
+            started => started,
+        };
+        let node = node.unwrap();
+        assert_eq!(node.cluster().unwrap().state().shards, 2);
+        let (count, next_token) = use_node(&node).await;
+        assert!(count == 8 && next_token > token, "step {step}: {count}, {next_token}");
+        node.shutdown().await;
+
+        // Until a replica has moved, the directory can still be used without the cluster.
+        for (bootstrap, expected) in
+            [(None, 9), (Some(false), 10)].into_iter().filter(|_| !has_crashed)
+        {
+            let node = start(&sim, bootstrap).await.unwrap();
+            assert_eq!(use_node(&node).await.0, expected, "step {step}");
+            node.shutdown().await;
+        }
+        has_crashed
+    };
+    let crashes =
+        (1..1_000).take_while(|step| run_sim(*step, async |sim| convert(sim, *step).await));
+    assert!((10..999).contains(&crashes.count()));
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::store;
 use crate::{
-    cluster::model::event::{ClusterEvent, STATE_KIND},
+    cluster::model::event::{ClusterEvent, LaterEvent, STATE_KIND},
     codec::{
         Shape,
         catalog::{Catalog, Key, Role, Subject},
@@ -49,7 +49,7 @@ static BUILT_IN: LazyLock<Catalog> = LazyLock::new(|| {
     ];
     let streams = [
         (ANY_KIND, Reserved::layouts()),
-        (STATE_KIND, ClusterEvent::layouts()),
+        (STATE_KIND, ClusterEvent::layouts().into_iter().chain(LaterEvent::layouts()).collect()),
         (store::KIND, store::Recorded::layouts()),
     ];
     let kinds = kinds.iter().flat_map(|of| of(&EntitySettings::default()));

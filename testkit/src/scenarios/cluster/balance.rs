@@ -40,6 +40,10 @@ async fn moves(journal: &dyn Journal) -> Result<u64, String> {
     let (mut state, mut moves) = (ClusterState::default(), 0);
     for record in records.map_err(|error| error.to_string())?.iter().flatten() {
         let (event, at) = (&record.event, record.timestamp);
+        // Events of later levels have another type, and do not pause balancing.
+        if ClusterEvent::schemas().iter().all(|schema| schema.name != &*event.name) {
+            continue;
+        }
         let events = ClusterEvent::decode(&event.name, event.schema_version, &event.payload);
         for event in events.map_err(|error| format!("S: {error}"))? {
             if let ClusterEvent::LeaderPreferred { pinned: false, .. } = &event {
