@@ -113,8 +113,6 @@ fn unavailable_shard_makes_no_node_unready() {
 
             rest.iter().for_each(|node| world.kill(*node));
             rest.iter().for_each(|node| world.restart(*node));
-            // A node starts without its unavailable shards after a minute.
-            world.advance(TIMEOUT / 2).await;
             ready(&world, &rest).await;
         });
         outcome.passed();
