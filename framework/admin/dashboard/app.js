@@ -71,7 +71,7 @@ async function load(previous = {}) {
   if (page.load && state.user) {
     const loaded = await page.load(parameters, previous)
       .then((value) => ({ value }), (error) => ({ error: error.message }));
-    if (location.hash === hash) state.data = { page, at: Date.now(), ...loaded };
+    if (location.hash === hash) state.data = { page, hash, at: Date.now(), ...loaded };
   }
   render();
 }

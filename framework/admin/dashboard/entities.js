@@ -51,6 +51,8 @@ function timeline({ events = [], previous, error }, parameters) {
 }
 
 function entityDetail({ entity, current, events }, parameters) {
+  const isLoading = state.data.hash !== location.hash;
+  if (isLoading) return h("div.card", null, h("header"), empty("Loading…"));
   if (!entity) return h("div.card", null, h("header"), empty("Choose a key to see its state and events."));
   if (!entity.kind) return notice("bad", entity.error);
   const facts = [`shard ${entity.shard}`, `node ${entity.owner}`, `revision ${entity.revision}`];

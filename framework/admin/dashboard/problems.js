@@ -13,7 +13,7 @@ const problemsPage = {
   async load({ after, scan }, previous) {
     // Finding abandoned deliveries is a scan, so it runs only on request and is not repeated.
     const abandoned = scan == null ? null
-      : previous.abandoned ?? await attempt(get("/deliveries/abandoned", { after: scan || null }));
+      : (state.data.hash === location.hash && previous.abandoned) || await attempt(get("/deliveries/abandoned", { after: scan || null }));
     return { quarantine: await attempt(get("/quarantine", { after })), abandoned };
   },
   render({ quarantine, abandoned }) {

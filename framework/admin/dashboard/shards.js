@@ -42,7 +42,7 @@ const shardsPage = {
       h("div.body", null,
         h("div.chips", null, shards.map((shard) => chip(shard, node, moves))),
         h("div.row", null,
-          h("span.muted", null, `Leads ${node.leads} of ${plural(node.replicas, "replica")}`),
+          h("span.muted", null, `Leads ${node.leads} of its ${plural(node.replicas, "shard")}`),
           h("span.end", null, clusterId && drainButton(node)))));
     const legend = ["leader", "follower", "learner", "lagging", "moving"]
       .map((kind) => [h(`span.chip.${kind}`), h("span", null, kind)]);

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use aws_lc_rs::digest::{SHA256, digest};
 use axum::{
     extract::State,
-    http::{header, request::Parts},
+    http::{StatusCode, header, request::Parts},
     response::{Html, IntoResponse, Response},
     routing::{MethodRouter, get},
 };
@@ -59,6 +59,8 @@ async fn page(State(context): State<Shared>, request: Parts) -> Response {
     let page = (headers, Html(PAGE.as_str()));
     match context.policy().users.authenticate(&request) {
         Ok(_) => page.into_response(),
-        Err(error) => (error.into_response().into_parts().0, page).into_response(),
+        Err(_) => {
+            (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], page).into_response()
+        }
     }
 }

@@ -6,12 +6,15 @@ use std::{os::unix::fs::MetadataExt, process::Stdio};
 
 use axum::http::Method;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use duractor::link::dev::free_addresses;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::process::{Child, Command};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::{Child, Command},
+    time::timeout,
+};
 
-use super::{Cluster, TOKEN, eventually, request};
+use super::{Cluster, PATIENCE, TOKEN, eventually, request};
 
 const MARKUP: &str = "<img src=x onerror=window.injected=1>";
 
@@ -31,29 +34,35 @@ impl Drop for Browser {
 
 impl Browser {
     async fn start() -> Self {
-        let (address, profile) = (free_addresses(1).unwrap()[0], tempfile::tempdir().unwrap());
-        let driver = Command::new("chromedriver")
-            .arg(format!("--port={}", address.port()))
+        let profile = tempfile::tempdir().unwrap();
+        let mut driver = Command::new("chromedriver")
+            .arg("--port=0")
             .env("TMPDIR", profile.path())
-            .stdout(Stdio::null())
+            .stdout(Stdio::piped())
             .process_group(0)
             .spawn()
             .expect("chromedriver must be on PATH");
+        let mut lines = BufReader::new(driver.stdout.as_mut().unwrap()).lines();
+        let address = loop {
+            let line = timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap().unwrap();
+            if let Some((_, port)) = line.split_once("successfully on port ") {
+                break format!("127.0.0.1:{}", port.trim_end_matches('.'));
+            }
+        };
         let is_root = profile.path().metadata().unwrap().uid() == 0;
         let flags = "--headless --disable-gpu --disable-quic --no-first-run --disable-sync \
                      --disable-background-networking --disable-component-update --hide-scrollbars";
         let mut args: Vec<_> = flags.split_whitespace().collect();
         args.extend([
             "--window-size=1360,960",
-            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*",
         ]);
         args.extend(is_root.then_some("--no-sandbox"));
         let options = json!({ "goog:chromeOptions": { "args": args }, "goog:loggingPrefs": { "browser": "SEVERE" } });
         let body = json!({ "capabilities": { "alwaysMatch": options } });
         let mut browser =
             Self { driver, session: format!("http://{address}/session"), _profile: profile };
-        let start = async || request(Method::POST, &browser.session, &body).await;
-        let (_, created) = eventually("the driver listens", start).await;
+        let (_, created) = request(Method::POST, &browser.session, &body).await.unwrap();
         let id = created["value"]["sessionId"].as_str().unwrap_or_else(|| panic!("{created}"));
         browser.session += &format!("/{id}");
         browser
