@@ -87,6 +87,9 @@ impl Nodes {
         let program = self.old.as_deref().filter(|_| version == OLD);
         // Like any setting, `node.version` can be set in the environment.
         let mut variables = vec![("DURACTOR_NODE_VERSION", version)];
+        // The demo reads every order from every node's own log.
+        let replication = self.configs.len().to_string();
+        variables.push(("DURACTOR_CLUSTER_REPLICATION", &replication));
         variables.extend(self.variables.iter().map(|(name, value)| (*name, value.as_str())));
         Server::start(program, &arguments, &variables).await
     }
