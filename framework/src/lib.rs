@@ -134,6 +134,19 @@ macro_rules! planted {
         false
     };
 }
+/// Returns whether a defect is planted.
+#[cfg(feature = "planted")]
+macro_rules! defect {
+    ($bug:ident) => {
+        crate::support::planted::has(crate::support::planted::Defect::$bug)
+    };
+}
+#[cfg(not(feature = "planted"))]
+macro_rules! defect {
+    ($bug:ident) => {
+        false
+    };
+}
 
 pub mod cluster;
 pub mod codec;

@@ -19,6 +19,7 @@ use super::{
     controller::{
         context::{ClusterContext, TICK},
         execute::{MAX_HOPS, hand_over},
+        founding,
         handoff_hooks::HandoffHooks,
         manager::{Manager, ManagerMessage},
         readiness::Readiness,
@@ -45,7 +46,7 @@ use super::{
 use crate::{
     config::Config,
     net::link::{Certificates, LinkTraffic},
-    support::task::deadline,
+    support::task::{deadline, or_clean_up},
 };
 
 /// The polling interval while waiting for a condition.
@@ -70,7 +71,8 @@ impl Cluster {
     /// be that of a stopped standalone node, whose data and number of shards the cluster then keeps.
     ///
     /// Call this once in a cluster's lifetime, on one node. The other nodes call
-    /// [`start`](Self::start) and join.
+    /// [`start`](Self::start) and join. If `cluster.bootstrap_expect` is set, this is the same as
+    /// `start`.
     ///
     /// # Errors
     ///
@@ -81,6 +83,7 @@ impl Cluster {
     /// - [`ClusterError::WrongIdentity`] if it is a standalone node's and `node.number` is not 1.
     /// - [`JournalError::Locked`] if that standalone node is running.
     /// - [`ClusterError::ClusterExists`] if a seed node reports that the cluster already exists.
+    /// - [`ClusterError::FormingElsewhere`] if a node with a lower number is bootstrapping too.
     ///
     /// After any other error, call this again. If that returns `AlreadyFormed`, `start` resumes the
     /// interrupted bootstrap.
@@ -93,6 +96,10 @@ impl Cluster {
     ///
     /// Nodes can start in any order. Returns once the node is running, which can be before it is
     /// [ready](Self::wait_ready).
+    ///
+    /// With `cluster.bootstrap_expect = N`, an empty node waits without a time limit. It joins a
+    /// cluster if there is one; otherwise nodes 1 to N form one once all of them are running. Drop
+    /// the future to stop waiting.
     ///
     /// If the log is damaged or missing and other nodes have its contents, the node sets its data
     /// aside and rejoins.
@@ -162,10 +169,22 @@ impl Cluster {
         new: bool,
     ) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let run = async move {
+            let new = new && parts.config.bootstrap_expect == 0;
             let identity = if new { parts.form().await? } else { parts.identify().await? };
-            Self::run(parts, identity).await
+            let cluster = Self::run(parts, identity).await?;
+            let founded = cluster.or_shut_down(founding::wait(&cluster.shared)).await;
+            if founded.is_err() {
+                cluster.shutdown().await;
+            }
+            founded.map(|()| cluster)
         };
         run.boxed()
+    }
+
+    /// Awaits a step of startup, and shuts the node down if the returned future is dropped first.
+    pub(crate) async fn or_shut_down<T>(&self, step: impl Future<Output = T>) -> T {
+        let cluster = self.clone();
+        or_clean_up(step, async move { cluster.shutdown().await }).await
     }
 
     /// Forces a new cluster like [`force_new_cluster`](Self::force_new_cluster), using the given

@@ -20,9 +20,10 @@ use super::{
         groups::Groups,
         join::Joiner,
         peer_filter::PeerFilter,
+        wire::Intent,
     },
 };
-use crate::{config::Config, net::link::JOINING_INCARNATION};
+use crate::{config::Config, net::link::JOINING_INCARNATION, support::task::or_clean_up};
 
 /// The components from which a cluster node starts.
 #[derive(Clone)]
@@ -94,8 +95,8 @@ impl ClusterComponents {
         if kept_shards.is_none() {
             self.expect_empty().await?;
         }
-        let (mut joiner, _) = self.joiner(BTreeSet::new()).await?;
-        let no_cluster = joiner.expect_no_cluster(&*self.connect).await;
+        let (mut joiner, _) = self.joiner(Intent::Bootstrap, BTreeSet::new()).await?;
+        let no_cluster = self.or_disconnect(joiner.expect_no_cluster(&*self.connect)).await;
         drop(joiner);
         self.connect.disconnect().await;
         no_cluster?;
@@ -108,7 +109,7 @@ impl ClusterComponents {
     }
 
     /// Returns the identity of this node's data directory. If the directory is empty, joins the
-    /// cluster first.
+    /// cluster first, or starts forming it under `cluster.bootstrap_expect`.
     pub(super) async fn identify(&self) -> Result<Identity, ClusterError> {
         self.config.check()?;
         self.blocking(set_aside::finish).await?;
@@ -122,31 +123,52 @@ impl ClusterComponents {
             errors.is_empty() && found.iter().all(|one| addresses.contains(&one.as_str()))
         };
         let mut finder = Finder::new(&self.discovery);
-        if is_alone(finder.find().await) && is_alone(finder.finish().await) {
+        let expect = self.config.bootstrap_expect;
+        if expect == 0 && is_alone(finder.find().await) && is_alone(finder.finish().await) {
             return Err(ClusterError::NotFormed { dir: self.config.node.data_dir.clone() });
         }
-        let identity = self.join(BTreeSet::new()).await?;
+        let token = if expect > 0 { self.env.entropy.next_u64() } else { 0 };
+        let identity = self.join(Intent::Empty { expect, token }, BTreeSet::new()).await?;
         self.write_identity(&identity).await?;
         Ok(identity)
     }
 
-    /// Asks the cluster to admit this node with an empty disk.
-    async fn join(&self, extra: BTreeSet<String>) -> Result<Identity, ClusterError> {
-        let (mut joiner, address) = self.joiner(extra).await?;
-        let joined = joiner.join(&*self.connect).await;
+    /// Obtains an identity for an empty disk.
+    async fn join(
+        &self,
+        intent: Intent,
+        extra: BTreeSet<String>,
+    ) -> Result<Identity, ClusterError> {
+        let (mut joiner, address) = self.joiner(intent, extra).await?;
+        let joined = self.or_disconnect(joiner.join(&*self.connect)).await;
         drop(joiner);
         self.connect.disconnect().await;
         let identity = joined?;
-        tracing::info!(member = %identity.member(), address, "the cluster admitted this node");
+        if identity.stage == Stage::Founding {
+            let Identity { cluster, cluster_id, .. } = &identity;
+            tracing::info!(cluster, cluster_id, "forming a new cluster");
+        } else {
+            tracing::info!(member = %identity.member(), address, "the cluster admitted this node");
+        }
         Ok(identity)
     }
 
-    async fn joiner(&self, extra: BTreeSet<String>) -> Result<(Joiner, String), ClusterError> {
+    /// Awaits a step of startup, and closes the links if the returned future is dropped first.
+    async fn or_disconnect<T>(&self, step: impl Future<Output = T>) -> T {
+        let connect = self.connect.clone();
+        or_clean_up(step, async move { connect.disconnect().await }).await
+    }
+
+    async fn joiner(
+        &self,
+        intent: Intent,
+        extra: BTreeSet<String>,
+    ) -> Result<(Joiner, String), ClusterError> {
         let me = Member { node: self.config.node_id(), incarnation: JOINING_INCARNATION };
         let transport = self.connect.connect(me).await?;
         let address = self.address();
         let deps = (&self.config, &self.env);
-        let joiner = Joiner::new(deps, address.clone(), transport, &self.discovery, extra);
+        let joiner = Joiner::new(deps, address.clone(), transport, &self.discovery, extra, intent);
         Ok((joiner, address))
     }
 
@@ -171,7 +193,7 @@ impl ClusterComponents {
         tracing::error!(%damage, "the log is damaged; this node is asking to rejoin with an \
                                   empty disk");
         let peers = identity.peers.iter().map(|(_, address)| address.clone());
-        let next = self.join(peers.collect()).await?;
+        let next = self.join(Intent::Join, peers.collect()).await?;
         let aside = self.blocking(set_aside::set_aside).await?;
         let message = format!(
             "{} was set aside as {}: {damage}; the node continues as {}",

@@ -128,6 +128,9 @@ pub(super) fn not_ready(shared: &ClusterContext) -> Option<String> {
     if let Some(reason) = shared.log_failure() {
         return Some(format!("the log has stopped and the node must be restarted: {reason}"));
     }
+    if let Some(reason) = shared.second_cluster() {
+        return Some(reason);
+    }
     let groups = (0..shared.groups.shards()).map(|shard| shared.groups.group(ShardId(shard)));
     let groups: Vec<GroupStatus> = groups.collect();
     if let Some(reason) = waiting_for_voters(&groups) {

@@ -55,6 +55,12 @@ pub enum Planted {
 pub enum Defect {
     /// The outbox limit also applies to work that was already accepted.
     OutboxBlocksWork,
+    /// Any `cluster.bootstrap_expect` empty nodes that see each other form a cluster.
+    FormsWithAnyNodes,
+    /// Node 1 forms a cluster once a majority of the founders are empty.
+    FormsWithMajority,
+    /// A new cluster starts to serve before the other founders have joined it.
+    FoundersNotAwaited,
 }
 
 thread_local! {

@@ -69,6 +69,27 @@ pub(crate) async fn gradually<T>(all: Vec<T>, each: impl Fn(T)) {
     }
 }
 
+/// Awaits `work`. If the returned future is dropped before it completes, `cleanup` is spawned.
+pub(crate) async fn or_clean_up<T>(
+    work: impl Future<Output = T>,
+    cleanup: impl Future<Output = ()> + Send + 'static,
+) -> T {
+    struct Guard(Option<BoxFuture<'static, ()>>);
+
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            if let (Some(cleanup), Ok(_)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+                spawn(cleanup);
+            }
+        }
+    }
+
+    let mut guard = Guard(Some(cleanup.boxed()));
+    let output = work.await;
+    guard.0 = None;
+    output
+}
+
 /// A handle that aborts its task when dropped.
 pub(crate) struct AbortOnDrop(AbortHandle);
 

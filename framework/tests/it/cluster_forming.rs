@@ -488,12 +488,13 @@ async fn disk_of_another_cluster_is_rejected() {
     assert!(rejected.contains("belongs to cluster \"test\" with id"), "{rejected}");
     assert!(stranger.transport().peers().is_empty());
     assert!(clusters.iter().all(|cluster| cluster.transport().peers().len() == 1));
-    // The foreign node rejects the members too, which must not keep them from working.
-    place.until("the conflict to be reported", || clusters[0].status().problems.len() == 1).await;
+    // The members are not ready while they see the foreign node, but they keep working.
+    place.until("the conflict to be reported", || !clusters[0].status().ready).await;
     let mut clusters = clusters;
     clusters.push(place.start(4).await.expect("the cluster should still admit nodes"));
     stranger.shutdown().await;
     place.until("the problem to clear", || clusters[0].status().problems.is_empty()).await;
+    assert!(clusters[0].status().ready);
     stop_all(clusters).await;
 }
 

@@ -6,6 +6,7 @@ mod certificates;
 mod clients;
 mod clock_steps;
 mod cluster_balance;
+mod cluster_bootstrap;
 mod cluster_config;
 mod cluster_drain;
 mod cluster_events;

@@ -62,6 +62,8 @@ const STALE: Duration = Duration::from_secs(3);
 pub(crate) struct Session {
     pub(crate) number: u64,
     pub(crate) since: Instant,
+    /// The id of the peer's cluster, if that is another cluster with this one's name.
+    other_cluster: Option<u64>,
 }
 
 /// One node's view of its cluster.
@@ -202,7 +204,8 @@ impl ClusterContext {
     }
 
     pub(crate) fn session_up(&self, peer: Member, number: u64) {
-        lock(&self.sessions).insert(peer, Session { number, since: Instant::now() });
+        lock(&self.sessions)
+            .insert(peer, Session { number, since: Instant::now(), other_cluster: None });
         lock(&self.lost).remove(&peer);
     }
 
@@ -217,6 +220,26 @@ impl ClusterContext {
             self.clear_rejection(peer);
             self.problem(&timing_of(peer), None);
         }
+    }
+
+    /// Records, until its session ends, that a peer belongs to another cluster of the same name.
+    pub(crate) fn saw_second_cluster(&self, peer: Member, cluster_id: u64) {
+        if let Some(session) = lock(&self.sessions).get_mut(&peer) {
+            session.other_cluster = Some(cluster_id);
+        }
+    }
+
+    /// Describes a second cluster of the same name, if this node is linked to one of its members.
+    /// The node is not ready while it is.
+    pub(crate) fn second_cluster(&self) -> Option<String> {
+        let other = |(peer, session): (&Member, &Session)| Some((*peer, session.other_cluster?));
+        let (peer, id) = lock(&self.sessions).iter().find_map(other)?;
+        let Identity { cluster, cluster_id, .. } = self.identity();
+        Some(format!(
+            "two clusters are named {cluster:?}: this node's has id {cluster_id:016x}, and that of \
+             node {} has id {id:016x}; find out which one has the data, and stop the other",
+            peer.node
+        ))
     }
 
     pub(crate) fn sessions(&self) -> BTreeMap<Member, Session> {

@@ -5,9 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{Member, NodeId, ShardId};
 
-use super::{context::ClusterContext, execute::cancel_change, state_store::StateStore};
+use super::{
+    context::ClusterContext, execute::cancel_change, founding::may_decide, state_store::StateStore,
+};
 use crate::cluster::{
-    data_dir::identity::Stage,
     model::{
         error::{ClusterError, RejectReason},
         event::{ClusterEvent, LaterEvent},
@@ -65,7 +66,7 @@ impl Decider {
     }
 
     async fn decide(&mut self, from: Member, request: Request) -> Result<Reply, ClusterError> {
-        if !self.shared.leads() || self.shared.identity().stage != Stage::Member {
+        if !self.shared.leads() || !may_decide(&self.shared, &request) {
             let leader = self.shared.groups.group(ShardId(0)).leader;
             let present = self.records.state.present();
             let address = leader.and_then(|leader| present.get(&leader).cloned());
@@ -102,6 +103,7 @@ impl Decider {
             }
             // The request handler or the manager has already handled these.
             Request::Which
+            | Request::Intent
             | Request::Probe { .. }
             | Request::Query { .. }
             | Request::Order { .. }

@@ -33,7 +33,7 @@ pub(crate) fn reject_peer(shared: &ClusterContext, peer: Member, rejection: Reje
     shared.calls.tell(peer, &Message::Rejected { cluster_id, rejection });
 }
 
-/// Checks that a peer belongs to this cluster.
+/// Checks that a peer belongs to this cluster, and records a second cluster of the same name.
 pub(crate) fn check_peer(
     shared: &ClusterContext,
     peer: Member,
@@ -41,6 +41,9 @@ pub(crate) fn check_peer(
     cluster: &str,
 ) -> Result<(), RejectReason> {
     let mine = shared.identity();
+    if cluster_id != mine.cluster_id && cluster == mine.cluster {
+        shared.saw_second_cluster(peer, cluster_id);
+    }
     if cluster_id != mine.cluster_id || cluster != mine.cluster {
         // Both sides send this message. An operator who followed both would also empty the
         // directory that has the data.

@@ -20,6 +20,7 @@ use super::{
     context::{ClusterContext, TICK},
     decide::{Decider, REPORT_GRACE},
     execute::{cancel_change, execute_step, handle_transfer_request, order},
+    founding,
     handoff_hooks::HookLookup,
     handshake::{check_membership, notify_clients, reject_peer, send_hello},
     probe::Prober,
@@ -373,6 +374,11 @@ impl ManagerState {
         if identity.stage == Stage::Member {
             return Ok(());
         }
+        let is_founding = identity.stage == Stage::Founding;
+        if is_founding && founding::is_complete(&shared) {
+            identity.stage = Stage::Member;
+            return self.write_identity(identity).await;
+        }
         for shard in (0..shared.groups.shards()).map(ShardId) {
             if shared.groups.group(shard).role == Role::Outside {
                 match shared.groups.initialize(shard, [shared.me].into()).await {
@@ -401,11 +407,17 @@ impl ManagerState {
                 replication: shared.config.cluster.replication,
                 member,
                 address,
-                reason: "formed by an operator".into(),
+                reason: match is_founding {
+                    true => "formed by cluster.bootstrap_expect".into(),
+                    false => "formed by an operator".into(),
+                },
             }),
         };
         if let Some(event) = event {
             self.decider.records.record(&event).await?;
+        }
+        if is_founding && !founding::complete(&shared, &mut self.decider.records).await? {
+            return Ok(());
         }
         identity.stage = Stage::Member;
         self.write_identity(identity).await

@@ -5,6 +5,7 @@ pub(crate) mod clients;
 pub(crate) mod context;
 pub(crate) mod decide;
 pub(crate) mod execute;
+pub(crate) mod founding;
 pub(crate) mod handoff_hooks;
 pub(crate) mod handshake;
 pub(crate) mod manager;

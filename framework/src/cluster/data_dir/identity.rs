@@ -41,6 +41,9 @@ pub(crate) enum Stage {
     Forcing,
     /// The log has this node as its only voter, but the cluster state does not reflect that yet.
     Forced,
+    /// The node is forming a new cluster under `cluster.bootstrap_expect`, and the other founders
+    /// have not joined yet. No entities have run.
+    Founding,
 }
 
 /// The owner of a data directory.
@@ -353,5 +356,6 @@ mod tests {
         let stages = [Stage::Forming, Stage::Member, Stage::Forcing, Stage::Forced];
         let names = serde_json::to_string(&stages).expect("encodes");
         assert_eq!(names, r#"["forming","member","forcing","forced"]"#);
+        assert_eq!(serde_json::to_string(&Stage::Founding).expect("encodes"), r#""founding""#);
     }
 }

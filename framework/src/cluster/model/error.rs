@@ -313,6 +313,15 @@ pub enum ClusterError {
     /// The node is shut down.
     #[error("the node is shut down")]
     Closed,
+    /// Another node is forming the cluster at the same time.
+    #[error(
+        "node {node} is also forming a new cluster; start this node without --bootstrap to join \
+         it, or set cluster.bootstrap_expect on all nodes"
+    )]
+    FormingElsewhere {
+        /// The other node.
+        node: NodeId,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -1,6 +1,7 @@
 //! Communication between members: messages, RPCs, discovery and joining, and the traits that the
 //! journal and the transport must implement.
 
+pub(crate) mod census;
 pub mod connect;
 pub mod discovery;
 pub mod groups;

@@ -208,6 +208,25 @@ pub(crate) enum Request {
         /// The query, as JSON.
         body: String,
     },
+    /// Asks a node that is not a member what it is about to do. Sent only to peers of version 2.
+    Intent,
+}
+
+/// What a node that is not a member is about to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "is", rename_all = "kebab-case")]
+pub(crate) enum Intent {
+    /// The node's directory is empty, and its process has not seen a cluster.
+    Empty {
+        /// The node's `cluster.bootstrap_expect`.
+        expect: u32,
+        /// A random number that identifies the process.
+        token: u64,
+    },
+    /// The node knows that a cluster exists, and wants to join it.
+    Join,
+    /// An operator told the node to form a cluster.
+    Bootstrap,
 }
 
 /// The state of a group on which a step was decided.
@@ -372,6 +391,11 @@ pub(crate) enum Reply {
         /// The reply, as JSON.
         body: String,
     },
+    /// The response to `Intent`.
+    Intent {
+        /// The receiver's intent.
+        intent: Intent,
+    },
 }
 
 /// Encodes a message as a frame.
@@ -466,6 +490,29 @@ mod tests {
         let golden =
             r#"[{"why":"invalid-replication","factor":0},{"why":"older-release","node":2}]"#;
         assert_eq!(serde_json::to_string(&rejections).unwrap(), golden);
+    }
+
+    #[test]
+    fn intents_match_golden_bytes() {
+        let ask = Message::Ask { id: 1, request: Request::Intent };
+        let mut all = vec![(ask, r#"{"type":"ask","id":1,"request":{"ask":"intent"}}"#.to_owned())];
+        for (intent, json) in [
+            (Intent::Empty { expect: 3, token: 7 }, r#"{"is":"empty","expect":3,"token":7}"#),
+            (Intent::Join, r#"{"is":"join"}"#),
+            (Intent::Bootstrap, r#"{"is":"bootstrap"}"#),
+        ] {
+            all.push((
+                Message::Response { id: 1, reply: Reply::Intent { intent } },
+                format!(
+                    r#"{{"type":"answer","id":1,"reply":{{"reply":"intent","intent":{json}}}}}"#
+                ),
+            ));
+        }
+        for (message, json) in all {
+            let golden = [b"\x01", json.as_bytes()].concat();
+            assert_eq!(encode(&message), golden);
+            assert_eq!(decode(&golden), Ok(message));
+        }
     }
 
     #[test]

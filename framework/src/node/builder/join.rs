@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 
 use super::NodeBuilder;
 use crate::{
-    cluster::{Cluster, ClusterError, Phase},
+    cluster::{Cluster, ClusterError, Phase, RejectReason},
     config::Config,
     node::Node,
 };
@@ -20,6 +20,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// takes time in proportion to its size. That wait has no limit, because each restart would begin
 /// the copy again and never finish either.
 pub(super) async fn wait_ready(cluster: &Cluster) -> Result<(), ClusterError> {
+    cluster.or_shut_down(keep_waiting(cluster)).await
+}
+
+async fn keep_waiting(cluster: &Cluster) -> Result<(), ClusterError> {
     loop {
         match cluster.wait_ready(READY_TIMEOUT).await {
             Err(ClusterError::TimedOut { last, .. }) if is_catching_up(cluster) => {
@@ -32,6 +36,13 @@ pub(super) async fn wait_ready(cluster: &Cluster) -> Result<(), ClusterError> {
                     last,
                     "starting although some of this node's shards are unavailable"
                 );
+                return Ok(());
+            }
+            // The node reports that it is not ready until the other cluster is gone.
+            Err(ClusterError::Refused(RejectReason::OtherCluster { reason }))
+                if is_needed(cluster) =>
+            {
+                tracing::warn!(reason, "starting although another cluster has the same name");
                 return Ok(());
             }
             ready => return ready,
@@ -57,7 +68,9 @@ fn is_catching_up(cluster: &Cluster) -> bool {
         // will not help.
         None => group.applied_index.is_none() || state.revision > 0,
     };
-    joins && group.leader.is_some_and(|leader| leader != cluster.me())
+    // A founder gets its copy only once all the other founders are running.
+    let may_be_founding = cluster.config().bootstrap_expect > 0;
+    joins && (may_be_founding || group.leader.is_some_and(|leader| leader != cluster.me()))
 }
 
 /// The cluster that a node starts and joins.
@@ -72,6 +85,8 @@ impl Node {
     /// On [start](NodeBuilder::start), the node joins or rejoins the cluster. It waits up to 60 s
     /// to become a ready member, or for as long as a new node is receiving its copy of shard 0. A
     /// member then starts without the shards that have no leader, and fails if none has one.
+    /// With `cluster.bootstrap_expect`, an empty node waits without a time limit until the cluster
+    /// has formed or has admitted it; drop the future to stop waiting.
     /// [Shutting down](Node::shutdown) the node also shuts down its part of the cluster.
     ///
     /// To configure or wait for something between starting the cluster and starting the node, use
@@ -128,7 +143,7 @@ impl NodeBuilder {
 
     /// Sets whether the node forms a new cluster instead of joining one. Pass `true` only once in a
     /// cluster's life, on one node, as for [`Cluster::bootstrap`]. Has no effect without
-    /// [`Node::clustered`].
+    /// [`Node::clustered`], or if `cluster.bootstrap_expect` is set.
     pub fn bootstrap(mut self, bootstrap: bool) -> Self {
         if let Some(cluster_setup) = &mut self.cluster_setup {
             cluster_setup.bootstrap = bootstrap;
