@@ -4,6 +4,7 @@
 pub mod app;
 #[doc(hidden)]
 pub mod bank;
+pub mod bootstrap;
 pub mod cluster;
 pub mod journal;
 pub(crate) mod rare;

@@ -4,6 +4,7 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+mod bootstrap;
 mod cluster;
 mod consistency;
 mod consistency_regressions;

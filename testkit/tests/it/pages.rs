@@ -238,6 +238,8 @@ fn bugs() -> BTreeSet<(String, String)> {
     bugs.extend(cluster::Defect::ALL.iter().map(|bug| (bug.name().into(), "journal".into())));
     bugs.extend(nodes::Planted::ALL.map(|bug| (bug.name().into(), "cluster".into())));
     bugs.extend(nodes::Defect::ALL.iter().map(|bug| (bug.name().into(), "cluster".into())));
+    let in_bootstrap = duractor_testkit::bootstrap::Defect::ALL.iter();
+    bugs.extend(in_bootstrap.map(|bug| (bug.name().into(), "bootstrap".into())));
     bugs
 }
 
@@ -287,6 +289,12 @@ fn fault_table_lists_exposed_bugs() {
         for bug in code(&row[row.len() - 1]) {
             let finds = |scenario: &&str| known.contains(&(bug.to_owned(), (*scenario).to_owned()));
             assert!(drawn.iter().any(finds), "{bug} is not found by {drawn:?}: {}", row[0]);
+            named.insert(bug.to_owned());
+        }
+    }
+    for row in table("docs/tested-faults.md", "## Faults in the `bootstrap` scenario") {
+        for bug in code(&row[1]) {
+            assert!(known.contains(&(bug.to_owned(), "bootstrap".to_owned())), "{bug}");
             named.insert(bug.to_owned());
         }
     }

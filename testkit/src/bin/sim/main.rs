@@ -49,7 +49,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 )]
 struct Args {
     /// Scenario to run: log, snapshot, flips (bit flips in closed files), journal (groups on
-    /// several nodes), cluster (complete nodes), app (an application on complete nodes) or all.
+    /// several nodes), cluster (complete nodes), app (an application on complete nodes),
+    /// bootstrap (nodes that form a cluster) or all.
     #[arg(long, default_value = "all", value_parser = scenarios)]
     scenario: Scenarios,
     /// Number of seeds per scenario.

@@ -1,7 +1,7 @@
 //! The scenarios, and the bugs that can be planted in them.
 
 use duractor_testkit::{
-    cluster,
+    bootstrap, cluster,
     consistency::{self, Report, Scenario, flips::scrub},
     nodes, sim,
 };
@@ -17,6 +17,8 @@ pub(crate) enum What {
     Cluster,
     /// An application on such a cluster, tested as users test theirs.
     App,
+    /// Complete nodes that form a cluster.
+    Bootstrap,
 }
 
 /// A bug that can be planted in a scenario.
@@ -28,11 +30,12 @@ pub(crate) enum Bug {
     JournalDefect(cluster::Defect),
     Cluster(nodes::Planted),
     ClusterDefect(nodes::Defect),
+    Bootstrap(bootstrap::Defect),
 }
 
 impl What {
     pub(crate) fn all() -> impl Iterator<Item = What> {
-        Scenario::ALL.into_iter().map(What::Store).chain([What::Journal, What::Cluster, What::App])
+        Scenario::ALL.into_iter().map(What::Store).chain([What::Journal, What::Cluster, What::App, What::Bootstrap])
     }
 
     /// Returns the command-line name.
@@ -42,6 +45,7 @@ impl What {
             What::Journal => "journal",
             What::Cluster => "cluster",
             What::App => "app",
+What::Bootstrap => "bootstrap",
         }
     }
 
@@ -64,6 +68,8 @@ impl What {
             }
             (What::Cluster, _) => nodes::run(seed, None, trace),
             (What::App, _) => sim::app::run(seed, trace),
+(What::Bootstrap, Some(Bug::Bootstrap(bug))) => bootstrap::run(seed, Some(bug), trace),
+(What::Bootstrap, _) => bootstrap::run(seed, None, trace),
         }
     }
 
@@ -86,6 +92,7 @@ impl What {
             }
             // This scenario's bugs are planted in the application; see `testkit/tests/it/sim`.
             What::App => Vec::new(),
+What::Bootstrap => bootstrap::Defect::ALL.iter().copied().map(Bug::Bootstrap).collect(),
         }
     }
 }
@@ -100,6 +107,7 @@ impl Bug {
             Bug::JournalDefect(bug) => bug.name(),
             Bug::Cluster(bug) => bug.name(),
             Bug::ClusterDefect(bug) => bug.name(),
+Bug::Bootstrap(bug) => bug.name(),
         }
     }
 
@@ -109,7 +117,7 @@ impl Bug {
             Bug::Scrub(_) => cfg!(feature = "planted"),
             Bug::Journal(bug) => bug.available(),
             Bug::Cluster(bug) => bug.available(),
-            Bug::JournalDefect(_) | Bug::ClusterDefect(_) => cfg!(feature = "planted"),
+            Bug::JournalDefect(_) | Bug::ClusterDefect(_) | Bug::Bootstrap(_) => cfg!(feature = "planted"),
         }
     }
 }
