@@ -46,7 +46,9 @@ extern crate self as duractor_testkit;
 
 #[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 #[doc(hidden)]
-pub use scenarios::{bank, bootstrap, cluster as nodes, journal as cluster, storage as consistency};
+pub use scenarios::{
+    bank, bootstrap, cluster as nodes, journal as cluster, storage as consistency,
+};
 pub use simulator::{disk, env, network, rng};
 
 pub use duractor::sometimes;

@@ -10,7 +10,11 @@ use duractor::{
     link::dev::{DevCa, free_addresses},
 };
 use duractor_journal::{Member, Role, ShardId};
-use futures_util::{StreamExt, future::join_all, stream};
+use futures_util::{
+    StreamExt,
+    future::{join_all, try_join_all},
+    stream,
+};
 use tokio::{
     task::JoinHandle,
     time::{sleep, timeout},
@@ -198,9 +202,9 @@ async fn start_in_random_order(seed: u64) {
             (node, joined)
         })
     });
-    let started = timeout(2 * TIMEOUT, join_all(starting)).await;
+    let started = timeout(TIMEOUT, try_join_all(starting)).await;
     let started = started.unwrap_or_else(|_| panic!("seed {seed}: no cluster was formed"));
-    let (nodes, joined): (Vec<Node>, Vec<usize>) = started.into_iter().map(Result::unwrap).unzip();
+    let (nodes, joined): (Vec<Node>, Vec<usize>) = started.unwrap().into_iter().unzip();
     assert_eq!(joined, [3; 3], "seed {seed}: a node started before the others had joined");
     let clusters: Vec<_> = nodes.iter().map(|node| node.cluster().unwrap()).collect();
     let ids: BTreeSet<_> = clusters.iter().map(|cluster| cluster.status().cluster_id).collect();

@@ -292,6 +292,11 @@ impl Links {
         if let Some(overseer) = self.core.root_supervisor.get() {
             let _ = overseer.stop_and_wait(None, None).await;
         }
+        // An aborted task keeps its listener until it next runs, and a joining node binds the same
+        // address again at once.
+        while self.accept_task.as_ref().is_some_and(|task| !task.is_finished()) {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
     }
 }
 

@@ -35,7 +35,12 @@ pub(crate) enum Bug {
 
 impl What {
     pub(crate) fn all() -> impl Iterator<Item = What> {
-        Scenario::ALL.into_iter().map(What::Store).chain([What::Journal, What::Cluster, What::App, What::Bootstrap])
+        Scenario::ALL.into_iter().map(What::Store).chain([
+            What::Journal,
+            What::Cluster,
+            What::App,
+            What::Bootstrap,
+        ])
     }
 
     /// Returns the command-line name.
@@ -45,7 +50,7 @@ impl What {
             What::Journal => "journal",
             What::Cluster => "cluster",
             What::App => "app",
-What::Bootstrap => "bootstrap",
+            What::Bootstrap => "bootstrap",
         }
     }
 
@@ -68,8 +73,8 @@ What::Bootstrap => "bootstrap",
             }
             (What::Cluster, _) => nodes::run(seed, None, trace),
             (What::App, _) => sim::app::run(seed, trace),
-(What::Bootstrap, Some(Bug::Bootstrap(bug))) => bootstrap::run(seed, Some(bug), trace),
-(What::Bootstrap, _) => bootstrap::run(seed, None, trace),
+            (What::Bootstrap, Some(Bug::Bootstrap(bug))) => bootstrap::run(seed, Some(bug), trace),
+            (What::Bootstrap, _) => bootstrap::run(seed, None, trace),
         }
     }
 
@@ -92,7 +97,7 @@ What::Bootstrap => "bootstrap",
             }
             // This scenario's bugs are planted in the application; see `testkit/tests/it/sim`.
             What::App => Vec::new(),
-What::Bootstrap => bootstrap::Defect::ALL.iter().copied().map(Bug::Bootstrap).collect(),
+            What::Bootstrap => bootstrap::Defect::ALL.iter().copied().map(Bug::Bootstrap).collect(),
         }
     }
 }
@@ -107,7 +112,7 @@ impl Bug {
             Bug::JournalDefect(bug) => bug.name(),
             Bug::Cluster(bug) => bug.name(),
             Bug::ClusterDefect(bug) => bug.name(),
-Bug::Bootstrap(bug) => bug.name(),
+            Bug::Bootstrap(bug) => bug.name(),
         }
     }
 
@@ -117,7 +122,9 @@ Bug::Bootstrap(bug) => bug.name(),
             Bug::Scrub(_) => cfg!(feature = "planted"),
             Bug::Journal(bug) => bug.available(),
             Bug::Cluster(bug) => bug.available(),
-            Bug::JournalDefect(_) | Bug::ClusterDefect(_) | Bug::Bootstrap(_) => cfg!(feature = "planted"),
+            Bug::JournalDefect(_) | Bug::ClusterDefect(_) | Bug::Bootstrap(_) => {
+                cfg!(feature = "planted")
+            }
         }
     }
 }
