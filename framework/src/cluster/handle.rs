@@ -72,7 +72,7 @@ impl Cluster {
     ///
     /// Call this once in a cluster's lifetime, on one node. The other nodes call
     /// [`start`](Self::start) and join. If `cluster.bootstrap_expect` is set, this is the same as
-    /// `start`.
+    /// `start`, except in a standalone node's directory.
     ///
     /// # Errors
     ///
@@ -169,7 +169,7 @@ impl Cluster {
         new: bool,
     ) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let run = async move {
-            let new = new && parts.config.bootstrap_expect == 0;
+            let new = new && (parts.config.bootstrap_expect == 0 || parts.is_standalone().await?);
             let identity = if new { parts.form().await? } else { parts.identify().await? };
             let cluster = Self::run(parts, identity).await?;
             let founded = cluster.or_shut_down(founding::wait(&cluster.shared)).await;

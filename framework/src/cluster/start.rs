@@ -108,6 +108,14 @@ impl ClusterComponents {
         Ok(identity)
     }
 
+    /// Returns whether the data directory is a standalone node's, which only a bootstrap converts.
+    pub(super) async fn is_standalone(&self) -> Result<bool, ClusterError> {
+        self.config.check()?;
+        self.blocking(set_aside::finish).await?;
+        Ok(self.read_identity().await?.is_none()
+            && standalone::check(&self.config, &self.env).await?.is_some())
+    }
+
     /// Returns the identity of this node's data directory. If the directory is empty, joins the
     /// cluster first, or starts forming it under `cluster.bootstrap_expect`.
     pub(super) async fn identify(&self) -> Result<Identity, ClusterError> {

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use duractor::{
-    Env, Node,
+    Env, Node, NotReady,
     cluster::{Cluster, ClusterComponents, ClusterError, Phase},
     config::{Config, Loader},
     link::dev::{DevCa, free_addresses},
@@ -226,6 +226,20 @@ async fn identical_nodes_form_one_cluster_in_any_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standalone_directory_is_converted_although_nodes_are_expected() {
+    let home = tempfile::tempdir().unwrap();
+    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let config = tcp_config(home.path(), &ca, 1, &tcp_seeds(1));
+    Node::builder(&config.node.data_dir).shards(3).start().await.unwrap().shutdown().await;
+    for _ in ["conversion", "restart with the flag"] {
+        let starting = Node::clustered(config.clone()).bootstrap(true).start();
+        let node = timeout(TIMEOUT, starting).await.unwrap().unwrap();
+        assert_eq!(node.cluster().unwrap().state().shards, 3);
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_not_ready_while_they_see_a_second_cluster() {
     let home = tempfile::tempdir().unwrap();
     let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
@@ -250,6 +264,7 @@ async fn members_are_not_ready_while_they_see_a_second_cluster() {
         if node == 2 {
             parts.discovery = vec![Arc::new(duractor::cluster::discovery::Fixed(Vec::new()))];
         }
+        parts.entities = false;
         clusters.push(Cluster::bootstrap_with(parts).await.unwrap());
     }
     let sees_other = |cluster: &Cluster| {
@@ -258,8 +273,9 @@ async fn members_are_not_ready_while_they_see_a_second_cluster() {
     };
     for cluster in &clusters {
         until(cluster, &sees_other).await;
+        assert_eq!(cluster.readiness(), Err(NotReady::SecondCluster));
     }
     clusters[1].shutdown().await;
-    until(&clusters[0], &|cluster| cluster.status().ready).await;
+    until(&clusters[0], &|cluster| cluster.status().ready && cluster.readiness().is_ok()).await;
     clusters[0].shutdown().await;
 }

@@ -102,6 +102,9 @@ fn check_member(shared: &ClusterContext) -> Result<(), NotReady> {
     if shared.log_failure().is_some() {
         return Err(NotReady::Failed);
     }
+    if shared.second_cluster().is_some() {
+        return Err(NotReady::SecondCluster);
+    }
     match state.phase_of(shared.me) {
         _ if shared.removal().is_some() => Err(NotReady::Removed),
         Some(Phase::Leaving | Phase::Removing | Phase::Removed) => Err(NotReady::Removed),

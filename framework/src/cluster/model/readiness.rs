@@ -37,6 +37,9 @@ pub enum NotReady {
         /// The shards that it has yet to receive.
         shards: Vec<ShardId>,
     },
+    /// The node is linked to a member of another cluster with the same name.
+    #[error("the node sees a second cluster with the same name")]
+    SecondCluster,
 }
 
 fn list(shards: &[ShardId]) -> String {

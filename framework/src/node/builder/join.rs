@@ -143,7 +143,8 @@ impl NodeBuilder {
 
     /// Sets whether the node forms a new cluster instead of joining one. Pass `true` only once in a
     /// cluster's life, on one node, as for [`Cluster::bootstrap`]. Has no effect without
-    /// [`Node::clustered`], or if `cluster.bootstrap_expect` is set.
+    /// [`Node::clustered`], or if `cluster.bootstrap_expect` is set and the directory is not a
+    /// standalone node's.
     pub fn bootstrap(mut self, bootstrap: bool) -> Self {
         if let Some(cluster_setup) = &mut self.cluster_setup {
             cluster_setup.bootstrap = bootstrap;
