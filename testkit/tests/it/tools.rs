@@ -113,6 +113,12 @@ fn soak() {
 }
 
 #[test]
+fn bench_admin_compares_watched_and_quiet_windows() {
+    let line = "admin --callers 4 --entities 10 --pairs 2 --window-seconds 0.1";
+    bench(line, 1, "quiet_per_s watched_per_s kept");
+}
+
+#[test]
 fn prints_table_without_json() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let line = "append --writers 1,2 --seconds 0.05 --probe-seconds 0.02";

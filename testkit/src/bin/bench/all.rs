@@ -26,6 +26,7 @@ const FULL: &[&str] = &[
     "rebalance",
     "catchup",
     "idle",
+    "admin",
 ];
 
 const QUICK: &[&str] = &[
@@ -45,6 +46,7 @@ const QUICK: &[&str] = &[
     "rebalance --events 2000 --callers 4 --entities 100 --seconds 0.5",
     "catchup --events 20000 --seconds 0.5",
     "idle --seconds 0.5",
+    "admin --pairs 2 --window-seconds 0.2",
 ];
 
 pub(crate) async fn run(run: &Run, args: &All) -> Result<(), Failure> {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand, ValueEnum, builder::RangedU64ValueParser};
 
 /// Measures Duractor's performance on this machine, relative to its disk.
 ///
@@ -56,6 +56,7 @@ pub(crate) enum Benchmark {
     Rebalance(Rebalance),
     Catchup(Catchup),
     Idle(Idle),
+    Admin(Admin),
     All(All),
     Chart(Chart),
     /// Takes one measurement in a separate process. Started by the other benchmarks.
@@ -439,6 +440,38 @@ pub(crate) struct Idle {
     /// Use plain TCP instead of mutual TLS.
     #[arg(long)]
     pub insecure: bool,
+}
+
+/// Monitoring: the share of write throughput that remains with Prometheus and an open dashboard.
+///
+/// `--callers` callers persist one event at a time on random entities, for `--pairs` pairs of
+/// windows in random order. In the watched window of a pair, every node's `/metrics` is scraped and
+/// the dashboard's routes are polled, once per second; the quiet window has no requests. `kept` is
+/// `watched_per_s` divided by `quiet_per_s`, and `kept_error` is its standard error, which more
+/// pairs reduce. The counters that commands update cannot be turned off, so both windows include
+/// them. `*_cpu_us` is the whole process's CPU time per command.
+///
+/// With `--nodes 3`, all nodes run in this process, and are connected without TLS.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Admin {
+    /// Number of nodes: 1, or 3 to 7.
+    #[arg(long, default_value_t = 1, value_parser = nodes)]
+    pub nodes: u32,
+    /// Number of concurrent callers.
+    #[arg(long, default_value_t = 256, value_parser = count)]
+    pub callers: usize,
+    /// Number of entities, from which each command picks one at random.
+    #[arg(long, default_value_t = 1000, value_parser = count)]
+    pub entities: usize,
+    /// Event payload size in bytes.
+    #[arg(long, default_value_t = 256)]
+    pub event_bytes: usize,
+    /// Number of pairs of windows.
+    #[arg(long, default_value_t = 30, value_parser = RangedU64ValueParser::<usize>::new().range(2..=100_000))]
+    pub pairs: usize,
+    /// Duration of each window, in seconds. A shorter window still has one second's requests.
+    #[arg(long, default_value_t = 1.0, value_parser = seconds)]
+    pub window_seconds: f64,
 }
 
 /// Runs every benchmark in sequence, with its default sizes.

@@ -12,11 +12,12 @@
 //! | `run` | context shared by all benchmarks: directory, report, progress bars and probe |
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
-//! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak` | one benchmark each |
+//! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak`, `admin` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
 
+mod admin;
 mod all;
 mod append;
 mod ask;
@@ -113,6 +114,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Spawn(args) => spawn::run(run, args).await,
         Benchmark::Open(args) => open::run(run, args).await,
         Benchmark::Soak(args) => soak::run(run, args).await,
+        Benchmark::Admin(args) => admin::run(run, args).await,
         Benchmark::All(args) => all::run(run, args).await,
         Benchmark::Failover(args) => cluster::failover::run(run, args).await,
         Benchmark::Handoff(args) => cluster::handoff::run(run, args).await,

@@ -1,0 +1,209 @@
+//! `admin`: the throughput that remains while the admin server is scraped and polled.
+
+use std::{
+    net::SocketAddr,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use duractor::{EntitySettings, Node, config::Loader, link::dev::free_addresses};
+use duractor_admin::Admin;
+use duractor_testkit::Rng;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use crate::{
+    cli,
+    entity::{self, Note, Notes},
+    load::payload,
+    report::Row,
+    run::{Failure, Run},
+    system,
+};
+
+const TOKEN: &str = "the-benchmark-token";
+/// The routes that an open dashboard polls.
+const DASHBOARD: [&str; 2] = ["/api/v1/cluster/status", "/api/v1/cluster/stats"];
+/// The limit on a request, and on the wait for a cluster to settle.
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// The commands and the CPU seconds in one or more windows, and their length in seconds.
+#[derive(Default, Clone, Copy)]
+struct Work {
+    commands: f64,
+    cpu: f64,
+    seconds: f64,
+}
+
+impl Work {
+    fn per_s(self) -> f64 {
+        self.commands / self.seconds
+    }
+
+    fn cpu_us(self) -> f64 {
+        self.cpu * 1e6 / self.commands.max(1.0)
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            commands: self.commands + other.commands,
+            cpu: self.cpu + other.cpu,
+            seconds: self.seconds + other.seconds,
+        }
+    }
+}
+
+pub(crate) async fn run(run: &Run, args: &cli::Admin) -> Result<(), Failure> {
+    let (dir, before) = (run.new_dir()?, run.probe(args.event_bytes).await?);
+    let (nodes, servers) = start(&dir, args).await?;
+    let time = Duration::from_secs_f64(args.window_seconds * (2 * args.pairs + 1) as f64);
+    let pairs = run.timed("admin", time, measure(&nodes[0], &servers, args)).await?;
+    for node in &nodes {
+        node.shutdown().await;
+    }
+    let probe = before.and(run.probe(args.event_bytes).await?);
+    let total = |side: usize| pairs.iter().fold(Work::default(), |sum, pair| sum.plus(pair[side]));
+    let (quiet, watched) = (total(0), total(1));
+    let kept = watched.per_s() / quiet.per_s();
+    let squares =
+        pairs.iter().map(|[quiet, watched]| (watched.per_s() - kept * quiet.per_s()).powi(2));
+    let variance = squares.sum::<f64>() / (args.pairs * (args.pairs - 1)) as f64;
+    let row = Row::new("admin")
+        .with("nodes", args.nodes)
+        .with("callers", args.callers)
+        .with("pairs", args.pairs)
+        .number("quiet_per_s", quiet.per_s())
+        .number("watched_per_s", watched.per_s())
+        .number("kept", kept)
+        .number("kept_error", variance.sqrt() / quiet.per_s())
+        .number("quiet_cpu_us", quiet.cpu_us())
+        .number("watched_cpu_us", watched.cpu_us());
+    Ok(run.print(row, watched.per_s(), probe)?)
+}
+
+/// Starts the nodes, each with an admin server, and waits until no shard is moving.
+async fn start(dir: &Path, args: &cli::Admin) -> Result<(Vec<Node>, Vec<SocketAddr>), Failure> {
+    let addresses = free_addresses(args.nodes as usize)?;
+    let (mut nodes, mut servers) = (Vec::new(), Vec::new());
+    for (number, address) in (1..).zip(&addresses) {
+        let mut loader = Loader::new()
+            .set("node.data_dir", dir.join(format!("node{number}")).display().to_string())
+            .set("admin.listen", "127.0.0.1:0")
+            .set("admin.token", TOKEN);
+        if args.nodes > 1 {
+            loader = loader
+                .set("node.number", format!("{number}"))
+                .set("net.listen", address.to_string())
+                .set("net.insecure", "true")
+                .set("discovery.seeds", addresses[0].to_string())
+                .set("timing.settle_ms", "200");
+        }
+        let config = loader.load()?;
+        let admin = Admin::new(config.clone())?;
+        servers.extend(admin.listen().await?);
+        let builder = match args.nodes {
+            1 => Node::builder(config.node.data_dir),
+            _ => Node::clustered(config).bootstrap(number == 1),
+        };
+        let settings = EntitySettings::default().mailbox(args.callers.max(1024));
+        let node = builder.register(Notes { settings }).start().await?;
+        admin.attach(&node);
+        nodes.push(node);
+    }
+    let is_settled = || {
+        nodes[0].cluster().is_none_or(|cluster| {
+            let status = cluster.status();
+            status.groups.iter().all(|group| group.voters.len() >= 3)
+                && status.balance.is_some_and(|it| it.moves.is_empty() && it.waiting.is_empty())
+        })
+    };
+    let end = Instant::now() + LIMIT;
+    while !is_settled() {
+        if Instant::now() > end {
+            return Err("the cluster did not settle".into());
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    Ok((nodes, servers))
+}
+
+/// Runs the load, and returns the quiet and the watched window of each pair.
+async fn measure(
+    node: &Node,
+    servers: &[SocketAddr],
+    args: &cli::Admin,
+) -> Result<Vec<[Work; 2]>, Failure> {
+    let entities = entity::references(node, args.entities)?;
+    entity::touch(entities.iter().cloned(), 256).await?;
+    let (done, data) = (Arc::new(AtomicU64::new(0)), payload(args.event_bytes));
+    let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
+    for caller in 0..args.callers {
+        let (entities, done, data) = (entities.clone(), done.clone(), data.clone());
+        callers.spawn(async move {
+            let mut rng = Rng::new(caller as u64);
+            loop {
+                let entity = &entities[rng.index(entities.len())];
+                entity.ask(Note { data: data.clone(), times: 1 }).await?;
+                done.fetch_add(1, Relaxed);
+            }
+        });
+    }
+    let length = Duration::from_secs_f64(args.window_seconds);
+    window(&done, servers, length).await?;
+    let (mut pairs, mut rng) = (Vec::new(), Rng::new(0));
+    for _ in 0..args.pairs {
+        // A random order keeps drift and periodic work, such as sealing, from favoring one side.
+        let (mut pair, first) = ([Work::default(); 2], rng.index(2));
+        for side in [first, 1 - first] {
+            pair[side] = window(&done, if side == 0 { &[] } else { servers }, length).await?;
+        }
+        pairs.push(pair);
+        if let Some(ended) = callers.try_join_next() {
+            ended??;
+        }
+    }
+    callers.shutdown().await;
+    Ok(pairs)
+}
+
+/// Measures one window, in which each server is scraped and the first is polled like a dashboard.
+async fn window(
+    done: &AtomicU64,
+    servers: &[SocketAddr],
+    length: Duration,
+) -> Result<Work, Failure> {
+    let (began, commands, cpu) = (Instant::now(), done.load(Relaxed), system::cpu_seconds()?);
+    for second in 0..length.as_secs_f64().ceil() as u64 {
+        sleep_until(began + Duration::from_secs(second)).await;
+        let polls = servers.iter().take(1).flat_map(|server| DASHBOARD.map(|path| (server, path)));
+        let requests: Vec<_> = servers.iter().map(|it| (it, "/metrics")).chain(polls).collect();
+        for (server, path) in requests {
+            timeout(LIMIT, get(*server, path)).await??;
+        }
+    }
+    sleep_until(began + length).await;
+    Ok(Work {
+        commands: (done.load(Relaxed) - commands) as f64,
+        cpu: system::cpu_seconds()? - cpu,
+        seconds: began.elapsed().as_secs_f64(),
+    })
+}
+
+async fn get(server: SocketAddr, path: &str) -> Result<(), Failure> {
+    let (mut stream, mut response) = (TcpStream::connect(server).await?, Vec::new());
+    let headers = format!("host: {server}\r\nauthorization: Bearer {TOKEN}\r\nconnection: close");
+    stream.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await?;
+    stream.read_to_end(&mut response).await?;
+    match response.starts_with(b"HTTP/1.1 200") {
+        true => Ok(()),
+        false => Err(format!("GET {path}: {}", String::from_utf8_lossy(&response)).into()),
+    }
+}
