@@ -235,6 +235,10 @@ tests:
         values: 0+0x20
       - series: 'duractor_certificate_expiry_timestamp_seconds{job="duractor", instance="b", certificate="node"}'
         values: 86400+0x20
+      - series: 'duractor_certificate_start_timestamp_seconds{job="duractor", instance="c", certificate="node"}'
+        values: -283824000+0x20
+      - series: 'duractor_certificate_expiry_timestamp_seconds{job="duractor", instance="c", certificate="node"}'
+        values: 31536000+0x20
     promql_expr_test:
       - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
         eval_time: 5m

@@ -159,6 +159,7 @@ groups:
         expr: |
           (duractor_certificate_expiry_timestamp_seconds - time())
             / (duractor_certificate_expiry_timestamp_seconds - duractor_certificate_start_timestamp_seconds) < 0.2
+          and duractor_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -13,7 +13,15 @@ use duractor_admin::{
 };
 use serde_json::{Value, json};
 
-use crate::support::{Note, Notes, Served, cluster, config, send, shut_down, standalone};
+use crate::support::{Note, Notes, PATIENCE, Served, cluster, config, send, shut_down, standalone};
+
+/// Keeps a busy machine from causing elections.
+const TIMING: &[(&str, &str)] = &[
+    ("timing.heartbeat_ms", "100"),
+    ("timing.election_min_ms", "600"),
+    ("timing.election_max_ms", "1200"),
+    ("timing.peer_timeout_ms", "2000"),
+];
 
 /// The value of each series, by its name and labels.
 type Samples = BTreeMap<String, f64>;
@@ -50,7 +58,8 @@ fn total(latency: &Value) -> u64 {
 async fn write(served: &Served, count: u32) {
     for key in 0..count {
         let notes = served.node.entity::<Notes>(&key.to_string()).unwrap();
-        notes.ask(Note("text".to_owned())).await.unwrap();
+        let ask = notes.ask(Note("text".to_owned())).with_generated_request_id();
+        ask.timeout(PATIENCE).await.unwrap();
     }
 }
 
@@ -145,11 +154,12 @@ async fn starting_node_serves_metrics_and_needs_a_token_unless_they_are_open() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_follower_lags_in_entries_and_time() {
-    let mut nodes = cluster(3, &[], |it| it).await;
+    let mut nodes = cluster(3, TIMING, |it| it).await;
     write(&nodes[0], 20).await;
     let stats = nodes[1].get("/api/v1/cluster/stats").await;
     let counts = stats["nodes"].as_array().unwrap().iter().map(|it| total(&it["command_latency"]));
-    assert_eq!(counts.sum::<u64>(), 20, "only a command's owner counts it: {stats}");
+    // A command that is retried after a change of leader counts again.
+    assert!((20..30).contains(&counts.sum::<u64>()), "only the owner counts a command: {stats}");
     let lags = |shards: &Value, node: u32, field: &str| -> Vec<Option<u64>> {
         let all =
             shards.as_array().unwrap().iter().flat_map(|it| it["replicas"].as_array().unwrap());
@@ -180,7 +190,7 @@ async fn stopped_follower_lags_in_entries_and_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn series_of_departed_shards_and_peers_are_removed() {
-    let nodes = cluster(4, &[], |it| it).await;
+    let nodes = cluster(4, TIMING, |it| it).await;
     let has_others = |samples: &Samples| {
         select(samples, &["shard=\""]).len() > select(samples, &["shard=\"0\""]).len()
     };

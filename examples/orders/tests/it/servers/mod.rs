@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod dashboard;
+mod prometheus;
 mod schemathesis;
 
 use std::{net::SocketAddr, path::PathBuf, process::Stdio, time::Duration};

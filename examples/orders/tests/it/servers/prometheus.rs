@@ -1,0 +1,160 @@
+//! A real Prometheus with the files in `examples/deploy/monitoring`.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Stdio,
+};
+
+use axum::http::{Method, StatusCode};
+use duractor::link::dev::free_addresses;
+use serde_json::{Value, json};
+use tokio::{
+    process::{Child, Command},
+    time::timeout,
+};
+
+use super::{Cluster, PATIENCE, TOKEN, eventually, request};
+
+/// The alerts that depend on the speed and the free space of the machine that runs the test.
+const OF_THE_MACHINE: [&str; 4] = [
+    "DuractorDiskAlmostFull",
+    "DuractorFrequentLeaderChanges",
+    "DuractorSlowCommands",
+    "DuractorSlowDisk",
+];
+
+fn shipped(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(name)
+}
+
+fn read(name: &str) -> String {
+    fs::read_to_string(shipped(name)).unwrap()
+}
+
+async fn promtool(args: &[&str], dir: &Path, input: Stdio) {
+    let mut command = Command::new("promtool");
+    let output = command.args(args).current_dir(dir).stdin(input).kill_on_drop(true).output();
+    let output = timeout(PATIENCE, output).await.unwrap().expect("promtool is on PATH");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "promtool {args:?}: {text}");
+}
+
+/// Replaces the value of each line of YAML that has one of these keys.
+fn with_values(yaml: &str, values: &[(&str, &str)]) -> String {
+    let replace = |line: &str| {
+        let key = line.split(':').next().unwrap_or_default();
+        match values.iter().find(|(wanted, _)| key.trim() == *wanted) {
+            Some((_, value)) => format!("{key}: {value}\n"),
+            None => format!("{line}\n"),
+        }
+    };
+    yaml.lines().map(replace).collect()
+}
+
+struct Prometheus {
+    address: SocketAddr,
+    _process: Child,
+}
+
+impl Prometheus {
+    /// Starts Prometheus with the shipped files, changing only the targets and the durations.
+    async fn start(cluster: &Cluster) -> Self {
+        let (dir, address) = (cluster.dir.path(), free_addresses(1).unwrap()[0]);
+        let targets = json!(cluster.admin).to_string();
+        let values =
+            [("scrape_interval", "2s"), ("evaluation_interval", "1s"), ("- targets", &targets)];
+        let config = with_values(&read("prometheus.yml"), &values);
+        fs::write(dir.join("prometheus.yml"), config).unwrap();
+        fs::write(dir.join("alerts.yml"), with_values(&read("alerts.yml"), &[("for", "1s")]))
+            .unwrap();
+        fs::write(dir.join("token"), TOKEN).unwrap();
+        promtool(&["check", "config", "prometheus.yml"], dir, Stdio::null()).await;
+        let process = Command::new("prometheus")
+            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--log.level=error"])
+            .arg(format!("--web.listen-address={address}"))
+            .current_dir(dir)
+            .kill_on_drop(true)
+            .spawn()
+            .expect("prometheus is on PATH");
+        Self { address, _process: process }
+    }
+
+    /// Returns the series that a query yields, or `None` if Prometheus is still starting.
+    async fn query(&self, query: &str) -> Option<Vec<Value>> {
+        let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let url = format!("http://{}/api/v1/query?query={encoded}", self.address);
+        let (status, body) = request(Method::GET, &url, &Value::Null).await?;
+        assert!(!status.is_client_error(), "{query}: {body}");
+        body["data"]["result"].as_array().cloned()
+    }
+
+    /// Waits until a query yields a series.
+    async fn expect(&self, query: &str) {
+        eventually(query, async || self.query(query).await?.pop()).await;
+    }
+
+    async fn firing(&self) -> Option<BTreeSet<String>> {
+        let alerts = self.query(r#"ALERTS{alertstate="firing"}"#).await?;
+        let names = alerts.iter().filter_map(|alert| alert["metric"]["alertname"].as_str());
+        Some(names.filter(|name| !OF_THE_MACHINE.contains(name)).map(str::to_owned).collect())
+    }
+}
+
+/// Returns the queries of the Grafana dashboard, with values for its variables.
+fn dashboard_queries() -> Vec<String> {
+    let dashboard: Value = serde_json::from_str(&read("grafana.json")).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
+    let fill = |target: &Value| {
+        let query = target["expr"].as_str().unwrap().replace("$__rate_interval", "1m");
+        query.replace("$job", "duractor").replace("$instance", ".*")
+    };
+    targets.map(fill).collect()
+}
+
+#[tokio::test]
+#[ignore = "needs promtool; .ci/run installs it"]
+async fn alert_rules_pass_their_unit_tests() {
+    promtool(&["check", "rules", "alerts.yml"], &shipped(""), Stdio::null()).await;
+    promtool(&["test", "rules", "alerts.test.yml"], &shipped(""), Stdio::null()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs prometheus and promtool; .ci/run installs them"]
+async fn killing_two_of_three_nodes_fires_the_alerts() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    let prometheus = Prometheus::start(&cluster).await;
+    let order =
+        json!({"customer": "ada", "lines": [{"sku": "tea", "quantity": 2, "unit_cents": 5}]});
+    let url = format!("http://{}/orders", cluster.service[0]);
+    assert_eq!(request(Method::POST, &url, &order).await.unwrap().0, StatusCode::CREATED);
+    prometheus.expect("sum(up) == 3 and sum(duractor_command_duration_seconds_count) > 0").await;
+
+    let dir = cluster.dir.path();
+    let (_, metrics) = cluster.ask_admin(Method::GET, "/metrics").await.unwrap();
+    fs::write(dir.join("metrics"), metrics.as_str().unwrap()).unwrap();
+    promtool(&["check", "metrics"], dir, fs::File::open(dir.join("metrics")).unwrap().into()).await;
+    let rules = read("alerts.yml");
+    let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    for metric in words.filter(|word| word.starts_with("duractor_")) {
+        prometheus.expect(metric).await;
+    }
+    let queries = dashboard_queries();
+    assert!(queries.len() > 20);
+    for query in queries {
+        prometheus.expect(&query).await;
+    }
+    eventually("no alert fires", async || prometheus.firing().await.filter(BTreeSet::is_empty))
+        .await;
+
+    for process in &mut cluster.processes[1..] {
+        process.kill().await.unwrap();
+    }
+    for alert in ["NodeDown", "PeerUnreachable", "QuorumLost", "ShardWithoutLeader"] {
+        let name = format!("Duractor{alert}");
+        eventually(&name, async || prometheus.firing().await?.take(&name)).await;
+    }
+}
