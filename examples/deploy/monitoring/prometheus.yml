@@ -16,4 +16,4 @@ scrape_configs:
       credentials_file: token
     static_configs:
       # Each node's admin address. Do not scrape through a load balancer.
-      - targets: ["orders-0:9090", "orders-1:9090", "orders-2:9090"]
+      - targets: ["orders-0:9400", "orders-1:9400", "orders-2:9400"]
