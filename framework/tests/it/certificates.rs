@@ -17,12 +17,14 @@ use duractor::{
     cluster::{Cluster, ClusterError},
     config::{Config, Loader},
     link::{
-        Certificates, TlsFiles, TrafficPeer,
+        Certificates, TlsFiles,
         dev::{DevCa, free_addresses},
     },
+    monitoring::Value,
 };
-use duractor_journal::{NodeId, ShardId};
+use duractor_journal::ShardId;
 use futures_util::future::join_all;
+use rcgen::{CertificateParams, DnType, Issuer, KeyPair, SanType, SignatureAlgorithm};
 
 use crate::{
     clients::{Add, Counter, Get},
@@ -30,6 +32,7 @@ use crate::{
 };
 
 const SHARDS: u16 = 3;
+const DAY_S: u64 = 86_400;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A process's configuration and certificates, laid out like a Kubernetes volume.
@@ -87,6 +90,24 @@ impl Volume {
     }
 }
 
+/// Issues a node's certificate that is valid for one day from `start_s`, with this type of key.
+fn for_one_day(ca: &DevCa, node: u32, start_s: u64, kind: &'static SignatureAlgorithm) -> TlsFiles {
+    let files = ca.files(node);
+    let mut issuer = CertificateParams::default();
+    issuer.distinguished_name.push(DnType::CommonName, "Duractor development CA");
+    let ca_key = fs::read_to_string(files.ca.with_extension("key")).unwrap();
+    let issuer = Issuer::new(issuer, KeyPair::from_pem(&ca_key).unwrap());
+    let mut params = CertificateParams::default();
+    let uri = format!("duractor://test/node/{node}");
+    params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(start_s);
+    params.not_after = params.not_before + Duration::from_secs(DAY_S);
+    let key = KeyPair::generate_for(kind).unwrap();
+    fs::write(&files.certificate, params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+    fs::write(&files.key, key.serialize_pem()).unwrap();
+    files
+}
+
 fn has_problem(cluster: &Cluster, text: &str) -> bool {
     cluster.status().problems.iter().any(|problem| problem.contains(text))
 }
@@ -102,9 +123,15 @@ async fn stop(nodes: &[Node]) {
 async fn replacing_the_ca_and_all_certificates_fails_no_command() {
     let home = tempfile::tempdir().unwrap();
     let [old, new] = ["old", "new"].map(|it| DevCa::create(home.path().join(it), "test").unwrap());
-    let issue =
-        |ca: &DevCa| [ca.node(1), ca.node(2), ca.node(3), ca.client("web")].map(Result::unwrap);
-    let (old_files, new_files) = (issue(&old), issue(&new));
+    let old_files = [old.node(1), old.node(2), old.node(3), old.client("web")].map(Result::unwrap);
+    // Certificates that are two thirds through their lifetime are no problem yet.
+    let start_s = Env::production().clock.now().0 / 1_000 - DAY_S * 2 / 3;
+    let new_files = [
+        for_one_day(&new, 1, start_s, &rcgen::PKCS_RSA_SHA256),
+        for_one_day(&new, 2, start_s, &rcgen::PKCS_ED25519),
+        for_one_day(&new, 3, start_s, &rcgen::PKCS_ECDSA_P384_SHA384),
+        new.client("web").unwrap(),
+    ];
     let listen = free_addresses(3).unwrap();
     let proxies = join_all(listen.iter().copied().map(Proxy::start)).await;
     let seeds = format!("discovery.seeds = ['{}']", proxies[0].address);
@@ -202,11 +229,24 @@ async fn replacing_the_ca_and_all_certificates_fails_no_command() {
     let rejected = Client::connect(late.config(), Env::production()).await;
     assert!(matches!(rejected, Err(ClusterError::TimedOut { .. })));
 
-    let traffic = clusters[0].link_traffic();
-    let peers: Vec<_> = traffic.iter().map(|it| it.peer).collect();
-    let [two, three] = [2, 3].map(|node| TrafficPeer::Node(NodeId(node)));
-    assert_eq!(peers, [two, three, TrafficPeer::Clients]);
-    assert!(traffic.iter().all(|it| it.sent_bytes > 0 && it.received_bytes > 0), "{traffic:?}");
+    let series = nodes[0].metrics();
+    let value = |name: &str, label: &str| {
+        let mut named = series.iter().filter(|it| it.name == format!("duractor_{name}"));
+        named.find(|it| it.labels[1].1 == label).unwrap().value.clone()
+    };
+    for peer in ["2", "3", "clients"] {
+        for name in ["link_sent_bytes_total", "link_received_bytes_total"] {
+            assert!(matches!(value(name, peer), Value::Counter(1..)), "{name} of {peer}");
+        }
+    }
+    for (name, label, seconds) in [
+        ("certificate_start_timestamp_seconds", "node", start_s),
+        ("certificate_expiry_timestamp_seconds", "node", start_s + DAY_S),
+        // The end of the year 4095.
+        ("certificate_expiry_timestamp_seconds", "ca", 67_090_118_400),
+    ] {
+        assert_eq!(value(name, label), Value::Gauge(seconds as f64), "{name} of {label}");
+    }
     client.shutdown().await;
     stop(&nodes).await;
 }

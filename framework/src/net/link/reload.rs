@@ -98,7 +98,7 @@ impl Links {
 mod tests {
     use std::{fs, time::Duration};
 
-    use duractor_journal::{Member, NodeId, Transport};
+    use duractor_journal::{Member, Transport};
     use tempfile::TempDir;
 
     use super::*;
@@ -221,7 +221,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let [(one, _), (two, _)] = pair(&ca(&home, "ca")).await;
         for (denier, denied) in [(&one, &two), (&two, &one)] {
-            let (node, fingerprint): (NodeId, _) =
+            let (node, fingerprint) =
                 (denied.me().node, denied.certificates().unwrap().fingerprint);
             let by_node = DenyList { nodes: [node].into(), ..DenyList::default() };
             let by_hash =

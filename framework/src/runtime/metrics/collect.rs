@@ -77,6 +77,9 @@ pub(super) fn all(
     if let Some(status) = &status {
         members(&mut out, status);
     }
+    if let Some(cluster) = cluster {
+        links(&mut out, cluster);
+    }
     journal(&mut out, shared, status.as_ref());
     if let Some(status) = shared.journal.scrub_status() {
         scrub(&mut out, &status);
@@ -117,6 +120,23 @@ fn members(out: &mut Collected, status: &ClusterStatus) {
     out.gauge(names::REPLICAS_FAILED, failed.count() as u64);
     for peer in status.members.iter().filter(|member| member.member != status.me) {
         out.with("peer", &peer.member, |out| out.gauge(names::PEER_DOWN, !peer.up));
+    }
+}
+
+fn links(out: &mut Collected, cluster: &Cluster) {
+    for traffic in cluster.link_traffic() {
+        out.with("peer", traffic.peer, |out| {
+            out.counter(names::LINK_SENT, traffic.sent_bytes);
+            out.counter(names::LINK_RECEIVED, traffic.received_bytes);
+        });
+    }
+    let Some(certificates) = cluster.certificates() else { return };
+    for (label, validity) in [("node", Some(certificates.own)), ("ca", certificates.ca)] {
+        let Some(validity) = validity else { continue };
+        out.with("certificate", label, |out| {
+            out.gauge(names::CERTIFICATE_START, validity.not_before.0 / 1_000);
+            out.gauge(names::CERTIFICATE_EXPIRY, validity.not_after.0 / 1_000);
+        });
     }
 }
 

@@ -32,6 +32,13 @@ names! {
     PROBLEMS = "duractor_problems": "Problems in the node's cluster status.";
     PEER_DOWN = "duractor_peer_down": "1 if this node cannot reach the member.";
     CLIENTS = "duractor_clients_connected": "Clients connected to this node.";
+    LINK_SENT = "duractor_link_sent_bytes_total": "Bytes sent to a node, or to all clients.";
+    LINK_RECEIVED = "duractor_link_received_bytes_total":
+        "Bytes received from a node, or from all clients.";
+    CERTIFICATE_START = "duractor_certificate_start_timestamp_seconds":
+        "When the certificate in use, or that of its CA, became valid.";
+    CERTIFICATE_EXPIRY = "duractor_certificate_expiry_timestamp_seconds":
+        "When the certificate in use, or that of its CA, expires.";
 
     STATE = "duractor_raft_state": "1 for the replica's Raft role, and 0 for the other roles.";
     LEADERLESS = "duractor_raft_leaderless": "1 if the replica knows of no leader.";
