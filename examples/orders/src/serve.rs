@@ -207,7 +207,13 @@ pub async fn serve_configured(
     let (stop, admin) = (stop(), Admin::new(config.clone())?);
     admin.set_ready(false);
     let admin_address = admin.listen().await?;
-    let builder = Node::builder(&config.node.data_dir);
+    let data = &config.node.data_dir;
+    if mode == Mode::Standalone && data.is_relative() && !data.exists() {
+        let path = std::path::absolute(data)?;
+        tracing::warn!(?path, "creating an empty data directory; if you expected existing data, \
+                               start from another working directory or give an absolute path");
+    }
+    let builder = Node::builder(data);
     let start = async {
         match mode {
             Mode::Standalone => Ok(None),
