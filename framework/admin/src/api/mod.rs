@@ -5,6 +5,8 @@
 
 mod audit;
 mod common;
+mod coordination;
+mod entities;
 mod events;
 mod nodes;
 mod operations;
@@ -14,6 +16,8 @@ mod status;
 
 pub use audit::*;
 pub use common::*;
+pub use coordination::*;
+pub use entities::*;
 pub use events::*;
 pub use nodes::*;
 pub use operations::*;
