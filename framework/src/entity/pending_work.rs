@@ -3,7 +3,7 @@
 use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::system_state::{SystemState, outbox::Pending};
+use crate::entity::system_state::{SystemState, outbox::{DeadLetter, MIN_DEAD_LETTERS, Pending}};
 
 /// An entity's pending deliveries and reminders, and its dead-lettered deliveries. Returned by
 /// [`EntityRef::pending_work`](crate::EntityRef::pending_work).
@@ -55,21 +55,23 @@ pub struct PendingReminder {
 #[deprecated(note = "renamed to `PendingReminder`")]
 pub type SetReminder = PendingReminder;
 
+impl PendingDelivery {
+    pub(crate) fn of(number: u64, pending: &Pending) -> Self {
+        let (to, command) = (pending.to.clone(), pending.call.command.clone());
+        Self { number, to, command, since: pending.since }
+    }
+}
+
 impl PendingWork {
     pub(crate) fn of(meta: &SystemState) -> Self {
-        let delivery = |number: u64, pending: &Pending| PendingDelivery {
-            number,
-            to: pending.to.clone(),
-            command: pending.call.command.clone(),
-            since: pending.since,
-        };
+        let delivery = PendingDelivery::of;
         let mut all = Self::default();
         if let Some(outbox) = meta.outbox() {
             let pending = outbox.pending().iter();
             all.deliveries = pending.map(|(number, it)| delivery(*number, it)).collect();
             all.dead = outbox.dead();
-            let letters = outbox.letters();
-            let encoded = |it: &crate::entity::system_state::outbox::DeadLetter| {
+            let letters = outbox.letters().skip(outbox.letters().len().saturating_sub(MIN_DEAD_LETTERS));
+            let encoded = |it: &DeadLetter| {
                 (delivery(it.number, &it.pending), it.reason.clone())
             };
             all.dead_letters = letters.map(encoded).collect();

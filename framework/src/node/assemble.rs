@@ -38,6 +38,7 @@ use crate::{
     },
     services::{
         coordination::SessionOptions,
+        inspect::{self, InspectShard},
         leader::Leader,
         query::keys::{self, Keys},
         schemas,
@@ -236,6 +237,9 @@ impl Host for CommandDispatcher {
         }
         if inbound.command == DoTogether::NAME {
             return single_shard::inbound(shared, self.kinds.clone(), inbound);
+        }
+        if inbound.command == InspectShard::NAME {
+            return inspect::inbound(shared, inbound);
         }
         if inbound.command == Keys::NAME {
             return keys::arrived(shared, inbound);

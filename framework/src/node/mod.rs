@@ -40,6 +40,7 @@ use crate::{
         coordination::{
             Barrier, CoordinationError, Lock, Semaphore, Session, SessionOptions, Sessions,
         },
+        inspect::Inspector,
         leader::Leader,
         query::keys::{REQUEST_TIMEOUT, Search},
         schedule::{ResetSchedule, Schedules},
@@ -156,6 +157,12 @@ impl Node {
     /// Returns [`AskError::Journal`] if the journal cannot be read.
     pub async fn stored_schemas(&self) -> Result<StoredSchemas, AskError> {
         StoredSchemas::read(&*self.shared.journal).await
+    }
+
+    /// Returns the handle for inspecting entities by name, in the whole cluster.
+    #[must_use]
+    pub fn inspect(&self) -> Inspector {
+        Inspector::new(self.shared.clone(), self.all.clone())
     }
 
     /// Returns the node's own session, which [`lock`](Self::lock) and the related methods use.

@@ -16,6 +16,7 @@ pub(crate) mod idle_tracker;
 pub(crate) mod mailbox;
 pub(crate) mod metrics;
 pub(crate) mod node_context;
+pub(crate) mod observed;
 pub(crate) mod ownership_watcher;
 pub(crate) mod quarantine_log;
 pub(crate) mod registry;

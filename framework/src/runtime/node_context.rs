@@ -36,7 +36,7 @@ use crate::{
         txn::RawStep,
     },
     runtime::{
-        clock_watch::ClockWatch, command_counters::CommandCounters, quarantine_log::QuarantineLog,
+        clock_watch::ClockWatch, command_counters::CommandCounters, observed::Observed, quarantine_log::QuarantineLog,
         watchdog::Watchdog,
     },
     sharding::{
@@ -255,6 +255,7 @@ pub(crate) struct NodeContext {
     /// The number of completed deliveries to other nodes.
     pub(crate) remote_deliveries: AtomicU64,
     pub(crate) watchdog: Arc<Watchdog>,
+    pub(crate) observed: Observed,
     /// The load on each shard.
     pub(crate) load: Arc<Load>,
     /// The origin for millisecond timestamps, which keeps them small.
@@ -315,6 +316,7 @@ impl NodeContext {
             backlogs: Arc::default(),
             remote_deliveries: AtomicU64::new(0),
             watchdog: Watchdog::new(),
+            observed: Observed::default(),
             start: Instant::now(),
             clock_watch,
             shards: OnceLock::new(),

@@ -1,10 +1,12 @@
-//! System commands, which inspect an entity, wake it, or record that work is complete.
+//! System commands, which inspect an entity, wake it, record that work is complete, or retry a
+//! delivery.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Seq};
-use tokio::sync::oneshot;
+use duractor_journal::{EntityId, Seq, Timestamp};
+use futures_util::future::BoxFuture;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     codec::CodecError,
@@ -14,7 +16,7 @@ use crate::{
         erased_effect::{BoxEnvelope, Completion, Envelope, ErasedEffect, Options, Sent},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Origin, SystemState},
+        system_state::{Origin, Reserved, SystemRequest, SystemState, retry::Retry},
     },
     runtime::mailbox::EntityRegistry,
 };
@@ -57,6 +59,23 @@ pub(crate) fn wake(tell: Completion) -> BoxEnvelope {
 pub(crate) fn note(origin: Origin, tell: Completion) -> BoxEnvelope {
     let options = Options { origin: Some(Box::new(origin)), ..Options::default() };
     Box::new(NoOpCommand { wake: false, options, error: None, tell })
+}
+
+/// Queues a command that retries an abandoned delivery. The future waits for its commit.
+pub(crate) fn retry_delivery(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    (number, force): (u64, bool),
+    deadline: Option<Instant>,
+) -> BoxFuture<'static, Result<Retry, AskError>> {
+    let ((tell, receiver), now) = (oneshot::channel(), kind.shared.env.clock.now());
+    let options = Options { deadline, ..Options::default() };
+    let retry = RetryDelivery { number, force, now, events: Vec::new(), result: None, options, tell };
+    let (offered, entity) = (kind.offer(id, Box::new(retry)).map_err(AskError::from), id.clone());
+    Box::pin(async move {
+        offered?;
+        receiver.await.unwrap_or(Err(AskError::Lost { entity }))
+    })
 }
 
 pub(crate) fn not_stored(name: &'static str) -> CodecError {
@@ -221,5 +240,53 @@ impl Envelope for NoOpCommand {
     fn send(self: Box<Self>) -> Option<Sent> {
         let result = self.error.map_or(Ok(()), Err);
         Some(tell(self.tell, result))
+    }
+}
+
+struct RetryDelivery {
+    number: u64,
+    force: bool,
+    now: Timestamp,
+    events: Vec<Reserved>,
+    result: Option<Result<Retry, AskError>>,
+    options: Options,
+    tell: oneshot::Sender<Result<Retry, AskError>>,
+}
+
+impl Envelope for RetryDelivery {
+    fn name(&self) -> &'static str {
+        "(retry)"
+    }
+
+    fn options(&self) -> &Options {
+        &self.options
+    }
+
+    fn inspect(&mut self, meta: &SystemState) {
+        let (retry, events) = meta.retry(self.number, self.force, self.now);
+        (self.result, self.events) = (Some(Ok(retry)), events);
+    }
+
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
+        let requests = self.events.drain(..).map(SystemRequest::Write).collect();
+        ErasedEffect { requests, ..ErasedEffect::default() }
+    }
+
+    fn settle(&mut self, _: &dyn DynState) {}
+
+    fn encode_reply(&self) -> Result<Bytes, CodecError> {
+        Err(not_stored("(retry)"))
+    }
+
+    fn recall(&mut self, _: &[u8]) {}
+
+    fn repeat(&mut self, _: Option<Bytes>) {}
+
+    fn reject(&mut self, error: AskError) {
+        self.result = Some(Err(error));
+    }
+
+    fn send(self: Box<Self>) -> Option<Sent> {
+        Some(tell(self.tell, self.result?))
     }
 }

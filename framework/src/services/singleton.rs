@@ -36,12 +36,13 @@ use crate::{
         entity_ref::EntityRef,
         error::NodeError,
         node_context::{NodeContext, OwnershipGuard, Shard},
+        observed::SingletonRuns,
     },
     sharding::{
         ownership::ShardOwnership,
         singleton_tracker::{Running, SingletonTracker},
     },
-    support::task::AbortOnDrop,
+    support::{listing::Listed, task::AbortOnDrop},
 };
 
 /// The initial delay before a singleton that ended is restarted. It doubles up to `RESTART_MAX`,
@@ -76,6 +77,8 @@ enum Place {
     Worker { of: String, index: usize },
     /// One instance in each shard.
     Each,
+    /// The shard of the record of a schedule with this cron expression.
+    Schedule(String),
 }
 
 impl SingletonSpec {
@@ -118,12 +121,12 @@ impl SingletonSpec {
         Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Each, run: erased(run) })
     }
 
-    /// Creates a singleton in an entity's shard, named after the entity's key.
-    pub(crate) fn at<F>(id: EntityId, run: impl Fn(Singleton) -> F + Send + Sync + 'static) -> Self
+    /// Creates the singleton of a schedule, in the shard of its record and named after its key.
+    pub(crate) fn scheduled<F>(id: EntityId, expression: String, run: impl Fn(Singleton) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        Self { id, place: Place::Named, run: erased(run) }
+        Self { id, place: Place::Schedule(expression), run: erased(run) }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -133,7 +136,7 @@ impl SingletonSpec {
     /// Returns the name, index and shard of each instance, for the given number of shards.
     fn runs(&self, shards: u16) -> Result<Vec<(Arc<str>, usize, ShardId)>, InvalidId> {
         Ok(match &self.place {
-            Place::Named => vec![(self.name().into(), 0, self.id.shard(shards))],
+            Place::Named | Place::Schedule(_) => vec![(self.name().into(), 0, self.id.shard(shards))],
             Place::Worker { of, index } => {
                 vec![(self.name().into(), *index, spread(of, *index, shards)?)]
             }
@@ -321,19 +324,23 @@ pub(crate) fn supervise_all(
     plan: &SingletonSpec,
 ) -> Result<Vec<AbortOnDrop>, NodeError> {
     let runs = plan.runs(shared.journal.shards())?.into_iter();
-    let keep = |(name, index, shard)| {
+    let schedule = if let Place::Schedule(it) = &plan.place { Some(it) } else { None };
+    let keep = |(name, index, shard): (Arc<str>, _, _)| {
+        let runs = SingletonRuns { shard, schedule: schedule.cloned(), since: None, failures: 0 };
+        let listed = shared.observed.singletons.add(name.clone(), runs);
         let kinds = shared.kinds.get().cloned().unwrap_or_default();
         let weak = Arc::downgrade(shared);
         let (epoch, run, begun) = (Term(0), 0, Arc::default());
         let projected = Arc::default();
         let singleton =
             Singleton { name, index, shard, epoch, run, begun, shared: weak, kinds, projected };
-        AbortOnDrop::new(&tokio::spawn(supervise(shared.clone(), singleton, plan.run.clone())))
+        let task = supervise(shared.clone(), singleton, plan.run.clone(), listed);
+        AbortOnDrop::new(&tokio::spawn(task))
     };
     Ok(runs.map(keep).collect())
 }
 
-async fn supervise(shared: Arc<NodeContext>, template: Singleton, run: Arc<Run>) {
+async fn supervise(shared: Arc<NodeContext>, template: Singleton, run: Arc<Run>, listed: Listed<Arc<str>, SingletonRuns>) {
     let mut wait = RESTART_MIN;
     let Some(Shard { hold, runs, .. }) = shared.shard(template.shard) else { return };
     loop {
@@ -345,7 +352,13 @@ async fn supervise(shared: Arc<NodeContext>, template: Singleton, run: Arc<Run>)
         let began = Instant::now();
         let singleton = Singleton { epoch, ..template.clone() }.next_run();
         let token = singleton.token();
+        let since = Some(shared.env.clock.now());
+        listed.update(|runs| runs.since = since);
         let ended = run_once(&shared, hold, singleton, &run, running).await;
+        listed.update(|runs| {
+            runs.since = None;
+            runs.failures += u64::from(matches!(ended, Ended::Failed(_)));
+        });
         let name = template.name();
         match ended {
             Ended::Closing => return,

@@ -3,6 +3,7 @@
 pub(crate) mod clock_step;
 pub(crate) mod coverage;
 pub(crate) mod hangup;
+pub(crate) mod listing;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;

@@ -5,9 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::{Rules, StateMachine, image};
-use crate::entity::{erased::BoxState, erased_effect::panic_text};
+use crate::entity::{erased::{BoxState, DynState}, erased_effect::panic_text};
 
 impl StateMachine {
+    /// Returns the application's state.
+    pub(crate) fn state(&self) -> &dyn DynState {
+        &*self.state
+    }
+
     /// Takes a snapshot, or logs why that is impossible.
     pub(super) fn snapshot(&mut self, rules: &Rules) -> Option<Bytes> {
         let state = self.store_state(rules)?;

@@ -68,6 +68,11 @@ impl Inbox {
         self.senders.len()
     }
 
+    /// Returns the number of a sender's newest delivery.
+    pub(super) fn last_from(&self, sender: &EntityId) -> Option<u64> {
+        self.senders.get(sender).map(|last| last.number)
+    }
+
     /// Classifies a delivery.
     pub(crate) fn classify(&self, from: &EntityId, number: u64) -> DedupResult {
         #[cfg(feature = "planted")]

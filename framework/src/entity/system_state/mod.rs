@@ -11,6 +11,7 @@
 //! | `call` | an encoded command |
 //! | `outbox` | deliveries to other entities, until they complete |
 //! | `inbox` | the deliveries from other entities that have been executed |
+//! | `retry` | retrying an abandoned delivery |
 //! | `reminders` | commands that the entity sends itself later |
 //! | `held` | the preparation of an undecided transaction |
 //! | `inherited` | the metadata of deliveries and of that preparation |
@@ -25,6 +26,7 @@ mod inherited;
 pub(crate) mod outbox;
 pub(crate) mod reminders;
 mod requests;
+pub(crate) mod retry;
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, Timestamp};
@@ -196,6 +198,9 @@ impl SystemState {
             Reserved::Delivered { number } => outbox.done(number),
             Reserved::Undelivered { number, reason } => outbox.dead_letter(number, reason),
             Reserved::Received { from, number, reply } => {
+                if let Some(retried) = retry::retried_by(&from) {
+                    outbox.discard_letters(|number| number == retried);
+                }
                 inbox.add(from, LastDelivery { number, at, reply }, settings);
             }
             Reserved::Remind { name, id, due, every_ms, call } => {
@@ -246,6 +251,10 @@ impl SystemState {
                     }
                 }
             }
+        }
+        // An earlier release keeps a dead letter that was retried.
+        if let Some(Parts { outbox, inbox, .. }) = meta.parts.as_deref_mut() {
+            outbox.discard_letters(|number| retry::replacement(inbox, number).is_some());
         }
         Ok(meta)
     }

@@ -10,8 +10,11 @@ use super::{
     call::{Call, Then},
 };
 
-/// The number of recent dead letters kept for inspection. All are counted.
-pub(crate) const MAX_DEAD_LETTERS: usize = 16;
+/// The number of recent dead letters that are always kept. All are counted.
+pub(crate) const MIN_DEAD_LETTERS: usize = 16;
+/// The limits up to which more are kept. They are part of every snapshot.
+const MAX_DEAD_LETTERS: usize = 1_000;
+const MAX_DEAD_LETTER_BYTES: usize = 1 << 20;
 
 /// Returns the lower bound for numbers assigned at `now`. Earlier numbers do not exceed it unless
 /// 256 were assigned per millisecond. An entity that restarts after losing its stream therefore
@@ -106,7 +109,7 @@ impl Outbox {
     }
 
     /// Returns the most recently abandoned deliveries.
-    pub(crate) fn letters(&self) -> impl Iterator<Item = &DeadLetter> {
+    pub(crate) fn letters(&self) -> impl ExactSizeIterator<Item = &DeadLetter> {
         self.letters.iter()
     }
 
@@ -129,9 +132,18 @@ impl Outbox {
     pub(super) fn dead_letter(&mut self, number: u64, reason: String) {
         let Some(pending) = self.remove(number) else { return };
         self.dead += 1;
-        if self.letters.len() == MAX_DEAD_LETTERS {
-            self.letters.pop_front();
-        }
         self.letters.push_back(DeadLetter { number, pending, reason });
+        let size = |letter: &DeadLetter| letter.pending.call.payload.len() + letter.reason.len();
+        let mut bytes: usize = self.letters.iter().map(size).sum();
+        while self.letters.len() > MAX_DEAD_LETTERS
+            || (self.letters.len() > MIN_DEAD_LETTERS && bytes > MAX_DEAD_LETTER_BYTES)
+        {
+            bytes -= self.letters.pop_front().as_ref().map_or(0, size);
+        }
+    }
+
+    /// Removes the dead letters whose numbers match.
+    pub(super) fn discard_letters(&mut self, matches: impl Fn(u64) -> bool) {
+        self.letters.retain(|letter| !matches(letter.number));
     }
 }

@@ -62,7 +62,7 @@ pub(super) async fn read(
     load(mailbox, true).await
 }
 
-fn rejection(mailbox: &Mailbox, halt: Halt) -> AskError {
+pub(super) fn rejection(mailbox: &Mailbox, halt: Halt) -> AskError {
     let (entity, shard) = (mailbox.id.clone(), mailbox.shard);
     match halt {
         Halt::Quarantine(reason) => AskError::Quarantined { entity, reason: reason.into() },

@@ -7,6 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use duractor_journal::{EntityId, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use super::{End, Incarnation};
@@ -15,7 +16,7 @@ use crate::{
         erased_effect::{Options, Step},
         error::AskError,
         state_machine::{Offer, Undecided},
-        txn::{Ready, Settle, Settled},
+        txn::{Ready, Settle, Settled, TxId},
         txn_coordinator::{Resolve, coordinator},
         txn_envelope::StepEnvelope,
     },
@@ -24,7 +25,7 @@ use crate::{
         mailbox::{Admission, Mailbox, Notice},
         watchdog::Activity,
     },
-    support::task::{AbortOnDrop, spawn},
+    support::{listing::Listed, task::{AbortOnDrop, spawn}},
 };
 
 /// The time limit for one query for the decision.
@@ -37,6 +38,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) struct DecisionWatcher {
     number: u64,
     _task: AbortOnDrop,
+    _listed: Listed<EntityId, (TxId, Timestamp)>,
 }
 
 impl Incarnation {
@@ -97,9 +99,11 @@ impl Incarnation {
             if recovered {
                 undecided.timeout = Duration::ZERO;
             }
-            let number = undecided.number;
+            let (number, shared) = (undecided.number, &self.mailbox.kind.shared);
+            let prepared = (undecided.tx.clone(), shared.env.clock.now());
+            let listed = shared.observed.prepared.add(self.mailbox.id.clone(), prepared);
             let task = spawn(Box::pin(ask(self.mailbox.clone(), undecided)));
-            DecisionWatcher { number, _task: AbortOnDrop::new(&task) }
+            DecisionWatcher { number, _task: AbortOnDrop::new(&task), _listed: listed }
         });
     }
 }

@@ -155,6 +155,7 @@ pub(super) async fn deliver(
         let (entity, to, command) = (&mailbox.id, &pending.to, &pending.call.command);
         if is_final || rejected >= settings.delivery_attempts {
             tracing::error!(%entity, %to, command, number, %error, "delivery abandoned; it will not be retried");
+            shared.observed.abandoned.fetch_add(1, Relaxed);
             break Err(short(&error));
         }
         tracing::warn!(%entity, %to, command, number, %error, "delivery failed; retrying");
@@ -272,6 +273,9 @@ async fn offer(
 async fn abandon(mailbox: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOutcome {
     tracing::error!(entity = %mailbox.id, ?origin, reason, "reminder or delivery outcome abandoned; \
                                                          it will not be retried");
+    if matches!(origin, Origin::Outcome { given_up: None, .. }) {
+        mailbox.kind.shared.observed.abandoned.fetch_add(1, Relaxed);
+    }
     let given_up = Some(reason.to_owned());
     let origin = match origin {
         Origin::Outcome { number, .. } => Origin::Outcome { number, given_up },

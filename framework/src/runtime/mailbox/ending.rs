@@ -57,9 +57,11 @@ impl Mailbox {
     /// commands.
     pub(crate) fn quarantine(&self, reason: &str) {
         let reason: Arc<str> = reason.into();
+        let shared = &self.kind.shared;
+        let guard = shared.observed.quarantine(&self.id, &reason, shared.env.clock.now());
         let queue = {
             let mut inner = self.lock();
-            inner.phase = Phase::Quarantined(reason.clone());
+            inner.phase = Phase::Quarantined(guard);
             mem::take(&mut inner.queue)
         };
         for envelope in queue {

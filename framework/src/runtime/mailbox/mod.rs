@@ -43,6 +43,7 @@ use crate::{
     runtime::{
         idle_tracker::{IdleTracker, Usage, Used},
         node_context::{NodeContext, ShardMessage},
+        observed::QuarantineGuard,
         replica_cache::ReplicaCache,
         watchdog::{Activity, Watched},
     },
@@ -170,7 +171,7 @@ enum Phase {
     Starting,
     Active(ActorRef<Signal>),
     Restarting,
-    Quarantined(Arc<str>),
+    Quarantined(Box<QuarantineGuard>),
     Gone,
 }
 
@@ -243,8 +244,8 @@ impl Mailbox {
         let mut inner = self.lock();
         match &inner.phase {
             Phase::Gone => return Ok(Some(envelope)),
-            Phase::Quarantined(reason) => {
-                let (entity, reason) = (self.id.clone(), reason.clone());
+            Phase::Quarantined(quarantine) => {
+                let (entity, reason) = (self.id.clone(), quarantine.reason.clone());
                 let quarantined = AskError::Quarantined { entity, reason };
                 let error = self.check_owned().err().unwrap_or(quarantined);
                 shared.counters.refuse(&error);

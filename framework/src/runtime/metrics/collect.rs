@@ -1,5 +1,7 @@
 //! Reading a node's counters and status into series.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use duractor_journal::{Histogram, ReplicaStats, Role, ScrubStatus, ShardId};
 
 use super::{
@@ -72,6 +74,9 @@ pub(super) fn all(
     out.labels.extend(shared.router.as_ref().map(|router| ("node", router.me().to_string())));
     commands(&mut out, traffic(shared, kinds));
     entities(&mut out, shared, kinds);
+    out.gauge(names::QUARANTINED, shared.observed.quarantined.count() as u64);
+    out.counter(names::QUARANTINES, shared.observed.quarantines.load(Relaxed));
+    out.counter(names::ABANDONED, shared.observed.abandoned.load(Relaxed));
     out.gauge(names::NODE_FAILED, shared.has_failed());
     let status = cluster.map(Cluster::status);
     if let Some(status) = &status {

@@ -25,6 +25,9 @@ names! {
     HOTTEST_RATE = "duractor_hottest_entity_commands_per_second":
         "Approximate command rate of the busiest entity.";
     ACTIVE = "duractor_entities_active": "Entities in memory.";
+    QUARANTINED = "duractor_entities_quarantined": "Entities that are quarantined.";
+    QUARANTINES = "duractor_quarantines_total": "Times that an entity was quarantined.";
+    ABANDONED = "duractor_deliveries_abandoned_total": "Deliveries that were abandoned.";
     RECOVERY_DURATION = "duractor_recovery_duration_seconds":
         "Time to load an entity into memory.";
 

@@ -55,6 +55,19 @@ pub struct HolderInfo {
     pub since: Timestamp,
 }
 
+impl HolderInfo {
+    pub(crate) fn of(holder: super::permits::Holder) -> Self {
+        Self {
+            session: holder.ticket.session,
+            label: holder.label,
+            node: Some(holder.node).filter(|node| *node > 0).map(Member::from_u64),
+            token: holder.token,
+            permits: holder.permits,
+            since: holder.since,
+        }
+    }
+}
+
 /// The outcome of one acquisition attempt.
 enum Attempt {
     Granted(Guard),
@@ -248,16 +261,7 @@ impl<F: Flavor> PermitHandle<F> {
     }
 
     pub(super) async fn holders(&self) -> Result<Vec<HolderInfo>, CoordinationError> {
-        let holders = self.holding().await?.holders.into_iter();
-        let info = |holder: super::permits::Holder| HolderInfo {
-            session: holder.ticket.session,
-            label: holder.label,
-            node: Some(holder.node).filter(|node| *node > 0).map(Member::from_u64),
-            token: holder.token,
-            permits: holder.permits,
-            since: holder.since,
-        };
-        Ok(holders.map(info).collect())
+        Ok(self.holding().await?.holders.into_iter().map(HolderInfo::of).collect())
     }
 }
 

@@ -65,5 +65,5 @@ pub use session::Session;
 pub(crate) use barrier::Barriers;
 pub(crate) use lease_manager::LeaseManager;
 pub(crate) use leases::Leases;
-pub(crate) use permits::{Locks, Permits, Semaphores};
+pub(crate) use permits::{Holding, Inspect, Locks, Permits, Semaphores};
 pub(crate) use sessions::Sessions;

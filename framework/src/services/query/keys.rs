@@ -45,7 +45,7 @@ pub(crate) struct Found {
 
 /// A caller's progress through the shards.
 pub(crate) struct Search {
-    kind: &'static str,
+    kind: String,
     shards: u16,
     /// The current position.
     shard: ShardId,
@@ -62,7 +62,7 @@ impl Search {
     ///
     /// Returns [`AskError::InvalidId`] if `after` is not a valid key.
     pub(crate) fn begin(
-        kind: &'static str,
+        kind: &str,
         after: Option<&str>,
         max: usize,
         shards: u16,
@@ -70,7 +70,7 @@ impl Search {
         let after = after.map(|key| EntityId::new(kind, key)).transpose();
         let after = after.map_err(AskError::InvalidId)?;
         let shard = after.as_ref().map_or(ShardId(0), |after| after.shard(shards));
-        Ok(Self { kind, shards, shard, after, max, keys: Vec::new() })
+        Ok(Self { kind: kind.to_owned(), shards, shard, after, max, keys: Vec::new() })
     }
 
     /// Returns the next request and the entity to send it to, or `None` if the search is complete.
@@ -80,7 +80,7 @@ impl Search {
             return Ok(None);
         }
         let wakeup_index = wakeup_index_of(self.shard, self.shards).map_err(AskError::InvalidId)?;
-        let (kind, after) = (self.kind.to_owned(), self.after.clone());
+        let (kind, after) = (self.kind.clone(), self.after.clone());
         Ok(Some((wakeup_index, Keys { kind, after, max: missing as u64 })))
     }
 

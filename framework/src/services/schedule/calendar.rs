@@ -148,6 +148,11 @@ impl Calendar {
         &self.expression
     }
 
+    /// Returns the first occurrence after this time.
+    pub(super) fn after(&self, time: Timestamp) -> Option<Timestamp> {
+        self.pattern.after(time)
+    }
+
     /// Returns the next action at this wall-clock time. `failed` means that the started occurrence
     /// has failed during this run of the singleton.
     pub(super) fn next(&self, record: &Record, failed: bool, now: Timestamp) -> Next {

@@ -8,18 +8,22 @@
 //! |---|---|
 //! | `calendar` | [`Schedule`], and the calculation of the next action |
 //! | `pattern` | the instants that a cron expression matches in a time zone |
+//! | `progress` | the last and next occurrences, for operators |
 //! | `record` | the record entity |
 //! | `runner` | [`Occurrence`], and the singleton that runs occurrences |
 //! | `zone` | time zones |
 
 mod calendar;
 mod pattern;
+mod progress;
 mod record;
 mod runner;
 mod zone;
 
 pub use calendar::Schedule;
+pub use progress::Occurrences;
 pub use runner::Occurrence;
 
+pub(crate) use progress::occurrences;
 pub(crate) use record::{ResetSchedule, Schedules};
 pub(crate) use runner::plan;

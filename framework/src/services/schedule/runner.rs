@@ -86,7 +86,7 @@ where
     let id = record_of(name)?;
     let calendar = Arc::new(Calendar::new(name, schedule)?);
     let run: Arc<Run> = Arc::new(move |occurrence| run(occurrence).boxed());
-    Ok(SingletonSpec::at(id, move |singleton| {
+    Ok(SingletonSpec::scheduled(id, calendar.expression().to_owned(), move |singleton| {
         let (calendar, run) = (calendar.clone(), run.clone());
         ScheduleRunner { calendar, singleton, run, awaited: None, failures: 0, blocked: false }
             .run_loop()

@@ -13,7 +13,7 @@ mod usage;
 
 pub use self::{
     file::{SchemaFile, SchemaFileError},
-    stored::StoredSchemas,
+    stored::{ShapeOf, StoredSchemas, StoredShape},
 };
 
 /// The name that stands in for an entity kind in the shapes of leader handlers.

@@ -83,6 +83,32 @@ static BUILT_IN: LazyLock<Catalog> = LazyLock::new(|| {
 #[derive(Debug, Clone)]
 pub struct StoredSchemas(Catalog);
 
+/// The newest recorded shape of one version of an event, state, command or reply.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredShape {
+    /// What the shape describes.
+    pub of: ShapeOf,
+    /// The version.
+    pub version: u16,
+    /// The shape.
+    pub shape: Shape,
+}
+
+/// What a [`StoredShape`] describes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShapeOf {
+    /// The event with this name.
+    Event(String),
+    /// The state.
+    State,
+    /// The command with this name.
+    Command(String),
+    /// The reply to the command with this name.
+    Reply(String),
+}
+
 impl StoredSchemas {
     /// Reads the shapes from a journal that has a replica of shard 0.
     ///
@@ -105,6 +131,24 @@ impl StoredSchemas {
         kinds.dedup();
         kinds.retain(|kind| !is_reserved(kind));
         kinds
+    }
+
+    /// Returns a kind's shapes: those of its events, states, commands and replies, in that order.
+    #[must_use]
+    pub fn shapes(&self, kind: &str) -> Vec<StoredShape> {
+        let mut keys: Vec<_> = self.0.entries().map(|entry| &entry.key).collect();
+        keys.dedup();
+        let describe = |key: &Key| {
+            let (of, version) = match key.subject.clone() {
+                Subject::Kind => return None,
+                Subject::Event { name, version } => (ShapeOf::Event(name), version),
+                Subject::State { version } => (ShapeOf::State, version),
+                Subject::Command { name, version } => (ShapeOf::Command(name), version),
+                Subject::Reply { name, version } => (ShapeOf::Reply(name), version),
+            };
+            Some(StoredShape { of, version, shape: self.0.newest(key)?.shape.clone() })
+        };
+        keys.into_iter().filter(|key| key.kind == kind).filter_map(describe).collect()
     }
 
     /// Returns the shape of an event version.

@@ -1,0 +1,62 @@
+//! The position of a scan of all entities.
+
+use std::{fmt, str::FromStr};
+
+use duractor_journal::{EntityId, ShardId};
+use serde::{Deserialize, Serialize};
+
+/// The position of a scan. The default is its start. It converts to and from text, and is valid on
+/// every node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    pub(super) shard: ShardId,
+    /// The last entity visited.
+    pub(super) entity: Option<EntityId>,
+    /// The first of that entity's items that has not been returned, if any.
+    pub(super) item: Option<u64>,
+}
+
+/// The error for text that is not a [`Cursor`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("not a position that an earlier page returned")]
+#[non_exhaustive]
+pub struct InvalidCursor;
+
+impl Cursor {
+    /// Returns the start of the shard after this one, if there is one.
+    pub(super) fn after_shard(ShardId(shard): ShardId, shards: u16) -> Option<Self> {
+        let next = shard.checked_add(1).filter(|next| *next < shards)?;
+        Some(Self { shard: ShardId(next), ..Self::default() })
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (numbers, entity) = match text.split_once('/') {
+            None => (text, None),
+            Some((numbers, entity)) => {
+                let (kind, key) = entity.split_once('/')?;
+                (numbers, Some(EntityId::new(kind, key).ok()?))
+            }
+        };
+        let (shard, item) = match numbers.split_once('.') {
+            None => (numbers, None),
+            Some((shard, item)) => (shard, Some(item.parse().ok()?)),
+        };
+        Some(Self { shard: ShardId(shard.parse().ok()?), entity, item })
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.shard.0)?;
+        self.item.iter().try_for_each(|item| write!(f, ".{item}"))?;
+        self.entity.iter().try_for_each(|entity| write!(f, "/{entity}"))
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = InvalidCursor;
+
+    fn from_str(text: &str) -> Result<Self, InvalidCursor> {
+        Self::parse(text).ok_or(InvalidCursor)
+    }
+}

@@ -1,0 +1,433 @@
+//! The caller's side of an inspection.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use duractor_journal::{EntityId, Seq, ShardId, Timestamp, id::check_kind};
+use duractor_snapshot::Snapshot;
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout};
+
+use super::{
+    cursor::Cursor,
+    model::{
+        Abandoned, EntityInfo, EventContents, EventInfo, EventPage, EventRange, Gap, KindInfo,
+        Listed, LockInfo, Quarantine, Scanned, ScheduleInfo, SingletonInfo, StateInfo,
+        TransactionInfo,
+    },
+    owner,
+    scan::MAX_GAPS,
+    wire::{EventHeader, InspectShard, Query, Reply, StoredEvents, StoredState},
+};
+use crate::{
+    codec::json::Json,
+    entity::{
+        error::AskError,
+        system_state::{is_reserved, retry::Retry},
+    },
+    runtime::{
+        dispatch, node_context::NodeContext, ownership_watcher::AllKinds, remote_inspect,
+        wakeups::wakeup_index_of,
+    },
+    services::{
+        coordination::{HolderInfo, Holding},
+        query::keys::Search,
+        schemas::StoredSchemas,
+    },
+    support::task::deadline,
+};
+
+/// How long a shard has to reply.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long one call of a scan starts further steps.
+const SCAN_TIME: Duration = Duration::from_secs(2);
+
+/// Inspects and repairs entities by name, without their Rust types. Get it from
+/// [`Node::inspect`](crate::Node::inspect).
+///
+/// Each request goes to the owner of the shard, so any node answers for the whole cluster. Reads see
+/// everything that was committed before they began. They start no entity and write nothing.
+///
+/// A read fails with [`AskError::Unavailable`] if the shard does not reply within 3 seconds. Lists
+/// report such shards as [gaps](Gap) instead.
+///
+/// # Examples
+///
+/// ```
+/// use duractor::{EntityId, Node, Seq, inspect::EventRange};
+///
+/// # async fn print(node: &Node) -> Result<(), duractor::BoxError> {
+/// let order = EntityId::new("order", "17")?;
+/// if let Some(page) = node.inspect().events(&order, EventRange::Before(Seq::MAX), 10).await? {
+///     for event in page.events {
+///         println!("{} {} {:?}", event.seq, event.name, event.contents.map(|it| it.json));
+///     }
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct Inspector {
+    shared: Arc<NodeContext>,
+    kinds: AllKinds,
+}
+
+/// This node.
+impl Inspector {
+    pub(crate) fn new(shared: Arc<NodeContext>, kinds: AllKinds) -> Self {
+        Self { shared, kinds }
+    }
+
+    /// Lists the application's kinds that are registered on this node, with its own counts.
+    #[must_use]
+    pub fn local_kinds(&self) -> Vec<KindInfo> {
+        let quarantined = self.shared.observed.quarantined.select(|entity, _| Some(entity.clone()));
+        let own = self.kinds.iter().filter(|kind| !is_reserved(kind.name()));
+        own.map(|kind| KindInfo {
+            kind: kind.name().to_owned(),
+            active: kind.active(),
+            quarantined: quarantined.iter().filter(|it| it.kind() == kind.name()).count(),
+        })
+        .collect()
+    }
+
+    /// Lists the first `limit` entities that this node has quarantined.
+    #[must_use]
+    pub fn local_quarantined(&self, limit: usize) -> Listed<Quarantine> {
+        let mut total = 0;
+        let items = owner::quarantined(&self.shared, |_| {
+            total += 1;
+            total <= limit
+        });
+        Listed { items, total, gaps: Vec::new() }
+    }
+}
+
+/// One kind or entity. The methods that return an `Option` return `None` if nothing is stored.
+impl Inspector {
+    /// Returns one page of a kind's keys, like [`Node::keys`](crate::Node::keys). The kind need not
+    /// be registered. The framework's own kinds have no keys.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::InvalidId`] or [`AskError::Unavailable`].
+    pub async fn keys(
+        &self,
+        kind: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<String>, AskError> {
+        check_kind(kind)?;
+        let limit = if is_reserved(kind) { 0 } else { limit };
+        let mut search = Search::begin(kind, after, limit, self.shards())?;
+        while let Some((index, request)) = search.next_request()? {
+            let found = dispatch::ask(&self.shared, &index, &request, (true, deadline(TIMEOUT)));
+            search.add_page(found.await.map_err(|it| failed_read(self.shard_of(&index), it))?);
+        }
+        Ok(search.keys)
+    }
+
+    /// Describes an entity, without payloads.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::Unavailable`], or the journal's error if it cannot be read.
+    pub async fn entity(&self, entity: &EntityId) -> Result<Option<EntityInfo>, AskError> {
+        self.read(self.shard_of(entity), Query::Entity { entity: entity.clone() }).await?.parse()
+    }
+
+    /// Returns an entity's state. If the current state cannot be recovered, returns the last one
+    /// that can, with the reason. For a kind that is not registered, that is the newest snapshot.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`entity`](Self::entity).
+    pub async fn state(&self, entity: &EntityId) -> Result<Option<StateInfo>, AskError> {
+        let query = Query::State { entity: entity.clone() };
+        let mut reply = self.read(self.shard_of(entity), query).await?;
+        let stored: Option<StoredState> = reply.parse()?;
+        let Some(StoredState { revision, version, error }) = stored else { return Ok(None) };
+        let Some(state) = reply.attachments.pop() else {
+            return Ok(Some(StateInfo { revision, json: None, error }));
+        };
+        let (entity, timestamp) = (entity.clone(), Timestamp(0));
+        let image = Snapshot { entity, seq: revision, timestamp, schema_version: version, state };
+        Ok(Some(match self.render(move |schemas| schemas.state_json(&image)).await? {
+            Ok(json) => StateInfo { revision, json: Some(json), error },
+            Err(why) => {
+                let error = error.map_or_else(|| why.to_string(), |error| format!("{error}; {why}"));
+                StateInfo { revision, json: None, error: Some(error) }
+            }
+        }))
+    }
+
+    /// Returns up to `limit` events with their contents. A page of several events has at most 1 MiB
+    /// of payloads and metadata. The kind need not be registered.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`entity`](Self::entity).
+    pub async fn events(
+        &self,
+        entity: &EntityId,
+        range: EventRange,
+        limit: usize,
+    ) -> Result<Option<EventPage>, AskError> {
+        let Some(mut page) = self.page(entity, (range, limit), true).await? else { return Ok(None) };
+        let kind = entity.kind().to_owned();
+        let render = move |schemas: &StoredSchemas| {
+            for EventInfo { name, version, contents, .. } in &mut page.events {
+                let Some(contents) = contents else { continue };
+                let shape = schemas.event_shape(&kind, name, *version);
+                contents.json = shape.and_then(|shape| shape.fields_to_json(&contents.payload));
+            }
+            Some(page)
+        };
+        self.render(render).await
+    }
+
+    /// Returns events like [`events`](Self::events), but without their contents.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`entity`](Self::entity).
+    pub async fn timeline(
+        &self,
+        entity: &EntityId,
+        range: EventRange,
+        limit: usize,
+    ) -> Result<Option<EventPage>, AskError> {
+        self.page(entity, (range, limit), false).await
+    }
+
+    /// Clears an entity's quarantine, like
+    /// [`EntityRef::clear_quarantine`](crate::EntityRef::clear_quarantine). Returns `false` if it
+    /// was not quarantined.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a command. It is safe to repeat.
+    pub async fn clear_quarantine(&self, entity: &EntityId) -> Result<bool, AskError> {
+        match remote_inspect::release(&self.shared, entity, deadline(TIMEOUT)).await {
+            // The owner has not registered the kind.
+            Err(AskError::UnknownCommand { .. }) => Ok(false),
+            released => released,
+        }
+    }
+
+    /// Delivers an entity's abandoned delivery with this number again, or all of them. Returns the
+    /// number of each and what became of it, once that is committed.
+    ///
+    /// Each abandoned delivery is retried at most once, however often this is called. One that has
+    /// a [risk](crate::inspect::RetryRisk) is retried only with `force`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a command to the entity, and with [`AskError::UnknownCommand`] if the shard's
+    /// owner has not registered the kind or runs an earlier release. It is safe to repeat.
+    pub async fn retry_deliveries(
+        &self,
+        entity: &EntityId,
+        number: Option<u64>,
+        force: bool,
+    ) -> Result<Option<Vec<(u64, Retry)>>, AskError> {
+        let query = Query::Retry { entity: entity.clone(), number, force };
+        self.ask(self.shard_of(entity), query).await?.parse()
+    }
+
+    async fn page(
+        &self,
+        entity: &EntityId,
+        (range, limit): (EventRange, usize),
+        contents: bool,
+    ) -> Result<Option<EventPage>, AskError> {
+        let query = Query::Events { entity: entity.clone(), range, limit, contents };
+        let reply = self.read(self.shard_of(entity), query).await?;
+        let StoredEvents { revision, deleted_to, events } = reply.parse()?;
+        let mut payloads = reply.attachments.into_iter();
+        let info = |header: EventHeader| {
+            let EventHeader { seq, timestamp, name, version, request_id, payload_bytes, metadata } =
+                header;
+            let (is_system, json) = (is_reserved(&name), Ok(serde_json::Value::Null));
+            let contents = payloads.next().map(|payload| EventContents { metadata, payload, json });
+            EventInfo { seq, timestamp, name, version, is_system, request_id, payload_bytes, contents }
+        };
+        let events = events.into_iter().map(info).collect();
+        Ok((revision > Seq::ZERO).then_some(EventPage { revision, deleted_to, events }))
+    }
+
+    /// Renders stored data off the runtime's threads, because it can be large.
+    async fn render<T: Send + 'static>(
+        &self,
+        render: impl FnOnce(&StoredSchemas) -> T + Send + 'static,
+    ) -> Result<T, AskError> {
+        let schemas = StoredSchemas::read(&*self.shared.journal).await?;
+        self.shared.env.offload(move || render(&schemas)).await.ok_or(AskError::ShuttingDown)
+    }
+}
+
+/// The whole cluster.
+impl Inspector {
+    /// Lists up to `limit` quarantined entities after `after`, in order. The total counts those
+    /// before `after` too.
+    pub async fn quarantined(&self, after: Option<&EntityId>, limit: usize) -> Listed<Quarantine> {
+        let query = Query::Quarantined { after: after.cloned(), limit };
+        let (replies, gaps) = self.ask_all::<(Vec<Quarantine>, usize)>(query).await;
+        let total = replies.iter().map(|(_, total)| total).sum();
+        let mut items: Vec<_> = replies.into_iter().flat_map(|(items, _)| items).collect();
+        items.sort_by(|a, b| a.entity.cmp(&b.entity));
+        items.truncate(limit);
+        Listed { items, total, gaps }
+    }
+
+    /// Scans for up to `limit` abandoned deliveries, for about 2 seconds at most. A complete scan
+    /// reads every entity's newest snapshot and the events after it.
+    pub async fn abandoned(&self, from: Cursor, limit: usize) -> Scanned<Abandoned> {
+        self.scan((from, limit), |from, limit| Query::Abandoned { from, limit }).await
+    }
+
+    /// Scans for up to `limit` locks and semaphores that have holders or waiters, for about
+    /// 2 seconds at most.
+    pub async fn locks(&self, from: Cursor, limit: usize) -> Scanned<LockInfo> {
+        let Scanned { items, next, gaps } =
+            self.scan((from, limit), |from, limit| Query::Locks { from, limit }).await;
+        let info = |(entity, holding): (EntityId, Holding)| LockInfo {
+            name: entity.key().to_owned(),
+            is_semaphore: entity.kind() == owner::SEMAPHORE,
+            shard: self.shard_of(&entity),
+            permits: holding.size,
+            holders: holding.holders.into_iter().map(HolderInfo::of).collect(),
+            waiters: holding.waiting,
+        };
+        Scanned { items: items.into_iter().map(info).collect(), next, gaps }
+    }
+
+    /// Lists the singletons by name. For a shard that does not reply, lists those that this node
+    /// has registered.
+    pub async fn singletons(&self) -> Listed<SingletonInfo> {
+        let (replies, gaps) = self.ask_all::<Vec<SingletonInfo>>(Query::Singletons).await;
+        let unknown = gaps.iter().flat_map(|gap| owner::singletons(&self.shared, gap.shard, None));
+        let unknown = unknown.map(|info| SingletonInfo { since: None, failures: 0, ..info });
+        let mut items: Vec<_> = replies.into_iter().flatten().chain(unknown).collect();
+        items.sort_by(|a, b| a.name.cmp(&b.name));
+        Listed { total: items.len(), items, gaps }
+    }
+
+    /// Lists the schedules by name.
+    pub async fn schedules(&self) -> Listed<ScheduleInfo> {
+        let (replies, gaps) = self.ask_all::<Vec<ScheduleInfo>>(Query::Schedules).await;
+        let mut items: Vec<_> = replies.into_iter().flatten().collect();
+        items.sort_by(|a, b| a.name.cmp(&b.name));
+        Listed { total: items.len(), items, gaps }
+    }
+
+    /// Lists the oldest `limit` transactions across shards that have locked entities.
+    pub async fn transactions(&self, limit: usize) -> Listed<TransactionInfo> {
+        let (replies, gaps) = self.ask_all::<Vec<TransactionInfo>>(Query::Prepared).await;
+        let mut attempts = BTreeMap::new();
+        for part in replies.into_iter().flatten() {
+            let whole = attempts.entry((part.id.clone(), part.attempt));
+            let whole = whole.or_insert_with(|| part.clone());
+            whole.since = whole.since.min(part.since);
+            whole.participants.extend(part.participants);
+            whole.participants.sort();
+            whole.participants.dedup();
+        }
+        let (total, mut items) = (attempts.len(), Vec::from_iter(attempts.into_values()));
+        items.sort_by_key(|transaction| transaction.since);
+        items.truncate(limit);
+        Listed { items, total, gaps }
+    }
+
+    async fn scan<T: DeserializeOwned>(
+        &self,
+        (from, limit): (Cursor, usize),
+        query: fn(Cursor, usize) -> Query,
+    ) -> Scanned<T> {
+        let (end, next) = (deadline(SCAN_TIME), (from.shard.0 < self.shards()).then_some(from));
+        let mut all = Scanned { items: Vec::new(), next, gaps: Vec::new() };
+        while all.items.len() < limit
+            && all.gaps.len() < MAX_GAPS
+            && Instant::now() < end
+            && let Some(from) = all.next.take()
+        {
+            let shard = from.shard;
+            let step = self.read(shard, query(from, limit - all.items.len())).await;
+            let step = step.and_then(|reply| reply.parse::<Scanned<T>>());
+            let step = step.unwrap_or_else(|error| Scanned {
+                items: Vec::new(),
+                next: Cursor::after_shard(shard, self.shards()),
+                gaps: vec![gap(shard, error)],
+            });
+            all.items.extend(step.items);
+            all.gaps.extend(step.gaps);
+            all.next = step.next;
+        }
+        all
+    }
+
+    async fn ask_all<T: DeserializeOwned>(&self, query: Query) -> (Vec<T>, Vec<Gap>) {
+        let shards = (0..self.shards()).map(ShardId);
+        let reads: Vec<_> = shards.clone().map(|shard| self.read(shard, query.clone())).collect();
+        let (read, mut replies, mut gaps) = (join_all(reads).await, Vec::new(), Vec::new());
+        for (shard, reply) in shards.zip(read) {
+            match reply.and_then(|reply| reply.parse()) {
+                Ok(reply) => replies.push(reply),
+                Err(error) => gaps.push(gap(shard, error)),
+            }
+        }
+        (replies, gaps)
+    }
+
+    async fn read(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
+        let (shared, journal) = (&*self.shared, &self.shared.journal);
+        let needs_owner = !matches!(query, Query::Events { .. } | Query::State { .. });
+        let reply = match self.ask(shard, query.clone()).await {
+            // The owner runs an earlier release.
+            Err(AskError::UnknownCommand { .. }) if !needs_owner && journal.has_replica(shard) => {
+                let local = Box::pin(async {
+                    journal.barrier(shard).await.map_err(AskError::journal)?;
+                    owner::answer(shared, shard, query, None).await
+                });
+                let reason = "this node's replica did not catch up in time".to_owned();
+                timeout(TIMEOUT, local).await.unwrap_or(Err(AskError::Unavailable { shard, reason }))
+            }
+            reply => reply,
+        };
+        reply.map_err(|error| failed_read(shard, error))
+    }
+
+    async fn ask(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
+        let (index, query) = (wakeup_index_of(shard, self.shards())?, Json(query));
+        dispatch::ask(&self.shared, &index, &InspectShard { query }, (true, deadline(TIMEOUT))).await
+    }
+
+    fn shards(&self) -> u16 {
+        self.shared.journal.shards()
+    }
+
+    fn shard_of(&self, entity: &EntityId) -> ShardId {
+        entity.shard(self.shards())
+    }
+}
+
+/// Reports a transient failure as [`AskError::Unavailable`], because a read has no outcome that
+/// could be unknown.
+fn failed_read(shard: ShardId, error: AskError) -> AskError {
+    let reason = match error {
+        AskError::UnknownCommand { .. } => {
+            "its owner runs a release that cannot be inspected; finish the upgrade".to_owned()
+        }
+        AskError::Timeout { .. } | AskError::Lost { .. } | AskError::OutcomeUnknown { .. } => {
+            format!("its owner did not reply within {TIMEOUT:?}")
+        }
+        AskError::NotOwner { .. } => "it has no leader that this node can reach".to_owned(),
+        AskError::Unavailable { reason, .. } => reason,
+        error if error.is_transient() => error.to_string(),
+        error => return error,
+    };
+    AskError::Unavailable { shard, reason }
+}
+
+fn gap(shard: ShardId, error: AskError) -> Gap {
+    Gap { shard, reason: error.to_string() }
+}

@@ -1,0 +1,32 @@
+//! Inspecting entities by name, without their Rust types: states, events, quarantines, deliveries,
+//! locks, singletons, schedules and transactions.
+//!
+//! Start with [`Node::inspect`](crate::Node::inspect). The admin API is built on this module.
+
+mod cursor;
+mod inspector;
+mod model;
+mod owner;
+mod redact;
+mod scan;
+mod stored;
+mod wire;
+
+pub use self::{
+    cursor::{Cursor, InvalidCursor},
+    inspector::Inspector,
+    model::{
+        Abandoned, EntityInfo, EventContents, EventInfo, EventPage, EventRange, Gap, KindInfo,
+        Listed, LockInfo, Quarantine, Scanned, ScheduleInfo, SingletonInfo, StateInfo,
+        TransactionInfo, WorkInfo,
+    },
+    redact::redact,
+};
+pub(crate) use self::{owner::inbound, wire::InspectShard};
+pub use crate::{
+    entity::system_state::retry::{Retry, RetryRisk},
+    services::{
+        schedule::Occurrences,
+        schemas::{ShapeOf, StoredShape},
+    },
+};

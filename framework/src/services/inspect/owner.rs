@@ -1,0 +1,279 @@
+//! Answering a query on the owner of its shard.
+
+use std::sync::Arc;
+
+use duractor_journal::{CommitStatus, EntityId, Member, ReplayRange, Seq, ShardId, Timestamp};
+use futures_util::{FutureExt, StreamExt, future::join_all};
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    model::{
+        Abandoned, EntityInfo, Quarantine, ScheduleInfo, SingletonInfo, TransactionInfo, WorkInfo,
+    },
+    redact::redact,
+    scan::{self, Visit},
+    stored::{self, registry},
+    wire::{InspectShard, Query, Reply},
+};
+use crate::{
+    codec::command::{Command, encode_reply},
+    entity::{
+        error::AskError,
+        event_sourced::EventSourced,
+        pending_work::PendingWork,
+        system_state::{is_reserved, retry::Retry},
+        txn_coordinator::coordinator,
+    },
+    runtime::{actor::detached, node_context::NodeContext, system_commands::retry_delivery},
+    services::{
+        coordination::{Holding, Inspect, Locks, Permits, Semaphores},
+        schedule::{Schedules, occurrences},
+    },
+    sharding::router::InboundCommand,
+    support::task::spawn,
+};
+
+/// The most pending deliveries, and the most reminders, that are listed for an entity.
+const MAX_LISTED: usize = 1_000;
+/// The number of an entity's deliveries that are retried concurrently.
+const RETRIES_AT_ONCE: usize = 32;
+pub(super) const SEMAPHORE: &str = <Permits<Semaphores> as EventSourced>::KIND;
+const LOCK: &str = <Permits<Locks> as EventSourced>::KIND;
+
+/// Handles a query for a shard that this node owns.
+pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
+    let InboundCommand { entity, version, payload, options, reply, .. } = inbound;
+    let answer = async move {
+        let query = InspectShard::decode(version, &payload).map_err(AskError::Codec)?.query.0;
+        let (shard, until) = (entity.shard(shared.journal.shards()), options.deadline);
+        shared.confirm(shard).await?;
+        let answer = answer(&shared, shard, query, until);
+        let answer = match until {
+            Some(until) => timeout_at(until, answer).await.unwrap_or(Err(AskError::Timeout { entity })),
+            None => answer.await,
+        };
+        encode_reply::<InspectShard>(&answer?).map_err(AskError::Codec)
+    };
+    spawn(async move { reply.send(answer.await) }.boxed());
+}
+
+/// Answers a query from this node's replica and memory.
+pub(super) async fn answer(
+    shared: &NodeContext,
+    shard: ShardId,
+    query: Query,
+    until: Option<Instant>,
+) -> Result<Reply, AskError> {
+    let journal = &*shared.journal;
+    match query {
+        Query::Entity { entity } => Reply::of(&describe(shared, shard, &entity).await?),
+        Query::State { entity } => stored::state(shared, &entity).await,
+        Query::Events { entity, range, limit, contents } => {
+            stored::events(shared, &entity, (range, limit), contents).await
+        }
+        Query::Quarantined { after, limit } => {
+            let mut all = quarantined(shared, |entity| entity.shard(journal.shards()) == shard);
+            let total = all.len();
+            all.retain(|it| Some(&it.entity) > after.as_ref());
+            all.truncate(limit);
+            Reply::of(&(all, total))
+        }
+        Query::Abandoned { from, limit } => {
+            // The framework's own entities make no deliveries.
+            let wanted = |entity: &EntityId| !is_reserved(entity.kind());
+            let visit = |entity| abandoned(shared, entity);
+            Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
+        }
+        Query::Retry { entity, number, force } => {
+            Reply::of(&retry(shared, shard, &entity, (number, force), until).await?)
+        }
+        Query::Locks { from, limit } => {
+            let wanted = |entity: &EntityId| [LOCK, SEMAPHORE].contains(&entity.kind());
+            let visit = |entity| holding(shared, entity);
+            Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
+        }
+        Query::Singletons => Reply::of(&singletons(shared, shard, me(shared))),
+        Query::Schedules => Reply::of(&schedules(shared, shard).await?),
+        Query::Prepared => Reply::of(&prepared(shared, shard).await?),
+    }
+}
+
+fn me(shared: &NodeContext) -> Option<Member> {
+    shared.router.as_ref().map(|router| router.me())
+}
+
+/// Lists the `wanted` entities that this node has quarantined, in order.
+pub(super) fn quarantined(
+    shared: &NodeContext,
+    mut wanted: impl FnMut(&EntityId) -> bool,
+) -> Vec<Quarantine> {
+    let owner = me(shared);
+    shared.observed.quarantined.select(|entity, (reason, since)| {
+        let info = || Quarantine {
+            entity: entity.clone(),
+            owner,
+            since: *since,
+            reason: reason.to_string(),
+        };
+        wanted(entity).then(info)
+    })
+}
+
+async fn describe(
+    shared: &NodeContext,
+    shard: ShardId,
+    entity: &EntityId,
+) -> Result<Option<EntityInfo>, AskError> {
+    let head = shared.journal.head(entity).await.map_err(AskError::journal)?;
+    if head.last_seq == Seq::ZERO {
+        return Ok(None);
+    }
+    let work = stored::system_state(shared, entity).await.map(|state| {
+        let PendingWork { mut deliveries, mut reminders, dead, .. } = PendingWork::of(&state);
+        let pending_total = deliveries.len();
+        deliveries.truncate(MAX_LISTED);
+        reminders.truncate(MAX_LISTED);
+        WorkInfo {
+            deliveries,
+            pending_total,
+            abandoned: stored::abandoned(entity, &state),
+            abandoned_total: dead,
+            reminders,
+            transaction: state.held().map(|held| held.id.clone()),
+        }
+    });
+    let kind = registry(shared, entity.kind());
+    Ok(Some(EntityInfo {
+        shard,
+        owner: me(shared),
+        registered: kind.is_some(),
+        active: kind.and_then(|kind| kind.find(entity)).is_some_and(|it| it.is_active()),
+        revision: head.last_seq,
+        deleted_to: head.deleted_to,
+        quarantine: quarantined(shared, |other| other == entity).pop(),
+        work,
+    }))
+}
+
+fn abandoned(shared: &NodeContext, entity: EntityId) -> Visit<'_, Abandoned> {
+    Box::pin(async move {
+        let state = stored::system_state(shared, &entity).await?;
+        let all = stored::abandoned(&entity, &state).into_iter();
+        Ok(all.map(|it| (it.delivery.number, it)).collect())
+    })
+}
+
+/// Retries one abandoned delivery of an entity, or all. Returns `None` if nothing is stored.
+async fn retry(
+    shared: &NodeContext,
+    shard: ShardId,
+    entity: &EntityId,
+    (number, force): (Option<u64>, bool),
+    until: Option<Instant>,
+) -> Result<Option<Vec<(u64, Retry)>>, AskError> {
+    if shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq == Seq::ZERO {
+        return Ok(None);
+    }
+    let unavailable = |reason| AskError::Unavailable { shard, reason };
+    let Some(kind) = registry(shared, entity.kind()) else {
+        let (kind, command) = (entity.kind().to_owned(), InspectShard::NAME.to_owned());
+        return Err(AskError::UnknownCommand { kind, command });
+    };
+    let numbers = match number {
+        Some(number) => vec![number],
+        None => {
+            let all = abandoned(shared, entity.clone()).await.map_err(unavailable)?;
+            all.into_iter().map(|(number, _)| number).collect()
+        }
+    };
+    let (mut results, mut failure) = (Vec::new(), None);
+    for numbers in numbers.chunks(RETRIES_AT_ONCE) {
+        // The commands are queued here, in order.
+        let retries = numbers.iter().map(|it| retry_delivery(&kind, entity, (*it, force), until));
+        let retries: Vec<_> = retries.collect();
+        for (number, result) in numbers.iter().zip(join_all(retries).await) {
+            match result {
+                Ok(retry) => results.push((*number, retry)),
+                Err(error) if error.commit_status() == CommitStatus::Unknown => failure = Some(error),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        if failure.is_some() {
+            break;
+        }
+    }
+    match failure {
+        None => Ok(Some(results)),
+        Some(error) if results.iter().any(|(_, it)| matches!(it, Retry::Queued(_))) => {
+            let reason = format!("only some of the deliveries were queued again: {}", cause(&error));
+            Err(AskError::OutcomeUnknown { shard, reason })
+        }
+        Some(error) => Err(error),
+    }
+}
+
+/// Describes an error without quoting a payload.
+fn cause(error: &AskError) -> String {
+    match error {
+        AskError::Quarantined { reason, .. } => redact(reason),
+        error => error.to_string(),
+    }
+}
+
+fn holding(shared: &NodeContext, entity: EntityId) -> Visit<'_, (EntityId, Holding)> {
+    Box::pin(async move {
+        let Some(kind) = registry(shared, entity.kind()) else { return Ok(Vec::new()) };
+        let holding = detached::read(&kind, &entity, Inspect {}).await.map_err(|it| cause(&it))?;
+        let is_used = !holding.holders.is_empty() || holding.waiting > 0;
+        Ok(if is_used { vec![(0, (entity, holding))] } else { Vec::new() })
+    })
+}
+
+/// Lists a shard's singletons as this node knows them.
+pub(super) fn singletons(
+    shared: &NodeContext,
+    shard: ShardId,
+    owner: Option<Member>,
+) -> Vec<SingletonInfo> {
+    shared.observed.singletons.select(|name, runs| {
+        let (since, failures) = (runs.since, runs.failures);
+        let info = || SingletonInfo { name: name.to_string(), shard, owner, since, failures };
+        (runs.shard == shard).then(info)
+    })
+}
+
+async fn schedules(shared: &NodeContext, shard: ShardId) -> Result<Vec<ScheduleInfo>, AskError> {
+    let kind = registry(shared, Schedules::KIND).ok_or(AskError::ShuttingDown)?;
+    let registered = shared.observed.singletons.select(|name, runs| {
+        Some((name.to_string(), runs.schedule.clone().filter(|_| runs.shard == shard)?))
+    });
+    let mut all = Vec::new();
+    for (name, pattern) in registered {
+        let occurrences = occurrences(&kind, &name, &pattern).await?;
+        all.push(ScheduleInfo { name, pattern, shard, owner: me(shared), occurrences });
+    }
+    Ok(all)
+}
+
+async fn prepared(shared: &NodeContext, shard: ShardId) -> Result<Vec<TransactionInfo>, AskError> {
+    let shards = shared.journal.shards();
+    let waiting = shared.observed.prepared.select(|entity, prepared| {
+        (entity.shard(shards) == shard).then(|| (entity.clone(), prepared.clone()))
+    });
+    let mut all = Vec::new();
+    for (entity, (tx, seen)) in waiting {
+        // An earlier owner, or an earlier process, may have prepared the entity.
+        let since = prepared_at(shared, &entity).await.map_or(seen, |at| at.min(seen));
+        let coordinator = coordinator(&tx.id)?.shard(shards);
+        let (id, attempt, participants) = (tx.id, tx.attempt, vec![entity]);
+        all.push(TransactionInfo { id, attempt, coordinator, participants, since });
+    }
+    Ok(all)
+}
+
+/// Returns the time of an entity's last event, if that is a preparation.
+async fn prepared_at(shared: &NodeContext, entity: &EntityId) -> Option<Timestamp> {
+    let last = shared.journal.head(entity).await.ok()?.last_seq.max(Seq(1));
+    let record = shared.journal.replay(entity, ReplayRange::from(last)).next().await?.ok()?.pop()?;
+    (&*record.event.name == "duractor.prepared").then_some(record.timestamp)
+}
