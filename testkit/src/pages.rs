@@ -15,6 +15,7 @@ pages! {
     EntitySettings: "entity-settings.md",
     Evolution: "evolution.md",
     StoredSchemas: "stored-schemas.md",
+    Inspecting: "inspecting.md",
     Quarantine: "quarantine.md",
     Messages: "messages.md",
     Sagas: "sagas.md",

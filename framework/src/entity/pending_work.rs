@@ -3,7 +3,10 @@
 use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::system_state::{SystemState, outbox::{DeadLetter, MIN_DEAD_LETTERS, Pending}};
+use crate::entity::system_state::{
+    SystemState,
+    outbox::{DeadLetter, MIN_DEAD_LETTERS, Pending},
+};
 
 /// An entity's pending deliveries and reminders, and its dead-lettered deliveries. Returned by
 /// [`EntityRef::pending_work`](crate::EntityRef::pending_work).
@@ -70,10 +73,9 @@ impl PendingWork {
             let pending = outbox.pending().iter();
             all.deliveries = pending.map(|(number, it)| delivery(*number, it)).collect();
             all.dead = outbox.dead();
-            let letters = outbox.letters().skip(outbox.letters().len().saturating_sub(MIN_DEAD_LETTERS));
-            let encoded = |it: &DeadLetter| {
-                (delivery(it.number, &it.pending), it.reason.clone())
-            };
+            let letters =
+                outbox.letters().skip(outbox.letters().len().saturating_sub(MIN_DEAD_LETTERS));
+            let encoded = |it: &DeadLetter| (delivery(it.number, &it.pending), it.reason.clone());
             all.dead_letters = letters.map(encoded).collect();
         }
         for (name, set) in meta.reminders().into_iter().flat_map(|it| it.by_name()) {

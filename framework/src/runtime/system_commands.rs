@@ -70,7 +70,8 @@ pub(crate) fn retry_delivery(
 ) -> BoxFuture<'static, Result<Retry, AskError>> {
     let ((tell, receiver), now) = (oneshot::channel(), kind.shared.env.clock.now());
     let options = Options { deadline, ..Options::default() };
-    let retry = RetryDelivery { number, force, now, events: Vec::new(), result: None, options, tell };
+    let retry =
+        RetryDelivery { number, force, now, events: Vec::new(), result: None, options, tell };
     let (offered, entity) = (kind.offer(id, Box::new(retry)).map_err(AskError::from), id.clone());
     Box::pin(async move {
         offered?;

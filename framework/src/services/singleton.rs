@@ -122,7 +122,11 @@ impl SingletonSpec {
     }
 
     /// Creates the singleton of a schedule, in the shard of its record and named after its key.
-    pub(crate) fn scheduled<F>(id: EntityId, expression: String, run: impl Fn(Singleton) -> F + Send + Sync + 'static) -> Self
+    pub(crate) fn scheduled<F>(
+        id: EntityId,
+        expression: String,
+        run: impl Fn(Singleton) -> F + Send + Sync + 'static,
+    ) -> Self
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
@@ -136,7 +140,9 @@ impl SingletonSpec {
     /// Returns the name, index and shard of each instance, for the given number of shards.
     fn runs(&self, shards: u16) -> Result<Vec<(Arc<str>, usize, ShardId)>, InvalidId> {
         Ok(match &self.place {
-            Place::Named | Place::Schedule(_) => vec![(self.name().into(), 0, self.id.shard(shards))],
+            Place::Named | Place::Schedule(_) => {
+                vec![(self.name().into(), 0, self.id.shard(shards))]
+            }
             Place::Worker { of, index } => {
                 vec![(self.name().into(), *index, spread(of, *index, shards)?)]
             }
@@ -340,7 +346,12 @@ pub(crate) fn supervise_all(
     Ok(runs.map(keep).collect())
 }
 
-async fn supervise(shared: Arc<NodeContext>, template: Singleton, run: Arc<Run>, listed: Listed<Arc<str>, SingletonRuns>) {
+async fn supervise(
+    shared: Arc<NodeContext>,
+    template: Singleton,
+    run: Arc<Run>,
+    listed: Listed<Arc<str>, SingletonRuns>,
+) {
     let mut wait = RESTART_MIN;
     let Some(Shard { hold, runs, .. }) = shared.shard(template.shard) else { return };
     loop {

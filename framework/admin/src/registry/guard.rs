@@ -88,7 +88,9 @@ pub(crate) async fn audited(
     let body = read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
     let (reason, parameters) = split_reason(&body)?;
     context.node()?;
-    let action = format!("{} {}", parts.method, parts.uri.path());
+    // The query can name the entity.
+    let target = parts.uri.path_and_query().map_or(parts.uri.path(), |target| target.as_str());
+    let action = format!("{} {target}", parts.method);
     let change = Change { node: context.me().node.0, user, action, parameters, reason };
     let mut request = Request::from_parts(parts, body.into());
     DefaultBodyLimit::disable().apply(&mut request);

@@ -1,6 +1,7 @@
 //! The routes. Each module registers its own.
 
 mod audit;
+mod entities;
 mod events;
 mod meta;
 mod metrics;
@@ -18,6 +19,7 @@ use crate::registry::Registry;
 
 pub(crate) fn register(registry: &mut Registry) {
     audit::register(registry);
+    entities::register(registry);
     events::register(registry);
     meta::register(registry);
     metrics::register(registry);

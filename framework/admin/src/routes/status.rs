@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{node_of, probes::readiness};
+use super::{entities::quarantine_problem, node_of, probes::readiness};
 use crate::{
     access::Access,
     api::{
@@ -143,6 +143,7 @@ impl Answer for GetView {
             }
         };
         problems.extend(context.policy().problems.iter().cloned());
+        problems.extend(quarantine_problem(&node));
         View { node: me.node.0, ready: readiness(&context).await.is_ok(), problems, shards }
     }
 }

@@ -5,6 +5,7 @@
 mod access;
 mod audit;
 mod cluster;
+mod entities;
 mod events;
 mod growing;
 mod metrics;

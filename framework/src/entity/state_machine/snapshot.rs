@@ -5,7 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::{Rules, StateMachine, image};
-use crate::entity::{erased::{BoxState, DynState}, erased_effect::panic_text};
+use crate::entity::{
+    erased::{BoxState, DynState},
+    erased_effect::panic_text,
+};
 
 impl StateMachine {
     /// Returns the application's state.

@@ -27,7 +27,10 @@ use crate::{
 pub(crate) enum Recovered {
     Complete(Box<StateMachine>),
     /// The stored data would quarantine the entity. `last` is the last state that it produces.
-    Failed { reason: String, last: Option<Box<StateMachine>> },
+    Failed {
+        reason: String,
+        last: Option<Box<StateMachine>>,
+    },
 }
 
 /// Recovers an entity's committed state from this node's replica.

@@ -62,7 +62,11 @@ pub(super) async fn replay(
 }
 
 /// Applies one record, which must be the next in sequence.
-pub(super) fn take(core: &mut StateMachine, record: EventRecord, rules: &Rules) -> Result<(), Halt> {
+pub(super) fn take(
+    core: &mut StateMachine,
+    record: EventRecord,
+    rules: &Rules,
+) -> Result<(), Halt> {
     let (seq, settings) = (record.seq, &rules.settings);
     if seq != core.seq().next() {
         let reason = format!("event {} is missing: the next one is {seq}", core.seq().next());

@@ -25,7 +25,10 @@ use crate::{
         mailbox::{Admission, Mailbox, Notice},
         watchdog::Activity,
     },
-    support::{listing::Listed, task::{AbortOnDrop, spawn}},
+    support::{
+        listing::Listed,
+        task::{AbortOnDrop, spawn},
+    },
 };
 
 /// The time limit for one query for the decision.

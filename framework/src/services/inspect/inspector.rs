@@ -154,7 +154,8 @@ impl Inspector {
         Ok(Some(match self.render(move |schemas| schemas.state_json(&image)).await? {
             Ok(json) => StateInfo { revision, json: Some(json), error },
             Err(why) => {
-                let error = error.map_or_else(|| why.to_string(), |error| format!("{error}; {why}"));
+                let error =
+                    error.map_or_else(|| why.to_string(), |error| format!("{error}; {why}"));
                 StateInfo { revision, json: None, error: Some(error) }
             }
         }))
@@ -172,7 +173,9 @@ impl Inspector {
         range: EventRange,
         limit: usize,
     ) -> Result<Option<EventPage>, AskError> {
-        let Some(mut page) = self.page(entity, (range, limit), true).await? else { return Ok(None) };
+        let Some(mut page) = self.page(entity, (range, limit), true).await? else {
+            return Ok(None);
+        };
         let kind = entity.kind().to_owned();
         let render = move |schemas: &StoredSchemas| {
             for EventInfo { name, version, contents, .. } in &mut page.events {
@@ -249,7 +252,16 @@ impl Inspector {
                 header;
             let (is_system, json) = (is_reserved(&name), Ok(serde_json::Value::Null));
             let contents = payloads.next().map(|payload| EventContents { metadata, payload, json });
-            EventInfo { seq, timestamp, name, version, is_system, request_id, payload_bytes, contents }
+            EventInfo {
+                seq,
+                timestamp,
+                name,
+                version,
+                is_system,
+                request_id,
+                payload_bytes,
+                contents,
+            }
         };
         let events = events.into_iter().map(info).collect();
         Ok((revision > Seq::ZERO).then_some(EventPage { revision, deleted_to, events }))
@@ -389,7 +401,9 @@ impl Inspector {
                     owner::answer(shared, shard, query, None).await
                 });
                 let reason = "this node's replica did not catch up in time".to_owned();
-                timeout(TIMEOUT, local).await.unwrap_or(Err(AskError::Unavailable { shard, reason }))
+                timeout(TIMEOUT, local)
+                    .await
+                    .unwrap_or(Err(AskError::Unavailable { shard, reason }))
             }
             reply => reply,
         };
@@ -398,7 +412,8 @@ impl Inspector {
 
     async fn ask(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
         let (index, query) = (wakeup_index_of(shard, self.shards())?, Json(query));
-        dispatch::ask(&self.shared, &index, &InspectShard { query }, (true, deadline(TIMEOUT))).await
+        dispatch::ask(&self.shared, &index, &InspectShard { query }, (true, deadline(TIMEOUT)))
+            .await
     }
 
     fn shards(&self) -> u16 {

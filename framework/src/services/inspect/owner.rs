@@ -49,7 +49,9 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
         shared.confirm(shard).await?;
         let answer = answer(&shared, shard, query, until);
         let answer = match until {
-            Some(until) => timeout_at(until, answer).await.unwrap_or(Err(AskError::Timeout { entity })),
+            Some(until) => {
+                timeout_at(until, answer).await.unwrap_or(Err(AskError::Timeout { entity }))
+            }
             None => answer.await,
         };
         encode_reply::<InspectShard>(&answer?).map_err(AskError::Codec)
@@ -194,7 +196,9 @@ async fn retry(
         for (number, result) in numbers.iter().zip(join_all(retries).await) {
             match result {
                 Ok(retry) => results.push((*number, retry)),
-                Err(error) if error.commit_status() == CommitStatus::Unknown => failure = Some(error),
+                Err(error) if error.commit_status() == CommitStatus::Unknown => {
+                    failure = Some(error)
+                }
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
@@ -205,7 +209,8 @@ async fn retry(
     match failure {
         None => Ok(Some(results)),
         Some(error) if results.iter().any(|(_, it)| matches!(it, Retry::Queued(_))) => {
-            let reason = format!("only some of the deliveries were queued again: {}", cause(&error));
+            let reason =
+                format!("only some of the deliveries were queued again: {}", cause(&error));
             Err(AskError::OutcomeUnknown { shard, reason })
         }
         Some(error) => Err(error),
@@ -274,6 +279,7 @@ async fn prepared(shared: &NodeContext, shard: ShardId) -> Result<Vec<Transactio
 /// Returns the time of an entity's last event, if that is a preparation.
 async fn prepared_at(shared: &NodeContext, entity: &EntityId) -> Option<Timestamp> {
     let last = shared.journal.head(entity).await.ok()?.last_seq.max(Seq(1));
-    let record = shared.journal.replay(entity, ReplayRange::from(last)).next().await?.ok()?.pop()?;
+    let record =
+        shared.journal.replay(entity, ReplayRange::from(last)).next().await?.ok()?.pop()?;
     (&*record.event.name == "duractor.prepared").then_some(record.timestamp)
 }

@@ -61,7 +61,10 @@ mod tests {
         let unencodable = CodecError::Encode { name: "X".into(), reason: secret() };
         let withheld = "the cause is withheld because it may quote a payload";
         for (reason, expected) in [
-            (format!("event 5: {malformed}"), "event 5: cannot decode the payload of \"X\" version 1"),
+            (
+                format!("event 5: {malformed}"),
+                "event 5: cannot decode the payload of \"X\" version 1",
+            ),
             (crashed.to_string(), "crashed while handling the command"),
             (unencodable.to_string(), withheld),
             (format!("{unencodable} `apply` panicked"), "`apply` panicked"),

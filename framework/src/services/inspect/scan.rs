@@ -67,7 +67,9 @@ pub(super) async fn step<'a, T: Send + 'a>(
             }
         }
         match last {
-            None => return Ok(Scanned { next: Cursor::after_shard(shard, journal.shards()), ..found }),
+            None => {
+                return Ok(Scanned { next: Cursor::after_shard(shard, journal.shards()), ..found });
+            }
             Some(last) if Instant::now() >= end => {
                 return Ok(Scanned { next: at(last, None), ..found });
             }

@@ -186,7 +186,9 @@ pub(super) async fn system_state(
         let loaded = snapshot(shared, entity, least).await.and_then(unpack);
         let (base, mut state) = loaded.unwrap_or_default();
         if base < least {
-            return Err(format!("the events up to {least} are deleted, and no snapshot covers them"));
+            return Err(format!(
+                "the events up to {least} are deleted, and no snapshot covers them"
+            ));
         }
         let (mut chunks, mut seq) =
             (shared.journal.replay(entity, ReplayRange::from(base.next())), base);
@@ -199,7 +201,8 @@ pub(super) async fn system_state(
                 seq = record.seq;
                 let event = record.event;
                 if is_reserved(&event.name) {
-                    let events = Reserved::decode(&event.name, event.schema_version, &event.payload);
+                    let events =
+                        Reserved::decode(&event.name, event.schema_version, &event.payload);
                     for event in events.map_err(|error| format!("event {seq}: {error}"))? {
                         state.apply(event, record.timestamp, &settings);
                     }

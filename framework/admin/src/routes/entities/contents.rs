@@ -1,0 +1,142 @@
+//! Routes for an entity's state and events.
+
+use axum::{Json, extract::State};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use duractor::{
+    EntityId, Seq,
+    inspect::{EventContents, EventInfo, EventPage, EventRange},
+};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::{EntityPath, KeyParams, name, not_stored};
+use crate::{
+    access::Access,
+    api::{EntityEvent, EntityEvents, EntityName, EntityState, ErrorCode},
+    context::Shared,
+    error::{ApiError, ApiResult},
+    http::extract::{Path, Query},
+    registry::Registry,
+};
+
+pub(super) fn register(registry: &mut Registry) {
+    registry.add(Access::Payloads, routes!(entity_state));
+    registry.add(Access::Payloads, routes!(entity_events));
+    registry.add(Access::Viewer, routes!(entity_timeline));
+}
+
+/// Returns an entity's state as JSON.
+#[utoipa::path(get, path = "/api/v1/entities/{kind}/{key}/state", tag = "entities",
+    params(EntityPath, KeyParams),
+    responses((status = OK, description = "The state", body = EntityState)))]
+async fn entity_state(
+    State(context): State<Shared>,
+    Path(path): Path<EntityPath>,
+    Query(KeyParams { key }): Query<KeyParams>,
+) -> ApiResult<EntityState> {
+    let id = path.id(key)?;
+    let found = context.node()?.inspect().state(&id).await?.ok_or_else(|| not_stored(&id))?;
+    let (EntityName { kind, key }, state) = (name(&id), found.json.unwrap_or_default());
+    Ok(Json(EntityState { kind, key, revision: found.revision.0, state, error: found.error }))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct EventParams {
+    /// Overrides the key in the path. HTTP clients remove the keys `.` and `..` from paths.
+    key: Option<String>,
+    /// Returns the oldest events from this sequence number onwards. Defaults to 1.
+    from: Option<u64>,
+    /// Returns the newest events before this sequence number instead.
+    before: Option<u64>,
+    /// Returns the newest events instead.
+    newest: Option<bool>,
+    /// The maximum number of events. Defaults to 100.
+    #[param(minimum = 1)]
+    limit: Option<usize>,
+}
+
+impl EventParams {
+    fn range(&self) -> Result<EventRange, ApiError> {
+        match (self.from, self.before, self.newest == Some(true)) {
+            (from, None, false) => Ok(EventRange::From(Seq(from.unwrap_or(1)))),
+            (None, Some(before), false) => Ok(EventRange::Before(Seq(before))),
+            (None, None, true) => Ok(EventRange::Before(Seq::MAX)),
+            _ => Err(ErrorCode::InvalidRequest
+                .because("give only one of the parameters `from`, `before` and `newest`")),
+        }
+    }
+}
+
+/// Returns one page of an entity's events, with their payloads as JSON.
+#[utoipa::path(get, path = "/api/v1/entities/{kind}/{key}/events", tag = "entities",
+    params(EntityPath, EventParams),
+    responses((status = OK, description = "The events", body = EntityEvents)))]
+async fn entity_events(
+    State(context): State<Shared>,
+    Path(path): Path<EntityPath>,
+    Query(params): Query<EventParams>,
+) -> ApiResult<EntityEvents> {
+    let (range, limit) = (params.range()?, context.page_size(params.limit)?);
+    let id = path.id(params.key)?;
+    respond(&id, context.node()?.inspect().events(&id, range, limit).await?)
+}
+
+/// Returns one page of an entity's events, without payloads and metadata.
+#[utoipa::path(get, path = "/api/v1/entities/{kind}/{key}/timeline", tag = "entities",
+    params(EntityPath, EventParams),
+    responses((status = OK, description = "The events", body = EntityEvents)))]
+async fn entity_timeline(
+    State(context): State<Shared>,
+    Path(path): Path<EntityPath>,
+    Query(params): Query<EventParams>,
+) -> ApiResult<EntityEvents> {
+    let (range, limit) = (params.range()?, context.page_size(params.limit)?);
+    let id = path.id(params.key)?;
+    respond(&id, context.node()?.inspect().timeline(&id, range, limit).await?)
+}
+
+fn respond(id: &EntityId, page: Option<EventPage>) -> ApiResult<EntityEvents> {
+    let EventPage { revision, deleted_to, events, .. } = page.ok_or_else(|| not_stored(id))?;
+    let next = events.last().filter(|last| last.seq < revision).map(|last| last.seq.next().0);
+    let previous = events.first().map(|first| first.seq).filter(|seq| *seq > deleted_to.next());
+    let EntityName { kind, key } = name(id);
+    Ok(Json(EntityEvents {
+        kind,
+        key,
+        revision: revision.0,
+        deleted_to: deleted_to.0,
+        events: events.into_iter().map(event).collect(),
+        next,
+        previous: previous.map(|seq| seq.0),
+    }))
+}
+
+fn event(info: EventInfo) -> EntityEvent {
+    let mut event = EntityEvent {
+        seq: info.seq.0,
+        at_ms: info.timestamp.0,
+        name: info.name,
+        version: info.version,
+        system: info.is_system,
+        request_id: info.request_id.map(|id| id.as_str().to_owned()),
+        payload_bytes: info.payload_bytes,
+        metadata: None,
+        payload: None,
+        error: None,
+        payload_base64: None,
+    };
+    if let Some(EventContents { metadata, payload, json, .. }) = info.contents {
+        event.metadata = Some(metadata);
+        match json {
+            Ok(json) => event.payload = Some(json),
+            Err(error) => {
+                event.error = Some(error.to_string());
+                event.payload_base64 = Some(STANDARD.encode(payload));
+            }
+        }
+    }
+    event
+}

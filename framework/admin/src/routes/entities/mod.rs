@@ -1,0 +1,184 @@
+//! Routes that inspect and repair entities, on top of [`duractor::inspect`].
+
+mod contents;
+mod coordination;
+mod kinds;
+mod repair;
+
+use axum::{Extension, Json, extract::State};
+use duractor::{
+    EntityId, Member, Node, PendingDelivery,
+    inspect::{self, Cursor, Gap, WorkInfo, redact},
+};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use crate::{
+    access::Access,
+    api::{
+        AbandonedDelivery, Delivery, EntityName, EntitySummary, ErrorCode, Quarantined, Reminder,
+        ShardProblem, User,
+    },
+    context::Shared,
+    error::{ApiError, ApiResult},
+    http::extract::{Path, Query},
+    registry::Registry,
+};
+
+pub(super) fn register(registry: &mut Registry) {
+    registry.add(Access::Viewer, routes!(entity));
+    contents::register(registry);
+    coordination::register(registry);
+    kinds::register(registry);
+    repair::register(registry);
+}
+
+/// Describes this node's quarantines as one problem, without their reasons.
+pub(super) fn quarantine_problem(node: &Node) -> Option<String> {
+    let listed = node.inspect().local_quarantined(1);
+    let first = &listed.items.first()?.entity;
+    Some(match listed.total {
+        1 => format!("the entity {first} is quarantined"),
+        total => format!("{total} entities are quarantined, including {first}"),
+    })
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+struct EntityPath {
+    /// The entity's kind.
+    kind: String,
+    /// The entity's key.
+    key: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct KeyParams {
+    /// Overrides the key in the path. HTTP clients remove the keys `.` and `..` from paths.
+    key: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct PageParams {
+    /// The `next` of the previous page.
+    after: Option<String>,
+    /// The maximum number of items. Defaults to 100.
+    #[param(minimum = 1)]
+    limit: Option<usize>,
+}
+
+impl EntityPath {
+    fn id(&self, key: Option<String>) -> Result<EntityId, ApiError> {
+        let id = EntityId::new(&self.kind, key.as_ref().unwrap_or(&self.key));
+        id.map_err(|error| ErrorCode::InvalidRequest.because(error))
+    }
+}
+
+impl PageParams {
+    /// Returns `after`. An empty one selects the first page.
+    fn after(&self) -> Option<&str> {
+        self.after.as_deref().filter(|after| !after.is_empty())
+    }
+
+    fn cursor(&self) -> Result<Cursor, ApiError> {
+        self.after().map_or(Ok(Cursor::default()), str::parse).map_err(invalid_after)
+    }
+}
+
+fn invalid_after(error: impl std::fmt::Display) -> ApiError {
+    ErrorCode::InvalidRequest.because(format!("the parameter `after` is invalid: {error}"))
+}
+
+fn not_stored(entity: &EntityId) -> ApiError {
+    ErrorCode::NotFound.because(format!("nothing is stored for the entity {entity}"))
+}
+
+/// Returns an entity's location, revision, quarantine, deliveries and reminders.
+#[utoipa::path(get, path = "/api/v1/entities/{kind}/{key}", tag = "entities",
+    params(EntityPath, KeyParams),
+    responses((status = OK, description = "The entity", body = EntitySummary)))]
+async fn entity(
+    State(context): State<Shared>,
+    Extension(user): Extension<User>,
+    Path(path): Path<EntityPath>,
+    Query(KeyParams { key }): Query<KeyParams>,
+) -> ApiResult<EntitySummary> {
+    let (id, node) = (path.id(key)?, context.node()?);
+    let info = node.inspect().entity(&id).await?.ok_or_else(|| not_stored(&id))?;
+    let error = info.work.as_ref().err().cloned();
+    let work: WorkInfo = info.work.unwrap_or_default();
+    let delivery = |PendingDelivery { number, to, command, since, .. }| Delivery {
+        number,
+        to: name(&to),
+        command,
+        since_ms: since.0,
+    };
+    let reminders = work.reminders.into_iter();
+    Ok(Json(EntitySummary {
+        kind: id.kind().to_owned(),
+        key: id.key().to_owned(),
+        shard: info.shard.0,
+        owner: number_of(info.owner),
+        registered: info.registered,
+        active: info.active,
+        revision: info.revision.0,
+        deleted_to: info.deleted_to.0,
+        quarantine: info.quarantine.map(|it| quarantined(it, node, &user)),
+        deliveries: work.deliveries.into_iter().map(delivery).collect(),
+        pending_total: work.pending_total as u64,
+        abandoned: work.abandoned.into_iter().map(|it| abandoned(it, &user)).collect(),
+        abandoned_total: work.abandoned_total,
+        reminders: reminders
+            .map(|it| Reminder { name: it.name, due_ms: it.due.0, command: it.command })
+            .collect(),
+        transaction: work.transaction,
+        error,
+    }))
+}
+
+fn name(entity: &EntityId) -> EntityName {
+    EntityName { kind: entity.kind().to_owned(), key: entity.key().to_owned() }
+}
+
+/// Returns a member's node number. A standalone node is node 1.
+fn number_of(member: Option<Member>) -> u32 {
+    member.map_or(1, |member| member.node.0)
+}
+
+fn problems(gaps: Vec<Gap>) -> Vec<ShardProblem> {
+    gaps.into_iter().map(|gap| ShardProblem { shard: gap.shard.0, message: gap.reason }).collect()
+}
+
+/// Returns as much of a reason as the user may see, and whether that is less than all of it.
+fn visible(reason: &str, user: &User) -> (String, bool) {
+    let shown = if user.payloads { reason.to_owned() } else { redact(reason) };
+    let redacted = shown != reason;
+    (shown, redacted)
+}
+
+fn quarantined(found: inspect::Quarantine, node: &Node, user: &User) -> Quarantined {
+    let (EntityName { kind, key }, (reason, redacted)) =
+        (name(&found.entity), visible(&found.reason, user));
+    let shard = found.entity.shard(node.journal().shards()).0;
+    let (node, since_ms) = (number_of(found.owner), found.since.0);
+    Quarantined { kind, key, shard, node, since_ms, reason, redacted }
+}
+
+fn abandoned(found: inspect::Abandoned, user: &User) -> AbandonedDelivery {
+    let (reason, redacted) = visible(&found.reason, user);
+    AbandonedDelivery {
+        from: name(&found.from),
+        number: found.delivery.number,
+        to: name(&found.delivery.to),
+        command: found.delivery.command,
+        since_ms: found.delivery.since.0,
+        reason,
+        redacted,
+        needs_force: found.risk.map(|risk| risk.to_string()),
+    }
+}

@@ -1,0 +1,159 @@
+//! Routes for quarantined entities and abandoned deliveries.
+
+use axum::{Extension, Json, extract::State};
+use duractor::{
+    AskError, EntityId, Seq,
+    inspect::{EventRange, Retry},
+};
+use utoipa_axum::routes;
+
+use super::{
+    EntityPath, KeyParams, PageParams, abandoned, invalid_after, not_stored, problems, quarantined,
+    visible,
+};
+use crate::{
+    access::Access,
+    api::{
+        AbandonedPage, ErrorCode, QuarantinePage, Reason, Released, Retried, Retries, RetryRequest,
+        User,
+    },
+    context::Shared,
+    error::{ApiError, ApiResult},
+    http::extract::{JsonBody, Path, Query},
+    registry::Registry,
+};
+
+pub(super) fn register(registry: &mut Registry) {
+    registry.add(Access::Viewer, routes!(quarantine));
+    registry.add(Access::Operator, routes!(release));
+    registry.add(Access::Viewer, routes!(abandoned_deliveries));
+    registry.add(Access::Operator, routes!(retry_deliveries));
+}
+
+/// Lists the quarantined entities.
+#[utoipa::path(get, path = "/api/v1/quarantine", tag = "entities", params(PageParams),
+    responses((status = OK, description = "One page of entities", body = QuarantinePage)))]
+async fn quarantine(
+    State(context): State<Shared>,
+    Extension(user): Extension<User>,
+    Query(page): Query<PageParams>,
+) -> ApiResult<QuarantinePage> {
+    let (limit, node) = (context.page_size(page.limit)?, context.node()?);
+    let after = page.after().map(parse_id).transpose()?;
+    let mut listed = node.inspect().quarantined(after.as_ref(), limit + 1).await;
+    let has_more = listed.items.len() > limit;
+    listed.items.truncate(limit);
+    let next = listed.items.last().filter(|_| has_more).map(|last| last.entity.to_string());
+    Ok(Json(QuarantinePage {
+        entities: listed.items.into_iter().map(|it| quarantined(it, node, &user)).collect(),
+        total: listed.total as u64,
+        next,
+        unreachable: problems(listed.gaps),
+    }))
+}
+
+fn parse_id(text: &str) -> Result<EntityId, ApiError> {
+    let (kind, key) = text.split_once('/').ok_or_else(|| invalid_after("expected KIND/KEY"))?;
+    EntityId::new(kind, key).map_err(invalid_after)
+}
+
+/// Clears an entity's quarantine, so that its next command recovers it again.
+#[utoipa::path(post, path = "/api/v1/entities/{kind}/{key}/release", tag = "entities",
+    params(EntityPath, KeyParams), request_body = Reason,
+    responses((status = OK, description = "The entity is not quarantined", body = Released)))]
+async fn release(
+    State(context): State<Shared>,
+    Path(path): Path<EntityPath>,
+    Query(KeyParams { key }): Query<KeyParams>,
+    JsonBody(_): JsonBody<Reason>,
+) -> ApiResult<Released> {
+    let (id, inspector) = (path.id(key)?, context.node()?.inspect());
+    let released = inspector.clear_quarantine(&id).await?;
+    let message = if released {
+        format!(
+            "cleared the quarantine of {id}; if the cause remains, its next command restores it"
+        )
+    } else {
+        let stored = inspector.timeline(&id, EventRange::From(Seq::MAX), 1).await?;
+        stored.ok_or_else(|| not_stored(&id))?;
+        format!("{id} is not quarantined")
+    };
+    Ok(Json(Released { released, message }))
+}
+
+/// Scans for abandoned deliveries. A page can be empty and still have a `next`.
+#[utoipa::path(get, path = "/api/v1/deliveries/abandoned", tag = "entities", params(PageParams),
+    responses((status = OK, description = "One step of the scan", body = AbandonedPage)))]
+async fn abandoned_deliveries(
+    State(context): State<Shared>,
+    Extension(user): Extension<User>,
+    Query(page): Query<PageParams>,
+) -> ApiResult<AbandonedPage> {
+    let (from, limit) = (page.cursor()?, context.page_size(page.limit)?);
+    let found = context.node()?.inspect().abandoned(from, limit).await;
+    Ok(Json(AbandonedPage {
+        deliveries: found.items.into_iter().map(|it| abandoned(it, &user)).collect(),
+        next: found.next.map(|next| next.to_string()),
+        unreachable: problems(found.gaps),
+    }))
+}
+
+/// Sends one abandoned delivery of an entity again, or all of them. Each is retried at most once.
+#[utoipa::path(post, path = "/api/v1/entities/{kind}/{key}/deliveries/retry", tag = "entities",
+    params(EntityPath, KeyParams), request_body = RetryRequest,
+    responses((status = OK, description = "The retries are committed", body = Retries)))]
+async fn retry_deliveries(
+    State(context): State<Shared>,
+    Extension(user): Extension<User>,
+    Path(path): Path<EntityPath>,
+    Query(KeyParams { key }): Query<KeyParams>,
+    JsonBody(RetryRequest { number: only, force, .. }): JsonBody<RetryRequest>,
+) -> ApiResult<Retries> {
+    let id = path.id(key)?;
+    let results = context.node()?.inspect().retry_deliveries(&id, only, force).await;
+    let results = results.map_err(|error| failed_retry(&id, error, &user))?;
+    let (mut retried, mut skipped) = (Vec::new(), Vec::new());
+    for (number, retry) in results.ok_or_else(|| not_stored(&id))? {
+        match retry {
+            Retry::Queued(new_number) | Retry::AlreadyQueued(new_number) => {
+                let already = matches!(retry, Retry::AlreadyQueued(_));
+                retried.push(Retried { number, new_number, already });
+            }
+            Retry::NeedsForce(risk) if only.is_some() => {
+                return Err(ErrorCode::Rejected.because(format!("{risk}; use `force` to retry it")));
+            }
+            Retry::NeedsForce(_) => skipped.push(number),
+            _ if only.is_some() => {
+                let why = format!("{id} has no abandoned delivery with the number {number}");
+                return Err(ErrorCode::NotFound.because(why));
+            }
+            _ => {}
+        }
+    }
+    let message = summarize(&retried, skipped.len());
+    Ok(Json(Retries { retried, skipped, message }))
+}
+
+fn summarize(retried: &[Retried], skipped: usize) -> String {
+    let already = retried.iter().filter(|it| it.already).count();
+    let mut message = format!("deliveries queued again: {}", retried.len() - already);
+    if already > 0 {
+        message += &format!("; already retried: {already}");
+    }
+    if skipped > 0 {
+        message += &format!("; skipped because they need `force`: {skipped}");
+    }
+    message
+}
+
+fn failed_retry(id: &EntityId, error: AskError, user: &User) -> ApiError {
+    match error {
+        AskError::Quarantined { reason, .. } => ErrorCode::Rejected
+            .because(format!("{id} is quarantined: {}", visible(&reason, user).0)),
+        AskError::UnknownCommand { .. } => ErrorCode::Rejected.because(format!(
+            "the node that runs {id} has not registered its kind, or runs a release that cannot \
+             retry deliveries"
+        )),
+        error => error.into(),
+    }
+}

@@ -1,0 +1,160 @@
+//! The routes that inspect and repair entities, and the entities that their tests use.
+
+mod contents;
+mod coordination;
+mod repair;
+
+use std::time::Duration;
+
+use duractor::{DurableState, EntityId, JournalError, Outcome, Replace, prelude::*};
+use duractor_journal::{AppendBatch, NewEvent, Term};
+use serde_json::Value;
+
+use crate::support::{Note, Notes, Served, config};
+
+/// A payload that viewers must never see. Handlers and `apply` panic with it.
+const SECRET: &str = "s3cret";
+
+#[derive(Event)]
+struct Posted {
+    text: String,
+}
+
+/// Delivers each text to the box `to`, and sets a reminder.
+#[derive(Command)]
+#[command(reply = ())]
+struct Post {
+    to: String,
+    texts: Vec<String>,
+}
+
+/// Delivers a text, and asks for the outcome.
+#[derive(Command)]
+#[command(reply = ())]
+struct PostTracked(String);
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Arrived(Outcome<Note>);
+
+impl From<Outcome<Note>> for Arrived {
+    fn from(outcome: Outcome<Note>) -> Self {
+        Self(outcome)
+    }
+}
+
+/// A sender of deliveries that abandons each after one rejection.
+struct Senders;
+
+impl EventSourced for Senders {
+    const KIND: &'static str = "sender";
+    type State = Vec<String>;
+    type Event = Posted;
+    type Commands = (Post, PostTracked, Arrived);
+
+    fn apply(posted: &mut Vec<String>, event: &Posted) {
+        posted.push(event.text.clone());
+        assert!(event.text != SECRET, "cannot apply {SECRET}");
+    }
+
+    fn settings(&self) -> EntitySettings {
+        EntitySettings::default().delivery_attempts(1).snapshot_every(10).delete_events(true)
+    }
+}
+
+impl Handle<Post> for Senders {
+    fn handle(&self, _: &Vec<String>, Post { to, texts }: Post, _: &Context) -> Effect<Self, ()> {
+        let later = Post { to: to.clone(), texts: Vec::new() };
+        let posted = Self::persist(Posted { text: to.clone() });
+        let posted = posted.remind_after("later", Duration::from_secs(3600), later);
+        texts
+            .into_iter()
+            .fold(posted, |it, text| it.deliver::<Boxes, _>(&to, Note(text)))
+            .no_reply()
+    }
+}
+
+impl Handle<PostTracked> for Senders {
+    fn handle(&self, _: &Vec<String>, post: PostTracked, _: &Context) -> Effect<Self, ()> {
+        Effect::nothing().deliver_then::<Boxes, _, Arrived>("tracked", Note(post.0)).no_reply()
+    }
+}
+
+impl Handle<Arrived> for Senders {
+    fn handle(&self, _: &Vec<String>, arrived: Arrived, _: &Context) -> Effect<Self, ()> {
+        Self::persist(Posted { text: format!("arrived: {}", arrived.0.reply().is_ok()) }).no_reply()
+    }
+}
+
+/// A receiver with a durable state.
+struct Boxes;
+
+impl DurableState for Boxes {
+    const KIND: &'static str = "box";
+    type State = Vec<String>;
+    type Commands = (Note,);
+
+    fn settings(&self) -> EntitySettings {
+        EntitySettings::default().snapshot_every(4).keep_snapshots(1)
+    }
+}
+
+impl Handle<Note> for Boxes {
+    fn handle(&self, texts: &Vec<String>, Note(text): Note, _: &Context) -> Effect<Self, usize> {
+        assert!(text != SECRET, "cannot handle {SECRET}");
+        Self::update(texts, |texts| texts.push(text)).reply(Vec::len)
+    }
+}
+
+fn with_all(builder: NodeBuilder) -> NodeBuilder {
+    builder.register(Senders).register(Boxes)
+}
+
+async fn restart(served: Served, register: fn(NodeBuilder) -> NodeBuilder) -> Served {
+    served.node.shutdown().await;
+    let config = config(&served.dir, &[]);
+    let builder = Node::builder(&config.node.data_dir).shards(4);
+    Served::start(served.dir, config, register(builder)).await
+}
+
+async fn note(node: &Node, key: &str, text: &str) {
+    let notes = node.entity::<Notes>(key).unwrap();
+    notes.ask(Note(text.to_owned())).with_generated_request_id().await.unwrap();
+}
+
+/// Appends events to an entity that is not in memory. `node` must own its shard.
+async fn append(node: &Node, (kind, key): (&str, &str), events: Vec<NewEvent>) {
+    let (journal, entity) = (node.journal(), EntityId::new(kind, key).unwrap());
+    let expected_seq = journal.head(&entity).await.unwrap().last_seq;
+    let (epoch, timestamp) = (Term(0), node.env().clock.now());
+    let mut batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
+    match journal.append(batch.clone()).await {
+        Err(JournalError::StaleEpoch { current, .. }) => batch.epoch = current,
+        other => panic!("the shard is not claimed: {other:?}"),
+    }
+    journal.append(batch).await.unwrap();
+}
+
+fn escape(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
+/// Returns one field of each element of an array.
+fn column(array: &Value, field: &str) -> Value {
+    array.as_array().unwrap().iter().map(|it| it[field].clone()).collect()
+}
+
+/// Follows `next` through all pages of a route, and returns their items.
+async fn all_pages(served: &Served, path: &str, field: &str, limit: usize) -> Vec<Value> {
+    let (mut all, mut after) = (Vec::new(), String::new());
+    for _ in 0..1_000 {
+        let page = served.get(&format!("{path}?limit={limit}&after={}", escape(&after))).await;
+        let items = page[field].as_array().unwrap();
+        assert!(items.len() <= limit, "{page}");
+        assert!(page["unreachable"].as_array().is_none_or(Vec::is_empty), "{page}");
+        all.extend(items.iter().cloned());
+        let Some(next) = page["next"].as_str() else { return all };
+        after = next.to_owned();
+    }
+    panic!("{path} has no last page")
+}
