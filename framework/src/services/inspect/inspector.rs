@@ -1,22 +1,17 @@
 //! The caller's side of an inspection.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{EntityId, Seq, ShardId, Timestamp, id::check_kind};
 use duractor_snapshot::Snapshot;
-use futures_util::future::join_all;
-use serde::de::DeserializeOwned;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::{
-    cursor::Cursor,
     model::{
-        Abandoned, EntityInfo, EventContents, EventInfo, EventPage, EventRange, Gap, KindInfo,
-        Listed, LockInfo, Quarantine, Scanned, ScheduleInfo, SingletonInfo, StateInfo,
-        TransactionInfo,
+        EntityInfo, EventContents, EventInfo, EventPage, EventRange, KindInfo, Listed, Quarantine,
+        StateInfo,
     },
     owner,
-    scan::MAX_GAPS,
     wire::{EventHeader, InspectShard, Query, Reply, StoredEvents, StoredState},
 };
 use crate::{
@@ -29,18 +24,12 @@ use crate::{
         dispatch, node_context::NodeContext, ownership_watcher::AllKinds, remote_inspect,
         wakeups::wakeup_index_of,
     },
-    services::{
-        coordination::{HolderInfo, Holding},
-        query::keys::Search,
-        schemas::StoredSchemas,
-    },
+    services::{query::keys::Search, schemas::StoredSchemas},
     support::task::deadline,
 };
 
 /// How long a shard has to reply.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// How long one call of a scan starts further steps.
-const SCAN_TIME: Duration = Duration::from_secs(2);
 
 /// Inspects and repairs entities by name, without their Rust types. Get it from
 /// [`Node::inspect`](crate::Node::inspect).
@@ -49,7 +38,7 @@ const SCAN_TIME: Duration = Duration::from_secs(2);
 /// everything that was committed before they began. They start no entity and write nothing.
 ///
 /// A read fails with [`AskError::Unavailable`] if the shard does not reply within 3 seconds. Lists
-/// report such shards as [gaps](Gap) instead.
+/// report such shards as [gaps](crate::inspect::Gap) instead.
 ///
 /// # Examples
 ///
@@ -67,7 +56,7 @@ const SCAN_TIME: Duration = Duration::from_secs(2);
 /// ```
 #[derive(Clone)]
 pub struct Inspector {
-    shared: Arc<NodeContext>,
+    pub(super) shared: Arc<NodeContext>,
     kinds: AllKinds,
 }
 
@@ -277,120 +266,9 @@ impl Inspector {
     }
 }
 
-/// The whole cluster.
+/// Sending queries.
 impl Inspector {
-    /// Lists up to `limit` quarantined entities after `after`, in order. The total counts those
-    /// before `after` too.
-    pub async fn quarantined(&self, after: Option<&EntityId>, limit: usize) -> Listed<Quarantine> {
-        let query = Query::Quarantined { after: after.cloned(), limit };
-        let (replies, gaps) = self.ask_all::<(Vec<Quarantine>, usize)>(query).await;
-        let total = replies.iter().map(|(_, total)| total).sum();
-        let mut items: Vec<_> = replies.into_iter().flat_map(|(items, _)| items).collect();
-        items.sort_by(|a, b| a.entity.cmp(&b.entity));
-        items.truncate(limit);
-        Listed { items, total, gaps }
-    }
-
-    /// Scans for up to `limit` abandoned deliveries, for about 2 seconds at most. A complete scan
-    /// reads every entity's newest snapshot and the events after it.
-    pub async fn abandoned(&self, from: Cursor, limit: usize) -> Scanned<Abandoned> {
-        self.scan((from, limit), |from, limit| Query::Abandoned { from, limit }).await
-    }
-
-    /// Scans for up to `limit` locks and semaphores that have holders or waiters, for about
-    /// 2 seconds at most.
-    pub async fn locks(&self, from: Cursor, limit: usize) -> Scanned<LockInfo> {
-        let Scanned { items, next, gaps } =
-            self.scan((from, limit), |from, limit| Query::Locks { from, limit }).await;
-        let info = |(entity, holding): (EntityId, Holding)| LockInfo {
-            name: entity.key().to_owned(),
-            is_semaphore: entity.kind() == owner::SEMAPHORE,
-            shard: self.shard_of(&entity),
-            permits: holding.size,
-            holders: holding.holders.into_iter().map(HolderInfo::of).collect(),
-            waiters: holding.waiting,
-        };
-        Scanned { items: items.into_iter().map(info).collect(), next, gaps }
-    }
-
-    /// Lists the singletons by name. For a shard that does not reply, lists those that this node
-    /// has registered.
-    pub async fn singletons(&self) -> Listed<SingletonInfo> {
-        let (replies, gaps) = self.ask_all::<Vec<SingletonInfo>>(Query::Singletons).await;
-        let unknown = gaps.iter().flat_map(|gap| owner::singletons(&self.shared, gap.shard, None));
-        let unknown = unknown.map(|info| SingletonInfo { since: None, failures: 0, ..info });
-        let mut items: Vec<_> = replies.into_iter().flatten().chain(unknown).collect();
-        items.sort_by(|a, b| a.name.cmp(&b.name));
-        Listed { total: items.len(), items, gaps }
-    }
-
-    /// Lists the schedules by name.
-    pub async fn schedules(&self) -> Listed<ScheduleInfo> {
-        let (replies, gaps) = self.ask_all::<Vec<ScheduleInfo>>(Query::Schedules).await;
-        let mut items: Vec<_> = replies.into_iter().flatten().collect();
-        items.sort_by(|a, b| a.name.cmp(&b.name));
-        Listed { total: items.len(), items, gaps }
-    }
-
-    /// Lists the oldest `limit` transactions across shards that have locked entities.
-    pub async fn transactions(&self, limit: usize) -> Listed<TransactionInfo> {
-        let (replies, gaps) = self.ask_all::<Vec<TransactionInfo>>(Query::Prepared).await;
-        let mut attempts = BTreeMap::new();
-        for part in replies.into_iter().flatten() {
-            let whole = attempts.entry((part.id.clone(), part.attempt));
-            let whole = whole.or_insert_with(|| part.clone());
-            whole.since = whole.since.min(part.since);
-            whole.participants.extend(part.participants);
-            whole.participants.sort();
-            whole.participants.dedup();
-        }
-        let (total, mut items) = (attempts.len(), Vec::from_iter(attempts.into_values()));
-        items.sort_by_key(|transaction| transaction.since);
-        items.truncate(limit);
-        Listed { items, total, gaps }
-    }
-
-    async fn scan<T: DeserializeOwned>(
-        &self,
-        (from, limit): (Cursor, usize),
-        query: fn(Cursor, usize) -> Query,
-    ) -> Scanned<T> {
-        let (end, next) = (deadline(SCAN_TIME), (from.shard.0 < self.shards()).then_some(from));
-        let mut all = Scanned { items: Vec::new(), next, gaps: Vec::new() };
-        while all.items.len() < limit
-            && all.gaps.len() < MAX_GAPS
-            && Instant::now() < end
-            && let Some(from) = all.next.take()
-        {
-            let shard = from.shard;
-            let step = self.read(shard, query(from, limit - all.items.len())).await;
-            let step = step.and_then(|reply| reply.parse::<Scanned<T>>());
-            let step = step.unwrap_or_else(|error| Scanned {
-                items: Vec::new(),
-                next: Cursor::after_shard(shard, self.shards()),
-                gaps: vec![gap(shard, error)],
-            });
-            all.items.extend(step.items);
-            all.gaps.extend(step.gaps);
-            all.next = step.next;
-        }
-        all
-    }
-
-    async fn ask_all<T: DeserializeOwned>(&self, query: Query) -> (Vec<T>, Vec<Gap>) {
-        let shards = (0..self.shards()).map(ShardId);
-        let reads: Vec<_> = shards.clone().map(|shard| self.read(shard, query.clone())).collect();
-        let (read, mut replies, mut gaps) = (join_all(reads).await, Vec::new(), Vec::new());
-        for (shard, reply) in shards.zip(read) {
-            match reply.and_then(|reply| reply.parse()) {
-                Ok(reply) => replies.push(reply),
-                Err(error) => gaps.push(gap(shard, error)),
-            }
-        }
-        (replies, gaps)
-    }
-
-    async fn read(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
+    pub(super) async fn read(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
         let (shared, journal) = (&*self.shared, &self.shared.journal);
         let needs_owner = !matches!(query, Query::Events { .. } | Query::State { .. });
         let reply = match self.ask(shard, query.clone()).await {
@@ -416,11 +294,11 @@ impl Inspector {
             .await
     }
 
-    fn shards(&self) -> u16 {
+    pub(super) fn shards(&self) -> u16 {
         self.shared.journal.shards()
     }
 
-    fn shard_of(&self, entity: &EntityId) -> ShardId {
+    pub(super) fn shard_of(&self, entity: &EntityId) -> ShardId {
         entity.shard(self.shards())
     }
 }
@@ -441,8 +319,4 @@ fn failed_read(shard: ShardId, error: AskError) -> AskError {
         error => return error,
     };
     AskError::Unavailable { shard, reason }
-}
-
-fn gap(shard: ShardId, error: AskError) -> Gap {
-    Gap { shard, reason: error.to_string() }
 }

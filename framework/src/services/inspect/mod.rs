@@ -5,9 +5,10 @@
 
 mod cursor;
 mod inspector;
+mod lists;
 mod model;
 mod owner;
-mod redact;
+mod redaction;
 mod scan;
 mod stored;
 mod wire;
@@ -20,7 +21,7 @@ pub use self::{
         Listed, LockInfo, Quarantine, Scanned, ScheduleInfo, SingletonInfo, StateInfo,
         TransactionInfo, WorkInfo,
     },
-    redact::redact,
+    redaction::redact,
 };
 pub(crate) use self::{owner::inbound, wire::InspectShard};
 pub use crate::{

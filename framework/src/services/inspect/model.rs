@@ -114,7 +114,8 @@ pub struct Quarantine {
     pub owner: Option<Member>,
     /// When it was quarantined.
     pub since: Timestamp,
-    /// Why its state cannot be recovered. This can quote a payload; see [`redact`](crate::inspect::redact).
+    /// Why its state cannot be recovered. This can quote a payload; see
+    /// [`redact`](crate::inspect::redact).
     pub reason: String,
 }
 

@@ -10,7 +10,7 @@ use super::{
     model::{
         Abandoned, EntityInfo, Quarantine, ScheduleInfo, SingletonInfo, TransactionInfo, WorkInfo,
     },
-    redact::redact,
+    redaction::redact,
     scan::{self, Visit},
     stored::{self, registry},
     wire::{InspectShard, Query, Reply},

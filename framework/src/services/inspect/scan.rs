@@ -48,7 +48,7 @@ pub(super) async fn step<'a, T: Send + 'a>(
             let read = visit(entity.clone());
             visits.push(async move { (entity, timeout(ENTITY_TIMEOUT, read).await) }.boxed());
         }
-        let mut visits = stream::iter(visits).buffered(CONCURRENCY);
+        let mut visits = stream::iter(visits).buffered(CONCURRENCY).boxed();
         while let Some((entity, items)) = visits.next().await {
             let items = items.unwrap_or_else(|_| Err("reading it takes too long".to_owned()));
             let items = items.unwrap_or_else(|reason| {
