@@ -18,6 +18,12 @@ async fn settled(served: &Served, key: &str) -> Value {
     served.until(&format!("/api/v1/entities/sender/{key}"), |it| it["pending_total"] == 0).await
 }
 
+async fn metric(served: &Served, name: &str) -> f64 {
+    let text = served.get("/metrics").await;
+    let line = text.as_str().unwrap().lines().find(|line| line.starts_with(name)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
 #[tokio::test]
 async fn quarantined_entities_are_listed_inspected_and_released() {
     let served = standalone(&[], with_all).await;
@@ -64,6 +70,8 @@ async fn quarantined_entities_are_listed_inspected_and_released() {
         assert_eq!(reply.body["released"], expected);
         assert_eq!(served.get("/api/v1/quarantine").await["total"], 2);
     }
+    assert_eq!(metric(&served, "duractor_entities_quarantined").await, 2.0);
+    assert_eq!(metric(&served, "duractor_quarantines_total").await, 3.0);
     served.node.shutdown().await;
 }
 
@@ -76,6 +84,7 @@ async fn abandoned_deliveries_survive_a_restart_and_are_retried_once() {
     );
     assert_eq!(settled(&served, "many").await["abandoned_total"], 40);
     settled(&served, "a%2Fb").await;
+    assert_eq!(metric(&served, "duractor_deliveries_abandoned_total").await, 41.0);
     let pending = served.node.entity::<Senders>("many").unwrap().pending_work().await.unwrap();
     assert_eq!(pending.dead_letters.len(), 16);
 
