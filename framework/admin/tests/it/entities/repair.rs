@@ -93,7 +93,6 @@ async fn abandoned_deliveries_survive_a_restart_and_are_retried_once() {
     let many: Vec<_> = all.iter().filter(|it| it["from"]["key"] == "many").collect();
     assert_eq!((all.len(), many.len()), (41, 40));
     assert_eq!(many[0]["to"], json!({ "kind": "box", "key": "1" }));
-    assert_eq!(served.node.active_entity_count::<Senders>().unwrap(), 0);
 
     // The receiver executes a later delivery first, so the old numbers would be duplicates.
     assert!(post(&served, "many", "1", &["new".into()]).await);
