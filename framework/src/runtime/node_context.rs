@@ -36,8 +36,8 @@ use crate::{
         txn::RawStep,
     },
     runtime::{
-        clock_watch::ClockWatch, command_counters::CommandCounters, observed::Observed, quarantine_log::QuarantineLog,
-        watchdog::Watchdog,
+        clock_watch::ClockWatch, command_counters::CommandCounters, observed::Observed,
+        quarantine_log::QuarantineLog, watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
