@@ -210,8 +210,11 @@ pub async fn serve_configured(
     let data = &config.node.data_dir;
     if mode == Mode::Standalone && data.is_relative() && !data.exists() {
         let path = std::path::absolute(data)?;
-        tracing::warn!(?path, "creating an empty data directory; if you expected existing data, \
-                               start from another working directory or give an absolute path");
+        tracing::warn!(
+            ?path,
+            "creating an empty data directory; if you expected existing data, \
+                               start from another working directory or give an absolute path"
+        );
     }
     let builder = Node::builder(data);
     let start = async {
