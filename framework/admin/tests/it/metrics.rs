@@ -200,6 +200,6 @@ async fn series_of_departed_shards_and_peers_are_removed() {
     // Every member follows shard 0.
     scrape_until(&nodes[3], |samples| !has_others(samples)).await;
     nodes[3].node.cluster().unwrap().leave().await.unwrap();
-    scrape_until(&nodes[0], |samples| select(samples, &["peer=\"4.1\""]).is_empty()).await;
+    scrape_until(&nodes[0], |samples| select(samples, &["peer=\"4"]).is_empty()).await;
     shut_down(nodes).await;
 }

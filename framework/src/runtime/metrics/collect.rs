@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, ClusterStatus},
+    net::link::{LinkTraffic, TrafficPeer},
     runtime::{node_context::NodeContext, ownership_watcher::AllKinds},
 };
 
@@ -129,7 +130,12 @@ fn members(out: &mut Collected, status: &ClusterStatus) {
 }
 
 fn links(out: &mut Collected, cluster: &Cluster) {
-    for traffic in cluster.link_traffic() {
+    let members = cluster.state().present();
+    let is_present = |traffic: &LinkTraffic| match traffic.peer {
+        TrafficPeer::Node(node) => members.keys().any(|member| member.node == node),
+        TrafficPeer::Clients => true,
+    };
+    for traffic in cluster.link_traffic().into_iter().filter(is_present) {
         out.with("peer", traffic.peer, |out| {
             out.counter(names::LINK_SENT, traffic.sent_bytes);
             out.counter(names::LINK_RECEIVED, traffic.received_bytes);
