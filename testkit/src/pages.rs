@@ -32,6 +32,7 @@ pages! {
     Clients: "clients.md",
     Operations: "operations.md",
     ClusterEvents: "cluster-events.md",
+    Tracing: "tracing.md",
     Performance: "performance.md",
 }
 

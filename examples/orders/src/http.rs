@@ -1,6 +1,6 @@
 //! The HTTP API for orders. Each request is one command to one order.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::{
     Json, Router,
@@ -13,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{delete, get, post},
 };
-use duractor::{AskError, Command, EntityRef, Env, Handle, Node, RequestId, Seq};
+use duractor::{AskError, Command, EntityRef, Env, Handle, Metadata, Node, RequestId, Seq};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_128;
@@ -25,6 +25,7 @@ use crate::{
         Ship, Status,
     },
     error::ApiError,
+    metadata,
 };
 
 /// Maximum size of a request body, in bytes. The largest order fits.
@@ -59,9 +60,11 @@ pub fn router(node: Node, more: Router) -> Router {
         .route("/orders/{id}/ship", post(command::<Ship>))
         .route("/orders/{id}/cancel", post(command::<Cancel>))
         .with_state(node);
+    let routes = orders.merge(more);
+    #[cfg(feature = "otlp")]
+    let routes = routes.route_layer(axum::middleware::from_fn(crate::otlp::trace_request));
     // The fallbacks and layers below apply to the routes added so far.
-    orders
-        .merge(more)
+    routes
         .fallback(async || ApiError::new(StatusCode::NOT_FOUND, "not-found", "no such resource"))
         .method_not_allowed_fallback(async || {
             let text = "the resource does not support this method";
@@ -108,8 +111,9 @@ impl Target {
         Orders: Handle<C>,
     {
         let id = self.key.request()?;
+        let ask = self.order.ask(command).request_id(id).metadata(self.key.metadata.clone());
         // There are two kinds of failure: a framework error, and a rejection by the order.
-        Ok(self.order.ask(command).request_id(id).timeout(COMMAND_TIMEOUT).await??)
+        Ok(ask.timeout(COMMAND_TIMEOUT).await??)
     }
 
     fn respond(&self, code: StatusCode, order: &Order) -> Response {
@@ -141,13 +145,18 @@ impl FromRequestParts<Node> for Target {
     }
 }
 
-/// The optional `Idempotency-Key` header, used as the command's request ID.
-pub(crate) struct Key(Option<RequestId>);
+/// The headers that identify a request.
+pub(crate) struct Key {
+    /// The optional `Idempotency-Key` header, used as the command's request ID.
+    id: Option<RequestId>,
+    /// The trace context and the correlation id.
+    pub(crate) metadata: Metadata,
+}
 
 impl Key {
     /// Returns the request ID, or a random one if the request has no key.
     pub(crate) fn request(&self) -> Result<RequestId, ApiError> {
-        let id = self.0.clone().map_or_else(|| RequestId::new(&random_id()), Ok);
+        let id = self.id.clone().map_or_else(|| RequestId::new(&random_id()), Ok);
         id.map_err(|error| ApiError::bad_key(&error.to_string()))
     }
 }
@@ -156,11 +165,14 @@ impl<S: Sync> FromRequestParts<S> for Key {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let Some(value) = parts.headers.get("idempotency-key") else { return Ok(Key(None)) };
+        let metadata = metadata::of(&parts.headers)?;
+        let Some(value) = parts.headers.get("idempotency-key") else {
+            return Ok(Key { id: None, metadata });
+        };
         let text =
             value.to_str().map_err(|_| ApiError::bad_key("only visible ASCII is allowed"))?;
         let id = RequestId::new(text).map_err(|error| ApiError::bad_key(&error.to_string()))?;
-        Ok(Key(Some(id)))
+        Ok(Key { id: Some(id), metadata })
     }
 }
 
@@ -195,9 +207,9 @@ async fn place(
 /// the original request. The ID is therefore derived from the key. If clients do not trust each
 /// other, include the client's name too.
 fn new_id(key: &Key) -> String {
-    match key {
-        Key(Some(key)) => format!("{:032x}", xxh3_128(key.as_str().as_bytes())),
-        Key(None) => random_id(),
+    match &key.id {
+        Some(key) => format!("{:032x}", xxh3_128(key.as_str().as_bytes())),
+        None => random_id(),
     }
 }
 
@@ -241,7 +253,8 @@ struct Page {
     from: u64,
     #[serde(default = "Page::most")]
     limit: u64,
-    /// Whether to read from this node's replica, regardless of which node runs the order.
+    /// Whether to read from this node's replica, regardless of which node runs the order. The
+    /// events then have no metadata.
     #[serde(default)]
     local: bool,
 }
@@ -271,6 +284,8 @@ struct Entry {
     time_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     idempotency_key: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<String, String>,
     #[serde(flatten)]
     event: OrderEvent,
 }
@@ -285,15 +300,19 @@ async fn history(
     let limit = limit.clamp(1, MAX_HISTORY);
     let order = &target.order;
     let events = match local {
-        true => order.local_history(Seq(from), limit).await?,
-        false => order.history(Seq(from), limit).await?,
+        true => {
+            let events = order.local_history(Seq(from), limit).await?;
+            events.into_iter().map(|recorded| (recorded, Metadata::new())).collect()
+        }
+        false => order.history_with_metadata(Seq(from), limit).await?,
     };
     let events: Vec<_> = events
         .into_iter()
-        .map(|recorded| Entry {
+        .map(|(recorded, metadata)| Entry {
             seq: recorded.seq.0,
             time_ms: recorded.timestamp.0,
             idempotency_key: recorded.request_id.map(|id| id.as_str().to_owned()),
+            metadata: metadata.iter().map(|(key, value)| (key.into(), value.into())).collect(),
             event: recorded.event,
         })
         .collect();

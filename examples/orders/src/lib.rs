@@ -23,7 +23,10 @@ pub mod error;
 pub mod http;
 pub mod invoices;
 pub mod leader;
+mod metadata;
 pub mod operator;
+#[cfg(feature = "otlp")]
+pub mod otlp;
 pub mod outbox;
 mod serve;
 pub mod shop;

@@ -113,7 +113,18 @@ async fn main() -> ExitCode {
     let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     // Otherwise, failing to write a log line, as on a full disk, panics at the logging call.
     let log = log.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
-    tracing_subscriber::registry().with(duractor_admin::log_filter(LOG)).with(log).init();
+    let subscriber = tracing_subscriber::registry().with(duractor_admin::log_filter(LOG)).with(log);
+    #[cfg(feature = "otlp")]
+    let export = match orders::otlp::Export::from_environment() {
+        Ok(export) => export,
+        Err(error) => {
+            eprintln!("error: cannot export traces: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    #[cfg(feature = "otlp")]
+    let subscriber = subscriber.with(export.as_ref().map(orders::otlp::Export::layer));
+    subscriber.init();
     match run(Cli::parse()).await {
         Ok(code) => code,
         Err(error) => {

@@ -106,6 +106,8 @@ impl Outside {
             .leader_handler(who_leads(number))
             .session(session)
             .singleton("mailer", move |mailer| mail(mailer, receiver.clone(), pool.clone()));
+        #[cfg(feature = "otlp")]
+        let builder = builder.tracer(crate::otlp::OpenTelemetry);
         if self.peers.is_empty() {
             return builder;
         }

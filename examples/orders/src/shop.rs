@@ -63,6 +63,7 @@ where
         .entity::<E>(id)?
         .ask(command)
         .request_id(key.request()?)
+        .metadata(key.metadata)
         .timeout(COMMAND_TIMEOUT)
         .await?)
 }

@@ -10,6 +10,9 @@ mod domain;
 mod error;
 mod http;
 mod invoices;
+mod metadata;
 mod operator;
+#[cfg(feature = "otlp")]
+mod otlp;
 mod schemas;
 mod servers;
