@@ -69,7 +69,7 @@ pub use journal::{
 #[cfg(feature = "contract")]
 #[doc(hidden)]
 pub use log::probe;
-pub use log::{LogConfig, LogUsage};
+pub use log::{LogConfig, LogReader, LogUsage};
 pub use memory::MemoryJournal;
 pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};

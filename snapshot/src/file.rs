@@ -201,7 +201,11 @@ impl StoreLocation {
 
     /// Opens the database and returns whether it contains snapshots. If `verify` is true, redb
     /// checks every page in use against its checksum before it follows the page's contents.
-    fn open_tables(&self, paged: &Arc<PagedFile>, verify: bool) -> Result<(Database, bool), Fault> {
+    pub(crate) fn open_tables(
+        &self,
+        paged: &Arc<PagedFile>,
+        verify: bool,
+    ) -> Result<(Database, bool), Fault> {
         // redb would initialize an empty file as a new database.
         if redb::StorageBackend::len(&**paged)? == 0 {
             return Err(Fault::Damaged("the file is empty".into()));
@@ -317,7 +321,7 @@ impl StoreLocation {
         }
     }
 
-    fn newer(&self, version: u32) -> SnapshotError {
+    pub(crate) fn newer(&self, version: u32) -> SnapshotError {
         let reason = format!("it has format {version}, which was written by a newer version");
         SnapshotError::Incompatible { path: self.path.clone(), reason }
     }

@@ -16,6 +16,7 @@
 //! | `file` | creating, opening and locking the file, and setting it aside if it is damaged |
 //! | `worker` | the single writer: group commit of all queued operations, and failure handling |
 //! | [`store`] | [`RedbSnapshots`], the implementation in one redb file |
+//! | `verify` | [`verify()`], which checks a stopped store without changing it |
 //! | `contract` | the test suite that every implementation must pass |
 //!
 //! On disk, one redb file holds the table `snapshots`, ordered by entity and sequence number:
@@ -74,6 +75,7 @@ mod salvage;
 pub mod store;
 mod tables;
 mod value;
+mod verify;
 mod worker;
 
 pub use error::SnapshotError;
@@ -82,4 +84,5 @@ pub use memory::MemorySnapshots;
 pub use port::{Criteria, MAX_STATE_BYTES, Retention, Saved, Snapshot, SnapshotStore};
 pub use store::RedbSnapshots;
 pub use value::Compression;
+pub use verify::{Verified, verify};
 pub use worker::SnapshotOptions;

@@ -55,10 +55,26 @@ const BRANCH: u8 = 2;
 /// Returns the number of lost values, as far as it can be determined. Errors come only from `seen`.
 pub(crate) fn values<E>(
     file: &dyn DiskFile,
+    seen: impl FnMut(Row) -> Result<(), E>,
+) -> Result<u64, E> {
+    walk_values(&mut Walk::new(file), seen)
+}
+
+/// Returns the numbers of intact and of lost values, and the offset of the first damaged page that
+/// was found.
+pub(crate) fn survey(file: &dyn DiskFile) -> (u64, u64, Option<u64>) {
+    let (mut walk, mut intact) = (Walk::new(file), 0);
+    let Ok(lost) = walk_values(&mut walk, |_| {
+        intact += 1;
+        Ok::<(), Infallible>(())
+    });
+    (intact, lost, walk.damaged)
+}
+
+fn walk_values<E>(
+    walk: &mut Walk<'_>,
     mut seen: impl FnMut(Row) -> Result<(), E>,
 ) -> Result<u64, E> {
-    let Ok(len) = file.len() else { return Ok(0) };
-    let mut walk = Walk { file, len, visited: BTreeSet::new() };
     // Layout: type (u8), length (u64), whether there is a root (u8), root page.
     let Some(table) = &walk.table() else { return Ok(0) };
     let (Some(len), Some(root)) = (number(table, 1), child(table, 10, 18)) else { return Ok(0) };
@@ -85,9 +101,15 @@ struct Walk<'a> {
     file: &'a dyn DiskFile,
     len: u64,
     visited: BTreeSet<u64>,
+    /// The offset of the first page that failed its checksum.
+    damaged: Option<u64>,
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    fn new(file: &'a dyn DiskFile) -> Self {
+        Self { file, len: file.len().unwrap_or(0), visited: BTreeSet::new(), damaged: None }
+    }
+
     /// Returns the definition of the snapshot table in the last commit or, if that is unreadable,
     /// in the previous one, which holds every acknowledged change too.
     fn table(&mut self) -> Option<Vec<u8>> {
@@ -109,9 +131,9 @@ impl Walk<'_> {
         })
     }
 
-    /// Reads a page. Its number encodes the index (20 bits), region (20 bits) and order (highest 5
-    /// bits).
-    fn page(&mut self, page: u64) -> Option<Vec<u8>> {
+    /// Reads a page, and returns it with its offset. Its number encodes the index (20 bits), region
+    /// (20 bits) and order (highest 5 bits).
+    fn page(&mut self, page: u64) -> Option<(u64, Vec<u8>)> {
         let order = page >> 59;
         let size = PAGE << order;
         let index = page & (0xf_ffff >> order);
@@ -121,7 +143,7 @@ impl Walk<'_> {
         }
         let mut bytes = vec![0; size as usize];
         let read = self.file.read_at(at, &mut bytes).ok()?;
-        (read == bytes.len()).then_some(bytes)
+        (read == bytes.len()).then_some((at, bytes))
     }
 
     /// Visits a tree's entries, skipping pages whose checksum differs from the one in their parent.
@@ -133,8 +155,9 @@ impl Walk<'_> {
     ) -> Result<(), E> {
         let mut ahead = vec![root];
         while let Some(page) = ahead.pop() {
-            let Some(bytes) = self.page(page.number) else { continue };
+            let Some((at, bytes)) = self.page(page.number) else { continue };
             if used(&bytes).map(xxh3_128) != Some(page.checksum) {
+                self.damaged.get_or_insert(at);
                 continue;
             }
             let count = usize::from(u16::from_le_bytes([bytes[2], bytes[3]]));

@@ -66,6 +66,7 @@ pub use client_connection::ClientComponents;
 pub(crate) use client_connection::ClientConnection;
 pub(crate) use controller::handoff_hooks::HandoffHooks;
 pub use data_dir::audit::ADMIN_AUDIT_FILE;
+pub use data_dir::owner::DataDirOwner;
 pub(crate) use force_new::SNAPSHOTS;
 pub use handle::Cluster;
 pub use model::{

@@ -14,10 +14,12 @@
 #[cfg(any(test, feature = "contract"))]
 #[doc(hidden)]
 pub mod crash;
+mod read_only;
 mod std_disk;
 
 use std::{io, path::Path, sync::Arc};
 
+pub use read_only::ReadOnlyDisk;
 pub use std_disk::StdDisk;
 
 /// A file system. Paths are used exactly as the caller passes them.

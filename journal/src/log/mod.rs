@@ -27,6 +27,7 @@
 //! | `streams` | replay and tail as streams |
 //! | `file_scrub` | the scrub's throttled verification of the files |
 //! | `group_log`, `node_log` | one group's part of the log; the log as a whole |
+//! | `reader` | read-only access to the log of a stopped node |
 //! | `probe` | a test interface to the log (feature `contract`) |
 //!
 //! Each on-disk format is documented only in the module that reads and writes it: file names and
@@ -43,6 +44,7 @@ pub(crate) mod write;
 pub(crate) mod file_scrub;
 pub(crate) mod group_log;
 pub(crate) mod node_log;
+mod reader;
 
 #[cfg(feature = "contract")]
 #[doc(hidden)]
@@ -51,4 +53,5 @@ pub mod probe;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use reader::LogReader;
 pub use state::options::{LogConfig, LogUsage};

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use duractor_journal::{EventRecord, Journal, wait::Boxed};
+use duractor_journal::{EventRecord, Journal, LogReader, wait::Boxed};
 use duractor_snapshot::Snapshot;
 use serde_json::Value;
 
@@ -122,6 +122,19 @@ impl StoredSchemas {
     #[inline(never)]
     fn read_boxed(journal: &dyn Journal) -> Boxed<'_, Result<Self, AskError>> {
         Boxed::new(async move { Ok(Self(store::catalog(&store::read(journal).await?))) })
+    }
+
+    /// Reads the shapes from the log of a stopped node. This function blocks.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::Journal`] if the log cannot be read.
+    pub fn read_stopped(log: &LogReader) -> Result<Self, AskError> {
+        let mut events = Vec::new();
+        for chunk in log.entity(&store::entity(log.shards())?) {
+            events.extend(chunk.map_err(AskError::Journal)?.into_iter().map(|it| it.event.payload));
+        }
+        Ok(Self(store::catalog(&events)))
     }
 
     /// Returns the names of the application's kinds, in order.

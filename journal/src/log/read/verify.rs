@@ -25,19 +25,20 @@ const STEP_BYTES: u64 = 960 << 10;
 
 /// Verifies all frames that are still in use and returns their count.
 pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
-    let mut frames = 0;
-    for source in set.sources() {
-        frames += match source {
-            Source::Sealed(sealed) if set.replaced_events(sealed) > 0 => {
-                verify_unreplaced(set, source, sealed)?
-            }
-            _ => {
-                let (file, salt, end) = durable(source);
-                verify_frames(source.path(), file, salt, FILE_HEADER_BYTES..end)?.0
-            }
-        };
+    set.sources().iter().map(|source| verify_source(set, source)).sum()
+}
+
+/// Verifies the frames of one file that are still in use and returns their count.
+pub(crate) fn verify_source(set: &FileSet, source: &Source) -> Result<u64, JournalError> {
+    match source {
+        Source::Sealed(sealed) if set.replaced_events(sealed) > 0 => {
+            verify_unreplaced(set, source, sealed)
+        }
+        _ => {
+            let (file, salt, end) = durable(source);
+            Ok(verify_frames(source.path(), file, salt, FILE_HEADER_BYTES..end)?.0)
+        }
     }
-    Ok(frames)
 }
 
 /// Returns a source's file, its salt and the end of its durable frames.

@@ -43,6 +43,8 @@ pub(crate) struct Opened {
     pub next_segment: u64,
     /// Indexed by shard.
     pub groups: Vec<Recovered>,
+    /// The file and offset of a discarded tail.
+    pub torn_tail: Option<(PathBuf, u64)>,
 }
 
 /// Opens the files of a log, creating the log if it does not exist.
@@ -88,6 +90,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
         spare: None,
         next_segment: found.next_segment,
         groups,
+        torn_tail: None,
     };
     read(disk, found.files, &mut opened)?;
     Ok(opened)
@@ -318,6 +321,9 @@ impl Opened {
                 bytes = scanned.torn,
                 "discarded a tail of the log that is torn or damaged"
             );
+        }
+        if scanned.torn > 0 {
+            self.torn_tail = Some((live.path.clone(), scanned.end));
         }
         zero_tail(&*live.file, scanned)
             .map_err(|e| JournalError::io("zeroing the torn tail of", &live.path, &e))
