@@ -11,10 +11,12 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! The certificates never expire and the CA's key is stored next to them, so they are suitable only
-//! for tests and development. In production, use your own CA, and give each node a certificate with
-//! the URI name `duractor://CLUSTER/node/N` that is valid for both server and client
-//! authentication.
+//! The certificates of a [`DevCa`] never expire and its key is stored next to them, so they are
+//! suitable only for tests and development. In production, use `duractor certs`, which is built on
+//! [`Authority`], or your own CA. Each node needs a certificate with the URI name
+//! `duractor://CLUSTER/node/N` that is valid for both server and client authentication.
+
+mod authority;
 
 use std::{
     fs,
@@ -31,6 +33,7 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 
+pub use self::authority::{Authority, AuthorityError, Holder};
 use super::{
     peer_identity::{Certified, is_name},
     tls::TlsFiles,
@@ -136,12 +139,7 @@ impl DevCa {
         usages: &[ExtendedKeyUsagePurpose],
         files: TlsFiles,
     ) -> Result<TlsFiles, DevError> {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, common);
-        params.subject_alt_names = vec![SanType::URI(name.uri().try_into()?)];
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = usages.to_vec();
+        let params = leaf_params(common, vec![SanType::URI(name.uri().try_into()?)], usages);
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         write(&files.certificate, &certificate.pem(), false)?;
@@ -162,6 +160,20 @@ impl DevCa {
             key: self.dir.join(format!("{stem}.key")),
         }
     }
+}
+
+fn leaf_params(
+    common: &str,
+    names: Vec<SanType>,
+    usages: &[ExtendedKeyUsagePurpose],
+) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, common);
+    params.subject_alt_names = names;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = usages.to_vec();
+    params
 }
 
 fn ca_params() -> CertificateParams {

@@ -31,6 +31,7 @@
 //! | `supervisor` | the supervisor of a link's session |
 //! | `listener`, `dialer` | accepting and dialing connections |
 //! | `reload` | loading certificates, and changing the policy |
+//! | `check` | checking the TLS files without starting links |
 //!
 //! A link is one session with one peer, over three connections that the same side dials:
 //!
@@ -86,6 +87,7 @@ use duractor_journal::{
 use ractor::{Actor, ActorCell};
 use tokio::{net::TcpListener, task::AbortHandle};
 
+mod check;
 mod config;
 mod connection;
 mod control_frame;

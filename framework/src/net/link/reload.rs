@@ -38,7 +38,7 @@ pub(super) async fn load(
 }
 
 /// Describes why a certificate is not accepted, in words that do not change with the time.
-fn explain(error: rustls::Error) -> String {
+pub(super) fn explain(error: rustls::Error) -> String {
     use rustls::{CertificateError as Why, Error::InvalidCertificate};
     match error {
         InvalidCertificate(Why::Expired | Why::ExpiredContext { .. }) => {
