@@ -23,6 +23,7 @@ use crate::{
     audit::AuditLog,
     disk::DiskMeter,
     error::ApiError,
+    fsync_probe::FsyncProbe,
 };
 
 /// How long another node has to answer.
@@ -51,6 +52,7 @@ pub(crate) struct Policy {
 /// A node's admin state.
 pub(crate) struct Context {
     pub(crate) env: Env,
+    pub(crate) fsync: FsyncProbe,
     pub(crate) started_ms: u64,
     pub(crate) audit: Arc<AuditLog>,
     pub(crate) disk: DiskMeter,
@@ -72,6 +74,7 @@ impl Context {
             audit: AuditLog::new(env.clone(), data_dir),
             disk: DiskMeter::new(env.clone(), data_dir),
             env,
+            fsync: FsyncProbe::default(),
             limiter: RateLimiter::default(),
             event_streams: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
             stopping: OnceLock::new(),

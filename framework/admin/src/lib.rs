@@ -31,6 +31,7 @@ mod context;
 mod dashboard;
 mod disk;
 mod error;
+mod fsync_probe;
 pub mod http;
 mod logging;
 mod prometheus;

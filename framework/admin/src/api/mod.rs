@@ -6,6 +6,7 @@
 mod audit;
 mod common;
 mod coordination;
+mod diagnostics;
 mod entities;
 mod events;
 mod nodes;
@@ -17,6 +18,7 @@ mod status;
 pub use audit::*;
 pub use common::*;
 pub use coordination::*;
+pub use diagnostics::*;
 pub use entities::*;
 pub use events::*;
 pub use nodes::*;

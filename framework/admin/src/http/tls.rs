@@ -90,7 +90,7 @@ fn read(path: &Path) -> Result<Vec<u8>, AdminError> {
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, AdminError> {
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, AdminError> {
     match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(found) if found.is_empty() => Err(AdminError::file(path, "contains no PEM certificate")),
         found => found.map_err(|error| AdminError::file(path, error)),

@@ -1,6 +1,7 @@
 //! The routes. Each module registers its own.
 
 mod audit;
+mod diagnostics;
 mod entities;
 mod events;
 mod meta;
@@ -21,6 +22,7 @@ pub(crate) fn register(registry: &mut Registry) {
     audit::register(registry);
     entities::register(registry);
     events::register(registry);
+    diagnostics::register(registry);
     meta::register(registry);
     metrics::register(registry);
     nodes::register(registry);
