@@ -1,1 +1,9 @@
-//! Tests of the `duractor` command.
+//! Tests that run the `duractor` binary against nodes in this process, on loopback.
+
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+mod api;
+mod credentials;
+mod exit_codes;
+mod stopped;
+mod support;

@@ -1,0 +1,354 @@
+//! The commands with their help, and which code runs each.
+
+use std::path::PathBuf;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
+
+use crate::{
+    client::Client,
+    connection::Connection,
+    doctor,
+    failure::{EXIT_CODES, Exit, Result},
+    local::{self, certs::CertsCommand, config::CheckConfig, dump::Dump, token::NewUser},
+    output::Output,
+    remote::{
+        Confirmed, Remote, Why,
+        audit::AuditCommand,
+        drain::Wait,
+        entities::EntitiesCommand,
+        events::Follow,
+        nodes::ScrubCommand,
+        operations::RebalanceCommand,
+        paging::Paging,
+        stuck::{DeliveriesCommand, QuarantineCommand},
+    },
+};
+
+/// Operate Duractor nodes and clusters
+///
+/// Most commands use the admin API of any one node. Give its address with --at or DURACTOR_AT, and
+/// a token in DURACTOR_ADMIN_TOKEN.
+#[derive(Parser)]
+#[command(name = "duractor", version, after_long_help = EXIT_CODES)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    /// Print results and errors as JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    #[command(flatten)]
+    Api(ApiCommand),
+    /// List or verify the audit logs
+    #[command(subcommand)]
+    Audit(AuditCommand),
+    /// Show the nodes' configuration, or check a file
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Create a CA, and issue and show certificates; never overwrites a file
+    #[command(subcommand)]
+    Certs(CertsCommand),
+    /// Generate a token for the admin API
+    ///
+    /// Prints the user's entry for admin.users_file, which contains only the token's hash. The
+    /// token goes to standard error, so that you can append the output to that file.
+    Token(NewUser),
+    /// Verify the checksums in a stopped node's directory, without changing it
+    Verify {
+        /// The node's data directory
+        dir: PathBuf,
+    },
+    /// Print the events in a stopped node's directory as JSON lines, without changing it
+    Dump(Dump),
+    /// Make a stopped node the only member, after most nodes were lost for good
+    ///
+    /// Data that only the lost nodes had is lost, and they must never start with their old disks
+    /// again. Copy the directory first, and run this as the user who runs the node.
+    ForceNewCluster {
+        /// The node's data directory
+        dir: PathBuf,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Print a script that completes commands in a shell
+    Completions {
+        /// The shell
+        shell: Shell,
+    },
+}
+
+#[derive(Subcommand)]
+enum ConfigCommand {
+    /// Show each running node's effective settings and their origins, without secrets
+    Show {
+        /// List only the settings that do not have their defaults; no effect with --json
+        #[arg(long)]
+        changed: bool,
+    },
+    /// Load a configuration as a node would, and check its certificates and users
+    Check(CheckConfig),
+}
+
+// The commands that always need the admin API.
+#[derive(Subcommand)]
+enum ApiCommand {
+    /// Show the cluster's health, nodes and problems
+    Status,
+    /// Look for the usual mistakes, and say what to do about them
+    Doctor,
+    /// List the nodes
+    Nodes,
+    /// List the shards with their leaders and replication lag
+    Shards,
+    /// List the problems that the nodes report
+    Problems,
+    /// List the changes to the cluster, such as joins and drains
+    History {
+        /// Start at this revision, instead of listing the newest changes
+        #[arg(long, value_name = "REVISION")]
+        from: Option<u64>,
+        /// The maximum number of changes [default: 100]
+        #[arg(long)]
+        limit: Option<usize>,
+    },
+    /// Follow cluster events, such as leader changes, as they happen
+    Events(Follow),
+    /// Measure each node's throughput and latency for a second
+    Stats,
+    /// Print the addressed node's Prometheus metrics
+    Metrics,
+    /// Show the versions that each node runs
+    Versions,
+    /// Check that the addressed node's process works
+    Live,
+    /// Check that the addressed node is caught up and can serve
+    Ready,
+    /// Move all leaderships off a node, and wait until it is safe to stop
+    Drain {
+        /// The node number
+        node: u32,
+        #[command(flatten)]
+        why: Why,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Show the progress of a node's drain or decommission
+    DrainStatus {
+        /// The node number
+        node: u32,
+    },
+    /// Return a drained or decommissioned node to service
+    Resume {
+        /// The node number
+        node: u32,
+        #[command(flatten)]
+        why: Why,
+    },
+    /// Move all leaderships and replicas off a node, before removing it
+    Decommission {
+        /// The node number
+        node: u32,
+        #[command(flatten)]
+        flags: Confirmed,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Remove a stopped node permanently
+    Remove {
+        /// The node number
+        node: u32,
+        /// Remove the node even if it is up
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
+    /// Let a recovering node stop waiting for absent voters; this can lose writes
+    SkipAbsentVoters {
+        /// The number of the node that waits
+        node: u32,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
+    /// Transfer a shard's leadership to a node, and keep it there
+    Transfer {
+        /// The shard's number
+        shard: u16,
+        /// The new leader
+        #[arg(long, value_name = "NODE", required_unless_present = "clear")]
+        to: Option<u32>,
+        /// Let rebalancing choose the leader again
+        #[arg(long, conflicts_with = "to")]
+        clear: bool,
+        #[command(flatten)]
+        why: Why,
+    },
+    /// Preview, pause, resume or cancel rebalancing
+    #[command(subcommand)]
+    Rebalance(RebalanceCommand),
+    /// Change the number of nodes that store each event
+    Replication {
+        /// The new replication factor; lowering it needs confirmation
+        #[arg(value_parser = clap::value_parser!(u8).range(1..))]
+        factor: u8,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
+    /// Show or start the background check of the stored data
+    Scrub {
+        #[command(subcommand)]
+        command: Option<ScrubCommand>,
+    },
+    /// Show the nodes' log filters, or change them until the next restart
+    LogLevel {
+        /// The new filter in RUST_LOG syntax, such as info,duractor=debug
+        filter: Option<String>,
+        /// Change only this node
+        #[arg(long, requires = "filter")]
+        node: Option<u32>,
+        #[command(flatten)]
+        why: Why,
+    },
+    /// Inspect entities: kinds, schemas, keys, states and events
+    #[command(alias = "entity")]
+    Entities {
+        #[command(subcommand)]
+        command: Option<EntitiesCommand>,
+    },
+    /// List quarantined entities, or clear a quarantine
+    Quarantine {
+        #[command(subcommand)]
+        command: Option<QuarantineCommand>,
+    },
+    /// List or retry abandoned deliveries
+    Deliveries {
+        #[command(subcommand)]
+        command: Option<DeliveriesCommand>,
+    },
+    /// List the locks and semaphores that are in use
+    Locks(Paging),
+    /// List the singletons, and where they run
+    Singletons,
+    /// List the schedules with their last and next occurrences
+    Schedules,
+    /// List the open transactions, oldest first
+    Transactions {
+        /// The maximum number of transactions [default: 100]
+        #[arg(long)]
+        limit: Option<usize>,
+    },
+    /// Save the cluster's state in a tar file, without secrets, payloads or entity keys
+    SupportBundle {
+        /// The file to create [default: duractor-support-TIME.tar]
+        #[arg(long, short, value_name = "FILE", alias = "out")]
+        output: Option<PathBuf>,
+    },
+    /// Show your user name and rights
+    Whoami,
+    /// Print the API's OpenAPI document
+    Openapi,
+}
+
+impl Cli {
+    pub(crate) async fn run(self, out: &Output) -> Result {
+        let Self { command, connection, .. } = self;
+        let remote = || Client::new(&connection).map(|client| Remote { client, out });
+        match command {
+            Command::Api(command) => command.run(&remote()?).await,
+            Command::Audit(command) => command.run(&connection, out).await,
+            Command::Config(ConfigCommand::Show { changed }) => remote()?.config(changed).await,
+            Command::Config(ConfigCommand::Check(check)) => check.run(out),
+            Command::Certs(command) => command.run(out),
+            Command::Token(user) => user.print_token(out),
+            Command::Verify { dir } => local::verify::run(out, &dir),
+            Command::Dump(_) if connection.has_certificate() => {
+                Err(Exit::Usage.because("dump takes no --cert, and its --key is an entity's key"))
+            }
+            Command::Dump(dump) => dump.run(out),
+            Command::ForceNewCluster { dir, yes } => local::force::run(out, &dir, yes).await,
+            Command::Completions { shell } => {
+                let mut script = Vec::new();
+                clap_complete::generate(shell, &mut Self::command(), "duractor", &mut script);
+                out.lines(&String::from_utf8_lossy(&script));
+                Ok(())
+            }
+        }
+    }
+}
+
+impl ApiCommand {
+    async fn run(self, remote: &Remote<'_>) -> Result {
+        match self {
+            Self::Status => remote.status().await,
+            Self::Doctor => doctor::run(&remote.client, remote.out).await,
+            Self::Nodes => remote.nodes().await,
+            Self::Shards => remote.shards().await,
+            Self::Problems => remote.problems().await,
+            Self::History { from, limit } => remote.history(from, limit).await,
+            Self::Events(follow) => remote.events(follow).await,
+            Self::Stats => remote.stats().await,
+            Self::Metrics => remote.metrics().await,
+            Self::Versions => remote.versions().await,
+            Self::Live => remote.probe("livez").await,
+            Self::Ready => remote.probe("readyz").await,
+            Self::Drain { node, why, wait } => remote.drain(node, why, wait).await,
+            Self::DrainStatus { node } => remote.drain_status(node).await,
+            Self::Resume { node, why } => remote.resume(node, why).await,
+            Self::Decommission { node, flags, wait } => {
+                remote.decommission(node, flags, wait).await
+            }
+            Self::Remove { node, force, flags } => remote.remove(node, force, flags).await,
+            Self::SkipAbsentVoters { node, flags } => remote.skip_absent_voters(node, flags).await,
+            Self::Transfer { shard, to, why, .. } => remote.transfer(shard, to, why).await,
+            Self::Rebalance(command) => remote.rebalance(command).await,
+            Self::Replication { factor, flags } => remote.replication(factor, flags).await,
+            Self::Scrub { command } => remote.scrub(command).await,
+            Self::LogLevel { filter, node, why } => remote.log_level(filter, node, why).await,
+            Self::Entities { command } => remote.entities(command).await,
+            Self::Quarantine { command } => remote.quarantine(command).await,
+            Self::Deliveries { command } => remote.deliveries(command).await,
+            Self::Locks(paging) => remote.locks(paging).await,
+            Self::Singletons => remote.singletons().await,
+            Self::Schedules => remote.schedules().await,
+            Self::Transactions { limit } => remote.transactions(limit).await,
+            Self::SupportBundle { output } => remote.support_bundle(output).await,
+            Self::Whoami => remote.whoami().await,
+            Self::Openapi => remote.openapi().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_and_argument_has_help() {
+        Cli::command().debug_assert();
+        let mut commands = vec![Cli::command()];
+        while let Some(command) = commands.pop() {
+            let name = command.get_name();
+            assert!(command.get_about().is_some(), "{name}");
+            assert!(command.get_arguments().all(|it| it.get_help().is_some()), "{name}");
+            commands.extend(command.get_subcommands().cloned());
+        }
+    }
+
+    #[test]
+    fn manual_has_every_command_and_exit_code() {
+        let manual = include_str!("../../../docs/cli.md");
+        for command in Cli::command().get_subcommands() {
+            assert!(manual.contains(&format!("`{}", command.get_name())), "{command}");
+        }
+        for (code, meaning) in EXIT_CODES.lines().filter_map(|it| it.trim().split_once("  ")) {
+            assert!(manual.contains(&format!("| {code} | {meaning}")), "{code}");
+        }
+    }
+}

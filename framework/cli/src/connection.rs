@@ -1,0 +1,144 @@
+//! The global flags that say where the admin API is, and how to authenticate to it.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use axum::http::Uri;
+use clap::Args;
+use duractor_admin::http::ClientTls;
+
+use crate::failure::{Exit, Failure, Result};
+
+const TOKEN_VARIABLE: &str = "DURACTOR_ADMIN_TOKEN";
+
+#[derive(Args)]
+#[command(next_help_heading = "Connection")]
+pub(crate) struct Connection {
+    /// The admin address of any node, such as http://127.0.0.1:9000
+    #[allow(rustdoc::bare_urls, reason = "this is help text")]
+    #[arg(long, global = true, value_name = "URL", env = "DURACTOR_AT", hide_env_values = true)]
+    at: Option<String>,
+    /// Read the bearer token from this file instead of DURACTOR_ADMIN_TOKEN
+    #[arg(long, global = true, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Trust this CA certificate instead of the system's
+    #[arg(long, global = true, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// Authenticate with this client certificate
+    #[arg(long, global = true, value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// The private key of --cert
+    #[arg(long, global = true, value_name = "FILE")]
+    key: Option<String>,
+    /// How long to wait for each response [default: 20s for reads, 2m for changes]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Connection {
+    /// Returns the URL to which the routes' paths are appended.
+    pub(crate) fn base_url(&self) -> Result<String> {
+        let at = self.at.as_deref().map(str::trim).filter(|at| !at.is_empty());
+        let missing = "no address: pass --at URL or set DURACTOR_AT to the admin address \
+                       (admin.listen) of any node, such as http://127.0.0.1:9000";
+        let at = at.ok_or_else(|| Exit::Usage.because(missing))?;
+        // The address is not repeated, because it may contain a password.
+        base_url(at, self.ca.is_some() || self.cert.is_some())
+            .map_err(|why| Exit::Usage.because(format!("invalid --at or DURACTOR_AT: {why}")))
+    }
+
+    pub(crate) fn tls(&self) -> Result<ClientTls> {
+        if self.cert.is_some() != self.key.is_some() {
+            return Err(Exit::Usage.because("--cert and --key must be given together"));
+        }
+        let identity = self.cert.clone().zip(self.key.as_ref().map(PathBuf::from));
+        Ok(ClientTls { ca: self.ca.clone(), identity })
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.cert.is_some()
+    }
+
+    /// Returns the token. An explicit certificate takes precedence over the environment.
+    pub(crate) fn token(&self) -> Result<Option<String>> {
+        let (text, source) = match (&self.token_file, &self.cert) {
+            (Some(path), _) => (read_token(path)?, "--token-file"),
+            (None, Some(_)) => return Ok(None),
+            (None, None) => {
+                let text = std::env::var_os(TOKEN_VARIABLE).unwrap_or_default();
+                (text.to_string_lossy().into_owned(), TOKEN_VARIABLE)
+            }
+        };
+        match text.trim_start_matches('\u{feff}').trim() {
+            "" if self.token_file.is_none() => Ok(None),
+            token if !token.is_empty() && token.bytes().all(|it| it.is_ascii_graphic()) => {
+                Ok(Some(token.to_owned()))
+            }
+            _ => Err(Exit::Usage.because(format!(
+                "{source} must contain one token of printable ASCII characters, without spaces"
+            ))),
+        }
+    }
+}
+
+fn read_token(path: &Path) -> Result<String> {
+    // The path is not repeated, because it may be the token itself.
+    std::fs::read_to_string(path).map_err(|error| Failure::file(Path::new("--token-file"), error))
+}
+
+fn base_url(at: &str, wants_tls: bool) -> std::result::Result<String, &'static str> {
+    let expected = "expected http://HOST:PORT or https://HOST:PORT, optionally with a path";
+    let default = if wants_tls { "https" } else { "http" };
+    let (scheme, rest) = at.split_once("://").unwrap_or((default, at));
+    let scheme = scheme.to_ascii_lowercase();
+    let uri: Uri = format!("{scheme}://{rest}").parse().map_err(|_| expected)?;
+    let authority = uri.authority().ok_or(expected)?;
+    if authority.as_str().contains('@') {
+        return Err("pass credentials in DURACTOR_ADMIN_TOKEN or --token-file, not in the URL");
+    }
+    let has_valid_port = authority.port().is_some() || authority.as_str() == authority.host();
+    if authority.host().is_empty() || !has_valid_port || uri.query().is_some() {
+        return Err(expected);
+    }
+    match scheme.as_str() {
+        "http" if wants_tls => Err("--ca and --cert need an https address"),
+        "http" | "https" => {
+            let path = uri.path().trim_end_matches('/').trim_end_matches("/api/v1");
+            Ok(format!("{scheme}://{authority}{path}"))
+        }
+        _ => Err(expected),
+    }
+}
+
+/// Parses a positive duration with a unit. The limit keeps deadlines from overflowing.
+pub(crate) fn parse_duration(text: &str) -> std::result::Result<Duration, String> {
+    const MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+    match humantime::parse_duration(text.trim()) {
+        Ok(duration) if !duration.is_zero() && duration <= MAX => Ok(duration),
+        Ok(_) => Err("expected more than zero, and at most 100 years".to_owned()),
+        Err(_) => Err("expected a number with a unit, such as 30s, 5m, 12h or 90d".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_normalized() {
+        for (at, tls, expected) in [
+            ("localhost:9000", false, "http://localhost:9000"),
+            ("localhost:9000", true, "https://localhost:9000"),
+            ("HTTP://[::1]:9000/", false, "http://[::1]:9000"),
+            ("https://localhost/admin/api/v1/", false, "https://localhost/admin"),
+        ] {
+            assert_eq!(base_url(at, tls).as_deref(), Ok(expected));
+        }
+        for at in ["ftp://a", "http://", ":9000", "a:99999", "a:b", "u:p@a", "a/?b", "a b"] {
+            assert!(base_url(at, false).is_err(), "{at}");
+        }
+        assert!(base_url("http://localhost:9000", true).is_err());
+    }
+}

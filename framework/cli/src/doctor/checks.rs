@@ -1,0 +1,273 @@
+//! The doctor's judgment, as pure functions of the status and the measurements.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use duractor_admin::api::{CertificateValidity, DiskSpace, NodeDiagnostics, PerNode, Status};
+use serde::Serialize;
+
+use self::Severity::{Error, Warning};
+use crate::text::{bytes, count, duration, list, time};
+
+const SKEW_WARNING_MS: u64 = 500;
+const SKEW_ERROR_MS: u64 = 5_000;
+/// A certificate is due for renewal in this last fraction of its lifetime, or in its last 30 days
+/// if that is later.
+const RENEWAL_DIVISOR: u64 = 4;
+const RENEWAL_MAX_MS: u64 = 30 * 86_400_000;
+/// The log needs about this many segments of free space to keep writing and compacting.
+const MIN_FREE_SEGMENTS: u64 = 4;
+const FSYNC_WARNING_US: u64 = 25_000;
+const FSYNC_ERROR_US: u64 = 250_000;
+const MIN_FILE_LIMIT: u64 = 4096;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Check {
+    Reachability,
+    ClockSkew,
+    Certificates,
+    DiskSpace,
+    FsyncSpeed,
+    FileLimit,
+    Timings,
+    FailureTolerance,
+    Health,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Severity {
+    Warning,
+    Error,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Finding {
+    pub(super) check: Check,
+    pub(super) severity: Severity,
+    /// The node at fault, if it is one node.
+    pub(super) node: Option<u32>,
+    pub(super) message: String,
+    pub(super) remedy: &'static str,
+}
+
+impl Check {
+    pub(super) const ALL: [Self; 9] = [
+        Self::Reachability,
+        Self::ClockSkew,
+        Self::Certificates,
+        Self::DiskSpace,
+        Self::FsyncSpeed,
+        Self::FileLimit,
+        Self::Timings,
+        Self::FailureTolerance,
+        Self::Health,
+    ];
+
+    fn found(
+        self,
+        severity: Severity,
+        node: impl Into<Option<u32>>,
+        message: String,
+        remedy: &'static str,
+    ) -> Finding {
+        Finding { check: self, severity, node: node.into(), message, remedy }
+    }
+}
+
+/// Runs all checks.
+pub(crate) fn examine(status: &Status, measured: &PerNode<NodeDiagnostics>) -> Vec<Finding> {
+    let mut findings = reachability(status, measured);
+    findings.extend(clock_skew(&measured.nodes));
+    for node in &measured.nodes {
+        findings.extend(node.certificates.iter().filter_map(|it| certificate(node, it)));
+        findings.extend(disk_space(node));
+        findings.extend(fsync_speed(node));
+        findings.extend(file_limit(node));
+    }
+    findings.extend(timings(&measured.nodes));
+    findings.extend(failure_tolerance(status));
+    findings.extend(health(status, &measured.nodes));
+    findings
+}
+
+fn reachability(status: &Status, measured: &PerNode<NodeDiagnostics>) -> Vec<Finding> {
+    let mut cut_off = BTreeMap::<u32, (&str, BTreeSet<u32>)>::new();
+    for node in &measured.nodes {
+        for peer in node.peers.iter().filter(|peer| !peer.up) {
+            let (_, from) = cut_off.entry(peer.node).or_insert((&peer.address, BTreeSet::new()));
+            from.insert(node.node);
+        }
+    }
+    let silent = measured.unreachable.iter().filter(|it| !cut_off.contains_key(&it.node));
+    let silent = silent.map(|it| {
+        let message = format!("node {} was not examined: {}", it.node, it.message);
+        let remedy = "check that it is running this release with the admin API attached, and that \
+                      it is not overloaded";
+        Check::Reachability.found(Warning, it.node, message, remedy)
+    });
+    let unreachable = cut_off.iter().map(|(node, (address, from))| {
+        let is_running = measured.nodes.iter().any(|it| it.node == *node || sees(it, *node));
+        let is_drained = status.nodes.iter().any(|it| it.node == *node && it.drain.is_some());
+        let remedy = match is_running {
+            true => "it is running, so check firewalls, DNS and its net.advertise from those nodes",
+            false => {
+                "start it, or check its log, net.advertise and firewall; if it is lost for good, \
+                 run `duractor remove`"
+            }
+        };
+        let from = list(from.iter().map(|node| format!("node {node}")));
+        let message = format!("node {node} at {address} is unreachable from {from}");
+        Check::Reachability.found(if is_drained { Warning } else { Error }, *node, message, remedy)
+    });
+    unreachable.chain(silent).collect()
+}
+
+fn sees(node: &NodeDiagnostics, other: u32) -> bool {
+    node.peers.iter().any(|peer| peer.node == other && peer.up)
+}
+
+/// Compares each clock with the median, so that one wrong clock is blamed whichever node was asked.
+fn clock_skew(nodes: &[NodeDiagnostics]) -> Vec<Finding> {
+    let mut clocks: Vec<_> = nodes.iter().filter_map(|it| Some((it.node, it.clock?))).collect();
+    clocks.sort_by_key(|(_, clock)| clock.ahead_ms);
+    let Some((reference, median)) = clocks.get(clocks.len() / 2) else { return Vec::new() };
+    let skewed = clocks.iter().filter_map(|(node, clock)| {
+        let skew_ms = clock.ahead_ms.abs_diff(median.ahead_ms);
+        let uncertain_ms = clock.round_trip_ms / 2 + median.round_trip_ms / 2;
+        let severity = grade(skew_ms.saturating_sub(uncertain_ms), SKEW_WARNING_MS, SKEW_ERROR_MS)?;
+        let way = if clock.ahead_ms > median.ahead_ms { "ahead of" } else { "behind" };
+        let message =
+            format!("node {node}'s clock is {} {way} node {reference}'s", duration(skew_ms));
+        let remedy = "synchronize all clocks with NTP; reminders, schedules and certificates \
+                      depend on them";
+        Some(Check::ClockSkew.found(severity, *node, message, remedy))
+    });
+    skewed.collect()
+}
+
+fn grade(value: u64, warning: u64, error: u64) -> Option<Severity> {
+    (value >= warning).then_some(if value >= error { Error } else { Warning })
+}
+
+/// Describes the problem with a certificate's validity, if any, and whether it is unusable now.
+pub(crate) fn expiry(from_ms: u64, until_ms: u64, now_ms: u64) -> Option<(bool, String)> {
+    let due_ms = (until_ms.saturating_sub(from_ms) / RENEWAL_DIVISOR).min(RENEWAL_MAX_MS);
+    match until_ms.checked_sub(now_ms) {
+        None => Some((true, format!("expired at {}", time(until_ms)))),
+        Some(_) if now_ms < from_ms => {
+            Some((true, format!("is not valid before {}", time(from_ms))))
+        }
+        Some(left) => (left < due_ms).then(|| (false, format!("expires in {}", duration(left)))),
+    }
+}
+
+fn certificate(node: &NodeDiagnostics, it: &CertificateValidity) -> Option<Finding> {
+    let (is_invalid, problem) = expiry(it.not_before_ms, it.not_after_ms, node.at_ms)?;
+    let message = format!("node {}'s certificate in {} {problem}", node.node, it.setting);
+    let remedy = match node.at_ms < it.not_before_ms {
+        true => "check the clocks of this node and of the machine that issued it",
+        false => {
+            "replace the file with a new certificate (see `duractor certs`); the node reloads it"
+        }
+    };
+    Some(Check::Certificates.found(
+        if is_invalid { Error } else { Warning },
+        node.node,
+        message,
+        remedy,
+    ))
+}
+
+fn disk_space(node: &NodeDiagnostics) -> Option<Finding> {
+    let DiskSpace { free_bytes, total_bytes, segment_bytes, .. } = node.disk?;
+    let severity = match free_bytes < segment_bytes.saturating_mul(MIN_FREE_SEGMENTS) {
+        true => Error,
+        false => (free_bytes < total_bytes / 10).then_some(Warning)?,
+    };
+    let (free, total) = (bytes(free_bytes), bytes(total_bytes));
+    let message = format!("node {} has only {free} of {total} free", node.node);
+    let remedy = "enlarge the disk or free space, but never delete files in the data directory; a \
+                  full disk rejects writes";
+    Some(Check::DiskSpace.found(severity, node.node, message, remedy))
+}
+
+fn fsync_speed(node: &NodeDiagnostics) -> Option<Finding> {
+    let fsync_us = node.fsync_us?;
+    let severity = grade(fsync_us, FSYNC_WARNING_US, FSYNC_ERROR_US)?;
+    let message = format!("an fsync takes {} on node {}", duration(fsync_us / 1000), node.node);
+    let remedy = "every write waits for one, so move the data directory to a local SSD, or stop \
+                  other work on its disk";
+    Some(Check::FsyncSpeed.found(severity, node.node, message, remedy))
+}
+
+fn file_limit(node: &NodeDiagnostics) -> Option<Finding> {
+    let (limit, open) = (node.file_limit?, node.open_files.unwrap_or(0));
+    let severity = match open >= limit - limit / 5 {
+        true => Error,
+        false => (limit < MIN_FILE_LIMIT).then_some(Warning)?,
+    };
+    let message = format!("node {} may open only {limit} files, and has {open} open", node.node);
+    let remedy = "raise the hard limit to 65536 or more (LimitNOFILE in systemd, or `ulimit -n`), \
+                  and restart the node";
+    Some(Check::FileLimit.found(severity, node.node, message, remedy))
+}
+
+fn timings(nodes: &[NodeDiagnostics]) -> Vec<Finding> {
+    let mut keys = BTreeMap::<&str, Vec<(u32, u64)>>::new();
+    for node in nodes {
+        for (key, value) in &node.timings {
+            keys.entry(key).or_default().push((node.node, *value));
+        }
+    }
+    let differing = keys.iter().filter(|(_, values)| values.iter().any(|it| it.1 != values[0].1));
+    let finding = |(key, values): (&&str, &Vec<(u32, u64)>)| {
+        let values = list(values.iter().map(|(node, value)| format!("{value} on node {node}")));
+        let remedy = "use the same value everywhere, and restart the changed nodes one at a time; \
+                      `duractor config show` says where each value comes from";
+        Check::Timings.found(Warning, None, format!("{key} is {values}"), remedy)
+    };
+    differing.map(finding).collect()
+}
+
+fn failure_tolerance(status: &Status) -> Option<Finding> {
+    let (cause, remedy) = match status {
+        Status { failures_survived: 1.., .. } => return None,
+        Status { cluster_id: None, .. } => {
+            ("the node is standalone".to_owned(), "run a cluster of three nodes in production")
+        }
+        Status { nodes, .. } if nodes.len() < 3 => {
+            (format!("it has only {}", count(nodes.len(), "node")), "run at least three nodes")
+        }
+        Status { replication: replicas @ ..3, .. } => {
+            (format!("the replication factor is {replicas}"), "run `duractor replication 3`")
+        }
+        Status { nodes, .. } if nodes.iter().any(|node| !node.up) => (
+            "not all nodes are up".to_owned(),
+            "bring them back or replace them, and stop no other node until then",
+        ),
+        _ => (
+            "some shards have too few replicas".to_owned(),
+            "wait for rebalancing; `duractor rebalance plan` shows what is left or holds it back",
+        ),
+    };
+    let message = format!("the cluster survives no further node failure: {cause}");
+    Some(Check::FailureTolerance.found(Warning, None, message, remedy))
+}
+
+/// Reports leaderless shards, failed measurements, and the problems that the nodes know of.
+fn health(status: &Status, nodes: &[NodeDiagnostics]) -> Vec<Finding> {
+    let leaderless = status.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.shard);
+    let leaderless = Some(list(leaderless)).filter(|shards| !shards.is_empty()).map(|shards| {
+        let remedy = "start a majority of their nodes; if those are lost for good, see \
+                      `duractor force-new-cluster --help`";
+        Check::Health.found(Error, None, format!("these shards have no leader: {shards}"), remedy)
+    });
+    let failed = nodes.iter().flat_map(|it| it.errors.iter().map(|error| (it.node, error)));
+    let reported = status.problems.iter().map(|it| (it.node, &it.message));
+    let others = failed.chain(reported).map(|(node, message)| {
+        let remedy = "fix the findings above first; otherwise read that node's log";
+        Check::Health.found(Warning, node, format!("node {node} reports: {message}"), remedy)
+    });
+    leaderless.into_iter().chain(others).collect()
+}

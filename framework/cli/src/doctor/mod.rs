@@ -1,0 +1,65 @@
+//! `doctor`: finding the usual mistakes in a deployment.
+
+mod checks;
+#[cfg(test)]
+mod tests;
+
+use duractor_admin::api::{NodeDiagnostics, PerNode, Status};
+use futures_util::future::try_join;
+
+use self::checks::{Check, Finding};
+pub(crate) use self::checks::{examine, expiry};
+use crate::{
+    client::{Client, Route},
+    failure::{Result, problems},
+    output::{Output, row},
+    text::{bytes, duration, name, optional},
+};
+
+pub(crate) async fn run(client: &Client, out: &Output) -> Result {
+    let status = client.get::<Status>(Route::api("cluster/status"));
+    let measured = client.get::<PerNode<NodeDiagnostics>>(Route::api("cluster/diagnostics"));
+    let (status, measured) = try_join(status, measured).await?;
+    let (status, measured) = (status.value, measured.value);
+    let findings = examine(&status, &measured);
+    out.result(&serde_json::json!({ "findings": findings, "diagnostics": measured }), |_| {
+        show_measurements(out, &measured.nodes);
+        out.line("");
+        show_findings(out, &findings);
+    });
+    problems(findings.len())
+}
+
+fn show_measurements(out: &Output, nodes: &[NodeDiagnostics]) {
+    let rows = nodes.iter().map(|it| {
+        let up = it.peers.iter().filter(|peer| peer.up).count();
+        let expiry = it.certificates.iter().map(|certificate| certificate.not_after_ms).min();
+        let expiry = expiry.map(|at| at.checked_sub(it.at_ms).map_or("expired".into(), duration));
+        let disk =
+            it.disk.map(|it| format!("{} of {}", bytes(it.free_bytes), bytes(it.total_bytes)));
+        row![
+            it.node,
+            format!("{up} of {}", it.peers.len()),
+            optional(it.clock.map(|clock| format!("{:+} ms", clock.ahead_ms))),
+            optional(expiry),
+            optional(disk),
+            optional(it.fsync_us.map(|us| format!("{:.1} ms", us as f64 / 1000.0))),
+            format!("{} of {}", optional(it.open_files), optional(it.file_limit)),
+        ]
+    });
+    let header = ["NODE", "PEERS", "CLOCK", "CERTIFICATE", "FREE DISK", "FSYNC", "OPEN FILES"];
+    out.table(header, rows, "No node responded.");
+}
+
+fn show_findings(out: &Output, findings: &[Finding]) {
+    for check in Check::ALL {
+        let mut found = findings.iter().filter(|finding| finding.check == check).peekable();
+        if found.peek().is_none() {
+            out.line(format!("ok       {}", name(check)));
+        }
+        for finding in found {
+            out.line(format!("{:8} {}: {}", name(finding.severity), name(check), finding.message));
+            out.line(format!("         What to do: {}", finding.remedy));
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Tests of each finding, as changes to a healthy cluster of three nodes.
+
+use serde_json::{Value, json};
+
+use super::checks::{Check, Finding, Severity, Severity::*, examine};
+
+const HOUR: u64 = 3_600_000;
+const NOW: u64 = 100_000 * HOUR;
+const GIB: u64 = 1 << 30;
+
+fn healthy() -> Value {
+    let member = |node| {
+        json!({ "node": node, "member": "", "address": "", "phase": "joined", "up": true,
+            "zone": "", "roles": [], "version": "", "leads": 0, "replicas": 1 })
+    };
+    let measured = |node| {
+        let peers = (1..=3).filter(|peer| *peer != node);
+        let peers = peers.map(|peer| json!({ "node": peer, "address": "a:1", "up": true }));
+        json!({ "node": node, "at_ms": NOW, "clock": { "ahead_ms": 0, "round_trip_ms": 2 },
+            "peers": peers.collect::<Vec<_>>(), "certificates": [],
+            "disk": { "free_bytes": 50 * GIB, "total_bytes": 100 * GIB, "segment_bytes": 64 << 20 },
+            "fsync_us": 2_000, "file_limit": 65_536, "open_files": 100,
+            "timings": { "timing.heartbeat_ms": 50 }, "errors": [] })
+    };
+    let (members, measured) = ([1, 2, 3].map(member), [1, 2, 3].map(measured));
+    json!({
+        "status": { "cluster": "shop", "cluster_id": "1", "node": 1, "at_ms": NOW,
+            "health": "healthy", "revision": 1, "replication": 3, "failures_survived": 1,
+            "nodes": members, "problems": [],
+            "shards": [{ "shard": 0, "leader": 1, "term": 1, "replicas": [] }] },
+        "nodes": measured,
+        "unreachable": [],
+    })
+}
+
+fn findings(changes: &[(&str, Value)]) -> Vec<Finding> {
+    let mut all = healthy();
+    for (pointer, value) in changes {
+        *all.pointer_mut(pointer).expect(pointer) = value.clone();
+    }
+    let status = serde_json::from_value(all["status"].take()).expect("a status");
+    examine(&status, &serde_json::from_value(all).expect("measurements"))
+}
+
+#[track_caller]
+fn assert_fine(changes: &[(&str, Value)]) {
+    let found = findings(changes);
+    assert!(found.is_empty(), "{found:?}");
+}
+
+/// Asserts that there is exactly one finding, and that its message or remedy contains `text`.
+#[track_caller]
+fn assert_finds(changes: &[(&str, Value)], expected: (Check, Severity, Option<u32>), text: &str) {
+    let found = findings(changes);
+    let [it] = &found[..] else { panic!("{found:?}") };
+    assert_eq!((it.check, it.severity, it.node), expected, "{it:?}");
+    assert!(it.message.contains(text) || it.remedy.contains(text), "{it:?}");
+}
+
+#[test]
+fn healthy_cluster_has_no_findings() {
+    assert_fine(&[]);
+}
+
+#[test]
+fn broken_link_is_told_from_stopped_node() {
+    let cut = ("/nodes/0/peers/1/up", json!(false));
+    let expected = (Check::Reachability, Error, Some(3));
+    assert_finds(std::slice::from_ref(&cut), expected, "it is running");
+
+    let two = ("/nodes", json!(healthy()["nodes"].as_array().unwrap()[..2]));
+    let silent = ("/unreachable", json!([{ "node": 3, "message": "timed out" }]));
+    let changes = [two, silent, cut, ("/nodes/1/peers/1/up", json!(false))];
+    assert_finds(&changes, expected, "start it");
+    assert_finds(&changes[..2], (Check::Reachability, Warning, Some(3)), "timed out");
+}
+
+#[test]
+fn skew_is_blamed_on_the_odd_clock_and_allows_for_round_trips() {
+    let clock = |ahead_ms: i64, trip: u64| json!({ "ahead_ms": ahead_ms, "round_trip_ms": trip });
+    let expected = (Check::ClockSkew, Warning, Some(2));
+    assert_finds(&[("/nodes/1/clock", clock(900, 2))], expected, "900 ms ahead");
+    assert_fine(&[("/nodes/1/clock", clock(900, 1_000))]);
+    let others = [("/nodes/1/clock", clock(60_000, 2)), ("/nodes/2/clock", clock(60_001, 2))];
+    assert_finds(&others, (Check::ClockSkew, Error, Some(1)), "60 s behind");
+}
+
+#[test]
+fn expiry_is_judged_by_the_lifetime() {
+    let valid = |from: u64, until: u64| {
+        let it = json!({ "setting": "tls.cert", "not_before_ms": from, "not_after_ms": until });
+        [("/nodes/0/certificates", json!([it]))]
+    };
+    let expected = |severity| (Check::Certificates, severity, Some(1));
+    assert_fine(&valid(NOW - 12 * HOUR, NOW + 12 * HOUR));
+    assert_fine(&valid(0, NOW + 1_000 * HOUR));
+    assert_finds(&valid(NOW - 21 * HOUR, NOW + 3 * HOUR), expected(Warning), "expires in 3 h");
+    assert_finds(&valid(0, NOW + 240 * HOUR), expected(Warning), "expires in 10 days");
+    assert_finds(&valid(0, NOW - 1), expected(Error), "expired");
+    assert_finds(&valid(NOW + HOUR, NOW + 9 * HOUR), expected(Error), "not valid before");
+}
+
+#[test]
+fn scarce_resources_are_found() {
+    for (field, value, check, severity, text) in [
+        ("disk/free_bytes", 9 * GIB, Check::DiskSpace, Warning, "9.0 GiB of 100.0 GiB"),
+        ("disk/free_bytes", GIB / 8, Check::DiskSpace, Error, "128.0 MiB"),
+        ("fsync_us", 40_000, Check::FsyncSpeed, Warning, "40 ms"),
+        ("fsync_us", 900_000, Check::FsyncSpeed, Error, "900 ms"),
+        ("file_limit", 1024, Check::FileLimit, Warning, "only 1024"),
+        ("open_files", 60_000, Check::FileLimit, Error, "60000 open"),
+    ] {
+        let pointer = format!("/nodes/2/{field}");
+        assert_finds(&[(&pointer, json!(value))], (check, severity, Some(3)), text);
+    }
+}
+
+#[test]
+fn differing_timings_are_listed() {
+    let changes = [("/nodes/1/timings/timing.heartbeat_ms", json!(80))];
+    assert_finds(&changes, (Check::Timings, Warning, None), "50 on node 1, 80 on node 2");
+}
+
+#[test]
+fn missing_failure_tolerance_names_its_cause() {
+    let two = json!(healthy()["status"]["nodes"].as_array().unwrap()[..2]);
+    for (change, text) in [
+        (("/status/cluster_id", Value::Null), "standalone"),
+        (("/status/nodes", two), "only 2 nodes"),
+        (("/status/replication", json!(2)), "duractor replication 3"),
+        (("/status/nodes/1/up", json!(false)), "not all nodes are up"),
+        (("/status/revision", json!(2)), "too few replicas"),
+    ] {
+        let changes = [change, ("/status/failures_survived", json!(0))];
+        assert_finds(&changes, (Check::FailureTolerance, Warning, None), text);
+    }
+}
+
+#[test]
+fn known_problems_are_not_hidden() {
+    let leaderless = [("/status/shards/0/leader", Value::Null)];
+    assert_finds(&leaderless, (Check::Health, Error, None), "no leader: 0");
+    let reported = [("/status/problems", json!([{ "node": 2, "message": "damage" }]))];
+    assert_finds(&reported, (Check::Health, Warning, Some(2)), "damage");
+    let failed = [("/nodes/1/errors", json!(["read-only"]))];
+    assert_finds(&failed, (Check::Health, Warning, Some(2)), "read-only");
+}

@@ -1,0 +1,125 @@
+//! `verify`: checking the checksums in a stopped node's directory.
+
+use std::path::{Path, PathBuf};
+
+use duractor::cluster::{ADMIN_AUDIT_FILE, ClusterError};
+use duractor_admin::audit;
+use duractor_journal::{JournalError, LogReader};
+use indicatif::{ProgressBar, ProgressFinish, ProgressIterator, ProgressStyle};
+use serde::Serialize;
+
+use super::data_dir::DataDir;
+use crate::{
+    failure::{Exit, Result, problems},
+    output::{Output, row},
+    text::{count, name, optional},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum State {
+    Intact,
+    /// The last write before a crash is incomplete, which is normal.
+    Torn,
+    Damaged,
+    Unchecked,
+}
+
+/// The result for one file.
+#[derive(Serialize)]
+struct Checked {
+    file: String,
+    state: State,
+    offset: Option<u64>,
+    detail: String,
+}
+
+impl State {
+    fn of(self, file: &Path, offset: Option<u64>, detail: impl ToString) -> Checked {
+        let (file, detail) = (file.display().to_string(), detail.to_string());
+        Checked { file, state: self, offset, detail }
+    }
+}
+
+pub(crate) fn run(out: &Output, path: &Path) -> Result {
+    let dir = DataDir::open(path)?;
+    let (mut files, identity) = (Vec::new(), path.join("identity"));
+    let owner = dir.owner().unwrap_or_else(|error| {
+        files.push(match error {
+            ClusterError::File { path, reason } => State::Damaged.of(&path, None, reason),
+            error => State::Damaged.of(&identity, None, error),
+        });
+        None
+    });
+    files.extend(owner.iter().map(|it| {
+        State::Intact.of(&identity, None, format!("node {} of {}", it.member.node, it.cluster))
+    }));
+    files.extend(check_log(out, dir.log(), owner.and_then(|owner| owner.log_id))?);
+    files.extend(check_snapshots(&path.join("snapshots.redb")));
+    files.extend(check_audit(&path.join(ADMIN_AUDIT_FILE)));
+    out.result(&files, |files| {
+        let rows = files.iter();
+        let rows = rows.map(|it| row![it.file, name(it.state), optional(it.offset), it.detail]);
+        out.table(["FILE", "STATE", "OFFSET", "DETAIL"], rows, "");
+    });
+    let in_state = |state| files.iter().filter(|file| file.state == state).count();
+    problems(in_state(State::Damaged).max(in_state(State::Unchecked)))
+}
+
+fn check_log(out: &Output, dir: PathBuf, log_id: Option<u64>) -> Result<Vec<Checked>> {
+    let log = match LogReader::open(&dir, log_id) {
+        Ok(log) => log,
+        Err(error @ JournalError::Locked { .. }) => return Err(Exit::Rejected.because(error)),
+        Err(error) => {
+            let rest = "the log cannot be opened, so its other files may be damaged too";
+            return Ok(vec![log_failure(&dir, error), State::Unchecked.of(&dir, None, rest)]);
+        }
+    };
+    let files = log.verify();
+    let style = ProgressStyle::with_template("[{bar:30}] {pos} of {len} log files");
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
+    let bar = if out.json { ProgressBar::hidden() } else { ProgressBar::new(files.len() as u64) };
+    let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);
+    let checked = files.progress_with(bar).map(|(file, frames)| {
+        match (frames, log.torn_tail().filter(|(torn, _)| *torn == file)) {
+            (Err(error), _) => log_failure(&file, error),
+            (Ok(_), Some((_, offset))) => {
+                let detail = "the last write is incomplete; the node discards it when it starts";
+                State::Torn.of(&file, Some(offset), detail)
+            }
+            (Ok(frames), None) => State::Intact.of(&file, None, count(frames as usize, "frame")),
+        }
+    });
+    Ok(checked.collect())
+}
+
+fn log_failure(file: &Path, error: JournalError) -> Checked {
+    match error {
+        JournalError::Corrupt(it) => State::Damaged.of(&it.file, Some(it.offset), it.what),
+        error => State::Unchecked.of(file, None, error),
+    }
+}
+
+fn check_snapshots(file: &Path) -> Option<Checked> {
+    file.exists().then(|| match duractor_snapshot::verify(file) {
+        Ok(found) => match found.damage {
+            Some(damage) => State::Damaged.of(file, found.offset, damage),
+            None => State::Intact.of(file, None, count(found.snapshots as usize, "snapshot")),
+        },
+        Err(error) => State::Unchecked.of(file, None, error),
+    })
+}
+
+fn check_audit(file: &Path) -> Option<Checked> {
+    file.exists().then(|| {
+        let bytes = match std::fs::read(file) {
+            Ok(bytes) => bytes,
+            Err(error) => return State::Unchecked.of(file, None, error),
+        };
+        let pages = [audit::parse(&bytes)];
+        match audit::verify(&pages) {
+            Ok(_) => State::Intact.of(file, None, count(pages[0].entries.len(), "line")),
+            Err(error) => State::Damaged.of(file, None, error),
+        }
+    })
+}

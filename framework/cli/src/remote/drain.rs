@@ -1,0 +1,159 @@
+//! Draining and decommissioning a node, with a progress bar.
+
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
+
+use clap::Args;
+use duractor_admin::api::{DrainKind, DrainProgress, DrainRequest};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use tokio::time::{Instant, sleep};
+
+use super::{Confirmed, Remote, Why};
+use crate::{
+    client::{Reply, Route},
+    connection::parse_duration,
+    failure::{Exit, Result},
+    output::Output,
+    text::{count, escape, list, yes_no},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a completely drained node may take to become safe to stop.
+const SETTLE_TIME: Duration = Duration::from_secs(10);
+
+#[derive(Args)]
+pub(crate) struct Wait {
+    /// How long to wait for completion; the operation continues afterwards
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    wait: Duration,
+    /// Return as soon as the operation has started
+    #[arg(long, conflicts_with = "wait")]
+    no_wait: bool,
+}
+
+fn progress_route(node: u32) -> Route {
+    Route::api(format!("cluster/nodes/{node}/drain"))
+}
+
+impl Remote<'_> {
+    pub(crate) async fn drain(&self, node: u32, why: Why, wait: Wait) -> Result {
+        self.start_drain(progress_route(node), why, wait).await
+    }
+
+    pub(crate) async fn decommission(&self, node: u32, flags: Confirmed, wait: Wait) -> Result {
+        let warning = format!("This moves all replicas off node {node}.");
+        self.out.confirm(flags.yes, &warning, "yes")?;
+        let route = Route::api(format!("cluster/nodes/{node}/decommission"));
+        self.start_drain(route, flags.why, wait).await
+    }
+
+    pub(crate) async fn drain_status(&self, node: u32) -> Result {
+        self.show(progress_route(node), show).await
+    }
+
+    async fn start_drain(&self, route: Route, why: Why, wait: Wait) -> Result {
+        let request = DrainRequest { reason: why.text(), wait_ms: Some(0) };
+        let started = self.client.post(route, request).await?;
+        if wait.no_wait {
+            started.print(self.out, show);
+            return Ok(());
+        }
+        let last = self.follow(started, Instant::now() + wait.wait).await?.print(self.out, show);
+        match last {
+            DrainProgress { done: true, safe_to_stop: true, .. } => Ok(()),
+            DrainProgress { done: true, node, why, .. } => {
+                Err(Exit::Problems.because(format!("node {node} is not safe to stop: {why}")))
+            }
+            _ => Err(Exit::OutcomeUnknown
+                .because("the operation did not finish in time (--wait), and continues")
+                .hint("repeat the command to keep waiting, or undo it with `duractor resume`")),
+        }
+    }
+
+    /// Polls until the node is safe to stop or the deadline has passed. Returns the last progress.
+    async fn follow(
+        &self,
+        mut last: Reply<DrainProgress>,
+        mut deadline: Instant,
+    ) -> Result<Reply<DrainProgress>> {
+        let (node, mut bar) = (last.value.node, Bar::new(self.out));
+        while !(last.value.done && last.value.safe_to_stop) && Instant::now() < deadline {
+            bar.update(&last.value);
+            if last.value.done {
+                deadline = deadline.min(Instant::now() + SETTLE_TIME);
+            }
+            sleep(POLL_INTERVAL).await;
+            match self.client.get(progress_route(node)).await {
+                Ok(reply) => last = reply,
+                // The cluster's leadership can be among those that move.
+                Err(failure) if failure.exit == Exit::Unreachable => bar.say(failure.message),
+                Err(failure) => {
+                    let why = format!("the operation began, but then: {}", failure.message);
+                    return Err(Exit::OutcomeUnknown.because(why));
+                }
+            }
+        }
+        Ok(last)
+    }
+}
+
+/// A progress bar on a terminal, and otherwise a line for each change.
+struct Bar<'a> {
+    out: &'a Output,
+    bar: Option<ProgressBar>,
+    said: String,
+}
+
+impl<'a> Bar<'a> {
+    fn new(out: &'a Output) -> Self {
+        let style = ProgressStyle::with_template("[{bar:30}] {elapsed:>3} {wide_msg}");
+        let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
+        let bar = (io::stderr().is_terminal() && !out.json)
+            .then(|| ProgressBar::new(1).with_style(style).with_finish(ProgressFinish::AndClear));
+        Self { out, bar, said: String::new() }
+    }
+
+    fn update(&mut self, progress: &DrainProgress) {
+        let (left, what) = match progress.mode {
+            DrainKind::Leaderships => (progress.leads.len(), "leadership"),
+            DrainKind::Decommission => (progress.keeps.len(), "replica"),
+        };
+        if let Some(bar) = &self.bar {
+            let total = bar.length().unwrap_or(0).max(left as u64);
+            bar.set_length(total);
+            bar.set_position(total - left as u64);
+        }
+        self.say(match left {
+            0 => format!("node {}: {}", progress.node, progress.why),
+            _ => format!("node {}: {} to move", progress.node, count(left, what)),
+        });
+    }
+
+    fn say(&mut self, text: String) {
+        match &self.bar {
+            Some(bar) => bar.set_message(escape(&text)),
+            None if text != self.said && !self.out.json => self.out.note(&text),
+            None => {}
+        }
+        self.said = text;
+    }
+}
+
+fn show(out: &Output, progress: &DrainProgress) {
+    let state = match (progress.mode, progress.done) {
+        (DrainKind::Leaderships, false) => "draining",
+        (DrainKind::Leaderships, true) => "drained",
+        (DrainKind::Decommission, false) => "decommissioning",
+        (DrainKind::Decommission, true) => "decommissioned",
+    };
+    let safe = [yes_no(progress.safe_to_stop), &progress.why];
+    out.fields([
+        ("Node", format!("{}, {state}", progress.node)),
+        ("Reason", progress.reason.clone()),
+        ("Leads shards", list(&progress.leads)),
+        ("Has replicas of", list(&progress.keeps)),
+        ("Safe to stop", list(safe.iter().filter(|part| !part.is_empty()))),
+    ]);
+}

@@ -1,0 +1,226 @@
+//! Inspecting entities: their kinds, keys, states and events.
+
+use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
+use duractor_admin::api::{
+    EntityEvents, EntityName, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
+};
+
+use super::{
+    Remote, note_unreachable,
+    paging::{Page, PageSize, Paging},
+};
+use crate::{
+    client::Route,
+    failure::Result,
+    output::{Output, row},
+    text::{escape_json, list, name, optional, time, yes_no},
+};
+
+#[derive(Subcommand)]
+pub(crate) enum EntitiesCommand {
+    /// List the kinds (the default)
+    Kinds,
+    /// Show the stored shapes of a kind's events, state, commands and replies
+    Schemas(Kind),
+    /// List the keys of a kind, one per line
+    Keys {
+        #[command(flatten)]
+        kind: Kind,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Show where an entity runs, and its pending deliveries and reminders
+    Show(Entity),
+    /// Print an entity's state as JSON; needs the payloads permission
+    State(Entity),
+    /// List an entity's events; needs the payloads permission
+    Events(Range),
+    /// List an entity's events without their payloads
+    Timeline(Range),
+}
+
+#[derive(Args)]
+pub(crate) struct Kind {
+    /// The entity kind
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    kind: String,
+}
+
+#[derive(Args)]
+pub(crate) struct Entity {
+    #[command(flatten)]
+    kind: Kind,
+    /// The entity's key; put `--` before one that starts with `-`
+    #[arg(value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
+    entity_key: String,
+}
+
+#[derive(Args)]
+pub(crate) struct Range {
+    #[command(flatten)]
+    entity: Entity,
+    /// Start at this sequence number, instead of at the oldest event
+    #[arg(long, value_name = "SEQ")]
+    from: Option<u64>,
+    /// Show the page that ends just before this sequence number
+    #[arg(long, value_name = "SEQ", conflicts_with_all = ["from", "all"])]
+    before: Option<u64>,
+    /// Show the page that ends with the newest event
+    #[arg(long, conflicts_with_all = ["from", "before", "all"])]
+    newest: bool,
+    #[command(flatten)]
+    size: PageSize,
+}
+
+impl Entity {
+    /// Returns the entity's route, or one below it.
+    pub(super) fn route(&self, below: &[&str]) -> Route {
+        // Proxies resolve `.` and `..` in a path, even if they are encoded.
+        let dots = Some(&self.entity_key).filter(|key| matches!(key.as_str(), "." | ".."));
+        let key = if dots.is_some() { "-" } else { &self.entity_key };
+        let entity = Route::api("entities").segment(&self.kind.kind).segment(key);
+        below.iter().fold(entity, |route, segment| route.segment(segment)).query("key", dots)
+    }
+}
+
+impl Page for KeyPage {
+    fn rows(&self) -> usize {
+        self.keys.len()
+    }
+
+    fn next(&self) -> Option<String> {
+        self.next.clone()
+    }
+}
+
+impl Page for EntityEvents {
+    const CURSOR: &str = "from";
+
+    fn rows(&self) -> usize {
+        self.events.len()
+    }
+
+    fn next(&self) -> Option<String> {
+        self.next.map(|seq| seq.to_string())
+    }
+}
+
+impl Remote<'_> {
+    pub(crate) async fn entities(&self, command: Option<EntitiesCommand>) -> Result {
+        match command.unwrap_or(EntitiesCommand::Kinds) {
+            EntitiesCommand::Kinds => self.show(Route::api("entities"), show_kinds).await,
+            EntitiesCommand::Schemas(Kind { kind }) => {
+                self.show(Route::api("schemas").segment(&kind), show_schemas).await
+            }
+            EntitiesCommand::Keys { kind: Kind { kind }, paging } => {
+                self.show_pages(Route::api("entities").segment(&kind), paging, show_keys).await
+            }
+            EntitiesCommand::Show(entity) => self.show(entity.route(&[]), show_summary).await,
+            EntitiesCommand::State(entity) => self.show(entity.route(&["state"]), show_state).await,
+            EntitiesCommand::Events(range) => self.entity_events(range, true).await,
+            EntitiesCommand::Timeline(range) => self.entity_events(range, false).await,
+        }
+    }
+
+    async fn entity_events(&self, range: Range, payloads: bool) -> Result {
+        let Range { entity, from, before, newest, size } = range;
+        let route = entity.route(&[if payloads { "events" } else { "timeline" }]);
+        if before.is_none() && !newest {
+            let paging = Paging { after: from.map(|seq| seq.to_string()), size };
+            return self.show_pages(route, paging, |out, it| show_events(out, it, payloads)).await;
+        }
+        let route = route.query("before", before).query("newest", newest.then_some(true));
+        self.show(route.query("limit", size.limit), |out, page: &EntityEvents| {
+            show_events(out, std::slice::from_ref(page), payloads);
+            page.previous.iter().for_each(|seq| out.note(format!("Older events: --before {seq}")));
+        })
+        .await
+    }
+}
+
+pub(super) fn entity_name(entity: &EntityName) -> String {
+    format!("{}/{}", entity.kind, entity.key)
+}
+
+fn show_kinds(out: &Output, kinds: &Kinds) {
+    let rows = kinds.kinds.iter();
+    let rows = rows.map(|it| row![it.kind, it.active, it.quarantined, list(&it.registered_on)]);
+    out.table(["KIND", "IN MEMORY", "QUARANTINED", "REGISTERED ON"], rows, "No kinds.");
+    note_unreachable(out, &kinds.unreachable);
+}
+
+fn show_schemas(out: &Output, schemas: &KindSchemas) {
+    let rows = schemas.shapes.iter();
+    let rows =
+        rows.map(|it| row![name(it.subject), optional(it.name.as_ref()), it.version, it.text]);
+    out.table(["SUBJECT", "NAME", "VERSION", "SHAPE"], rows, "No shapes are stored.");
+}
+
+fn show_keys(out: &Output, pages: &[KeyPage]) {
+    pages.iter().flat_map(|page| &page.keys).for_each(|key| out.line(key));
+    if pages.iter().all(|page| page.keys.is_empty()) {
+        out.note("No entities.");
+    }
+}
+
+fn show_summary(out: &Output, it: &EntitySummary) {
+    let quarantine = it.quarantine.as_ref();
+    let quarantine = quarantine.map(|it| format!("since {}: {}", time(it.since_ms), it.reason));
+    out.fields([
+        ("Entity", format!("{}/{}", it.kind, it.key)),
+        ("Shard", format!("{}, on node {}", it.shard, it.owner)),
+        ("In memory", yes_no(it.active).to_owned()),
+        ("Newest event", it.revision.to_string()),
+        ("Deleted up to", optional(Some(it.deleted_to).filter(|seq| *seq > 0))),
+        ("Quarantined", quarantine.unwrap_or_else(|| "no".to_owned())),
+        ("Open transaction", optional(it.transaction.as_ref())),
+        ("Deliveries", format!("{} pending, {} abandoned", it.pending_total, it.abandoned.len())),
+        ("Reminders", it.reminders.len().to_string()),
+    ]);
+    if !it.deliveries.is_empty() || !it.abandoned.is_empty() {
+        let pending = it.deliveries.iter();
+        let pending = pending.map(|it| {
+            row![it.number, entity_name(&it.to), it.command, time(it.since_ms), "pending"]
+        });
+        let abandoned = it.abandoned.iter().map(|it| {
+            let state = format!("abandoned: {}", it.reason);
+            row![it.number, entity_name(&it.to), it.command, time(it.since_ms), state]
+        });
+        out.line("");
+        out.table(["DELIVERY", "TO", "COMMAND", "CREATED", "STATE"], pending.chain(abandoned), "");
+    }
+    if !it.reminders.is_empty() {
+        let rows = it.reminders.iter().map(|it| row![it.name, time(it.due_ms), it.command]);
+        out.line("");
+        out.table(["REMINDER", "DUE", "COMMAND"], rows, "");
+    }
+    it.error.iter().for_each(|error| out.note(format!("warning: {error}")));
+}
+
+fn show_state(out: &Output, state: &EntityState) {
+    // Escape each line as JSON, so that the output stays valid, but keep its indentation.
+    for line in format!("{:#}", state.state).lines() {
+        let indent = line.len() - line.trim_start().len();
+        out.line(format!("{:indent$}{}", "", escape_json(line)));
+    }
+    state.error.iter().for_each(|error| out.note(format!("warning: {error}")));
+}
+
+fn show_events(out: &Output, pages: &[EntityEvents], payloads: bool) {
+    let rows = pages.iter().flat_map(|page| &page.events).map(|it| {
+        let metadata = it.metadata.iter().flatten().map(|(key, value)| format!("{key}={value}"));
+        let request = it.request_id.iter().map(|id| format!("request={id}"));
+        let payload = match (&it.payload, &it.error) {
+            (_, Some(error)) => format!("({} bytes: {error})", it.payload_bytes),
+            (Some(payload), None) => payload.to_string(),
+            (None, None) => it.payload_bytes.to_string(),
+        };
+        let (event, context) = (format!("{} v{}", it.name, it.version), request.chain(metadata));
+        row![it.seq, time(it.at_ms), event, list(context), payload]
+    });
+    let last = if payloads { "PAYLOAD" } else { "BYTES" };
+    out.table(["SEQ", "TIME", "EVENT", "CONTEXT", last], rows, "No events.");
+    if let Some(page) = pages.first().filter(|page| page.deleted_to > 0) {
+        out.note(format!("The events up to {} are deleted.", page.deleted_to));
+    }
+}

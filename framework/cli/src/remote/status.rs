@@ -1,0 +1,121 @@
+//! The status of the cluster, its nodes and its shards.
+
+use duractor_admin::api::{
+    DrainKind, History, NodeStatus, Phase, Problem, RebalanceStatus, ShardStatus, Status,
+};
+
+use super::Remote;
+use crate::{
+    client::Route,
+    failure::Result,
+    output::{Output, row},
+    text::{bytes, count, duration, list, name, optional, time, yes_no},
+};
+
+impl Remote<'_> {
+    pub(crate) async fn status(&self) -> Result {
+        self.show(Route::api("cluster/status"), show_status).await
+    }
+
+    pub(crate) async fn nodes(&self) -> Result {
+        self.show(Route::api("cluster/nodes"), |out, all: &Vec<_>| show_nodes(out, all)).await
+    }
+
+    pub(crate) async fn shards(&self) -> Result {
+        self.show(Route::api("cluster/shards"), |out, all: &Vec<_>| show_shards(out, all)).await
+    }
+
+    pub(crate) async fn problems(&self) -> Result {
+        self.show(Route::api("cluster/problems"), |out, all: &Vec<_>| show_problems(out, all)).await
+    }
+
+    pub(crate) async fn history(&self, from: Option<u64>, limit: Option<usize>) -> Result {
+        let route = Route::api("cluster/history").query("from", from).query("limit", limit);
+        self.show(route, |out, history: &History| {
+            let rows = history.changes.iter();
+            let rows = rows.map(|it| row![it.revision, time(it.at_ms), it.what, it.reason]);
+            out.table(["REVISION", "TIME", "CHANGE", "REASON"], rows, "No changes.");
+            history.next.iter().for_each(|next| out.note(format!("Next page: --from {next}")));
+        })
+        .await
+    }
+}
+
+fn show_status(out: &Output, status: &Status) {
+    let Status { cluster, nodes, shards, replication, .. } = status;
+    let up = nodes.iter().filter(|node| node.up).count();
+    let led = shards.iter().filter(|shard| shard.leader.is_some()).count();
+    let id = status.cluster_id.as_ref().map_or("standalone".to_owned(), |id| format!("id {id}"));
+    let copies = count((*replication).into(), "replica");
+    out.fields([
+        ("Cluster", format!("{cluster} ({id})")),
+        ("Health", name(status.health)),
+        ("Nodes", format!("{up} of {} up", nodes.len())),
+        ("Shards", format!("{led} of {} with a leader, {copies} each", shards.len())),
+        ("Survives", count(status.failures_survived as usize, "node failure")),
+        ("Rebalancing", optional(status.rebalance.as_ref().map(describe_rebalance))),
+    ]);
+    out.line("");
+    show_nodes(out, nodes);
+    if let Some(rebalance) = status.rebalance.as_ref().filter(|it| !it.moves.is_empty()) {
+        let rows = rebalance.moves.iter().map(|it| {
+            let lag = it.lag_entries.map(|entries| format!("{entries} entries to go"));
+            let progress =
+                it.copied_bytes.map(|copied| format!("{} copied", bytes(copied))).or(lag);
+            let what = if it.leadership { "leadership" } else { "replica" };
+            let age = duration(status.at_ms.saturating_sub(it.since_ms));
+            row![it.shard, what, optional(it.from), optional(it.to), age, optional(progress)]
+        });
+        out.line("");
+        out.table(["SHARD", "MOVING", "FROM", "TO", "FOR", "PROGRESS"], rows, "");
+    }
+    if !status.problems.is_empty() {
+        out.line("");
+        show_problems(out, &status.problems);
+    }
+}
+
+fn describe_rebalance(rebalance: &RebalanceStatus) -> String {
+    match (&rebalance.suspended, rebalance.moves.len(), rebalance.waiting.len()) {
+        (Some(why), ..) => format!("suspended: {why}"),
+        (None, 0, 0) => "idle".to_owned(),
+        (None, moving, waiting) => format!("{moving} moving, {waiting} waiting"),
+    }
+}
+
+fn show_nodes(out: &Output, nodes: &[NodeStatus]) {
+    let rows = nodes.iter().map(|it| {
+        let mut state = vec![if it.up { "up" } else { "down" }.to_owned()];
+        state.extend((it.phase != Phase::Joined).then(|| name(it.phase)));
+        state.extend(it.drain.map(|drain| match drain {
+            DrainKind::Leaderships => "drained".to_owned(),
+            DrainKind::Decommission => "decommissioned".to_owned(),
+        }));
+        let (state, ready, roles) = (list(state), optional(it.ready.map(yes_no)), list(&it.roles));
+        row![it.node, it.address, state, ready, it.leads, it.replicas, it.zone, roles, it.version]
+    });
+    let header =
+        ["NODE", "ADDRESS", "STATE", "READY", "LEADS", "REPLICAS", "ZONE", "ROLES", "VERSION"];
+    out.table(header, rows, "No nodes.");
+}
+
+fn show_shards(out: &Output, shards: &[ShardStatus]) {
+    let rows = shards.iter().map(|shard| {
+        let replicas = || shard.replicas.iter();
+        let nodes = |voter| list(replicas().filter(|it| it.voter == voter).map(|it| it.node));
+        let lagging = replicas().filter(|it| it.lag_entries != Some(0)).map(|it| {
+            let time = it.lag_ms.map(|ms| format!(" ({})", duration(ms))).unwrap_or_default();
+            let lag = it.lag_entries.map(|entries| format!("{entries} behind{time}"));
+            format!("node {}: {}", it.node, lag.as_deref().unwrap_or("unknown"))
+        });
+        let (leader, applied) = (optional(shard.leader), optional(shard.applied_index));
+        row![shard.shard, leader, shard.term, applied, nodes(true), nodes(false), list(lagging)]
+    });
+    let header = ["SHARD", "LEADER", "TERM", "APPLIED", "VOTERS", "LEARNERS", "LAG"];
+    out.table(header, rows, "No shards.");
+}
+
+fn show_problems(out: &Output, problems: &[Problem]) {
+    let rows = problems.iter().map(|it| row![format!("node {}", it.node), it.message]);
+    out.table(["REPORTED BY", "PROBLEM"], rows, "No problems.");
+}

@@ -1,0 +1,132 @@
+//! Work that needs an operator: quarantined entities and abandoned deliveries.
+
+use clap::Subcommand;
+use duractor_admin::api::{
+    AbandonedPage, QuarantinePage, Released, Retries, RetryRequest, ShardProblem,
+};
+
+use super::{
+    Confirmed, Remote, Why,
+    entities::{Entity, entity_name},
+    paging::{Page, Paging},
+};
+use crate::{
+    client::Route,
+    failure::Result,
+    output::{Output, row},
+    text::{list, time},
+};
+
+#[derive(Subcommand)]
+pub(crate) enum QuarantineCommand {
+    /// List the quarantined entities with their reasons (the default)
+    List(Paging),
+    /// Let an entity try to recover again
+    #[command(alias = "release")]
+    Clear {
+        #[command(flatten)]
+        entity: Entity,
+        #[command(flatten)]
+        why: Why,
+    },
+}
+
+#[derive(Subcommand)]
+pub(crate) enum DeliveriesCommand {
+    /// List the abandoned deliveries (the default)
+    List(Paging),
+    /// Send an entity's abandoned deliveries again
+    Retry {
+        #[command(flatten)]
+        sender: Entity,
+        /// Only the delivery with this number
+        #[arg(long)]
+        number: Option<u64>,
+        /// Also retry those that are listed as needing it, which may then take effect twice
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
+}
+
+impl Page for QuarantinePage {
+    fn rows(&self) -> usize {
+        self.entities.len()
+    }
+
+    fn next(&self) -> Option<String> {
+        self.next.clone()
+    }
+
+    fn skipped(&self) -> &[ShardProblem] {
+        &self.unreachable
+    }
+}
+
+impl Page for AbandonedPage {
+    fn rows(&self) -> usize {
+        self.deliveries.len()
+    }
+
+    fn next(&self) -> Option<String> {
+        self.next.clone()
+    }
+
+    fn skipped(&self) -> &[ShardProblem] {
+        &self.unreachable
+    }
+}
+
+impl Remote<'_> {
+    pub(crate) async fn quarantine(&self, command: Option<QuarantineCommand>) -> Result {
+        match command.unwrap_or(QuarantineCommand::List(Paging::default())) {
+            QuarantineCommand::List(paging) => {
+                self.show_pages(Route::api("quarantine"), paging, show_quarantine).await
+            }
+            QuarantineCommand::Clear { entity, why } => {
+                let reply = self.client.post(entity.route(&["release"]), why.body()).await?;
+                reply.print(self.out, |out, it: &Released| out.line(&it.message));
+                Ok(())
+            }
+        }
+    }
+
+    pub(crate) async fn deliveries(&self, command: Option<DeliveriesCommand>) -> Result {
+        match command.unwrap_or(DeliveriesCommand::List(Paging::default())) {
+            DeliveriesCommand::List(paging) => {
+                self.show_pages(Route::api("deliveries/abandoned"), paging, show_abandoned).await
+            }
+            DeliveriesCommand::Retry { sender, number, force, flags } => {
+                let warning = "A forced retry may take effect twice.";
+                self.out.confirm(flags.yes || !force, warning, "yes")?;
+                let request = RetryRequest { reason: flags.why.text(), number, force };
+                let reply =
+                    self.client.post(sender.route(&["deliveries", "retry"]), request).await?;
+                reply.print(self.out, |out, it: &Retries| {
+                    out.line(&it.message);
+                    if !it.skipped.is_empty() {
+                        out.note(format!("These need --force: {}", list(&it.skipped)));
+                    }
+                });
+                Ok(())
+            }
+        }
+    }
+}
+
+fn show_quarantine(out: &Output, pages: &[QuarantinePage]) {
+    let rows = pages.iter().flat_map(|page| &page.entities);
+    let rows = rows.map(|it| row![it.kind, it.key, it.node, time(it.since_ms), it.reason]);
+    out.table(["KIND", "KEY", "NODE", "SINCE", "REASON"], rows, "No entity is quarantined.");
+}
+
+fn show_abandoned(out: &Output, pages: &[AbandonedPage]) {
+    let rows = pages.iter().flat_map(|page| &page.deliveries).map(|it| {
+        let force = it.needs_force.as_ref().map(|why| format!(" (needs --force: {why})"));
+        let (to, reason) = (entity_name(&it.to), it.reason.clone() + &force.unwrap_or_default());
+        row![it.from.kind, it.from.key, it.number, to, it.command, time(it.since_ms), reason]
+    });
+    let header = ["KIND", "KEY", "NUMBER", "TO", "COMMAND", "CREATED", "REASON"];
+    out.table(header, rows, "No abandoned deliveries.");
+}

@@ -1,0 +1,223 @@
+//! The commands that use the admin API.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    sync::{Arc, Mutex},
+};
+
+use axum::{
+    extract::Request,
+    middleware::{Next, from_fn},
+};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    net::TcpListener,
+    time::timeout,
+};
+
+use crate::support::{KEY, PAYLOAD, Served, TIMEOUT, TOKEN, cluster, finish, run, standalone};
+
+/// Each command, its exit code, and a part of what it prints for people, in the order of execution.
+const COMMANDS: &[(&str, i32, &str)] = &[
+    ("status", 0, "1 node failure"),
+    ("nodes", 0, "LEADS"),
+    ("shards", 0, "1, 2, 3"),
+    ("problems", 0, "No problems"),
+    ("versions", 0, "DURACTOR"),
+    ("config show", 0, "timing.heartbeat_ms"),
+    ("stats", 0, "COMMANDS/S"),
+    ("metrics", 0, "# TYPE duractor_"),
+    ("live", 0, "ok"),
+    ("whoami", 0, "admin-token"),
+    ("openapi", 0, "/readyz"),
+    ("doctor", 7, "timing.join_timeout_ms is"),
+    ("entities", 0, "notes"),
+    ("entities schemas notes", 0, "text: string"),
+    ("entities keys notes", 0, r"a b?c#%41\u{202e}"),
+    ("entities show notes KEY", 0, "Newest event"),
+    ("entities state notes KEY", 0, r"planted-payload\u001b[2J\u009b"),
+    ("entities events notes KEY", 0, "planted-payload"),
+    ("entities timeline notes KEY --newest", 0, "Noted"),
+    ("quarantine", 0, "No entity is quarantined"),
+    ("quarantine clear notes KEY --reason KEY", 0, "quarantined"),
+    ("deliveries", 0, "No abandoned deliveries"),
+    ("deliveries retry notes KEY --number 7", 5, "7"),
+    ("locks", 0, "1 of 1"),
+    ("singletons", 0, "No singletons"),
+    ("schedules", 0, "No schedules"),
+    ("transactions", 0, "No open transactions"),
+    ("log-level", 0, "set by the application"),
+    ("log-level debug", 5, "node 1"),
+    ("scrub start", 0, "node 3"),
+    ("scrub", 0, "PASSES"),
+    ("ready", 0, "ok"),
+    ("rebalance pause", 0, "paused"),
+    ("rebalance plan", 0, "suspended"),
+    ("rebalance cancel", 0, "cancelled"),
+    ("rebalance resume", 0, "resumed"),
+    ("replication 1", 2, "--yes"),
+    ("replication 3", 0, "factor is 3"),
+    ("transfer 1 --clear", 0, "preferred leader"),
+    ("drain 2 --reason new-disk", 0, "2, drained"),
+    ("drain-status 2", 0, "new-disk"),
+    ("resume 2", 0, "back in service"),
+    ("decommission 9 --yes", 5, "9"),
+    ("remove 2", 2, "--yes"),
+    ("remove 2 --yes", 5, "stop it first"),
+    ("skip-absent-voters 2 --yes", 0, "No shard was waiting"),
+    ("history", 0, "new-disk"),
+    ("audit list", 0, "/nodes/2/drain"),
+    ("audit verify", 0, "intact"),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_operation_of_the_api_has_a_working_command() {
+    let certs = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(certs.path(), &[("timing.join_timeout_ms", "77000")]).await;
+    nodes[0].note(KEY, PAYLOAD).await;
+    let guard = nodes[0].node.lock("report").unwrap().try_acquire(TIMEOUT).await.unwrap();
+    let used = mount_recording(&mut nodes[0]).await;
+    let first = &nodes[0];
+
+    let mut events = first.command("events --json --count 1").spawn().unwrap();
+    let mut notes = BufReader::new(events.stderr.take().unwrap()).lines();
+    timeout(TIMEOUT, notes.next_line()).await.unwrap().unwrap().unwrap();
+    for (command, code, text) in COMMANDS {
+        first.run(command).await.exits(*code).says(text);
+    }
+    let event = timeout(TIMEOUT, events.wait_with_output()).await.unwrap().unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&event.stdout).unwrap()["cluster"], "shop");
+
+    let document = first.run("openapi").await.json();
+    let paths = document["paths"].as_object().unwrap().iter();
+    let operations = paths.flat_map(|(path, item)| {
+        item.as_object().unwrap().keys().map(move |method| format!("{method} /admin{path}"))
+    });
+    let unused: Vec<_> = operations
+        .filter(|it| !used.lock().unwrap().iter().any(|request| is_call_of(it, request)))
+        .collect();
+    assert!(unused.is_empty(), "no command uses {unused:?}");
+
+    drop(guard);
+    check_diagnostics(first).await;
+    nodes[2].kill().await;
+    first.until(|status| status["nodes"][2]["up"] == false).await;
+    first.run("doctor").await.exits(7).says("unreachable from node 1").says("not all nodes are up");
+    first.run("audit verify").await.exits(7).says("not verified");
+    first.run("scrub start").await.exits(6).says("not confirmed by node 3");
+    check_bundle(first).await;
+    join_all(nodes[..2].iter().map(Served::kill)).await;
+}
+
+fn is_call_of(operation: &str, request: &str) -> bool {
+    let (expected, found) = (operation.split('/'), request.split('/'));
+    expected.clone().count() == found.clone().count()
+        && expected
+            .zip(found)
+            .all(|(expected, found)| expected == found || expected.starts_with('{'))
+}
+
+/// Mounts the node's routes under `/admin` in another server, which records those that are used.
+async fn mount_recording(served: &mut Served) -> Arc<Mutex<BTreeSet<String>>> {
+    let used = Arc::new(Mutex::new(BTreeSet::new()));
+    let recorded = used.clone();
+    let record = move |request: Request, next: Next| {
+        let method = request.method().as_str().to_lowercase();
+        recorded.lock().unwrap().insert(format!("{method} {}", request.uri().path()));
+        next.run(request)
+    };
+    let app = axum::Router::new().nest("/admin", served.admin.router()).layer(from_fn(record));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    served.address = format!("http://{}/admin/", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, app).into_future());
+    used
+}
+
+async fn check_diagnostics(served: &Served) {
+    let report = served.run("doctor --json").await.exits(7).json();
+    let nodes = report["diagnostics"]["nodes"].as_array().unwrap();
+    assert_eq!(nodes.len(), 3);
+    for node in nodes {
+        let certificates = node["certificates"].as_array().unwrap();
+        let [own, _ca] = &certificates[..] else { panic!("{node}") };
+        let lifetime_ms =
+            own["not_after_ms"].as_u64().unwrap() - own["not_before_ms"].as_u64().unwrap();
+        assert_eq!(lifetime_ms, (24 * 60 + 5) * 60_000);
+        for measured in ["/clock/ahead_ms", "/disk/free_bytes", "/fsync_us", "/open_files"] {
+            assert!(node.pointer(measured).is_some_and(Value::is_number), "{measured}: {node}");
+        }
+    }
+    assert!(!served.data().join("log/fsync-probe.tmp").exists());
+}
+
+async fn check_bundle(served: &Served) {
+    served.run(&format!("scrub start --reason {TOKEN}")).await.exits(6);
+    served.run("support-bundle -o bundle.tar").await.exits(0);
+    served.run("support-bundle -o bundle.tar").await.exits(1).says("exists");
+    let bytes = fs::read(served.dir.path().join("bundle.tar")).unwrap();
+    let mut archive = tar::Archive::new(&bytes[..]);
+    let name = |entry: tar::Entry<_>| entry.path().unwrap().file_name().unwrap().to_owned();
+    let names: Vec<_> = archive.entries().unwrap().map(|entry| name(entry.unwrap())).collect();
+    for expected in ["status.json", "config.json", "audit.json", "doctor.json", "metrics.txt"] {
+        assert!(names.iter().any(|name| name == expected), "{expected}: {names:?}");
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    assert!(text.contains("entities/notes/<redacted>/release") && text.contains("new-disk"));
+    // The token, the key and the payload all begin with this.
+    assert_eq!(text.find("planted-").map(|at| &text[at - 100..at + 100]), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_keeps_untrusted_text_and_lists_are_paged() {
+    let served = standalone(&[]).await;
+    for key in [KEY, "..", "-x"] {
+        served.note(key, PAYLOAD).await;
+    }
+    let arguments = format!("--at http://{} status --json", served.address);
+    assert_eq!(run(served.dir.path(), &arguments).await.exits(0).json()["health"], "healthy");
+    for (argument, key) in [("KEY", KEY), ("..", ".."), ("-- -x", "-x")] {
+        let page = served.run(&format!("--json entities events notes {argument}")).await;
+        let page = page.exits(0).json();
+        assert_eq!(page["key"], key);
+        assert_eq!(page["events"][0]["payload"], json!({ "text": PAYLOAD }));
+    }
+    served.run("entities keys notes --limit 2").await.exits(0).says("--after");
+    let pages = served.run("entities keys notes --limit 1 --all --json").await.json_lines();
+    assert_eq!(pages.iter().flat_map(|page| page["keys"].as_array().unwrap()).count(), 3);
+    assert_eq!(served.run("entities keys notes --limit 1 --all").await.stdout.lines().count(), 3);
+    served.run("entities show KEY KEY").await.exits(5);
+    served.run("entities show KEY KEY --json").await.exits(5);
+
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    assert_eq!(finish(served.command("config show").stdout(writer)).await.exits(0).stderr, "");
+    served.kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn audit_verify_reads_every_page_and_finds_tampering() {
+    let served = standalone(&[("admin.max_page", "3")]).await;
+    served.run("audit verify data").await.exits(0).says("intact");
+    for reason in ["first", "second", "third"] {
+        served.run(&format!("scrub start --reason {reason}")).await.exits(0);
+    }
+    let verdict = served.run("audit verify --json").await.exits(0).json()[0].take();
+    assert_eq!(verdict["entries"], 6);
+    served.run("audit list data").await.exits(0).says("second");
+
+    let file = served.data().join("admin-audit.jsonl");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace("third", "other")).unwrap();
+    for command in ["audit verify", "audit verify data", "audit verify data/admin-audit.jsonl"] {
+        served.run(command).await.exits(7).says("entry 5 was changed");
+    }
+    fs::write(&file, text.split_inclusive('\n').take(4).collect::<String>()).unwrap();
+    served.run("audit verify").await.exits(7).says("truncated");
+    let head = verdict["head"].as_str().unwrap();
+    served.run(&format!("audit verify data --head {head}")).await.exits(7).says("no entry has");
+    served.run("audit verify .").await.exits(1);
+    served.kill().await;
+}
