@@ -68,8 +68,8 @@ enum Command {
     Dump(Dump),
     /// Make a stopped node the only member, after most nodes were lost for good
     ///
-    /// Data that only the lost nodes had is lost, and they must never start with their old disks
-    /// again. Copy the directory first, and run this as the user who runs the node.
+    /// Data that only the lost nodes had is lost. They must be stopped, and must never start with
+    /// their old disks again. Copy the directory first, and run this as the node's user.
     ForceNewCluster {
         /// The node's data directory
         dir: PathBuf,

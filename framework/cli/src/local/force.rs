@@ -25,7 +25,7 @@ pub(crate) async fn run(out: &Output, path: &Path, yes: bool) -> Result {
     let (cluster, node) = (owner.cluster, owner.member.node.0);
     let warning = format!(
         "This makes node {node} the only member of {cluster}. Data that only other nodes have is \
-         lost, and they must never start with their old disks again."
+         lost. They must be stopped, and must never start with their old disks again."
     );
     let confirmation = format!("{cluster}/{node}");
     out.confirm(yes, &warning, &confirmation)?;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use duractor::Env;
-use duractor_admin::api::{AuditPage, PerNode};
+use duractor_admin::api::{AuditPage, PerNode, Status};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 
@@ -24,7 +24,8 @@ use crate::{
 const STATUS: &str = "status.json";
 const DIAGNOSTICS: &str = "diagnostics.json";
 const AUDIT: &str = "audit.json";
-/// The routes that are saved. Only the audit log can name an entity, and none returns a payload.
+/// The routes that are saved. None returns a payload, and only the status and the audit log can
+/// name an entity.
 const ROUTES: [(&str, &str); 12] = [
     (STATUS, "cluster/status"),
     (DIAGNOSTICS, "cluster/diagnostics"),
@@ -81,7 +82,12 @@ impl Remote<'_> {
         results.push(("readyz.txt", ready.map(|(_, text)| text)));
         let (mut files, mut missing) = (Files::new(), Files::new());
         for (name, text) in results {
-            match if name == AUDIT { text.and_then(|it| redact_audit(&it)) } else { text } {
+            let text = match name {
+                AUDIT => text.and_then(|it| redact_audit(&it)),
+                STATUS => text.and_then(|it| redact_status(&it)),
+                _ => text,
+            };
+            match text {
                 Ok(text) => files.insert(name, text),
                 Err(failure) => missing.insert(name, failure.message),
             };
@@ -95,6 +101,19 @@ fn findings(files: &Files) -> Option<String> {
     let status = serde_json::from_str(files.get(STATUS)?).ok()?;
     let measured = serde_json::from_str(files.get(DIAGNOSTICS)?).ok()?;
     serde_json::to_string_pretty(&examine(&status, &measured)).ok()
+}
+
+/// Removes the keys from the problems that name a quarantined entity as `KIND/KEY`.
+fn redact_status(json: &str) -> Result<String> {
+    let failed = |error| Exit::Failed.because(error);
+    let mut status: Status = serde_json::from_str(json).map_err(failed)?;
+    for problem in status.problems.iter_mut().filter(|it| it.message.contains("quarantined")) {
+        if let Some((start, _)) = problem.message.split_once('/') {
+            let end = if start.contains("quarantined") { "" } else { " is quarantined" };
+            problem.message = format!("{start}/{REDACTED}{end}");
+        }
+    }
+    serde_json::to_string(&status).map_err(failed)
 }
 
 /// Removes whatever may name an entity from the changes that are not about the cluster itself.

@@ -43,7 +43,10 @@ impl Remote<'_> {
     }
 
     pub(crate) async fn decommission(&self, node: u32, flags: Confirmed, wait: Wait) -> Result {
-        let warning = format!("This moves all replicas off node {node}.");
+        let warning = format!(
+            "This moves all replicas off node {node}. If too few nodes remain, shards will have \
+             fewer replicas."
+        );
         self.out.confirm(flags.yes, &warning, "yes")?;
         let route = Route::api(format!("cluster/nodes/{node}/decommission"));
         self.start_drain(route, flags.why, wait).await

@@ -1,6 +1,6 @@
 //! What each node reports about itself: configuration, versions, log filter, scrub and probes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Subcommand;
 use duractor_admin::api::{
@@ -98,16 +98,19 @@ impl Remote<'_> {
     }
 }
 
-/// Lists a setting once for each of its distinct values and origins.
+/// Lists a setting once for each of its distinct values.
 fn show_config(out: &Output, nodes: &[NodeConfig], only_changed: bool) {
-    let mut settings = BTreeMap::<_, Vec<u32>>::new();
+    let mut settings = BTreeMap::<_, (Vec<u32>, BTreeSet<&String>)>::new();
     for node in nodes {
         for it in node.settings.iter().filter(|it| !only_changed || it.origin != "default") {
-            settings.entry((&it.key, &it.value, &it.origin)).or_default().push(node.node);
+            let (on, origins) = settings.entry((&it.key, &it.value)).or_default();
+            on.push(node.node);
+            origins.insert(&it.origin);
         }
     }
-    let rows = settings.iter().map(|((key, value, origin), on)| {
-        row![key, if on.len() == nodes.len() { "all".to_owned() } else { list(on) }, value, origin]
+    let rows = settings.iter().map(|((key, value), (on, origins))| {
+        let on = if on.len() == nodes.len() { "all".to_owned() } else { list(on) };
+        row![key, on, value, list(origins)]
     });
     out.table(["KEY", "NODES", "VALUE", "ORIGIN"], rows, "All settings have their defaults.");
 }

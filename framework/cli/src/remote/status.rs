@@ -46,12 +46,14 @@ fn show_status(out: &Output, status: &Status) {
     let up = nodes.iter().filter(|node| node.up).count();
     let led = shards.iter().filter(|shard| shard.leader.is_some()).count();
     let id = status.cluster_id.as_ref().map_or("standalone".to_owned(), |id| format!("id {id}"));
-    let copies = count((*replication).into(), "replica");
     out.fields([
         ("Cluster", format!("{cluster} ({id})")),
         ("Health", name(status.health)),
         ("Nodes", format!("{up} of {} up", nodes.len())),
-        ("Shards", format!("{led} of {} with a leader, {copies} each", shards.len())),
+        (
+            "Shards",
+            format!("{led} of {} with a leader, replication factor {replication}", shards.len()),
+        ),
         ("Survives", count(status.failures_survived as usize, "node failure")),
         ("Rebalancing", optional(status.rebalance.as_ref().map(describe_rebalance))),
     ]);

@@ -25,7 +25,6 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("status", 0, "1 node failure"),
     ("nodes", 0, "LEADS"),
     ("shards", 0, "1, 2, 3"),
-    ("problems", 0, "No problems"),
     ("versions", 0, "DURACTOR"),
     ("config show", 0, "timing.heartbeat_ms"),
     ("stats", 0, "COMMANDS/S"),
@@ -91,6 +90,15 @@ async fn every_operation_of_the_api_has_a_working_command() {
     let event = timeout(TIMEOUT, events.wait_with_output()).await.unwrap().unwrap();
     assert_eq!(serde_json::from_slice::<Value>(&event.stdout).unwrap()["cluster"], "shop");
 
+    drop(guard);
+    check_diagnostics(first).await;
+    nodes[2].kill().await;
+    first.until(|status| status["nodes"][2]["up"] == false).await;
+    first.run("doctor").await.exits(7).says("unreachable from node 1").says("not all nodes are up");
+    first.run("audit verify").await.exits(7).says("not verified");
+    first.run("scrub start").await.exits(6).says("not confirmed by node 3");
+    first.run("problems").await.exits(0).says("unreachable");
+
     let document = first.run("openapi").await.json();
     let paths = document["paths"].as_object().unwrap().iter();
     let operations = paths.flat_map(|(path, item)| {
@@ -101,13 +109,6 @@ async fn every_operation_of_the_api_has_a_working_command() {
         .collect();
     assert!(unused.is_empty(), "no command uses {unused:?}");
 
-    drop(guard);
-    check_diagnostics(first).await;
-    nodes[2].kill().await;
-    first.until(|status| status["nodes"][2]["up"] == false).await;
-    first.run("doctor").await.exits(7).says("unreachable from node 1").says("not all nodes are up");
-    first.run("audit verify").await.exits(7).says("not verified");
-    first.run("scrub start").await.exits(6).says("not confirmed by node 3");
     check_bundle(first).await;
     join_all(nodes[..2].iter().map(Served::kill)).await;
 }
@@ -168,6 +169,23 @@ async fn check_bundle(served: &Served) {
     assert!(text.contains("entities/notes/<redacted>/release") && text.contains("new-disk"));
     // The token, the key and the payload all begin with this.
     assert_eq!(text.find("planted-").map(|at| &text[at - 100..at + 100]), None);
+}
+
+// The status names a quarantined entity among its problems, which put its key into the bundle.
+#[tokio::test(flavor = "multi_thread")]
+async fn quarantined_keys_are_listed_but_not_bundled() {
+    let served = standalone(&[]).await;
+    for (key, file) in [(KEY, "one.tar"), ("planted-second", "two.tar")] {
+        served.quarantine(key).await;
+        served.run("status").await.exits(0).says("notes/planted-");
+        served.run(&format!("support-bundle -o {file}")).await.exits(0);
+        let bytes = fs::read(served.dir.path().join(file)).unwrap();
+        let text = String::from_utf8_lossy(&bytes);
+        assert!(text.contains("notes/<redacted>") && !text.contains("planted-"), "{text}");
+    }
+    served.run("quarantine list").await.exits(0).says(r"#%41\u{202e}").says("Unknown");
+    served.run("quarantine clear notes KEY --json").await.exits(0).says(r#""released":true"#);
+    served.kill().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

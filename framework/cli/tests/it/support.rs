@@ -12,9 +12,9 @@ use duractor::{
     prelude::*,
 };
 use duractor_admin::Admin;
-use duractor_journal::{Env, LogJournal};
+use duractor_journal::{AppendBatch, Env, JournalError, LogJournal, NewEvent, Seq, Term};
 use futures_util::future::join_all;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
     process::Command as Process,
@@ -167,8 +167,12 @@ pub(crate) async fn cluster(certs: &Path, third: &[(&str, &str)]) -> Vec<Served>
     let mut nodes = vec![start(0).await];
     nodes.extend(join_all((1..3).map(start)).await);
     let is_settled = |status: &Value| {
-        let is_member = |node: &Value| node["replicas"] == 4 && node["leads"] != 0;
-        status["health"] == "healthy" && status["nodes"].as_array().unwrap().iter().all(is_member)
+        let is_member =
+            |node: &Value| node["replicas"] == 4 && node["leads"] != 0 && node["ready"] == true;
+        // The health does not matter: one step that had to be retried degrades it for a while.
+        let is_idle = ["moves", "waiting"].iter().all(|it| status["rebalance"][it] == json!([]));
+        let nodes = status["nodes"].as_array().unwrap();
+        is_idle && nodes.len() == 3 && nodes.iter().all(is_member)
     };
     nodes[0].until(is_settled).await;
     nodes
@@ -201,6 +205,25 @@ impl Served {
     pub(crate) async fn note(&self, key: &str, text: &str) -> usize {
         let entity = self.node.entity::<Notes>(key).unwrap();
         entity.ask(Note(text.to_owned())).with_generated_request_id().await.unwrap()
+    }
+
+    /// Stores an event that the entity cannot read, and starts the entity.
+    pub(crate) async fn quarantine(&self, key: &str) {
+        let entity = self.node.entity::<Notes>(key).unwrap();
+        let mut batch = AppendBatch {
+            entity: entity.id().clone(),
+            epoch: Term(0),
+            expected_seq: Seq::ZERO,
+            timestamp: self.node.env().clock.now(),
+            request: None,
+            events: vec![NewEvent::new("Unknown", 1, PAYLOAD)],
+        };
+        while let Err(error) = self.node.journal().append(batch.clone()).await {
+            let JournalError::StaleEpoch { current, .. } = error else { panic!("{error}") };
+            batch.epoch = current;
+        }
+        let result = entity.ask(Note(String::new())).await;
+        assert!(matches!(result, Err(AskError::Quarantined { .. })), "{result:?}");
     }
 
     /// Polls the status until it satisfies a condition.
