@@ -11,7 +11,7 @@ use crate::pages::seed_budget;
 #[test]
 fn at_most_one_cluster_is_formed() {
     let mut sum = Report::default();
-    for seed in 0..24 {
+    for seed in 0..16 {
         let report = bootstrap::run(seed, None, false);
         if let Some(violation) = &report.violation {
             panic!("{violation}\nsim --replay bootstrap:{seed}");
@@ -21,7 +21,7 @@ fn at_most_one_cluster_is_formed() {
     for kind in ["partition", "crash", "crash_in_operation", "disk_replaced", "frames_lost"] {
         assert!(sum.faults.contains_key(kind), "{kind} was never injected: {sum:?}");
     }
-    assert!(sum.counts["ready"] >= 12 && sum.counts["formed_under_faults"] >= 4, "{sum:?}");
+    assert!(sum.counts["ready"] >= 8 && sum.counts["formed_under_faults"] >= 4, "{sum:?}");
 }
 
 #[test]

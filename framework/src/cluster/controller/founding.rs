@@ -79,11 +79,16 @@ pub(crate) async fn complete(
     if shared.groups.group(ShardId(0)).voters == alone {
         catch_up(shared, ShardId(0), &all - &alone).await?;
     }
+    // One batch, so that no founder is ready before the others have joined.
+    let mut joined = Vec::new();
     for member in founders {
         if records.state.phase_of(member) == Some(Phase::Joining) {
             let reason = "one of the nodes that formed the cluster".to_owned();
-            records.record(&ClusterEvent::Joined { member, reason }).await?;
+            joined.push(ClusterEvent::Joined { member, reason });
         }
+    }
+    for batch in joined.chunks(shared.config.log.max_batch_events) {
+        records.record_all(batch).await?;
     }
     change(shared, ShardId(0), voters.clone(), &all - &voters).await?;
     Ok(true)

@@ -84,7 +84,7 @@ impl StateStore {
     /// for entries that are already committed.
     async fn settle(&mut self) -> Result<(), ClusterError> {
         let nothing = NewEvent::new("settle", 1, Vec::new());
-        match with_timeout(self.journal.append(self.batch(NEVER, nothing))).await? {
+        match with_timeout(self.journal.append(self.batch(NEVER, vec![nothing]))).await? {
             // These errors arise when the batch is applied, which is after all earlier entries.
             Err(JournalError::WrongExpectedSeq { .. } | JournalError::StaleEpoch { .. }) => {
                 self.in_doubt = false;
@@ -107,13 +107,26 @@ impl StateStore {
         &mut self,
         event: &(impl Event + Debug + Sync),
     ) -> Result<(), ClusterError> {
-        let schema = event.schema();
-        let payload =
-            event.encode().map_err(|error| ClusterError::State { reason: error.to_string() })?;
-        tracing::info!(?event, revision = self.state.revision + 1, "recording a cluster change");
+        self.record_all(std::slice::from_ref(event)).await
+    }
+
+    /// Like [`record`](Self::record), but appends one or more events atomically.
+    pub(crate) async fn record_all(
+        &mut self,
+        events: &[impl Event + Debug + Sync],
+    ) -> Result<(), ClusterError> {
+        let mut encoded = Vec::new();
+        for event in events {
+            let schema = event.schema();
+            let payload = event
+                .encode()
+                .map_err(|error| ClusterError::State { reason: error.to_string() })?;
+            encoded.push(NewEvent::new(schema.name, schema.version, payload));
+            let revision = self.state.revision + encoded.len() as u64;
+            tracing::info!(?event, revision, "recording a cluster change");
+        }
         for _ in 0..3 {
-            let event = NewEvent::new(schema.name, schema.version, payload.clone());
-            let batch = self.batch(Seq(self.state.revision), event);
+            let batch = self.batch(Seq(self.state.revision), encoded.clone());
             self.in_doubt = true;
             let recorded = with_timeout(self.journal.append(batch)).await?;
             self.in_doubt =
@@ -128,14 +141,14 @@ impl StateStore {
         Err(JournalError::Unavailable { shard: ShardId(0), reason }.into())
     }
 
-    fn batch(&self, expected_seq: Seq, event: NewEvent) -> AppendBatch {
+    fn batch(&self, expected_seq: Seq, events: Vec<NewEvent>) -> AppendBatch {
         AppendBatch {
             entity: self.entity.clone(),
             epoch: self.epoch,
             expected_seq,
             timestamp: self.env.clock.now(),
             request: None,
-            events: vec![event],
+            events,
         }
     }
 }

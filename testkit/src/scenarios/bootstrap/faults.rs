@@ -28,7 +28,7 @@ pub(super) fn inject(world: &Arc<World>, rng: &mut Rng) {
     // Node 1 takes most of the steps, so it gets more of the faults.
     let node = if rng.chance(0.3) { NodeId(1) } else { ids[rng.index(ids.len())] };
     let other = ids[(node.0 as usize + rng.index(ids.len() - 1)) % ids.len()];
-    let kind = match rng.below(12) {
+    let kind = match rng.below(11) {
         0 => {
             partition(world, rng);
             "partition"
@@ -38,7 +38,7 @@ pub(super) fn inject(world: &Arc<World>, rng: &mut Rng) {
             "cut"
         }
         2 | 3 => {
-            ids.iter().for_each(|from| ids.iter().for_each(|to| restore(world, *from, *to)));
+            restore_links(world);
             "links_restored"
         }
         4 => {
@@ -64,13 +64,6 @@ pub(super) fn inject(world: &Arc<World>, rng: &mut Rng) {
             world.place(node).sim().disk().crash_at(1 + rng.below(most));
             "crash_point"
         }
-        10 if world.plan.reckless => {
-            // All founders but the last lose their disks while that one is unreachable.
-            let last = NodeId(world.plan.expect);
-            ids.iter().filter(|id| **id != last).for_each(|id| separate(world, *id, last));
-            (1..last.0).for_each(|founder| wipe(world, NodeId(founder), rng));
-            "founder_isolated"
-        }
         _ => return wipe(world, node, rng),
     };
     world.log_step(40, || format!("{kind}, with nodes {node} and {other}"));
@@ -90,10 +83,24 @@ fn separate(world: &World, one: NodeId, other: NodeId) {
     world.machines().net.cut(other, one);
 }
 
-fn restore(world: &World, from: NodeId, to: NodeId) {
-    if from != to {
-        world.machines().net.restore_link(from, to);
+fn restore_links(world: &World) {
+    for from in world.ids() {
+        for to in world.ids().into_iter().filter(|to| *to != from) {
+            world.machines().net.restore_link(from, to);
+        }
     }
+}
+
+/// Wipes all founders but the last, and cuts them off from every node that keeps its disk.
+pub(super) fn wipe_and_isolate(world: &Arc<World>, rng: &mut Rng) {
+    restore_links(world);
+    let (wiped, kept): (Vec<_>, Vec<_>) =
+        world.ids().into_iter().partition(|node| node.0 < world.plan.expect);
+    for node in wiped {
+        kept.iter().for_each(|other| separate(world, node, *other));
+        wipe(world, node, rng);
+    }
+    world.notes().report.fault("founders_isolated", 1);
 }
 
 /// Replaces a node's disk with an empty one, if the guarantee allows it: once the cluster has

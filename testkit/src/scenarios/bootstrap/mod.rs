@@ -34,7 +34,7 @@ pub use planted::Defect;
 const STEP: Duration = Duration::from_millis(20);
 /// The time within which the cluster must be fully replicated after healing.
 const RECOVERY: Duration = Duration::from_secs(60);
-/// How long a run that need not recover is observed after healing.
+/// How long nodes that need not recover are observed. Forming a cluster takes less.
 const AFTERMATH: Duration = Duration::from_secs(2);
 
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
@@ -72,6 +72,15 @@ async fn form(world: &Arc<World>, rng: &mut Rng) {
         }
         if !step(world, rng).await {
             return;
+        }
+    }
+    if world.plan.reckless && rng.chance(0.5) {
+        faults::wipe_and_isolate(world, rng);
+        let until = Instant::now() + AFTERMATH;
+        while Instant::now() < until {
+            if !step(world, rng).await {
+                return;
+            }
         }
     }
     let corrected = world.notes().misconfigured.take();
