@@ -571,6 +571,10 @@ impl ClusterContext {
         self.note_problem(about, what, None);
     }
 
+    pub(crate) fn last_step_failed(&self, shard: ShardId) -> bool {
+        lock(&self.failed).contains_key(&shard)
+    }
+
     /// Records a one-off failure. It may never be cleared explicitly, so it expires after a while.
     pub(crate) fn incident(&self, about: &str, what: Option<String>) {
         self.note_problem(about, what, Some(Instant::now() + INCIDENT_TTL));

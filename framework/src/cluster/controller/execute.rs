@@ -65,9 +65,18 @@ pub(crate) fn execute_step(shared: &Arc<ClusterContext>, revision: u64, step: St
             let request = Request::Order { revision, shard, order, basis, hops: None };
             ours.calls.ask(leader, request, wait).await.map(|_| ())
         };
-        let failure = done.err().map(|rejection| rejection.to_string());
-        let failed = failure.is_some();
-        ours.incident(&shard.to_string(), failure);
+        let failed = done.is_err();
+        // Steps are planned from reports that may be outdated, so a retry is routine.
+        let is_routine = |rejection: &RejectReason| {
+            matches!(rejection, RejectReason::NotNow { .. } | RejectReason::Stale { .. })
+                || !ours.last_step_failed(shard)
+        };
+        match done {
+            Err(rejection) if is_routine(&rejection) => {
+                tracing::info!(shard = shard.0, %rejection, "a step failed and will be planned again");
+            }
+            done => ours.incident(&shard.to_string(), done.err().map(|it| it.to_string())),
+        }
         if failed {
             tokio::time::sleep(FAILURE_BACKOFF).await;
         }
