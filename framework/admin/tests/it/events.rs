@@ -184,7 +184,9 @@ async fn webhook_retries_server_errors_but_not_rejections() {
 async fn invalid_webhook_url_is_rejected_without_being_shown() {
     for url in ["127.0.0.1/hidden", "ftp://127.0.0.1/hidden", "http://me:hidden@127.0.0.1/"] {
         let dir = tempfile::tempdir().unwrap();
-        let config = support::config(&dir, &[("admin.webhook_url", url)]);
+        // Set by the program, because the loader rejects some of these itself.
+        let mut config = support::config(&dir, &[]);
+        config.admin.webhook_url = url.into();
         let error = Admin::new(config).err().unwrap().to_string();
         assert!(error.starts_with("admin.webhook_url") && !error.contains("hidden"), "{error}");
     }
