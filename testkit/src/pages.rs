@@ -31,6 +31,7 @@ pages! {
     Clusters: "clusters.md",
     Clients: "clients.md",
     Operations: "operations.md",
+    AdminApi: "admin-api.md",
     ClusterEvents: "cluster-events.md",
     Tracing: "tracing.md",
     Performance: "performance.md",

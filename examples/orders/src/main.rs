@@ -23,6 +23,7 @@ use tracing_subscriber::prelude::*;
 /// An HTTP order service in which each order is a durable entity. It needs no database.
 #[derive(Parser)]
 #[command(version)]
+#[allow(clippy::large_enum_variant, reason = "there is only one value")]
 enum Cli {
     /// Runs the service until SIGTERM or Ctrl-C.
     Serve {

@@ -23,6 +23,9 @@ const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::controller::e
 const INCOMPLETE_HANDOFF: [&str; 2] =
     ["not all leaderships were transferred", "not everything could be handed over in time"];
 
+/// The sections of the configuration whose variables the nodes of a cluster inherit.
+const TUNING: [&str; 5] = ["CLUSTER_", "LOG_", "RECOVERY_", "SCRUB_", "TIMING_"];
+
 /// A running server. It is killed when dropped.
 pub(crate) struct Server {
     child: Child,
@@ -44,14 +47,18 @@ impl Server {
         let program = program.map_or_else(env::current_exe, |program| Ok(program.to_owned()));
         let program = program.map_err(|error| error.to_string())?;
         let level = env::var("RUST_LOG").unwrap_or_else(|_| LOG.to_owned());
+        // Variables can tune the demo's cluster, but must not point a server at real data, or make a
+        // standalone server join a real cluster.
+        let is_member = arguments.iter().any(|argument| argument == "--config");
+        let is_inherited = |name: &str| match name.strip_prefix("DURACTOR_") {
+            Some(key) => is_member && TUNING.iter().any(|section| key.starts_with(section)),
+            None => true,
+        };
         let mut child = Command::new(program)
             .arg("serve")
             .args(arguments)
-            // The user's own settings must not point these servers at real data or ports.
             .env_clear()
-            .envs(
-                env::vars_os().filter(|(name, _)| !name.to_string_lossy().starts_with("DURACTOR_")),
-            )
+            .envs(env::vars_os().filter(|(name, _)| is_inherited(&name.to_string_lossy())))
             .env("RUST_LOG", level)
             .envs(variables.iter().copied())
             .stdin(Stdio::null())

@@ -105,7 +105,7 @@ impl StateStore {
     /// expected sequence number for concurrency control.
     pub(crate) async fn record(
         &mut self,
-        event: &(impl Event + Debug + Sync),
+        event: &(impl Event + Debug),
     ) -> Result<(), ClusterError> {
         self.record_all(std::slice::from_ref(event)).await
     }
@@ -113,7 +113,7 @@ impl StateStore {
     /// Like [`record`](Self::record), but appends one or more events atomically.
     pub(crate) async fn record_all(
         &mut self,
-        events: &[impl Event + Debug + Sync],
+        events: &[impl Event + Debug],
     ) -> Result<(), ClusterError> {
         let mut encoded = Vec::new();
         for event in events {
