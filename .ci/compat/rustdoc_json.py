@@ -74,7 +74,8 @@ def libraries(metadata: Json) -> list[Library]:
         found = []
         for package in metadata["packages"]:
             name = package["name"].replace("-", "_")
-            if name.startswith("duractor") and package["publish"] != []:
+            is_library = any(target["name"] == name for target in package["targets"])
+            if name.startswith("duractor") and package["publish"] != [] and is_library:
                 invocation = json.loads(Path(scratch, f"{name}.json").read_text())
                 found.append(Library(name, package["features"], invocation))
         return found
