@@ -25,7 +25,7 @@ const auditPage = {
   render({ logs, history }) {
     const entries = logs.nodes.flatMap((log) => completed(log.entries)).sort((a, b) => b.at_ms - a.at_ms);
     const rows = entries.map((it) => [
-      time(it.at_ms), it.user, h("code", null, it.action, " ", h("span.muted", null, it.parameters)),
+      time(it.at_ms), pill("", it.user), h("code", null, it.action, " ", h("span.muted", null, it.parameters)),
       it.reason, it.node, pill(OUTCOME_TONES[it.outcome] ?? "", it.outcome),
     ]);
     const damaged = logs.nodes.filter((log) => log.invalid_lines.length);

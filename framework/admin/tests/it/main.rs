@@ -10,5 +10,6 @@ mod events;
 mod growing;
 mod metrics;
 mod reload;
+mod start;
 mod support;
 mod tls;

@@ -1,0 +1,69 @@
+//! Starting a node with one call, and changing its log filter.
+
+use axum::{body::Body, http::Request};
+use duractor::{Node, link::dev::free_addresses};
+use duractor_admin::{
+    WithAdmin,
+    http::{ClientTls, client},
+};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use crate::support::{PATIENCE, config, standalone};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_answer_from_before_the_start_until_the_shutdown() {
+    let addresses: Vec<_> = free_addresses(4).unwrap().iter().map(ToString::to_string).collect();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let start = |at: usize| {
+        let settings = [
+            ("node.number", &*(at + 1).to_string()),
+            ("cluster.bootstrap_expect", "2"),
+            ("net.insecure", "true"),
+            ("net.listen", &addresses[at]),
+            ("discovery.seeds", &addresses[..2].join(",")),
+            ("admin.listen", &addresses[2 + at]),
+        ];
+        tokio::spawn(Node::clustered(config(&dirs[at], &settings)).start_with_admin())
+    };
+    let client = client(&ClientTls::default()).unwrap();
+    let until = async |path: &str, expected: Option<u16>| {
+        let url = format!("http://{}{path}", addresses[2]);
+        let status = async || {
+            let response = client.request(Request::get(&url).body(Body::empty()).unwrap()).await;
+            response.ok().map(|response| response.status().as_u16())
+        };
+        let reached = async {
+            while status().await != expected {
+                sleep(std::time::Duration::from_millis(20)).await;
+            }
+        };
+        timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("{path} is not {expected:?}"));
+    };
+
+    let first = start(0);
+    until("/livez", Some(200)).await;
+    until("/readyz", Some(503)).await;
+    let second = start(1);
+    until("/readyz", Some(200)).await;
+    let nodes = [first.await.unwrap().unwrap(), second.await.unwrap().unwrap()];
+    for node in &nodes {
+        node.kill().await;
+    }
+    until("/livez", None).await;
+    for node in nodes {
+        node.cluster().unwrap().shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn log_filter_changes_unless_it_is_misspelled() {
+    let (served, path) = (standalone(&[], |node| node).await, "/api/v1/cluster/log-level");
+    let set = async |filter: &str| served.post(path, json!({ "filter": filter })).await;
+    assert!(set("debug").await.body["message"].as_str().unwrap().contains("log_filter"));
+    let _layer = duractor_admin::log_filter("info");
+    assert_eq!(set("warn, duractor=debug").await.status, 200);
+    assert_eq!(set("degub").await.status, 400);
+    assert_eq!(served.get(path).await["nodes"][0]["filter"], "duractor=debug,warn");
+    served.node.shutdown().await;
+}
