@@ -28,7 +28,7 @@ use crate::{
     error::{AdminError, ApiError},
     http::{Bounds, server::serve_with, tls::ServerTls},
     prometheus,
-    registry::{Install, Registry, admit, audited},
+    registry::{Install, Registry, admit, observed},
     routes::{self, Document, readiness},
     webhook::{self, Webhook},
 };
@@ -235,13 +235,14 @@ impl Admin {
     /// Records the changes made through the application's own operator routes in the audit log,
     /// under the name `user`. It does not authenticate them.
     ///
-    /// As in the admin API, a request with any method but `GET` or `HEAD` is a change, and its body
-    /// is a JSON object with an optional `reason`.
+    /// As in the admin API, a request with any method but `GET` or `HEAD` is a change, its body is
+    /// limited to `admin.max_body_bytes`, and a JSON body can have a `reason`. Unlike there, the
+    /// change is made even if it cannot be recorded.
     pub fn audit(&self, user: &'static str, routes: Router) -> Router {
         let record = async move |State(context), request: Request, next: Next| -> Response {
             match request.method().is_safe() {
                 true => next.run(request).await,
-                false => audited(context, user.to_owned(), request, next).await.into_response(),
+                false => observed(context, user.to_owned(), request, next).await.into_response(),
             }
         };
         routes.route_layer(axum::middleware::from_fn_with_state(self.0.context.clone(), record))

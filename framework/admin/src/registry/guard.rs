@@ -74,7 +74,7 @@ pub(crate) fn admit(context: &Context, request: &Parts) -> Result<User, ApiError
 }
 
 /// Runs a change between its two audit entries. A change that cannot be recorded does not start.
-pub(crate) async fn audited(
+async fn audited(
     context: Shared,
     user: String,
     request: Request,
@@ -86,34 +86,74 @@ pub(crate) async fn audited(
         return Err(ErrorCode::Forbidden.because("changes from other web sites are not allowed"));
     }
     let body = read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
-    let (reason, parameters) = split_reason(&body)?;
+    let change = describe(&context, user, &parts, split_reason(&body)?);
     context.node()?;
-    // The query can name the entity.
-    let target = parts.uri.path_and_query().map_or(parts.uri.path(), |target| target.as_str());
-    let action = format!("{} {target}", parts.method);
-    let change = Change { node: context.me().node.0, user, action, parameters, reason };
     let mut request = Request::from_parts(parts, body.into());
     DefaultBodyLimit::disable().apply(&mut request);
-    // A separate task records the outcome even if the client disconnects.
-    let task = tokio::spawn(async move {
+    detached(async move {
         let audit = &context.audit;
         audit.append(change.clone(), AuditOutcome::Requested).await.map_err(|error| {
-            let path = audit.path();
-            let why = format!("cannot write the audit log {}: {error}", path.display());
+            let why = format!("cannot write the audit log {}: {error}", audit.path().display());
             ErrorCode::Unavailable.because(why + "; send the request to another node")
         })?;
-        let response = next.run(request).await;
-        let outcome = match response.status() {
-            status if status.is_success() => AuditOutcome::Succeeded,
-            StatusCode::GATEWAY_TIMEOUT => AuditOutcome::Unknown,
-            _ => AuditOutcome::Failed,
-        };
-        if let Err(error) = audit.append(change, outcome).await {
-            tracing::error!(%error, ?outcome, "cannot write a change's outcome to the audit log");
-        }
-        Ok(response)
-    });
-    task.await.map_err(|error| ErrorCode::OutcomeUnknown.because(error))?
+        Ok(record_outcome(&context, change, next.run(request).await).await)
+    })
+    .await
+}
+
+/// Like [`audited`], for one of the application's routes. That route judges the body itself, and
+/// runs even if the change cannot be recorded.
+pub(crate) async fn observed(
+    context: Shared,
+    user: String,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let body = read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
+    let change = describe(&context, user, &parts, split_reason(&body).unwrap_or_default());
+    let request = Request::from_parts(parts, body.into());
+    detached(async move {
+        record(&context, change.clone(), AuditOutcome::Requested).await;
+        Ok(record_outcome(&context, change, next.run(request).await).await)
+    })
+    .await
+}
+
+/// Runs a change in its own task, so that its outcome is recorded even if the client disconnects.
+async fn detached(
+    change: impl Future<Output = Result<Response, ApiError>> + Send + 'static,
+) -> Result<Response, ApiError> {
+    tokio::spawn(change).await.map_err(|error| ErrorCode::OutcomeUnknown.because(error))?
+}
+
+fn describe(
+    context: &Context,
+    user: String,
+    request: &Parts,
+    (reason, parameters): (String, String),
+) -> Change {
+    // The query can name the entity.
+    let target = request.uri.path_and_query().map_or(request.uri.path(), |it| it.as_str());
+    let action = format!("{} {target}", request.method);
+    Change { node: context.me().node.0, user, action, parameters, reason }
+}
+
+async fn record_outcome(context: &Context, change: Change, response: Response) -> Response {
+    let outcome = match response.status() {
+        status if status.is_success() => AuditOutcome::Succeeded,
+        StatusCode::GATEWAY_TIMEOUT => AuditOutcome::Unknown,
+        _ => AuditOutcome::Failed,
+    };
+    record(context, change, outcome).await;
+    response
+}
+
+async fn record(context: &Context, change: Change, outcome: AuditOutcome) {
+    let action = change.action.clone();
+    if let Err(error) = context.audit.append(change, outcome).await {
+        tracing::error!(%error, ?action, ?outcome, "cannot write to the audit log");
+    }
 }
 
 async fn read_body(request: &Parts, body: Body, max: usize) -> Result<Bytes, ApiError> {

@@ -16,7 +16,7 @@ use utoipa::{
 };
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
-pub(crate) use self::guard::{admit, audited};
+pub(crate) use self::guard::{admit, observed};
 use crate::{
     access::Access,
     api::{ErrorBody, ErrorCode},

@@ -1,13 +1,16 @@
 //! The audit log and its chain.
 
+use axum::{Router, http::Request, routing::post};
 use duractor::{Node, cluster::ADMIN_AUDIT_FILE};
 use duractor_admin::{
     api::{AuditOutcome, AuditPage, PerNode},
     audit::{ChainError, parse, verify},
+    http,
 };
 use serde_json::json;
+use tokio::net::TcpListener;
 
-use crate::support::{Served, config, standalone};
+use crate::support::{Served, config, send, standalone};
 
 async fn pages(served: &Served) -> Vec<AuditPage> {
     let (mut pages, mut from) = (Vec::new(), Some(1));
@@ -75,6 +78,30 @@ async fn changes_are_chained_across_restarts_and_tampering_is_found() {
     std::fs::create_dir(&path).unwrap();
     let reply = served.post("/api/v1/cluster/scrub", json!({})).await;
     assert!(reply.status == 503 && reply.body["message"].as_str().unwrap().contains("audit log"));
+    served.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn application_routes_are_recorded_and_otherwise_unchanged() {
+    let served = standalone(&[], |node| node).await;
+    let routes = Router::new().route("/echo", post(async |body: String| body));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/echo", listener.local_addr().unwrap());
+    let routes = served.admin.audit("anonymous", routes);
+    tokio::spawn(http::serve(listener, routes, Default::default(), std::future::pending()));
+    let echo = async |body: &'static str| {
+        send(served.client(), Request::post(&url).body(body.into()).unwrap()).await.body
+    };
+    assert_eq!(echo(r#"{"reason": "why"}"#).await["reason"], "why");
+    assert_eq!(echo("not JSON").await, "not JSON");
+    let entries = pages(&served).await.into_iter().flat_map(|page| page.entries);
+    let entries: Vec<_> = entries.map(|it| format!("{}: {}", it.user, it.reason)).collect();
+    assert_eq!(entries, ["anonymous: why", "anonymous: why", "anonymous: ", "anonymous: "]);
+
+    let path = served.dir.path().join("data").join(ADMIN_AUDIT_FILE);
+    std::fs::remove_file(&path).unwrap();
+    std::fs::create_dir(&path).unwrap();
+    assert_eq!(echo("unrecorded").await, "unrecorded");
     served.node.shutdown().await;
 }
 
