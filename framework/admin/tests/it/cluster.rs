@@ -13,7 +13,11 @@ async fn any_node_reports_on_and_changes_the_whole_cluster() {
     let mut nodes = cluster(4, &[("node.version", "1.2.0")], |node| node).await;
     for served in &nodes {
         // With four nodes and three replicas, a node lacks some of the shards.
-        let status = served.until("/api/v1/cluster/status", |it| it["health"] == "healthy").await;
+        let status = served
+            .until("/api/v1/cluster/status", |it| {
+                it["health"] == "healthy" && it["failures_survived"] == 1
+            })
+            .await;
         assert_eq!(column(&status["nodes"], "node"), json!([1, 2, 3, 4]));
         assert!(column(&status["shards"], "leader").as_array().unwrap().iter().all(Value::is_u64));
         assert_eq!((&status["replication"], &status["failures_survived"]), (&json!(3), &json!(1)));

@@ -149,6 +149,7 @@ pub(crate) async fn cluster(
         .until("/api/v1/cluster/status", |status| {
             let shards = status["shards"].as_array().unwrap();
             status["health"] == "healthy"
+                && status["failures_survived"] == (count.min(3) - 1) / 2
                 && shards.iter().all(|shard| voters(shard) == count.min(3))
                 && status["rebalance"]["moves"] == Value::Array(Vec::new())
         })
