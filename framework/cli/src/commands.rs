@@ -66,7 +66,7 @@ enum Command {
     },
     /// Print the events in a stopped node's directory as JSON lines, without changing it
     Dump(Dump),
-    /// Make a stopped node the only member, after most nodes were lost for good
+    /// Make a stopped node the only member, after most nodes were permanently lost
     ///
     /// Data that only the lost nodes had is lost. They must be stopped, and must never start with
     /// their old disks again. Copy the directory first, and run this as the node's user.

@@ -112,8 +112,8 @@ fn reachability(status: &Status, measured: &PerNode<NodeDiagnostics>) -> Vec<Fin
         let remedy = match is_running {
             true => "it is running, so check firewalls, DNS and its net.advertise from those nodes",
             false => {
-                "start it, or check its log, net.advertise and firewall; if it is lost for good, \
-                 run `duractor remove`"
+                "start it, or check its log, net.advertise and firewall; if it is permanently \
+                 lost, run `duractor remove`"
             }
         };
         let from = list(from.iter().map(|node| format!("node {node}")));
@@ -259,7 +259,7 @@ fn failure_tolerance(status: &Status) -> Option<Finding> {
 fn health(status: &Status, nodes: &[NodeDiagnostics]) -> Vec<Finding> {
     let leaderless = status.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.shard);
     let leaderless = Some(list(leaderless)).filter(|shards| !shards.is_empty()).map(|shards| {
-        let remedy = "start a majority of their nodes; if those are lost for good, see \
+        let remedy = "start a majority of their nodes; if those are permanently lost, see \
                       `duractor force-new-cluster --help`";
         Check::Health.found(Error, None, format!("these shards have no leader: {shards}"), remedy)
     });

@@ -79,7 +79,7 @@ pub(crate) struct Pem {
 }
 
 impl Pem {
-    /// Reads the files, following symbolic links anew. This function blocks.
+    /// Reads the files, resolving symbolic links each time. This function blocks.
     pub(crate) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         let read = |path: &Path| -> Result<_, TlsError> {
             let bytes = std::fs::read(path).map_err(|error| file_error(path, &error))?;
