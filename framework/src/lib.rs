@@ -168,7 +168,7 @@ pub use cluster::model::load;
 #[doc(inline)]
 pub use codec::{command, event, json};
 pub use net::link;
-pub use services::inspect;
+pub use services::{erasure, inspect};
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub use support::planted;

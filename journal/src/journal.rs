@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
+    purger::Purger,
     record::{AppendBatch, EventRecord, Limits},
     scrub::ScrubStatus,
     stats::JournalStats,
@@ -122,6 +123,11 @@ pub struct Head {
     pub last_seq: Seq,
     /// Events up to and including this sequence number are deleted.
     pub deleted_to: Seq,
+}
+
+impl Head {
+    /// The head of an [erased](crate::erasure) entity. No batch can follow it.
+    pub const ERASED: Head = Head { last_seq: Seq::MAX, deleted_to: Seq::MAX };
 }
 
 /// The range of an entity's events to replay.
@@ -359,6 +365,12 @@ pub trait Journal: Send + Sync + 'static {
     /// if the journal has no scrub or it is disabled.
     fn start_scrub(&self) -> bool {
         false
+    }
+
+    /// Returns the journal's purger if it implements [erasure](crate::erasure). The default returns
+    /// `None`.
+    fn purger(&self) -> Option<&dyn Purger> {
+        None
     }
 
     /// Stops accepting writes, completes the accepted ones, and closes all files. Later calls fail

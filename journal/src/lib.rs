@@ -31,6 +31,7 @@ pub mod check;
 pub mod contract;
 pub mod disk;
 pub mod env;
+pub mod erasure;
 pub mod error;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -43,6 +44,7 @@ pub mod memory;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;
+mod purger;
 pub mod raft;
 pub mod record;
 mod scrub;
@@ -71,6 +73,7 @@ pub use journal::{
 pub use log::probe;
 pub use log::{LogConfig, LogReader, LogUsage};
 pub use memory::MemoryJournal;
+pub use purger::Purger;
 pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};
 pub use scrub::ScrubStatus;

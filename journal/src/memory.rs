@@ -31,6 +31,7 @@ use crate::{
         Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
         RecordChunks, ReplayRange,
     },
+    purger::Purger,
     record::{AppendBatch, EventRecord, Limits},
     wait::until,
 };
@@ -128,7 +129,26 @@ impl Drop for MemoryJournal {
     }
 }
 
+/// Erased and deleted events are dropped when that commits, so nothing is left to purge.
+impl Purger for MemoryJournal {
+    fn registered(&self, shard: ShardId) -> BoxFuture<'static, Result<Seq, JournalError>> {
+        let state = self.inner.lock();
+        let checked = state.check_open().and_then(|()| self.inner.check_shard(shard));
+        Box::pin(std::future::ready(
+            checked.map(|()| state.shards[usize::from(shard.0)].registered),
+        ))
+    }
+
+    fn purge(&self, _: Vec<(EntityId, Seq)>) -> BoxFuture<'static, Result<u64, JournalError>> {
+        Box::pin(std::future::ready(self.inner.lock().check_open().map(|()| 0)))
+    }
+}
+
 impl Journal for MemoryJournal {
+    fn purger(&self) -> Option<&dyn Purger> {
+        Some(self)
+    }
+
     fn limits(&self) -> Limits {
         self.inner.limits
     }

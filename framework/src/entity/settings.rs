@@ -134,6 +134,10 @@ pub struct EntitySettings {
     /// At the limit, a command that would add a request id fails with
     /// [`AskError::Busy`](crate::AskError::Busy) until older ids reach `dedup_min_age`.
     pub dedup_max_ids: usize,
+    /// Whether backups encrypt each entity's data with a key of its own, which an
+    /// [erasure](crate::erasure) destroys. The entity is then unreadable in existing backups too.
+    /// Defaults to `false`.
+    pub entity_keys: bool,
 }
 
 /// The policy that selects which entity to evict when too many are in memory. See
@@ -169,6 +173,7 @@ impl Default for EntitySettings {
             dedup_age: Duration::from_secs(24 * 60 * 60),
             dedup_min_age: Duration::from_secs(60),
             dedup_max_ids: 3_000_000,
+            entity_keys: false,
             outbox: 1000,
             senders: 10_000,
             reminders: 64,
@@ -277,6 +282,11 @@ impl EntitySettings {
     #[must_use]
     pub fn dedup_max_ids(self, dedup_max_ids: usize) -> Self {
         Self { dedup_max_ids, ..self }
+    }
+
+    #[must_use]
+    pub fn entity_keys(self, entity_keys: bool) -> Self {
+        Self { entity_keys, ..self }
     }
 
     #[must_use]

@@ -10,6 +10,7 @@
 mod assemble;
 mod builder;
 pub(crate) mod client;
+mod erasure;
 pub(crate) mod events;
 mod parts;
 

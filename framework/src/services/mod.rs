@@ -1,6 +1,7 @@
 //! Layer 9: features built on entities, such as transactions, locks, singletons and projections.
 
 pub(crate) mod coordination;
+pub mod erasure;
 pub mod inspect;
 pub(crate) mod leader;
 pub(crate) mod projection;

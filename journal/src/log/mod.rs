@@ -26,6 +26,7 @@
 //! | `write` | the group-commit writer and background maintenance |
 //! | `streams` | replay and tail as streams |
 //! | `file_scrub` | the scrub's throttled verification of the files |
+//! | `purge` | the removal of erased data from the files |
 //! | `group_log`, `node_log` | one group's part of the log; the log as a whole |
 //! | `reader` | read-only access to the log of a stopped node |
 //! | `probe` | a test interface to the log (feature `contract`) |
@@ -44,6 +45,7 @@ pub(crate) mod write;
 pub(crate) mod file_scrub;
 pub(crate) mod group_log;
 pub(crate) mod node_log;
+pub(crate) mod purge;
 mod reader;
 
 #[cfg(feature = "contract")]

@@ -10,6 +10,7 @@ pub(crate) use super::write::maintenance::LogRequest;
 use super::{
     file_scrub::FileScrub,
     group_log::GroupLog,
+    purge::LogPurger,
     read::{
         listing::entities_after,
         replay::{Replay, Tail},
@@ -164,6 +165,10 @@ impl NodeLog {
     /// Returns a group's part of the log. The shard must exist.
     pub(crate) fn group(self: &Arc<Self>, shard: ShardId) -> GroupLog {
         GroupLog::new(self.shared.clone(), shard, self.queue.clone())
+    }
+
+    pub(crate) fn purger(&self) -> LogPurger {
+        LogPurger::new(self.shared.clone(), &self.queue)
     }
 
     /// Returns the scrub's handle to the files.

@@ -2,13 +2,14 @@
 //! pure: it does not wait, lock or run callbacks.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
 };
 
 use tokio::sync::oneshot;
 
 use crate::{
+    erasure::{Erasure, REGISTER},
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{AppendDone, Appended, AtomicAppendCallback, Head, ReplayRange},
@@ -35,6 +36,10 @@ pub(super) struct Shard {
     index: u64,
     pub(super) log: BTreeMap<Position, Arc<EventRecord>>,
     streams: HashMap<EntityId, Stream>,
+    /// The digests of the erased entities, which have no stream.
+    erased: BTreeSet<[u8; 32]>,
+    /// The last event of the erasure register.
+    pub(super) registered: Seq,
 }
 
 /// The events of one entity.
@@ -103,12 +108,21 @@ impl State {
 
     /// Checks that the batch directly follows its entity's last accepted event.
     pub(super) fn check_seq(&self, batch: &AppendBatch) -> Result<(), JournalError> {
+        self.check_not_erased(batch)?;
         let streams = &self.shards[usize::from(self.shard_id(&batch.entity).0)].streams;
         let actual = streams.get(&batch.entity).map_or(Seq::ZERO, |stream| stream.accepted);
         if batch.expected_seq != actual {
             return Err(wrong_seq(batch, actual));
         }
         Ok(())
+    }
+
+    fn is_erased(&self, entity: &EntityId) -> bool {
+        self.shards[usize::from(self.shard_id(entity).0)].is_erased(entity)
+    }
+
+    fn check_not_erased(&self, batch: &AppendBatch) -> Result<(), JournalError> {
+        if self.is_erased(&batch.entity) { Err(wrong_seq(batch, Seq::MAX)) } else { Ok(()) }
     }
 
     /// Reserves the batch's sequence numbers and returns the stream's failure count.
@@ -128,6 +142,9 @@ impl State {
         self.check_open()?;
         if let Some(error) = self.read_faults.pop_front() {
             return Err(error);
+        }
+        if self.is_erased(entity) {
+            return Ok(Some(inspect(&Stream { head: Head::ERASED, ..Stream::default() })));
         }
         Ok(self.shard_mut(entity).streams.get(entity).map(inspect))
     }
@@ -168,6 +185,8 @@ impl State {
             let stream = streams.get(&batch.entity).filter(|s| s.failures != *failures)?;
             Some(wrong_seq(batch, stream.head.last_seq))
         });
+        let failed =
+            batches.iter().find_map(|(batch, _)| self.check_not_erased(batch).err()).or(failed);
         let fault = if failed.is_none() { self.append_faults.pop_front() } else { None };
         let written = failed.is_none() && fault.as_ref().is_none_or(|fault| fault.written);
         let Some(error) = failed.or(fault.map(|fault| fault.error)) else {
@@ -209,6 +228,7 @@ impl State {
         batch: AppendBatch,
         failures: u64,
     ) -> Result<Appended, JournalError> {
+        self.check_not_erased(&batch)?;
         let entity = batch.entity.clone();
         let stream = self.shard_mut(&entity).streams.entry(entity.clone()).or_default();
         if stream.failures != failures {
@@ -276,7 +296,25 @@ impl Shard {
             self.log.insert(record.position, record);
         }
         stream.head.last_seq = appended.last_seq;
+        if entity.kind() == REGISTER {
+            let added = stream.records.iter().rev().take(last + 1);
+            self.erased
+                .extend(added.filter_map(|it| Erasure::recorded_by(it, 1)).map(|it| it.digest));
+            self.registered = appended.last_seq;
+            self.remove_erased();
+        }
         appended
+    }
+
+    fn is_erased(&self, entity: &EntityId) -> bool {
+        !self.erased.is_empty() && self.erased.contains(&Erasure::of(entity, 1).digest)
+    }
+
+    fn remove_erased(&mut self) {
+        let erased: Vec<_> = self.streams.keys().filter(|id| self.is_erased(id)).cloned().collect();
+        for stream in erased.iter().filter_map(|id| self.streams.remove(id)) {
+            stream.records.iter().for_each(|record| drop(self.log.remove(&record.position)));
+        }
     }
 
     fn delete(&mut self, entity: &EntityId, to: Seq) {

@@ -19,6 +19,7 @@ use crate::{
         segment::{
             active::Live,
             cursor::Cursor,
+            erased::Erased,
             file_set::{FileSet, Source},
             index::Run,
             read_mode::{ReadMiss, ReadMode},
@@ -43,6 +44,8 @@ pub(crate) struct Image {
     current: Option<Current>,
     /// Whether deletions after the cut are ignored; see [`Image::exact`].
     exact: bool,
+    /// The image omits the entities that were erased up to its cut.
+    erased: Arc<Erased>,
 }
 
 /// One file's data for the shard.
@@ -114,7 +117,17 @@ impl Image {
                 }
             });
         }
-        Ok(Image { cut, shards, parts, place: ImageCursor::Start, current: None, exact: false })
+        let erased = files.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?.clone();
+        let image = Image {
+            cut,
+            shards,
+            parts,
+            place: ImageCursor::Start,
+            current: None,
+            exact: false,
+            erased,
+        };
+        if image.erased.omitted_after(at.index) { Err(image.rewritten()) } else { Ok(image) }
     }
 
     /// Makes a newly opened image ignore deletions after its cut too, so that it is the same on
@@ -272,6 +285,9 @@ impl Image {
             }
             files_to_read.push_back(file_batches);
             deleted_to = deleted_to.max(deleted);
+        }
+        if self.erased.entry(&entity).is_some_and(|entry| entry <= self.cut.at.index) {
+            (files_to_read, deleted_to, later) = (VecDeque::new(), None, None);
         }
         // Each deletion extends further than all earlier ones, so a sealed file that reaches the
         // first one after the cut was written with it.

@@ -8,6 +8,7 @@ use crate::{
     log::segment::{
         cursor::Cursor,
         file_set::{FileSet, Source},
+        read_mode::{ReadMiss, ReadMode},
     },
 };
 
@@ -45,6 +46,7 @@ pub(crate) fn entities_after(
             Source::Sealed(_) => {}
         }
     }
+    let erased = files.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
     let mut entities = Vec::new();
     while entities.len() < max {
         let unsealed = fresh.first().map(|(hash, entity)| (*hash, entity));
@@ -56,7 +58,9 @@ pub(crate) fn entities_after(
         }
         // The entity exists even if only a deletion was found: the deletion took effect, so it had
         // events.
-        entities.push(next.1);
+        if erased.entry(&next.1).is_none() {
+            entities.push(next.1);
+        }
     }
     Ok(entities)
 }

@@ -10,7 +10,7 @@ use crate::{
     disk::DiskFile,
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId},
-    journal::ReplayRange,
+    journal::{Head, ReplayRange},
     log::{
         format::{
             codec::Decoder,
@@ -163,7 +163,8 @@ impl Replay {
             let from = self.range.from;
             let (head, sources) = self.files.now().find(&self.entity, from, access)?;
             self.range.from = self.range.from.max(head.deleted_to.next());
-            self.range.to = self.range.to.min(head.last_seq);
+            self.range.to =
+                if head == Head::ERASED { Seq::ZERO } else { self.range.to.min(head.last_seq) };
             self.sources = Some(sources.into());
         }
         Ok(())
@@ -286,7 +287,11 @@ impl Tail {
                 return Err(JournalError::corrupt(source.path(), at, what));
             };
             self.after = last.position;
-            self.deleted.apply(&self.files.now(), &source, &mut records)?;
+            let set = self.files.now();
+            self.deleted.apply(&set, &source, &mut records)?;
+            let erased =
+                set.erased(self.shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
+            records.retain(|record| erased.entry(&record.entity).is_none());
         }
         Ok(records)
     }

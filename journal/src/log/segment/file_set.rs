@@ -12,6 +12,7 @@ use std::{
 
 use super::{
     active::Live,
+    erased::{Erased, RegisterRuns},
     footer::ShardRow,
     head_cache::CachedHead,
     index::{EntityIndex, Run},
@@ -105,6 +106,8 @@ pub(crate) struct FileSet {
     floors: BTreeMap<ShardId, usize>,
     /// Number of shards.
     shards: u16,
+    /// The erased entities, by shard.
+    erased: Vec<Arc<Erased>>,
 }
 
 impl FileSet {
@@ -120,6 +123,12 @@ impl FileSet {
             let Source::Sealed(sealed) = source else { continue };
             let replaced = sealed.shards.iter().filter(|row| row.replaces());
             self.floors.extend(replaced.map(|row| (row.shard, at)));
+        }
+        for n in 0..self.erased.len() {
+            let floor = self.checkpoint(ShardId(n as u16)).map(|(file, _)| file.header.salt);
+            if self.erased[n].floor != floor {
+                self.erased[n] = self.erased[n].restart(floor);
+            }
         }
     }
 
@@ -209,6 +218,19 @@ impl FileSet {
     /// Older files are not consulted, so the head omits deletions before `from` that only they
     /// record.
     pub(crate) fn find(
+        &self,
+        entity: &EntityId,
+        from: Seq,
+        access: ReadMode,
+    ) -> Result<EntitySources, ReadMiss> {
+        if self.is_erased(entity, access)? {
+            return Ok((Head::ERASED, Vec::new()));
+        }
+        self.find_stored(entity, from, access)
+    }
+
+    /// Like [`find`](Self::find), but ignores erasures.
+    fn find_stored(
         &self,
         entity: &EntityId,
         from: Seq,
@@ -323,6 +345,55 @@ impl FileSet {
     }
 }
 
+/// Erasures.
+impl FileSet {
+    /// Returns a shard's erased entities, after reading any new events of its register.
+    pub(crate) fn erased(
+        &self,
+        shard: ShardId,
+        access: ReadMode,
+    ) -> Result<&Arc<Erased>, ReadMiss> {
+        let unknown = || JournalError::UnknownShard { shard, shards: self.shards };
+        let erased = self.erased.get(usize::from(shard.0)).ok_or_else(unknown)?;
+        let Some(from) = erased.missing() else { return Ok(erased) };
+        let (head, sources) = self.find_stored(&erased.register, from, access)?;
+        let files = sources.iter().map(|(source, runs)| match source {
+            Source::Live(live) => {
+                let runs = live.runs(&erased.register, from, usize::MAX);
+                RegisterRuns { path: &live.path, file: &*live.file, salt: live.salt, runs }
+            }
+            Source::Sealed(sealed) => {
+                let runs = runs.iter().filter(|run| run.last_seq >= from.0).copied().collect();
+                RegisterRuns {
+                    path: &sealed.path,
+                    file: &*sealed.file,
+                    salt: sealed.header.salt,
+                    runs,
+                }
+            }
+        });
+        erased.read(files.collect(), head.last_seq, access)?;
+        Ok(erased)
+    }
+
+    pub(crate) fn is_erased(&self, entity: &EntityId, access: ReadMode) -> Result<bool, ReadMiss> {
+        Ok(self.erased(entity.shard(self.shards), access)?.entry(entity).is_some())
+    }
+
+    /// Records that a shard's register has events up to `last` in the index.
+    pub(crate) fn register_written(&self, shard: ShardId, last: Seq) {
+        self.erased.get(usize::from(shard.0)).inspect(|erased| erased.written(last));
+    }
+
+    /// Returns whether a rewrite may omit an entity because it is erased. `marked` holds each
+    /// shard's last entry that a durable marker covers. An unreadable register omits nothing.
+    pub(crate) fn omit(&self, entity: &EntityId, marked: &[Option<u64>]) -> bool {
+        let shard = entity.shard(self.shards);
+        let marked = marked.get(usize::from(shard.0)).copied().flatten();
+        self.erased(shard, ReadMode::Blocking).is_ok_and(|erased| erased.omit(entity, marked))
+    }
+}
+
 /// The current set of files.
 pub(crate) struct Files {
     current: RwLock<Arc<FileSet>>,
@@ -331,7 +402,8 @@ pub(crate) struct Files {
 impl Files {
     /// Creates an empty set for a log with `shards` shards.
     pub(crate) fn new(shards: u16) -> Self {
-        Self { current: RwLock::new(Arc::new(FileSet { shards, ..FileSet::default() })) }
+        let erased = (0..shards).map(|shard| Erased::new(ShardId(shard), shards)).collect();
+        Self { current: RwLock::new(Arc::new(FileSet { shards, erased, ..FileSet::default() })) }
     }
 
     /// Returns a snapshot of the current set.

@@ -7,6 +7,7 @@ pub(crate) mod cursor;
 pub(crate) mod deleted_count;
 pub(crate) mod entries;
 pub(crate) mod entry_reader;
+pub(crate) mod erased;
 pub(crate) mod file_set;
 pub(crate) mod footer;
 pub(crate) mod head_cache;

@@ -1,7 +1,7 @@
 //! Creation of sealed files, from a full segment or by merging adjacent sealed files.
 //!
-//! In both cases, the output groups frames by entity and omits deleted events and the events of
-//! replaced shards. Every frame is verified before it gets its new checksum.
+//! In both cases, the output groups frames by entity and omits deleted events, erased entities
+//! and the events of replaced shards. Every frame is verified before it gets its new checksum.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
@@ -63,6 +63,9 @@ impl Sealing<'_> {
             let mut buffer = Vec::new();
             for (_, entity) in &entities {
                 self.check_stopped()?;
+                if self.set.omit(entity, self.marked) {
+                    continue;
+                }
                 let known = live.with(|index| index.entities.get(entity).cloned());
                 let known = known.unwrap_or_default();
                 let deleted_to =
@@ -115,6 +118,9 @@ impl Sealing<'_> {
                         deleted_to = deleted_to.max(index.deleted_to);
                         parts.push((cursor.sealed().clone(), index.runs));
                     }
+                }
+                if self.set.omit(&entity, self.marked) {
+                    continue;
                 }
                 for (input, runs) in &parts {
                     let from = (input.path.as_path(), input.header.salt);

@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use crate::{
     buggify::buggify,
+    erasure::REGISTER,
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{Appended, ReplayRange},
     log::{
         format::{
             codec::{
-                BatchName, Name, decode_batch_head, decode_batch_name, decode_delete,
+                BatchName, Name, Reader, decode_batch_head, decode_batch_name, decode_delete,
                 decode_request, decode_together,
             },
             entry::{Body, Entry, LogId, Op, Ops},
@@ -207,7 +208,11 @@ impl Machine {
                     .ok_or_else(|| Pause::Failed(malformed_write(placed.entry.id)))?;
                 let batches: Vec<_> =
                     writes.by_ref().take(count).map(|(_, op, at)| (op, at)).collect();
-                outcomes.extend(self.together(placed, &batches, files, updates)?);
+                let decided = self.together(placed, &batches, files, updates)?;
+                for ((op, _), outcome) in batches.iter().zip(decided.iter().skip(1)) {
+                    self.note_erasures(placed, (op, outcome), files, updates);
+                }
+                outcomes.extend(decided);
                 continue;
             }
             let decided = match self.decide(placed.entry.id, &op, at, updates) {
@@ -217,9 +222,29 @@ impl Machine {
                 }
                 decided => decided,
             };
-            outcomes.push(decided?);
+            let outcome = decided?;
+            self.note_erasures(placed, (&op, &outcome), files, updates);
+            outcomes.push(outcome);
         }
         Ok(())
+    }
+
+    /// Makes the erasures in an appended batch apply to the very next write: an erased entity's
+    /// head is then read again, and no batch can follow it.
+    fn note_erasures(
+        &mut self,
+        placed: &Placed<'_>,
+        (op, outcome): (&Op, &Outcome),
+        files: &Files,
+        updates: &mut Vec<IndexUpdate>,
+    ) {
+        if let Outcome::Appended(appended) = outcome
+            && Reader::new(&op.payload).bytes() == Some(REGISTER.as_bytes())
+        {
+            self.update(placed.live, placed.entry.id, updates);
+            files.now().register_written(self.shard, appended.last_seq);
+            self.heads.clear();
+        }
     }
 
     /// Loads the entity's head into the cache if that is possible without blocking.

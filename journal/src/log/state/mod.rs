@@ -7,6 +7,7 @@ pub(crate) mod disk_full_backoff;
 pub(crate) mod group_state;
 pub(crate) mod open;
 pub(crate) mod options;
+pub(crate) mod purge_work;
 pub(crate) mod recover;
 pub(crate) mod recovery_flag;
 pub(crate) mod shared;

@@ -20,6 +20,7 @@ use super::{
     disk_full_backoff::DiskFullBackoff,
     group_state::{Group, Obstacle, Replica},
     options::LogConfig,
+    purge_work::PurgeWork,
     sync_latency::SyncLatency,
     throttle::Throttle,
 };
@@ -110,6 +111,7 @@ pub(crate) struct LogContext {
     pub scrubbing: Throttle,
     /// The files in which the scrub found damage.
     pub condemned: CondemnedFiles,
+    pub purge: PurgeWork,
     /// Wakes the maintenance worker.
     pub work: Notify,
     /// Notified after each attempt to seal a segment.
@@ -165,6 +167,7 @@ impl LogContext {
             copying: Throttle::new(config.copy_bytes_per_s),
             scrubbing: Throttle::new(config.scrub_bytes_per_s),
             condemned: CondemnedFiles::default(),
+            purge: PurgeWork::default(),
             config,
             env,
             log_id,

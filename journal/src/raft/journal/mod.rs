@@ -32,7 +32,10 @@ use crate::{
     error::JournalError,
     id::{ShardId, Term},
     journal::{Ack, Journal, Ownership, RecordChunks},
-    log::{LogConfig, LogUsage, format::frame::Kind, group_log::Outcome, node_log::NodeLog},
+    log::{
+        LogConfig, LogUsage, format::frame::Kind, group_log::Outcome, node_log::NodeLog,
+        purge::LogPurger,
+    },
     transport::Member,
     wait,
 };
@@ -86,6 +89,7 @@ pub struct LogJournal {
     repair_worker: RepairWorker,
     damage_reporter: DamageReporter,
     scrub: Arc<Scrub>,
+    purger: LogPurger,
 }
 
 impl LogJournal {

@@ -20,6 +20,7 @@ use crate::{
         },
         group_log::Outcome,
     },
+    purger::Purger,
     raft::{
         propose::{Gate, LinkedBatch, Write},
         status::Role,
@@ -243,6 +244,10 @@ impl Journal for LogJournal {
             log_bytes: self.log.usage().bytes,
             replicas: replicas.collect(),
         })
+    }
+
+    fn purger(&self) -> Option<&dyn Purger> {
+        Some(&self.purger)
     }
 
     fn scrub_status(&self) -> Option<ScrubStatus> {

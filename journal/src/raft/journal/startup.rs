@@ -149,6 +149,7 @@ impl LogJournal {
         ];
         let single_node = AtomicBool::new(false);
         let journal = Arc::new(Self {
+            purger: log.purger(),
             log,
             registry,
             proposals,

@@ -2,6 +2,7 @@
 //! compacts away deleted events. It runs concurrently with reads and appends, and never changes
 //! what they see.
 
+mod purge;
 mod rewrite;
 
 use std::{
@@ -117,7 +118,8 @@ impl Maintenance {
                 self.log_request(LogRequest::Repair(shard, error));
             }
             self.shared.condemned.review(&self.shared.files);
-            let waits = self.request_release(self.shared.config.unsealed_segments);
+            self.shared.purge.lock().failed = done.and_then(|()| self.damages.check()).err();
+            let waits = self.request_release(self.allowed_unsealed());
             let waits = waits.or_else(|| self.release_condemned());
             let delay = if waits.is_some() { RETRY_DELAY } else { delay };
             let delay = self.shared.full.remaining().map_or(delay, |left| left.min(delay));
@@ -263,7 +265,7 @@ impl Maintenance {
     /// wait for the result, because it may be called during a rewrite.
     fn renew_entries(&self) {
         let set = self.shared.files.now();
-        let newest = newest_excess_segment(&set, self.shared.config.unsealed_segments);
+        let newest = newest_excess_segment(&set, self.allowed_unsealed());
         let obstacles = newest.map(|live| self.shared.obstacles(live)).unwrap_or_default();
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
         for shard in stuck.find_stalled(&self.shared, &obstacles) {

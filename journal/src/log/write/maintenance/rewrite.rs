@@ -29,7 +29,10 @@ const SEAL_EVERY: u64 = 64;
 impl Maintenance {
     /// Rewrites a condemned file, or merges or compacts files if either is due.
     pub(super) fn rewrite(&self, all: bool) -> Result<bool, JournalError> {
-        let condemned = self.rewrite_condemned();
+        let condemned = match self.rewrite_condemned() {
+            Ok(false) => self.rewrite_purged(),
+            condemned => condemned,
+        };
         if matches!(condemned, Ok(true)) {
             return condemned;
         }
@@ -185,7 +188,11 @@ impl Maintenance {
 
     /// Replaces `inputs` with one file. Also returns `true` if an input is corrupted, because other
     /// work may be due once that file is excluded.
-    fn replace(&self, set: &FileSet, inputs: &[Arc<Sealed>]) -> Result<bool, JournalError> {
+    pub(super) fn replace(
+        &self,
+        set: &FileSet,
+        inputs: &[Arc<Sealed>],
+    ) -> Result<bool, JournalError> {
         // Without enough disk space, the rewrite would use up the rest and still fail.
         let bytes = inputs.iter().map(|sealed| remaining_bytes(set, sealed)).sum();
         let free_space = self.shared.env.disk.check_space(self.shared.dir(), bytes);

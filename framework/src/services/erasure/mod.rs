@@ -1,0 +1,3 @@
+//! Erasure: removing an entity's data from every node.
+
+pub use duractor_journal::erasure::{Erasure, is_erased, record};

@@ -1,0 +1,34 @@
+//! The work that a [purge](crate::Purger::purge) has asked the maintenance worker to do.
+
+use std::{
+    collections::BTreeSet,
+    path::PathBuf,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use crate::error::JournalError;
+
+/// The requests of the current purge, and their failure.
+#[derive(Default)]
+pub(crate) struct PurgeRequests {
+    /// Seal the segments before this one.
+    pub seal_before: u64,
+    /// Rewrite these sealed files.
+    pub rewrite: BTreeSet<PathBuf>,
+    /// The error of the last round of maintenance.
+    pub failed: Option<JournalError>,
+}
+
+/// The state that a purge shares with the maintenance worker.
+#[derive(Default)]
+pub(crate) struct PurgeWork {
+    /// Held for the duration of a purge.
+    pub turn: tokio::sync::Mutex<()>,
+    requests: Mutex<PurgeRequests>,
+}
+
+impl PurgeWork {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, PurgeRequests> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,30 @@
+//! The physical removal of [erased](crate::erasure) data from a journal's files.
+
+use futures_util::future::BoxFuture;
+
+use crate::{
+    error::JournalError,
+    id::{EntityId, Seq, ShardId},
+};
+
+/// The part of a journal that physically removes erased data. See
+/// [`Journal::purger`](crate::Journal::purger).
+pub trait Purger: Send + Sync {
+    /// Returns the sequence number of the last event in a shard's register on this node. Nodes poll
+    /// this, so it must not read from disk each time.
+    fn registered(&self, shard: ShardId) -> BoxFuture<'static, Result<Seq, JournalError>>;
+
+    /// Removes the following from this node's files, and returns how many files it rewrote:
+    ///
+    /// - everything of the entities that were erased before the call, including rejected writes;
+    /// - shard data that was replaced or dropped before the call;
+    /// - the events of each entity in `deleted` up to its sequence number, which must already be
+    ///   [deleted](crate::Journal::delete_to).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the work makes no progress, for example on a full disk. The work done so far is
+    /// kept, and the call can be repeated.
+    fn purge(&self, deleted: Vec<(EntityId, Seq)>)
+    -> BoxFuture<'static, Result<u64, JournalError>>;
+}
