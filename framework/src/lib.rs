@@ -168,7 +168,7 @@ pub use cluster::model::load;
 #[doc(inline)]
 pub use codec::{command, event, json};
 pub use net::link;
-pub use services::{erasure, inspect};
+pub use services::{erasure, inspect, restore};
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub use support::planted;
@@ -184,7 +184,7 @@ pub use codec::{
 };
 pub use entity::golden::{golden, golden_command, golden_reply, golden_state};
 
-pub use cluster::model::readiness::NotReady;
+pub use cluster::model::{lineage::Lineage, readiness::NotReady};
 pub use entity::{
     context::{Context, SideEffectContext},
     delivery_outcome::{DeliveryError, Outcome},

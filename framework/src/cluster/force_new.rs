@@ -7,7 +7,8 @@
 use std::{io, path::Path, sync::Arc, time::Duration};
 
 use duractor_journal::{
-    EntityId, Head, JournalError, Replication, Seq, ShardId, disk::Disk, transport::NoPeers,
+    EntityId, Head, JournalError, Replication, Seq, ShardId, Term, Timestamp, disk::Disk,
+    transport::NoPeers,
 };
 use duractor_snapshot::{Criteria, RedbSnapshots, SnapshotError, SnapshotOptions, SnapshotStore};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -18,7 +19,7 @@ use super::{
         identity::{Identity, Stage},
         set_aside,
     },
-    model::error::ClusterError,
+    model::{error::ClusterError, lineage::next_number},
     protocol::groups::Groups,
     start::ClusterComponents,
 };
@@ -71,8 +72,12 @@ impl ClusterComponents {
             self.audit(&format!("the local replicas of {left:?} are outdated or incomplete"))
                 .await?;
         }
-        let kept = self.open.force_single_voter(log, self.env.clone(), me).await?;
+        let kept = self.open.force_single_voter(log.clone(), self.env.clone(), me).await?;
         let snapshots = self.drop_lost_snapshots(&identity, &kept).await?;
+        // The manager records the lineage once this node leads shard 0.
+        let number = |now| next_number(now, 0, Timestamp(0));
+        let least = number(self.env.clock.now()).or(number(Timestamp(0))).unwrap_or_default();
+        self.open.raise_terms(log, self.env.clone(), me, Term(least)).await?;
         identity.stage = Stage::Forced;
         self.write_identity(&identity).await?;
         let shards = (0..identity.shards).map(ShardId);

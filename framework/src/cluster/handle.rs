@@ -40,6 +40,7 @@ use super::{
         groups::Groups,
         wire::{Reply, Request},
     },
+    restoring::Restorer,
     start::{ClusterComponents, Opened},
     status::{ClusterStatus, not_ready, status},
 };
@@ -101,6 +102,8 @@ impl Cluster {
     /// cluster if there is one; otherwise nodes 1 to N form one once all of them are running. Drop
     /// the future to stop waiting.
     ///
+    /// A [restored](crate::restore) directory forms a new cluster, and must be node 1's.
+    ///
     /// If the log is damaged or missing and other nodes have its contents, the node sets its data
     /// aside and rejoins.
     ///
@@ -119,7 +122,7 @@ impl Cluster {
     ///
     /// Data that only the lost nodes had is lost, and those nodes must never be started with their
     /// disks again. This node's data is kept, except for snapshots in the data directory that are
-    /// ahead of its log.
+    /// ahead of its log. The cluster starts a new [`Lineage`](crate::Lineage).
     ///
     /// Returns the shards whose local replica is missing, outdated or incomplete. They start empty
     /// or from that replica.
@@ -148,7 +151,7 @@ impl Cluster {
     ///
     /// See [`bootstrap`](Self::bootstrap).
     pub async fn bootstrap_with(parts: ClusterComponents) -> Result<Self, ClusterError> {
-        Self::begin(parts, true).await
+        Self::begin(parts, true, None).await
     }
 
     /// Starts the node like [`start`](Self::start), using the given components.
@@ -157,7 +160,23 @@ impl Cluster {
     ///
     /// See [`start`](Self::start).
     pub async fn start_with(parts: ClusterComponents) -> Result<Self, ClusterError> {
-        Self::begin(parts, false).await
+        Self::begin(parts, false, None).await
+    }
+
+    /// Starts the node like [`start`](Self::start) or, with `bootstrap`, like
+    /// [`bootstrap`](Self::bootstrap). If the node is about to form a cluster without data, it runs
+    /// the restorer first, as described for
+    /// [`NodeBuilder::restore_if_empty`](crate::NodeBuilder::restore_if_empty).
+    ///
+    /// # Errors
+    ///
+    /// Fails like those methods, or with [`ClusterError::Restore`].
+    pub async fn start_or_restore(
+        parts: ClusterComponents,
+        bootstrap: bool,
+        restorer: Option<Arc<dyn Restorer>>,
+    ) -> Result<Self, ClusterError> {
+        Self::begin(parts, bootstrap, restorer).await
     }
 
     /// Starts the node. This is a plain function that returns a boxed future, so that it is
@@ -167,10 +186,10 @@ impl Cluster {
     fn begin(
         parts: ClusterComponents,
         new: bool,
+        restorer: Option<Arc<dyn Restorer>>,
     ) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let run = async move {
-            let new = new && (parts.config.bootstrap_expect == 0 || parts.is_standalone().await?);
-            let identity = if new { parts.form().await? } else { parts.identify().await? };
+            let identity = parts.establish(new, restorer.as_deref()).await?;
             let cluster = Self::run(parts, identity).await?;
             let founded = cluster.or_shut_down(founding::wait(&cluster.shared)).await;
             if founded.is_err() {
@@ -353,6 +372,11 @@ impl Cluster {
     #[must_use]
     pub fn state(&self) -> Arc<ClusterState> {
         self.shared.state()
+    }
+
+    /// Returns whether this node has the state of its own cluster, and so the current lineage.
+    pub(crate) fn has_state(&self) -> bool {
+        self.state().cluster_id == Some(self.shared.identity().cluster_id)
     }
 
     /// Returns a serializable status report of the cluster, as seen by this node.

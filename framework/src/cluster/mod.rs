@@ -38,6 +38,7 @@ pub(crate) mod planner;
 pub(crate) mod protocol;
 mod query;
 mod reload;
+pub(crate) mod restoring;
 mod start;
 pub mod status;
 

@@ -82,9 +82,7 @@ impl ClusterComponents {
 
     /// Starts forming a new cluster by writing an identity to this node's data directory.
     pub(super) async fn form(&self) -> Result<Identity, ClusterError> {
-        self.config.check()?;
         let dir = &self.config.node.data_dir;
-        self.blocking(set_aside::finish).await?;
         if let Some(identity) = self.read_identity().await? {
             return Err(ClusterError::AlreadyFormed {
                 dir: dir.clone(),
@@ -95,11 +93,7 @@ impl ClusterComponents {
         if kept_shards.is_none() {
             self.expect_empty().await?;
         }
-        let (mut joiner, _) = self.joiner(Intent::Bootstrap, BTreeSet::new()).await?;
-        let no_cluster = self.or_disconnect(joiner.expect_no_cluster(&*self.connect)).await;
-        drop(joiner);
-        self.connect.disconnect().await;
-        no_cluster?;
+        self.expect_no_cluster().await?;
         let cluster_id = self.env.entropy.next_u64();
         let mut identity = Identity::new(&self.config, cluster_id, 1, Stage::Forming);
         identity.shards = kept_shards.unwrap_or(identity.shards);
@@ -108,23 +102,24 @@ impl ClusterComponents {
         Ok(identity)
     }
 
+    /// Fails if a node that can be reached belongs to a cluster, or is about to form one.
+    pub(super) async fn expect_no_cluster(&self) -> Result<(), ClusterError> {
+        let (mut joiner, _) = self.joiner(Intent::Bootstrap, BTreeSet::new()).await?;
+        let no_cluster = self.or_disconnect(joiner.expect_no_cluster(&*self.connect)).await;
+        drop(joiner);
+        self.connect.disconnect().await;
+        no_cluster
+    }
+
     /// Returns whether the data directory is a standalone node's, which only a bootstrap converts.
     pub(super) async fn is_standalone(&self) -> Result<bool, ClusterError> {
-        self.config.check()?;
-        self.blocking(set_aside::finish).await?;
         Ok(self.read_identity().await?.is_none()
             && standalone::check(&self.config, &self.env).await?.is_some())
     }
 
-    /// Returns the identity of this node's data directory. If the directory is empty, joins the
-    /// cluster first, or starts forming it under `cluster.bootstrap_expect`.
-    pub(super) async fn identify(&self) -> Result<Identity, ClusterError> {
-        self.config.check()?;
-        self.blocking(set_aside::finish).await?;
-        if let Some(identity) = self.read_identity().await? {
-            identity.check(&self.config)?;
-            return Ok(identity);
-        }
+    /// Obtains an identity for an empty directory, without storing it: joins the cluster, or
+    /// decides to form it under `cluster.bootstrap_expect`.
+    pub(super) async fn join_or_found(&self) -> Result<Identity, ClusterError> {
         self.expect_empty().await?;
         let addresses = [self.config.advertised(), self.config.net.listen.as_str()];
         let is_alone = |(found, errors): Discovered| {
@@ -136,9 +131,7 @@ impl ClusterComponents {
             return Err(ClusterError::NotFormed { dir: self.config.node.data_dir.clone() });
         }
         let token = if expect > 0 { self.env.entropy.next_u64() } else { 0 };
-        let identity = self.join(Intent::Empty { expect, token }, BTreeSet::new()).await?;
-        self.write_identity(&identity).await?;
-        Ok(identity)
+        self.join(Intent::Empty { expect, token }, BTreeSet::new()).await
     }
 
     /// Obtains an identity for an empty disk.

@@ -119,7 +119,7 @@ pub(super) async fn assemble(
     shared: Arc<NodeContext>,
     entries: Vec<Entry>,
     (shutdown_timeout, session, leader): (Duration, SessionOptions, Leader),
-    (cluster, listening): (Option<Cluster>, Option<AbortOnDrop>),
+    (cluster, tasks): (Option<Cluster>, Vec<AbortOnDrop>),
     quiet: bool,
 ) -> Result<Node, NodeError> {
     let mut kinds: Kinds = HashMap::new();
@@ -165,7 +165,7 @@ pub(super) async fn assemble(
         router.host(host);
     }
     let watcher_task = AbortOnDrop::new(&tokio::spawn(watcher.run()));
-    for task in [Some(watcher_task), listening].into_iter().flatten() {
+    for task in std::iter::once(watcher_task).chain(tasks) {
         root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
     }
     for shard in (0..shared.journal.shards()).filter(|_| !quiet).map(ShardId) {

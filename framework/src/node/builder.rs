@@ -18,7 +18,10 @@ use super::{
     assemble::{Entry, Registered, Registration, assemble, check, stores},
 };
 use crate::{
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        restoring::{Restorer, restore_if_empty},
+    },
     entity::{
         erased::{BoxEntity, erase},
         event_sourced::EventSourced,
@@ -32,6 +35,7 @@ use crate::{
             Barriers, LeaseManager, Leases, Locks, Permits, Semaphores, SessionOptions,
         },
         leader::{Forward, Handlers, Leader, Setup},
+        lineage::Lineages,
         projection::Cursors,
         schedule::Schedules,
         schemas::startup::{Recorder, Release},
@@ -55,6 +59,7 @@ impl Node {
             router: None,
             cluster: None,
             cluster_setup: None,
+            restorer: None,
             shards: DEFAULT_SHARDS,
             recoveries: 50,
             max_open: 1 << 18,
@@ -85,6 +90,7 @@ pub struct NodeBuilder {
     cluster: Option<Cluster>,
     /// The cluster to start and shut down together with the node.
     cluster_setup: Option<ClusterSetup>,
+    restorer: Option<Arc<dyn Restorer>>,
     shards: u16,
     recoveries: usize,
     max_open: u64,
@@ -214,8 +220,19 @@ impl NodeBuilder {
         }
     }
 
-    /// Sets the number of shards, from 1 to 256. It is fixed when the data directory is first used.
-    /// Defaults to 12.
+    /// Runs a restorer at startup if the node would otherwise begin without data: its directory is
+    /// empty or holds an unfinished restore, and it is standalone, bootstraps a cluster, or forms
+    /// one under `cluster.bootstrap_expect`. Nothing is restored if the node has data or finds a
+    /// running cluster. The start fails if the restorer does.
+    ///
+    /// This has no effect together with [`journal`](Self::journal) or [`cluster`](Self::cluster).
+    /// Pass the restorer to [`Cluster::start_or_restore`] instead.
+    pub fn restore_if_empty(self, restorer: Arc<dyn Restorer>) -> Self {
+        Self { restorer: Some(restorer), ..self }
+    }
+
+    /// Sets the number of shards, from 1 to 256. It is fixed when the data directory is first used,
+    /// and a restored directory keeps its own. Defaults to 12.
     pub fn shards(self, shards: u16) -> Self {
         Self { shards: shards.clamp(1, MAX_SHARDS), ..self }
     }
@@ -294,9 +311,13 @@ impl NodeBuilder {
         // Validate before anything is written.
         let registered = self.check()?;
         let Some(cluster_setup) = self.cluster_setup.take() else {
+            if self.journal.is_none() {
+                let restored = restore_if_empty(&self.dir, &self.env, self.restorer.as_deref());
+                self.shards = restored.await?.unwrap_or(self.shards);
+            }
             return self.listen().begin(&lease_manager, registered).await;
         };
-        let cluster = cluster_setup.join(self.env.clone()).await?;
+        let cluster = cluster_setup.join(self.env.clone(), self.restorer.take()).await?;
         let builder = self.cluster(&cluster).listen();
         let started = match wait_ready(&cluster).await {
             Ok(()) => builder.begin(&lease_manager, registered).await,
@@ -328,6 +349,7 @@ impl NodeBuilder {
             .register(Barriers::new(lease_manager.clone()))
             .register(Coordinator)
             .register(Schedules)
+            .register(Lineages)
             .register(Cursors)
     }
 
@@ -402,8 +424,9 @@ impl NodeBuilder {
             }
             // This is set only here.
             let _ = shared.shapes.set(recorder.catalog().clone());
-            let node =
-                assemble(shared, self.kinds, own, (self.cluster, listening), self.quiet).await?;
+            let following = super::lineage::follow(&shared, self.cluster.clone()).await;
+            let tasks = listening.into_iter().chain(following).collect();
+            let node = assemble(shared, self.kinds, own, (self.cluster, tasks), self.quiet).await?;
             let node = if self.quiet { node } else { node.record_shapes(recorder).await? };
             node.run_singletons(singletons)
         };

@@ -6,12 +6,14 @@
 //! | `assemble` | opening the stores and starting the actors |
 //! | `builder` | [`NodeBuilder`] and its options, including singletons and similar tasks, and joining a cluster |
 //! | `events` | the stream of cluster events |
+//! | `lineage` | the lineage of the node's data, and resuming paused work |
 
 mod assemble;
 mod builder;
 pub(crate) mod client;
 mod erasure;
 pub(crate) mod events;
+mod lineage;
 mod parts;
 
 pub use builder::NodeBuilder;

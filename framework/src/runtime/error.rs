@@ -6,7 +6,7 @@ use duractor_journal::{CommitStatus, InvalidId, JournalError};
 use duractor_snapshot::SnapshotError;
 
 use crate::{
-    cluster::ClusterError,
+    cluster::{ClusterError, model::restore_error::RestoreError},
     codec::{
         SchemaError,
         catalog::{SchemaConflict, describe_all},
@@ -126,6 +126,9 @@ pub enum NodeError {
         /// The entity kind.
         kind: String,
     },
+    /// A standalone node's directory holds an unfinished restore, or the restore at startup failed.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

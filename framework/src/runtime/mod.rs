@@ -13,6 +13,7 @@ pub(crate) mod error;
 pub(crate) mod handoff;
 pub(crate) mod history;
 pub(crate) mod idle_tracker;
+pub(crate) mod lineage_watch;
 pub(crate) mod mailbox;
 pub(crate) mod metrics;
 pub(crate) mod node_context;

@@ -36,8 +36,8 @@ use crate::{
         txn::RawStep,
     },
     runtime::{
-        clock_watch::ClockWatch, command_counters::CommandCounters, observed::Observed,
-        quarantine_log::QuarantineLog, watchdog::Watchdog,
+        clock_watch::ClockWatch, command_counters::CommandCounters, lineage_watch::LineageWatch,
+        observed::Observed, quarantine_log::QuarantineLog, watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -256,6 +256,7 @@ pub(crate) struct NodeContext {
     pub(crate) remote_deliveries: AtomicU64,
     pub(crate) watchdog: Arc<Watchdog>,
     pub(crate) observed: Observed,
+    pub(crate) lineage: LineageWatch,
     /// The load on each shard.
     pub(crate) load: Arc<Load>,
     /// The origin for millisecond timestamps, which keeps them small.
@@ -317,6 +318,7 @@ impl NodeContext {
             remote_deliveries: AtomicU64::new(0),
             watchdog: Watchdog::new(),
             observed: Observed::default(),
+            lineage: LineageWatch::default(),
             start: Instant::now(),
             clock_watch,
             shards: OnceLock::new(),

@@ -25,6 +25,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    cluster::model::lineage::Lineage,
     entity::{
         context::Kinds,
         erased_effect::{BoxError, panic_text},
@@ -182,6 +183,7 @@ pub struct Singleton {
     index: usize,
     shard: ShardId,
     epoch: Term,
+    lineage: Lineage,
     /// The number of this run among those that this process has started.
     run: u64,
     begun: Arc<AtomicU64>,
@@ -233,6 +235,24 @@ impl Singleton {
     #[must_use]
     pub fn token(&self) -> u64 {
         (self.epoch.0 << RUN_BITS) | self.run
+    }
+
+    /// Returns the lineage of the cluster's data, like [`Node::lineage`](crate::Node::lineage).
+    #[must_use]
+    pub fn lineage(&self) -> Lineage {
+        self.lineage
+    }
+
+    /// Waits while a restore has paused schedules, or until the singleton should finish.
+    pub(crate) async fn work_resumed(&self) {
+        let Some(shared) = self.shared.upgrade() else { return };
+        if shared.lineage.holds_work(Some(self.epoch)) {
+            tokio::select! {
+                biased;
+                () = self.ending() => {}
+                () = shared.lineage.settled() => {}
+            }
+        }
     }
 
     /// Returns the epoch under which the node owns the singleton's shard.
@@ -337,9 +357,19 @@ pub(crate) fn supervise_all(
         let kinds = shared.kinds.get().cloned().unwrap_or_default();
         let weak = Arc::downgrade(shared);
         let (epoch, run, begun) = (Term(0), 0, Arc::default());
-        let projected = Arc::default();
-        let singleton =
-            Singleton { name, index, shard, epoch, run, begun, shared: weak, kinds, projected };
+        let (projected, lineage) = (Arc::default(), Lineage::default());
+        let singleton = Singleton {
+            name,
+            index,
+            shard,
+            epoch,
+            lineage,
+            run,
+            begun,
+            shared: weak,
+            kinds,
+            projected,
+        };
         let task = supervise(shared.clone(), singleton, plan.run.clone(), listed);
         AbortOnDrop::new(&tokio::spawn(task))
     };
@@ -358,10 +388,11 @@ async fn supervise(
         let (epoch, running) = tokio::select! {
             biased;
             () = shared.closing() => return,
-            begun = begin(hold, runs) => begun,
+            begun = begin(&shared, hold, runs) => begun,
         };
         let began = Instant::now();
-        let singleton = Singleton { epoch, ..template.clone() }.next_run();
+        let lineage = shared.lineage.state().lineage;
+        let singleton = Singleton { epoch, lineage, ..template.clone() }.next_run();
         let token = singleton.token();
         let since = Some(shared.env.clock.now());
         listed.update(|runs| runs.since = since);
@@ -400,10 +431,16 @@ async fn supervise(
     }
 }
 
-/// Waits until this node owns the shard and its singletons are not being asked to finish.
-async fn begin(hold: &ShardOwnership, runs: &Arc<SingletonTracker>) -> (Term, Running) {
+/// Waits until this node owns the shard, knows the lineage, and the shard's singletons are not being
+/// asked to finish.
+async fn begin(
+    shared: &NodeContext,
+    hold: &ShardOwnership,
+    runs: &Arc<SingletonTracker>,
+) -> (Term, Running) {
     loop {
         let epoch = hold.held().await;
+        shared.lineage.known(epoch).await;
         let running = runs.begin().await;
         // The shard may have been lost meanwhile.
         if hold.is_held(epoch) {

@@ -63,6 +63,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Raises the process's open file limit to the system's hard limit. Does nothing if there is no
     /// such limit.
     fn allow_open_files(&self) {}
+
+    /// Returns the sorted names of the subdirectories of a directory. Defaults to none.
+    fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let _ = dir;
+        Ok(Vec::new())
+    }
 }
 
 /// Creates a directory and its missing parents so that they survive a crash.

@@ -29,6 +29,7 @@ use crate::{
         model::{
             error::RejectReason,
             event::LEVEL,
+            lineage::is_of_later_lineage,
             load::{Load, ShardLoad},
             properties::{MemberReport, Properties, Times},
             state::{ClusterState, Phase},
@@ -64,6 +65,8 @@ pub(crate) struct Session {
     pub(crate) since: Instant,
     /// The id of the peer's cluster, if that is another cluster with this one's name.
     other_cluster: Option<u64>,
+    /// The [lineage term](ClusterContext::lineage_term) of that cluster.
+    other_term: Option<Term>,
 }
 
 /// One node's view of its cluster.
@@ -204,8 +207,10 @@ impl ClusterContext {
     }
 
     pub(crate) fn session_up(&self, peer: Member, number: u64) {
-        lock(&self.sessions)
-            .insert(peer, Session { number, since: Instant::now(), other_cluster: None });
+        lock(&self.sessions).insert(
+            peer,
+            Session { number, since: Instant::now(), other_cluster: None, other_term: None },
+        );
         lock(&self.lost).remove(&peer);
     }
 
@@ -223,17 +228,29 @@ impl ClusterContext {
     }
 
     /// Records, until its session ends, that a peer belongs to another cluster of the same name.
-    pub(crate) fn saw_second_cluster(&self, peer: Member, cluster_id: u64) {
+    pub(crate) fn saw_second_cluster(&self, peer: Member, cluster_id: u64, term: Option<Term>) {
         if let Some(session) = lock(&self.sessions).get_mut(&peer) {
-            session.other_cluster = Some(cluster_id);
+            (session.other_cluster, session.other_term) = (Some(cluster_id), term);
         }
     }
 
+    /// Returns the term of shard 0, or `None` in the original lineage. Of two clusters with the
+    /// same name, the one that was restored or forced later has the higher term.
+    pub(crate) fn lineage_term(&self) -> Option<Term> {
+        Some(self.groups.group(ShardId(0)).term).filter(|term| is_of_later_lineage(*term))
+    }
+
+    /// Returns whether this cluster is of a later lineage than that of a peer outside it.
+    pub(crate) fn supersedes(&self, peer: Member) -> bool {
+        self.lineage_term() > self.session(peer).and_then(|session| session.other_term)
+    }
+
     /// Describes a second cluster of the same name, if this node is linked to one of its members.
-    /// The node is not ready while it is.
+    /// The node is not ready while it is. A cluster of an earlier lineage does not count.
     pub(crate) fn second_cluster(&self) -> Option<String> {
         let other = |(peer, session): (&Member, &Session)| Some((*peer, session.other_cluster?));
-        let (peer, id) = lock(&self.sessions).iter().find_map(other)?;
+        let others: Vec<_> = lock(&self.sessions).iter().filter_map(other).collect();
+        let (peer, id) = others.into_iter().find(|(peer, _)| !self.supersedes(*peer))?;
         let Identity { cluster, cluster_id, .. } = self.identity();
         Some(format!(
             "two clusters are named {cluster:?}: this node's has id {cluster_id:016x}, and that of \
@@ -600,7 +617,15 @@ impl ClusterContext {
 
     /// Records that a peer rejected this node. A permanent rejection ends the node's membership.
     pub(crate) fn rejected_by(&self, by: Member, rejection: RejectReason) {
-        self.problem(&format!("rejected by {by}"), Some(rejection.to_string()));
+        let what = match rejection {
+            RejectReason::OtherCluster { .. } if self.supersedes(by) => format!(
+                "node {} has the data from before this cluster was restored or forced; stop it, \
+                 and start it with an empty data directory",
+                by.node
+            ),
+            _ => rejection.to_string(),
+        };
+        self.problem(&format!("rejected by {by}"), Some(what));
         lock(&self.rejections).insert(by, rejection.clone());
         if rejection.is_final() && self.removal.set(rejection.clone()).is_ok() {
             tracing::error!(%rejection, "this node is no longer a cluster member");
@@ -643,8 +668,18 @@ impl ClusterContext {
         if let Some(removal) = self.removal() {
             return Some(removal.clone());
         }
-        let alone = self.gate.peers().is_empty();
-        alone.then(|| lock(&self.rejections).values().next().cloned()).flatten()
+        if !self.gate.peers().is_empty() {
+            return None;
+        }
+        // A node that has just started or joined needs a moment to learn its lineage.
+        let is_starting = self.groups.group(ShardId(0)).term == Term(0)
+            && self.started.elapsed() < Duration::from_millis(self.config.timing.peer_timeout_ms);
+        let counts = |(peer, rejection): &(Member, RejectReason)| match rejection {
+            RejectReason::OtherCluster { .. } => !is_starting && !self.supersedes(*peer),
+            _ => true,
+        };
+        let rejections = lock(&self.rejections).clone();
+        rejections.into_iter().find(counts).map(|(_, rejection)| rejection)
     }
 
     /// Spawns a task that is aborted when the node stops.

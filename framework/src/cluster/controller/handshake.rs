@@ -1,6 +1,6 @@
 //! The handshake in which peers identify themselves, and the rules for admitting them.
 
-use duractor_journal::Member;
+use duractor_journal::{Member, Term};
 
 use super::context::ClusterContext;
 use crate::{
@@ -22,7 +22,9 @@ pub(crate) fn send_hello(shared: &ClusterContext, peer: Member) {
         let (cluster_id, cluster) = (identity.cluster_id, identity.cluster);
         let known = shared.gate.is_admitted(peer);
         let times = Some(Times::of(&shared.config));
-        shared.calls.tell(peer, &Message::Hello { cluster_id, cluster, known, times });
+        let lineage_term = shared.lineage_term();
+        let hello = Message::Hello { cluster_id, cluster, known, times, lineage_term };
+        shared.calls.tell(peer, &hello);
     }
 }
 
@@ -39,15 +41,20 @@ pub(crate) fn check_peer(
     peer: Member,
     cluster_id: u64,
     cluster: &str,
+    lineage_term: Option<Term>,
 ) -> Result<(), RejectReason> {
     let mine = shared.identity();
     if cluster_id != mine.cluster_id && cluster == mine.cluster {
-        shared.saw_second_cluster(peer, cluster_id);
+        shared.saw_second_cluster(peer, cluster_id, lineage_term);
     }
     if cluster_id != mine.cluster_id || cluster != mine.cluster {
         // Both sides send this message. An operator who followed both would also empty the
         // directory that has the data.
         let warning = match cluster == mine.cluster {
+            true if shared.supersedes(peer) => {
+                ". This cluster was restored or forced later, so the nodes of the earlier one \
+                 cannot rejoin with their data"
+            }
             true => {
                 ". However, two clusters have this name: find out which one has the data before \
                  you empty any directory"

@@ -23,6 +23,7 @@ use super::{
     founding,
     handoff_hooks::HookLookup,
     handshake::{check_membership, notify_clients, reject_peer, send_hello},
+    lineage_store,
     probe::Prober,
     state_store::StateStore,
 };
@@ -414,6 +415,11 @@ impl ManagerState {
             }),
         };
         if let Some(event) = event {
+            // This goes first, so that a node with the new cluster's state also has its lineage.
+            if identity.stage == Stage::Forced {
+                let term = shared.groups.group(ShardId(0)).term;
+                lineage_store::record_forced(&*shared.groups, term, shared.env.clock.now()).await?;
+            }
             self.decider.records.record(&event).await?;
         }
         if is_founding && !founding::complete(&shared, &mut self.decider.records).await? {

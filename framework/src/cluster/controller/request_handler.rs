@@ -90,8 +90,8 @@ impl RequestHandler {
         match message {
             // A node that was removed takes no part in handshakes.
             Message::Hello { .. } if shared.removal().is_some() => {}
-            Message::Hello { cluster_id, cluster, known, times } => {
-                match check_peer(shared, from, cluster_id, &cluster) {
+            Message::Hello { cluster_id, cluster, known, times, lineage_term } => {
+                match check_peer(shared, from, cluster_id, &cluster, lineage_term) {
                     Ok(()) => {
                         shared.clear_rejection(from);
                         // Record the peer's timeouts before any of its messages can reach a local

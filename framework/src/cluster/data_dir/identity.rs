@@ -26,6 +26,8 @@ use crate::{
 
 const FILE: &str = "identity";
 const LOG_ID: &str = "log-id";
+/// The prefix of the files that a restore can leave if it dies before it has marked the directory.
+pub(super) const RESTORE_LEFTOVER: &str = "restore-state.";
 /// The newest format. Every format from 1 up to this one is read.
 const FORMAT: u32 = 1;
 
@@ -209,7 +211,7 @@ fn parse(bytes: &[u8]) -> Result<Identity, String> {
 }
 
 /// Verifies a file's checksum and returns its content line.
-fn verified(bytes: &[u8]) -> Result<&str, String> {
+pub(super) fn verified(bytes: &[u8]) -> Result<&str, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8".to_owned())?;
     let (line, sum) = text.split_once('\n').ok_or("the file is truncated")?;
     if sum != sum_of(line) {
@@ -223,7 +225,7 @@ fn sum_of(line: &str) -> String {
 }
 
 /// Reads a file, or returns `None` if it does not exist.
-fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -235,7 +237,12 @@ fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Atomically writes a line and its checksum.
-fn write_atomically(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Result<()> {
+pub(super) fn write_atomically(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: &str,
+    line: &str,
+) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     match disk.remove(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -260,7 +267,10 @@ pub(crate) fn first_file(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
         // Ignore the files that a process can leave if it dies before it has an identity.
         let ignored =
             [concat!("identity", ".tmp"), super::audit::FILE, super::audit::ADMIN_AUDIT_FILE];
-        if let Some(name) = names.into_iter().find(|name| !ignored.contains(&name.as_str())) {
+        let counts = |name: &String| {
+            !ignored.contains(&name.as_str()) && !name.starts_with(RESTORE_LEFTOVER)
+        };
+        if let Some(name) = names.into_iter().find(counts) {
             return Ok(Some(format!("{sub}{name}")));
         }
     }

@@ -4,5 +4,6 @@ pub(crate) mod audit;
 pub(crate) mod identity;
 pub(crate) mod misplaced;
 pub(crate) mod owner;
+pub(crate) mod restored;
 pub(crate) mod set_aside;
 pub(crate) mod standalone;

@@ -6,6 +6,7 @@ use duractor_journal::{CommitStatus, JournalError, Member, NodeId, ShardId};
 use duractor_snapshot::SnapshotError;
 use serde::{Deserialize, Serialize};
 
+use super::restore_error::RestoreError;
 use crate::config::ConfigError;
 
 /// The highest replication factor.
@@ -322,6 +323,9 @@ pub enum ClusterError {
         /// The other node.
         node: NodeId,
     },
+    /// The node cannot start from restored data, or the restore at startup failed.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

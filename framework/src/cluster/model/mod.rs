@@ -2,8 +2,10 @@
 
 pub mod error;
 pub mod event;
+pub(crate) mod lineage;
 pub mod load;
 pub mod properties;
 pub(crate) mod readiness;
+pub(crate) mod restore_error;
 pub mod state;
 pub mod view;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use duractor_journal::{
-    Env, JournalError, LogConfig, LogJournal, Member, Replication, ShardId, Timestamp, Transport,
-    transport::NoPeers,
+    Env, JournalError, LogConfig, LogJournal, Member, Replication, ShardId, Term, Timestamp,
+    Transport, transport::NoPeers,
 };
 use futures_util::future::BoxFuture;
 
@@ -102,6 +102,19 @@ pub trait OpenGroups: Send + Sync + 'static {
         let _ = (config, env, me);
         Box::pin(async { Ok(Vec::new()) })
     }
+
+    /// Moves all groups to a term of at least `least`, like [`LogJournal::raise_terms`]. Defaults to
+    /// doing nothing.
+    fn raise_terms(
+        &self,
+        config: LogConfig,
+        env: Env,
+        me: Member,
+        least: Term,
+    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        let _ = (config, env, me, least);
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// Opens the file-based journal.
@@ -145,6 +158,16 @@ impl OpenGroups for FileJournalOpener {
         me: Member,
     ) -> BoxFuture<'static, Result<Vec<ShardId>, JournalError>> {
         Box::pin(LogJournal::left(config, env, me))
+    }
+
+    fn raise_terms(
+        &self,
+        config: LogConfig,
+        env: Env,
+        me: Member,
+        least: Term,
+    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        Box::pin(async move { LogJournal::raise_terms(config, env, me, least).await.map(drop) })
     }
 }
 

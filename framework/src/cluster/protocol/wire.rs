@@ -43,6 +43,9 @@ pub(crate) enum Message {
         /// The sender's timeouts. `None` from releases that do not send them.
         #[serde(default)]
         times: Option<Times>,
+        /// The term of the sender's shard 0, which orders lineages. `None` in the original one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lineage_term: Option<Term>,
     },
     /// The peer is not admitted. The cluster ids show which of the two nodes is in the wrong place.
     #[serde(rename = "refused")]
@@ -535,7 +538,13 @@ mod tests {
         let rejection =
             RejectReason::WouldBreakQuorum { node: NodeId(1), shards: vec![ShardId(0)] };
         for message in [
-            Message::Hello { cluster_id: u64::MAX, cluster: "c".into(), known: true, times },
+            Message::Hello {
+                cluster_id: u64::MAX,
+                cluster: "c".into(),
+                known: true,
+                times,
+                lineage_term: None,
+            },
             Message::Ask {
                 id: 1,
                 request: Request::Order {

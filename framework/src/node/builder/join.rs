@@ -1,13 +1,13 @@
 //! Starting a node together with its cluster, from one configuration.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use duractor_journal::{Env, ShardId};
 use futures_util::FutureExt;
 
 use super::NodeBuilder;
 use crate::{
-    cluster::{Cluster, ClusterError, Phase, RejectReason},
+    cluster::{Cluster, ClusterComponents, ClusterError, Phase, RejectReason, restoring::Restorer},
     config::Config,
     node::Node,
 };
@@ -155,11 +155,13 @@ impl NodeBuilder {
 
 impl ClusterSetup {
     /// Starts the node's cluster component.
-    pub(super) async fn join(self, env: Env) -> Result<Cluster, ClusterError> {
+    pub(super) async fn join(
+        self,
+        env: Env,
+        restorer: Option<Arc<dyn Restorer>>,
+    ) -> Result<Cluster, ClusterError> {
         let Self { config, bootstrap } = self;
-        match bootstrap {
-            true => Cluster::bootstrap(config, env).await,
-            false => Cluster::start(config, env).await,
-        }
+        let parts = ClusterComponents::configured(config, env)?;
+        Cluster::start_or_restore(parts, bootstrap, restorer).await
     }
 }

@@ -27,7 +27,7 @@ use crate::{
         erased_effect::{BoxEnvelope, Options},
         error::{AskError, is_unreadable},
         metadata::Metadata,
-        system_state::{Call, Origin, outbox::Pending},
+        system_state::{Call, Origin, is_reserved, outbox::Pending},
     },
     net::framing::short,
     runtime::{
@@ -112,6 +112,22 @@ impl DeliveryLimits {
     }
 }
 
+/// Waits while a restore has paused the work of application entities, which may be passivated
+/// meanwhile. Returns `false` if the node stops first.
+async fn may_begin(mailbox: &Mailbox) -> bool {
+    let shared = &mailbox.kind.shared;
+    let epoch = mailbox.hold().and_then(|hold| hold.epoch());
+    if !shared.lineage.holds_work(epoch) || is_reserved(mailbox.id.kind()) {
+        return true;
+    }
+    let _guard = BackoffGuard::begin(&mailbox.backing_off);
+    tokio::select! {
+        biased;
+        () = shared.closing() => false,
+        () = shared.lineage.settled() => true,
+    }
+}
+
 /// Sends a delivery to its receiver, and records its completion or outcome.
 pub(super) async fn deliver(
     mailbox: Arc<Mailbox>,
@@ -120,6 +136,9 @@ pub(super) async fn deliver(
     pending: Pending,
     metadata: Metadata,
 ) -> WorkOutcome {
+    if !may_begin(&mailbox).await {
+        return WorkOutcome::Ended;
+    }
     let settings = mailbox.kind.settings();
     let (mut rejected, mut backoff, mut is_first) = (0, Backoff(RETRY_MIN), true);
     let outcome = loop {
@@ -198,6 +217,9 @@ pub(super) async fn remind(
     name: String,
     call: Call,
 ) -> WorkOutcome {
+    if !may_begin(&mailbox).await {
+        return WorkOutcome::Ended;
+    }
     tracing::debug!(entity = %mailbox.id, name, "a reminder is due");
     handle(&mailbox, Origin::Reminder { id, given_up: None }, call, Metadata::new()).await
 }

@@ -6,11 +6,12 @@
 //! sweeps.
 //!
 //! A holder's fencing token is the sequence number of the event that granted its permits, so the
-//! journal itself guarantees that no later holder has a lower token.
+//! journal itself guarantees that no later holder has a lower token. A restore can
+//! reuse sequence numbers, so later lineages add a multiple of the shard's writer epoch.
 
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, Timestamp};
+use duractor_journal::{EntityId, Term, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -21,7 +22,7 @@ use super::{
 };
 use crate::{
     Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist,
-    entity::effect::EffectBuilder,
+    cluster::model::lineage::is_of_later_lineage, entity::effect::EffectBuilder,
 };
 
 /// The maximum number of waiters per lock or semaphore. Further ones are rejected.
@@ -261,7 +262,7 @@ fn free(lease_table: &mut LeaseTable, now: Instant, dead: &[&Holder]) -> Vec<Cha
 /// The decision on an acquisition.
 enum Decision {
     Reply(Acquired),
-    /// Grant the permits with these events. The number is the last event's sequence number.
+    /// Grant the permits with these events. The number is the fencing token.
     Grant(Vec<Changed>, u64),
     /// Queue the request. If a delay is given, schedule a sweep after it.
     Wait(Option<Duration>),
@@ -324,7 +325,7 @@ fn decide(
         if acquire.of != table.size() {
             events.push(Changed::Sized { permits: acquire.of });
         }
-        let token = cx.revision().0 + events.len() as u64 + 1;
+        let token = token_offset(lease_table.epoch) + cx.revision().0 + events.len() as u64 + 1;
         #[cfg(feature = "planted")]
         let token = planted_token(lease_table, token);
         events.push(granted(acquire, cx, token));
@@ -334,6 +335,12 @@ fn decide(
         return Decision::Reply(Acquired::Taken);
     }
     wait(lease_table, now, entity, acquire, !dead.is_empty())
+}
+
+/// Returns the number that is added to sequence numbers. The sum stays below 2^53, so JSON readers
+/// keep it exact.
+fn token_offset(epoch: Term) -> u64 {
+    if is_of_later_lineage(epoch) { epoch.0 << 22 } else { 0 }
 }
 
 /// Queues the request. If a holder has died, schedules an immediate sweep.
@@ -467,7 +474,7 @@ impl<F: Flavor> Handle<Blocked> for Permits<F> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use duractor_journal::{Seq, Term};
+    use duractor_journal::Seq;
 
     use super::*;
     use crate::services::coordination::{

@@ -104,6 +104,23 @@ pub trait Projection: Send + Sync + 'static {
         let _ = worker;
         ready(Ok(Resume::Recorded))
     }
+
+    /// Removes everything that the read model has from the [worker's shard](Singleton::shard),
+    /// including a position that it stores. Defaults to doing nothing.
+    ///
+    /// After a restore or `force_new_cluster`, the read model may reflect events that no longer
+    /// exist. This method is therefore called once for each shard in a new
+    /// [lineage](Singleton::lineage), and all of the shard's events are then delivered again. If
+    /// [`resume`](Self::resume) still returns a position afterwards, the worker fails.
+    ///
+    /// # Errors
+    ///
+    /// Errors are handled as for [`project`](Self::project). After an error or a crash, the method
+    /// may be called again before the first event is delivered.
+    fn reset(&self, worker: &Singleton) -> impl Future<Output = Result<(), BoxError>> + Send {
+        let _ = worker;
+        ready(Ok(()))
+    }
 }
 
 /// Where a projection resumes in a shard.

@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `api` | the [`Projection`] trait and its inputs |
 //! | `cursor` | the entity that stores a worker's position |
+//! | `lineage` | starting over after a restore |
 //! | `missed` | the warning about events that were deleted before they were projected |
 //! | `worker` | the task that feeds the shard's tail to the projection |
 
 mod api;
 mod cursor;
+mod lineage;
 mod missed;
 mod worker;
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     api::{Chunk, Committed, Projection, Resume},
     cursor::{Cursors, Reach, cursor_of},
+    lineage,
     missed::warn_if_missed,
 };
 use crate::{
@@ -46,7 +47,7 @@ pub(crate) fn plan<P: Projection>(projection: P) -> Result<SingletonSpec, NodeEr
 }
 
 async fn run<P: Projection>(projection: Arc<P>, worker: Singleton) -> Result<(), BoxError> {
-    let resume = projection.resume(&worker).await?;
+    let resume = lineage::resume(projection.as_ref(), &worker).await?;
     let mut progress = Progress::begin(P::NAME, &worker, resume).await?;
     let (journal, at) = (worker.journal()?, progress.at);
     // The check reads the index of the whole shard, so the events do not wait for it.
@@ -154,9 +155,8 @@ impl Progress {
                 store: PositionStore::ReadModel { ask_at: Instant::now() + RECHECK_INTERVAL },
             });
         }
-        let id = cursor_of(name, worker.shard(), worker.journal()?.shards())?;
-        let cursor = worker.entity::<Cursors>(id.key())?;
-        let at = cursor.ask(Reach { position: Position::ZERO }).await?;
+        let cursor = lineage::cursor(name, worker)?;
+        let at = lineage::position(cursor.ask(Reach { position: Position::ZERO }).await?);
         Ok(Self { at, store: PositionStore::Cursor { cursor, record_at: None } })
     }
 

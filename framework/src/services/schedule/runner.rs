@@ -110,6 +110,7 @@ impl ScheduleRunner {
     /// the run, and the singleton is restarted.
     async fn run_loop(mut self) -> Result<(), BoxError> {
         let mut record = self.set(self.singleton.now()?).await?;
+        self.singleton.work_resumed().await;
         while !self.singleton.is_ending() {
             let now = self.singleton.now()?;
             if self.is_blocked(&record, now) {

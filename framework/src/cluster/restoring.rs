@@ -1,0 +1,124 @@
+//! Starting from restored data, and restoring at startup.
+
+use std::path::{Path, PathBuf};
+
+use duractor_journal::{Env, NodeId};
+use futures_util::future::BoxFuture;
+
+use super::{
+    data_dir::{
+        identity::{Identity, Stage},
+        restored::Contents,
+        set_aside,
+    },
+    model::{error::ClusterError, restore_error::RestoreError},
+    start::ClusterComponents,
+};
+use crate::entity::erased_effect::BoxError;
+
+/// A source of data for an empty directory. See
+/// [`NodeBuilder::restore_if_empty`](crate::NodeBuilder::restore_if_empty).
+pub trait Restorer: Send + Sync + 'static {
+    /// Restores into `dir` through a [`RestoreTarget`](crate::restore::RestoreTarget), resuming an
+    /// unfinished restore if there is one. Returns `false`, without writing anything, if there is
+    /// no backup.
+    fn restore(&self, dir: PathBuf, env: Env) -> BoxFuture<'static, Result<bool, BoxError>>;
+}
+
+/// Runs the restorer if the directory has no complete data. Returns the number of shards if the
+/// directory then holds restored data.
+///
+/// # Errors
+///
+/// Fails if the restorer does, or if the directory is left with an unfinished restore.
+pub(crate) async fn restore_if_empty(
+    dir: &Path,
+    env: &Env,
+    restorer: Option<&dyn Restorer>,
+) -> Result<Option<u16>, RestoreError> {
+    let mut contents = Contents::of(dir, env).await?;
+    if let (Some(restorer), Contents::Nothing | Contents::Unfinished(_)) = (restorer, &contents) {
+        let restored = restorer.restore(dir.to_owned(), env.clone()).await;
+        let restored = restored.map_err(|it| RestoreError::Failed { reason: it.to_string() })?;
+        contents = Contents::of(dir, env).await?;
+        if let Contents::Nothing = contents {
+            if restored {
+                return Err(RestoreError::Failed { reason: "it wrote no data".into() });
+            }
+            tracing::info!("there is no backup to restore; starting without data");
+        }
+    }
+    match contents {
+        Contents::Nothing | Contents::Data => Ok(None),
+        Contents::Unfinished(from) => Err(RestoreError::Unfinished { dir: dir.to_owned(), from }),
+        Contents::Restored(shards) => Ok(Some(shards)),
+    }
+}
+
+impl ClusterComponents {
+    /// Returns this node's identity, after restoring, forming or joining as its directory requires.
+    pub(super) async fn establish(
+        &self,
+        bootstrap: bool,
+        restorer: Option<&dyn Restorer>,
+    ) -> Result<Identity, ClusterError> {
+        self.config.check()?;
+        self.blocking(set_aside::finish).await?;
+        let (dir, expect) = (&self.config.node.data_dir, self.config.bootstrap_expect);
+        let stored = self.read_identity().await?;
+        if stored.is_none() {
+            let may_restore = match Contents::of(dir, &self.env).await? {
+                Contents::Nothing => bootstrap && expect == 0,
+                Contents::Unfinished(_) => bootstrap || expect > 0,
+                Contents::Data | Contents::Restored(_) => false,
+            };
+            let restorer = restorer.filter(|_| may_restore);
+            if restorer.is_some() {
+                self.expect_first_node()?;
+                self.expect_no_cluster().await?;
+            }
+            if restore_if_empty(dir, &self.env, restorer).await?.is_some() {
+                return self.form_restored().await;
+            }
+        }
+        if bootstrap && (expect == 0 || self.is_standalone().await?) {
+            return self.form().await;
+        }
+        if let Some(identity) = stored {
+            identity.check(&self.config)?;
+            return Ok(identity);
+        }
+        let identity = self.join_or_found().await?;
+        // The census has shown that all founders are empty, and they wait for this node.
+        if identity.stage == Stage::Founding
+            && restorer.is_some()
+            && restore_if_empty(dir, &self.env, restorer).await?.is_some()
+        {
+            return self.form_restored().await;
+        }
+        self.write_identity(&identity).await?;
+        Ok(identity)
+    }
+
+    /// Starts forming a cluster with the restored data. The other nodes join it like any new node,
+    /// because founders would not receive the snapshots.
+    async fn form_restored(&self) -> Result<Identity, ClusterError> {
+        self.expect_first_node()?;
+        match self.form().await {
+            Err(ClusterError::ClusterExists { cluster, address: peer }) => {
+                let dir = self.config.node.data_dir.clone();
+                Err(RestoreError::ClusterIsRunning { dir, cluster, peer }.into())
+            }
+            formed => formed,
+        }
+    }
+
+    fn expect_first_node(&self) -> Result<(), RestoreError> {
+        match self.config.node_id() {
+            NodeId(1) => Ok(()),
+            node => {
+                Err(RestoreError::NotFirstNode { dir: self.config.node.data_dir.clone(), node })
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Raising the terms of a closed log above all those that an earlier history of its data has used.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft::EmptyNode;
+use tokio::sync::oneshot;
+
+use super::LogJournal;
+use crate::{
+    env::Env,
+    error::JournalError,
+    id::{Position, ShardId, Term},
+    log::{
+        LogConfig,
+        format::{
+            chunk::{ChunkBuilder, Cut, ImageCursor},
+            entry::LogId,
+        },
+        group_log::GroupLog,
+        node_log::NodeLog,
+    },
+    raft::types::{RaftMembership, RaftVote, decode_vote, encode_membership, encode_vote},
+    transport::Member,
+    wait::Boxed,
+};
+
+/// A new group's first log index is its term shifted by this many bits.
+const INDEX_BITS: u32 = 16;
+/// Each checkpoint ends a segment, so full-sized ones would be wasted.
+const SEGMENT_BYTES: u64 = 256 << 10;
+
+impl LogJournal {
+    /// Moves every group to one term, which is at least `least` and above every term and writer
+    /// epoch in the log, and returns that term. Later writer epochs are higher. The log is created
+    /// if necessary, and must not be open.
+    ///
+    /// A group without entries starts with `me` as its only voter, and at the log index 65,536
+    /// times the term. The other groups keep their entries and members.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`open`](Self::open), or if the term is too high to derive a position from. The
+    /// call can be repeated.
+    pub async fn raise_terms(
+        config: LogConfig,
+        env: Env,
+        me: Member,
+        least: Term,
+    ) -> Result<Term, JournalError> {
+        Self::raise_terms_boxed(config, env, me, least).await
+    }
+
+    #[inline(never)]
+    fn raise_terms_boxed(
+        mut config: LogConfig,
+        env: Env,
+        me: Member,
+        least: Term,
+    ) -> Boxed<'static, Result<Term, JournalError>> {
+        config.segment_bytes = config.segment_bytes.min(SEGMENT_BYTES);
+        Boxed::new(async move {
+            let (log, _) = NodeLog::open(config, env).await?;
+            let groups: Vec<_> = (0..log.shards()).map(|n| log.group(ShardId(n))).collect();
+            let term = groups.iter().map(|group| highest_term(group) + 1).fold(least.0, u64::max);
+            let raised = raise(&groups, me, term).await;
+            log.shutdown().await;
+            raised.map(|()| Term(term))
+        })
+    }
+}
+
+fn highest_term(group: &GroupLog) -> u64 {
+    let state = group.state();
+    let voted = state.vote.as_deref().and_then(decode_vote).map_or(0, |vote| vote.leader_id.term);
+    voted.max(state.epoch.0).max(state.last.map_or(0, |last| last.term))
+}
+
+async fn raise(groups: &[GroupLog], me: Member, term: u64) -> Result<(), JournalError> {
+    for group in groups {
+        if term > Position::MAX_INDEX >> (INDEX_BITS + 1) {
+            let reason = format!("term {term} is too high");
+            return Err(JournalError::Membership { shard: group.shard(), reason });
+        }
+        // The vote goes first, because the engine rejects a log that is ahead of its vote.
+        let (done, saved) = oneshot::channel();
+        let vote = encode_vote(&RaftVote::new(term, me.to_u64()));
+        group.save_vote(vote, Box::new(move |result| drop(done.send(result))));
+        saved.await.unwrap_or(Err(JournalError::Closed))?;
+        let state = group.state();
+        if state.last.or(state.purged).is_none() {
+            install_empty_checkpoint(group, me, LogId { term, index: term << INDEX_BITS }).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn install_empty_checkpoint(
+    group: &GroupLog,
+    me: Member,
+    at: LogId,
+) -> Result<(), JournalError> {
+    let (shard, epoch, me) = (group.shard(), Term(at.term), me.to_u64());
+    let members =
+        RaftMembership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, EmptyNode {})]))
+            .map_err(|error| JournalError::Membership { shard, reason: error.to_string() })?;
+    let log = group.clone();
+    let stage = move || {
+        let mut chunk = ChunkBuilder::new(&Cut { shard, at, epoch }, &ImageCursor::Start);
+        chunk.end();
+        let mut receiver = log.checkpoint_receiver(at, epoch)?;
+        receiver.take(&chunk.finish())?;
+        receiver.finish(Some((at, encode_membership(&members))))
+    };
+    let staged = group.env().offload(stage).await.unwrap_or(Err(JournalError::Closed))?;
+    group.install(staged).await
+}
