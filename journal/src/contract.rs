@@ -26,6 +26,7 @@
 //! | `kit` | none; helpers for the cases |
 //! | `append` | ordering, atomicity, expected sequence numbers, epochs |
 //! | `together` | atomic appends to several entities |
+//! | `import` | writing records with their own sequence numbers |
 //! | `limits` | batch limits |
 //! | `read` | replay, head, delete, and that records are read back as written |
 //! | `tail` | live, exactly-once delivery in commit order; shutdown |
@@ -39,6 +40,7 @@ use futures_util::future::BoxFuture;
 use crate::journal::Journal;
 
 mod append;
+mod import;
 mod kit;
 mod limits;
 mod model;
@@ -48,6 +50,7 @@ mod tail;
 mod together;
 
 pub use append::*;
+pub use import::*;
 pub use limits::*;
 pub use model::*;
 pub use read::*;
@@ -67,6 +70,9 @@ pub trait Provider: Send + Sync {
     /// Whether written data survives [`reopen`](Provider::reopen). If not, the restart cases are
     /// skipped with a message.
     const PERSISTS: bool = false;
+
+    /// Whether the journal implements [`Journal::skip_to`], which restores need.
+    const SKIPS: bool = false;
 
     /// Opens a new, empty journal.
     fn open(&self) -> impl Future<Output = Arc<dyn Journal>> + Send;
@@ -191,6 +197,8 @@ macro_rules! journal_contract_cases {
             an_empty_journal_reopens
             agrees_with_a_model
             agrees_with_a_model_under_maintenance
+            imports_keep_records_and_can_be_repeated
+            gaps_in_an_import_are_deleted_events
         }
     };
 }

@@ -4,6 +4,8 @@
 //! [`LogJournal`](crate::LogJournal) stores them in files. Both pass the suite in
 //! [`crate::contract`], as must any other implementation.
 
+mod import;
+
 use futures_util::{
     StreamExt,
     future::{self, BoxFuture},
@@ -11,7 +13,9 @@ use futures_util::{
 };
 use tokio::sync::oneshot;
 
+pub use self::import::Imported;
 use crate::{
+    changes::{Changes, Hold},
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     purger::Purger,
@@ -381,4 +385,81 @@ pub trait Journal: Send + Sync + 'static {
     fn stats(&self) -> Option<JournalStats> {
         None
     }
+
+    /// Like [`delete_to`](Journal::delete_to), but if `to` is after the entity's last event, the
+    /// entity continues from there as if it had had the events in between.
+    ///
+    /// In a cluster, every member must support level 4. The default returns
+    /// [`JournalError::Unavailable`].
+    fn skip_to(
+        &self,
+        entity: &EntityId,
+        to: Seq,
+        epoch: Term,
+    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        let _ = (to, epoch);
+        Box::pin(future::ready(Err(unsupported(entity.shard(self.shards()), "skip events"))))
+    }
+
+    /// Writes records of one shard in order, keeping their sequence numbers, timestamps and
+    /// requests. They get new positions.
+    ///
+    /// A record whose sequence number is already taken is skipped without comparing it, so a failed
+    /// import can be repeated. The events before a gap are [deleted](Journal::skip_to). Nothing
+    /// else may write to the same entities meanwhile.
+    fn import(
+        &self,
+        records: Vec<EventRecord>,
+        epoch: Term,
+    ) -> BoxFuture<'_, Result<Imported, JournalError>> {
+        Box::pin(import::import(self, records, epoch))
+    }
+
+    /// Queues the writes to a shard that this node owns, instead of proposing them, until the hold
+    /// ends. Writes that are already proposed continue.
+    ///
+    /// If all shards are held at one moment, their [positions](Hold::release) form a consistent
+    /// cut: a state that a crash of all nodes at that moment could have left.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node does not own the shard. The default returns
+    /// [`JournalError::Unavailable`].
+    fn hold(&self, shard: ShardId) -> Result<Hold, JournalError> {
+        Err(unsupported(shard, "hold writes"))
+    }
+
+    /// Reads a shard's changes after position `after`, up to `through` or about `max_bytes`.
+    ///
+    /// Unlike [`tail`](Journal::tail), this reports deletions, and does not filter out deleted
+    /// events. `through` must come from a [`barrier`](Journal::barrier) or a hold, and be applied
+    /// on this node. The default returns [`JournalError::Unavailable`].
+    fn changes(
+        &self,
+        shard: ShardId,
+        after: Position,
+        through: Position,
+        max_bytes: usize,
+    ) -> BoxFuture<'static, Result<Changes, JournalError>> {
+        let _ = (after, through, max_bytes);
+        Box::pin(future::ready(Err(unsupported(shard, "read changes"))))
+    }
+
+    /// Lists up to `max` entities that may have had events deleted after position `since`, with
+    /// their deletion points. The order and the meaning of `after` are those of
+    /// [`entities`](Journal::entities). The default returns [`JournalError::Unavailable`].
+    fn deleted_since(
+        &self,
+        shard: ShardId,
+        since: Position,
+        after: Option<&EntityId>,
+        max: usize,
+    ) -> BoxFuture<'static, Result<Vec<(EntityId, Seq)>, JournalError>> {
+        let _ = (since, after, max);
+        Box::pin(future::ready(Err(unsupported(shard, "read changes"))))
+    }
+}
+
+fn unsupported(shard: ShardId, what: &str) -> JournalError {
+    JournalError::Unavailable { shard, reason: format!("this journal cannot {what}") }
 }

@@ -12,7 +12,8 @@
 //! | [`error`] | errors, and whether a failed write may have taken effect |
 //! | `scrub` | the [status](ScrubStatus) of the background scrub |
 //! | `histogram`, `stats` | [statistics](JournalStats) for monitoring |
-//! | [`journal`] | the [`Journal`] trait: append, replay, head, delete, tail |
+//! | `changes` | [holding](Hold) writes and reading [changes](Changes), for backups |
+//! | [`journal`] | the [`Journal`] trait: append, replay, head, delete, tail, import |
 //! | `check` | batch validation |
 //! | [`memory`] | the in-memory journal |
 //! | [`log`] | the segmented log and its on-disk format |
@@ -25,6 +26,7 @@ compile_error!("Duractor does not support Windows. Build and run it under WSL 2 
 
 #[doc(hidden)]
 pub mod buggify;
+mod changes;
 #[doc(hidden)]
 pub mod check;
 #[cfg(feature = "contract")]
@@ -58,6 +60,7 @@ pub mod wait;
 #[doc(hidden)]
 pub use self::{journal as port, raft as group};
 
+pub use changes::{Changes, Hold};
 pub use env::Env;
 pub use error::{CommitStatus, Corruption, JournalError};
 #[doc(hidden)]
@@ -65,8 +68,8 @@ pub use histogram::AtomicHistogram;
 pub use histogram::Histogram;
 pub use id::{EntityId, InvalidId, Position, Seq, ShardId, Term, Timestamp};
 pub use journal::{
-    Ack, AppendDone, Appended, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
-    Ownership, Ownerships, RecordChunks, ReplayRange,
+    Ack, AppendDone, Appended, AtomicAppendCallback, Backpressure, Deletions, Head, Imported,
+    Journal, Ownership, Ownerships, RecordChunks, ReplayRange,
 };
 #[cfg(feature = "contract")]
 #[doc(hidden)]

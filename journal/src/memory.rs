@@ -200,7 +200,18 @@ impl Journal for MemoryJournal {
         to: Seq,
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
-        let accepted = self.inner.accept_delete(entity, to, epoch);
+        let accepted = self.inner.accept_delete(entity, (to, false), epoch);
+        self.inner.commit_queue();
+        Box::pin(async move { accepted?.await.map_err(|_| JournalError::Closed) })
+    }
+
+    fn skip_to(
+        &self,
+        entity: &EntityId,
+        to: Seq,
+        epoch: Term,
+    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        let accepted = self.inner.accept_delete(entity, (to, true), epoch);
         self.inner.commit_queue();
         Box::pin(async move { accepted?.await.map_err(|_| JournalError::Closed) })
     }
@@ -283,14 +294,17 @@ impl Inner {
     fn accept_delete(
         &self,
         entity: &EntityId,
-        to: Seq,
+        (to, skips): (Seq, bool),
         epoch: Term,
     ) -> Result<oneshot::Receiver<()>, JournalError> {
         let mut state = self.lock();
         state.check_open()?;
         state.check_epoch(entity, epoch)?;
         let (done, committed) = oneshot::channel();
-        state.queue.push_back(Op::Delete { entity: entity.clone(), to, done });
+        if skips {
+            state.accept_skip(entity, to);
+        }
+        state.queue.push_back(Op::Delete { entity: entity.clone(), to, skips, done });
         Ok(committed)
     }
 

@@ -16,6 +16,8 @@ pub(super) enum Kind {
     Token,
     /// A secret HTTP or HTTPS URL.
     Url,
+    /// The URL of a backup location.
+    Location,
 }
 
 impl Kind {
@@ -33,6 +35,7 @@ impl Kind {
             "deny.certificates" => Self::Fingerprints,
             "admin.token" | "admin.webhook_token" => Self::Token,
             "admin.webhook_url" => Self::Url,
+            "backup.url" => Self::Location,
             _ if is_number => {
                 let unit = UNITS.iter().find(|(suffix, _)| name.ends_with(suffix));
                 Self::Quantity(unit.map_or(Unit::Count, |(_, unit)| *unit))

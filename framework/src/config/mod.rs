@@ -26,6 +26,7 @@
 //! ```
 
 mod admin;
+mod backup;
 mod check;
 mod error;
 mod file;
@@ -48,6 +49,7 @@ mod version;
 mod watcher;
 
 pub use admin::{AdminSection, Secret};
+pub use backup::BackupSection;
 pub use error::{ConfigError, Problem};
 #[cfg(feature = "cli")]
 pub use flags::Flags;

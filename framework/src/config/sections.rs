@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{
     admin::AdminSection,
+    backup::BackupSection,
     error::{ConfigError, Problem, redact},
     keys::{KEYS, Key},
     sources::{PROGRAM, Provenance},
@@ -50,6 +51,9 @@ pub struct Config {
     /// Settings of the admin API.
     #[serde(default)]
     pub admin: AdminSection,
+    /// Settings of continuous backup.
+    #[serde(default)]
+    pub backup: BackupSection,
     /// `None` if the configuration was deserialized.
     #[serde(skip)]
     pub(super) provenance: Option<Arc<Provenance>>,

@@ -5,7 +5,7 @@ use std::{
     any::TypeId,
     collections::HashMap,
     path::Path,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -197,6 +197,7 @@ pub(super) async fn assemble(
 /// Registers the hooks through which the cluster consults this node's entities before it changes a
 /// group that this node leads.
 fn occupy(cluster: &Cluster, shared: &Arc<NodeContext>, kinds: &AllKinds) {
+    shared.level.store(cluster.state().common_level(), Relaxed);
     cluster.measure(Arc::downgrade(&shared.load));
     let hooks: Arc<dyn HandoffHooks> = Arc::new(Entities::new(shared, kinds));
     cluster.install_hooks(Arc::downgrade(&hooks));

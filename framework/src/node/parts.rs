@@ -2,13 +2,15 @@
 
 use std::sync::{Arc, OnceLock};
 
-use duractor_journal::{Env, Journal};
+use duractor_journal::{EntityId, Env, Journal, Seq};
+use duractor_snapshot::{Criteria, Snapshot, SnapshotStore};
 use tokio::sync::Notify;
 
 use super::Node;
 use crate::{
     cluster::{Cluster, model::readiness::NotReady},
     entity::error::AskError,
+    sharding::snapshot_replication::Fetched,
     support::task::until,
 };
 
@@ -45,6 +47,51 @@ impl Node {
     #[must_use]
     pub fn journal(&self) -> Arc<dyn Journal> {
         self.shared.journal.clone()
+    }
+
+    /// Returns the node's snapshot store.
+    #[must_use]
+    pub fn snapshots(&self) -> Arc<dyn SnapshotStore> {
+        self.shared.snapshots.clone()
+    }
+
+    /// Returns an entity's newest snapshot at `least` or later, from this node or else from another
+    /// voter of its shard. Returns `None` if no voter has one.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::Unavailable`] if none was found, but a store could not be read.
+    pub async fn covering_snapshot(
+        &self,
+        entity: &EntityId,
+        least: Seq,
+    ) -> Result<Option<Snapshot>, AskError> {
+        let shard = entity.shard(self.shared.journal.shards());
+        let unavailable = |reason| AskError::Unavailable { shard, reason };
+        let newest = Criteria { min_seq: least, ..Criteria::ALL };
+        let local = self.shared.snapshots.load(entity, newest).await;
+        let local = local.map_err(|error| unavailable(format!("cannot read a snapshot: {error}")));
+        let Some(replicator) = &self.shared.replicator else { return local };
+        if let Ok(Some(_)) = local {
+            return local;
+        }
+        match replicator.fetch(shard, entity, least, 0).await {
+            Fetched::Found(snapshot) => Ok(Some(snapshot)),
+            Fetched::Nothing => local,
+            Fetched::Unknown => {
+                Err(unavailable("a voter that may have a snapshot did not respond".into()))
+            }
+        }
+    }
+
+    /// Checks that every member supports a [cluster level](crate::cluster::event::LEVEL). A
+    /// standalone node supports all levels of its release.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::Unavailable`] if a member runs an older release.
+    pub fn check_level(&self, level: u16) -> Result<(), AskError> {
+        self.shared.check_level(level)
     }
 
     /// Returns the node's injected dependencies.

@@ -124,6 +124,12 @@ impl HandoffHooks for Entities {
             shared.mixed_versions.store(mixed, Relaxed);
         }
     }
+
+    fn set_level(&self, level: u16) {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.level.store(level, Relaxed);
+        }
+    }
 }
 
 /// A guard that ends the handoff when dropped.

@@ -4,7 +4,7 @@ use std::{
     future::poll_fn,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
     task::Poll,
     time::Duration,
@@ -23,7 +23,10 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{HandoffHooks, model::load::Load},
+    cluster::{
+        HandoffHooks,
+        model::{event::LEVEL, load::Load},
+    },
     codec::catalog::Catalog,
     entity::{
         backlog::Backlogs,
@@ -276,6 +279,8 @@ pub(crate) struct NodeContext {
     pub(crate) handoff_hooks: OnceLock<Arc<dyn HandoffHooks>>,
     /// Whether members run different releases, so that one may decode what another cannot.
     pub(crate) mixed_versions: AtomicBool,
+    /// The highest level that every member supports.
+    pub(crate) level: AtomicU16,
     pub(crate) tracer: OnceLock<Arc<dyn Tracer>>,
     pub(crate) quarantine_log: QuarantineLog,
     status: Status,
@@ -329,6 +334,7 @@ impl NodeContext {
             wakeups: OnceLock::new(),
             handoff_hooks: OnceLock::new(),
             mixed_versions: AtomicBool::new(false),
+            level: AtomicU16::new(LEVEL),
             tracer: OnceLock::new(),
             quarantine_log: QuarantineLog::default(),
             status: Status::default(),
@@ -355,6 +361,19 @@ impl NodeContext {
             None => Ok(()),
             Some(error) => Err(error),
         }
+    }
+
+    /// Checks that every member supports a cluster level.
+    pub(crate) fn check_level(&self, level: u16) -> Result<(), AskError> {
+        let supported = self.level.load(SeqCst);
+        if supported >= level {
+            return Ok(());
+        }
+        let reason = format!(
+            "this operation needs cluster level {level}, but a member's release supports only \
+             level {supported}; upgrade or remove that member"
+        );
+        Err(AskError::Unavailable { shard: ShardId(0), reason })
     }
 
     /// Checks that the node accepts commands for the shard's entities.

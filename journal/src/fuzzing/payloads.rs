@@ -48,7 +48,7 @@ pub fn log_payload(data: &[u8]) {
 pub(super) fn read(kind: Kind, payload: &[u8]) {
     match kind {
         Kind::Batch => batch(payload),
-        Kind::Delete => {
+        Kind::Delete | Kind::Skip => {
             let decode = |payload: &[u8]| {
                 let (name, to) = decode_delete(payload)?;
                 Some((name.to_id()?, to))

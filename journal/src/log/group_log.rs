@@ -16,6 +16,7 @@ use super::{
         entry::{Body, Entry, LogId},
     },
     read::{
+        changes::changes,
         checkpoint_source::Image,
         digest::{Digest, digest},
     },
@@ -36,9 +37,10 @@ use super::{
     },
 };
 use crate::{
+    changes::Changes,
     env::Env,
     error::JournalError,
-    id::{EntityId, Seq, ShardId, Term},
+    id::{EntityId, Position, Seq, ShardId, Term},
     journal::Deletions,
     wait::until,
 };
@@ -451,6 +453,22 @@ impl GroupLog {
         let read = self.shared.env.offload(move || digest(&files, shard, index, &from)).await;
         let (digest, bytes) = read.unwrap_or(Err(JournalError::Closed))?;
         Ok((digest, self.shared.scrubbing.turn(bytes)))
+    }
+
+    /// Returns the [`changes`] in a range that is applied locally.
+    pub(crate) async fn changes(
+        &self,
+        (after, through): (Position, Position),
+        max_bytes: usize,
+    ) -> Result<Changes, JournalError> {
+        let shard = self.group.shard;
+        if self.state().applied.is_none_or(|applied| applied.index < through.index()) {
+            let reason = format!("entry {} is not applied on this node", through.index());
+            return Err(JournalError::Unavailable { shard, reason });
+        }
+        let files = self.shared.files.now();
+        let job = move || changes(&files, shard, (after, through), max_bytes);
+        self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
     /// Returns the entities that have deleted events, as of the last applied entry.

@@ -73,6 +73,8 @@ pub(super) enum Op {
     Delete {
         entity: EntityId,
         to: Seq,
+        /// Whether `to` may be after the last event.
+        skips: bool,
         done: oneshot::Sender<()>,
     },
 }
@@ -133,6 +135,12 @@ impl State {
         stream.failures
     }
 
+    /// Reserves an entity's sequence numbers up to `to`.
+    pub(super) fn accept_skip(&mut self, entity: &EntityId, to: Seq) {
+        let stream = self.shard_mut(entity).streams.entry(entity.clone()).or_default();
+        stream.accepted = stream.accepted.max(to);
+    }
+
     /// Applies a function to an entity's stream. Returns `None` if the entity never had events.
     pub(super) fn read<T>(
         &mut self,
@@ -159,8 +167,8 @@ impl State {
                     let _ = done.send(term);
                 })
             }
-            Op::Delete { entity, to, done } => {
-                self.shard_mut(&entity).delete(&entity, to);
+            Op::Delete { entity, to, skips, done } => {
+                self.shard_mut(&entity).delete(&entity, to, skips);
                 Box::new(move || {
                     let _ = done.send(());
                 })
@@ -317,12 +325,16 @@ impl Shard {
         }
     }
 
-    fn delete(&mut self, entity: &EntityId, to: Seq) {
+    fn delete(&mut self, entity: &EntityId, to: Seq, skips: bool) {
         self.index += 1;
         let Some(stream) = self.streams.get_mut(entity) else { return };
         while let Some(record) = stream.records.pop_front_if(|record| record.seq <= to) {
             stream.head.deleted_to = record.seq;
             self.log.remove(&record.position);
+        }
+        if skips && stream.head.last_seq < to {
+            stream.head = Head { last_seq: to, deleted_to: to };
+            stream.accepted = stream.accepted.max(to);
         }
     }
 }

@@ -11,7 +11,10 @@ use std::{
 use openraft::{
     Raft, errors::ClientWriteError, raft::ClientWriteResult, storage::RaftStateMachine,
 };
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::Instant,
+};
 
 use super::types::{Group, Reply, from_log_id};
 use crate::{
@@ -50,7 +53,7 @@ pub(crate) struct Write {
     pub ack: Ack,
     /// For a batch, its entity and expected sequence number.
     pub batch: Option<(EntityId, Seq)>,
-    /// For an atomic append, its batches. They follow this write in the same entry.
+    /// The batches of an atomic append, or the placeholder of a skip. They follow this write in the same entry.
     pub linked: Vec<LinkedBatch>,
     pub done: WriteCallback,
 }
@@ -131,6 +134,20 @@ struct State {
     /// The sequence numbers that entities will have once all pending writes commit. Tracked only
     /// after the first write that requests leader-only acknowledgement.
     predicted: Option<Predicted>,
+    /// The number of holds, during which nothing is proposed.
+    holds: usize,
+    /// Holds that wait for the index of the in-flight entry with this tag.
+    awaiting_index: Vec<(u64, oneshot::Sender<u64>)>,
+}
+
+/// A hold on a group's proposals, which ends when this is dropped.
+pub(crate) struct HoldGuard(Arc<Proposals>);
+
+impl Drop for HoldGuard {
+    fn drop(&mut self) {
+        self.0.lock().holds -= 1;
+        self.0.work.notify_one();
+    }
 }
 
 /// See [`State::predicted`].
@@ -167,6 +184,8 @@ impl Proposals {
             next_tag: 1,
             awaiting_all_voters: Vec::new(),
             predicted: None,
+            holds: 0,
+            awaiting_index: Vec::new(),
         };
         Arc::new(Self {
             shard,
@@ -198,6 +217,22 @@ impl Proposals {
         if first {
             self.work.notify_one();
         }
+    }
+
+    /// Stops proposing. Also returns the leader's term and, if entries are in flight, a receiver
+    /// for the index of the last one once it is applied.
+    pub(crate) fn hold(
+        self: &Arc<Self>,
+    ) -> Result<(HoldGuard, Term, Option<oneshot::Receiver<u64>>), JournalError> {
+        let mut state = self.lock();
+        self.check(&state, Kind::Batch)?;
+        state.holds += 1;
+        let in_flight = state.proposed.keys().next_back().copied().map(|tag| {
+            let (sender, index) = oneshot::channel();
+            state.awaiting_index.push((tag, sender));
+            index
+        });
+        Ok((HoldGuard(self.clone()), state.led, in_flight))
     }
 
     /// Returns the number of bytes waiting to be proposed.
@@ -255,6 +290,7 @@ impl Proposals {
         let proposed = std::mem::take(&mut state.proposed);
         let awaiting_all_voters = std::mem::take(&mut state.awaiting_all_voters);
         state.predicted = None;
+        state.awaiting_index.clear();
         let rejected = self.check(&state, Kind::Batch).err().unwrap_or(JournalError::Closed);
         let unknown = match &state.failed {
             Some(JournalError::Failed { cause }) => {
@@ -332,7 +368,7 @@ impl Proposals {
         builder: &mut OpsBuilder,
     ) -> Option<(u64, crate::log::format::entry::Ops)> {
         let mut state = self.lock();
-        if state.proposed.len() >= MAX_IN_FLIGHT || state.waiting.is_empty() {
+        if state.proposed.len() >= MAX_IN_FLIGHT || state.waiting.is_empty() || state.holds > 0 {
             return None;
         }
         let tag = state.next_tag;
@@ -390,6 +426,12 @@ impl Proposals {
         let mut state = self.lock();
         let Some(proposed) = state.proposed.remove(&tag) else { return };
         state.settle(&proposed);
+        for (_, hold) in state.awaiting_index.extract_if(.., |(awaited, _)| *awaited == tag) {
+            if let Ok(response) = &result {
+                // The hold may have been dropped.
+                let _ = hold.send(from_log_id(&response.log_id).index);
+            }
+        }
         let mut results = Vec::with_capacity(proposed.len());
         match result {
             Ok(response) => {
@@ -474,6 +516,10 @@ impl State {
             self.predicted = Some(Predicted { uncounted, heads: HashMap::new() });
         }
         let Some(predicted) = &mut self.predicted else { return Prediction::default() };
+        if let (Kind::Skip, [placeholder]) = (write.kind, &write.linked[..]) {
+            predicted.add(&placeholder.entity, Seq::MAX);
+            return Prediction { counted: true, early: None };
+        }
         if !write.linked.is_empty() {
             predicted.together(&write.linked, log);
             return Prediction { counted: true, early: None };

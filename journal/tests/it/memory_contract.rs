@@ -7,6 +7,8 @@ use duractor_journal::{Journal, Limits, MemoryJournal, contract::Provider};
 struct Memory;
 
 impl Provider for Memory {
+    const SKIPS: bool = true;
+
     async fn open(&self) -> Arc<dyn Journal> {
         MemoryJournal::new(4, Limits::default())
     }

@@ -49,6 +49,9 @@ pub(crate) trait HandoffHooks: Send + Sync {
     /// Sets whether the members run different releases, as during a rolling upgrade. Called
     /// periodically.
     fn set_mixed(&self, mixed: bool);
+
+    /// Sets the highest level that every member supports. Called periodically.
+    fn set_level(&self, _level: u16) {}
 }
 
 /// Registration of the hooks of the layer above the journal.

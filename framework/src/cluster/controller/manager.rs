@@ -194,6 +194,7 @@ impl ManagerState {
         shared.set_state(state);
         if let HookLookup::HandoffHooks(hooks) = shared.hook_registry.present() {
             hooks.set_mixed(state.is_mixed());
+            hooks.set_level(state.common_level());
         }
         let present = state.present();
         let others = present.iter().filter(|(member, _)| **member != shared.me);

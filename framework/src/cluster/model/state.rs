@@ -219,6 +219,12 @@ impl ClusterState {
         }
     }
 
+    /// Returns the highest level that every member is recorded to support.
+    pub(crate) fn common_level(&self) -> u16 {
+        let present = self.members.values().filter(|member| member.phase != Phase::Removed);
+        present.map(|member| member.level).min().unwrap_or(1)
+    }
+
     /// Applies the next event like [`apply`](Self::apply), if it is of level 3 or higher.
     pub(crate) fn apply_later(&mut self, event: &LaterEvent, seq: Seq) {
         self.revision = seq.0;

@@ -5,6 +5,7 @@
 //! batch   = entity first_seq count timestamp has_request [request_id reply] event*
 //! event   = name schema_version extras [tag_count tag* entry_count (key value)*] payload
 //! delete  = entity to
+//! skip    = entity to
 //! together = batch_count
 //! entity  = kind key
 //! ```
@@ -21,6 +22,9 @@ use crate::{
     id::{EntityId, Position, Seq, Timestamp, hash_of},
     record::{AppendBatch, EventRecord, NewEvent, Request, RequestId},
 };
+
+/// The name of the placeholder event that follows a skip.
+pub(crate) const SKIPPED: &str = "duractor.skipped";
 
 /// Appends an unsigned LEB128 number.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {

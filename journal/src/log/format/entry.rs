@@ -103,7 +103,7 @@ impl Ops {
         while at < bytes.len() {
             let header = Header::parse_unstamped(&bytes[at..])?;
             let fits = header.shard == shard
-                && matches!(header.kind, Kind::Batch | Kind::Delete | Kind::Claim | Kind::Together)
+                && header.kind.is_write()
                 && (linked == 0 || header.kind == Kind::Batch)
                 && header.position.index() == 0
                 && u32::from(header.position.offset()) == records
@@ -114,6 +114,7 @@ impl Ops {
             let payload = &bytes[at + HEADER_BYTES..at + header.frame_bytes()];
             linked = match header.kind {
                 Kind::Together => super::codec::decode_together(payload)?,
+                Kind::Skip => 1,
                 _ => linked.saturating_sub(1),
             };
             records += match header.kind {

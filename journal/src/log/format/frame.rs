@@ -56,16 +56,24 @@ pub(crate) enum Kind {
     Group = 15,
     /// The start of an atomic append: the batches that follow take effect together or not at all.
     Together = 16,
+    /// A deletion that may extend beyond the entity's last event. It is followed by a batch with a
+    /// placeholder for the last deleted event, so that indexes need no special case.
+    Skip = 17,
 }
 
 impl Kind {
     pub(crate) fn from_u8(kind: u8) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 16] = [
+        const ALL: [Kind; 17] = [
             Batch, Delete, Claim, Mark, End, Entity, Order, OrderTop, Directory, Shards, Trailer,
-            Entry, Vote, Applied, Group, Together,
+            Entry, Vote, Applied, Group, Together, Skip,
         ];
         ALL.get(usize::from(kind).wrapping_sub(1)).copied()
+    }
+
+    /// Returns whether frames of this kind are part of an entry.
+    pub(crate) fn is_write(self) -> bool {
+        matches!(self, Kind::Batch | Kind::Delete | Kind::Claim | Kind::Together | Kind::Skip)
     }
 }
 

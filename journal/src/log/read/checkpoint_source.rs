@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::replay::{Extent, read_frames, take_chunk};
 use crate::{
     error::JournalError,
-    id::{EntityId, Seq, ShardId, Term},
+    id::{EntityId, Position, Seq, ShardId, Term},
     log::{
         format::{
             chunk::{ChunkBuilder, Cut, ImageCursor},
@@ -142,6 +142,27 @@ impl Image {
             return Err(self.rewritten());
         }
         Ok(Image { exact: true, ..self })
+    }
+
+    /// Restricts a newly opened image to the files that have entries after `since`, and to the
+    /// entities after `after`. It is then good only for [`next_deleted`](Self::next_deleted).
+    pub(crate) fn narrow(
+        &mut self,
+        since: Position,
+        after: Option<EntityId>,
+    ) -> Result<(), JournalError> {
+        let shard = self.cut.shard;
+        self.parts.retain(|part| match part {
+            Part::Sealed { cursor, .. } => {
+                let sealed = cursor.sealed();
+                sealed.trailer.deletions > 0 && sealed.shard(shard).is_some_and(|r| r.last > since)
+            }
+            Part::Live { live, .. } => live.with(|index| {
+                let last = index.shards.get(&shard).and_then(|known| known.deletions.last());
+                last.is_some_and(|(position, ..)| *position > since)
+            }),
+        });
+        after.map_or(Ok(()), |after| self.seek(&ImageCursor::Entity(after).encode()))
     }
 
     /// Returns the position after the data emitted so far.

@@ -1,5 +1,6 @@
 //! Reading the log: replay, tailing, listing, verification, digests and checkpoint images.
 
+pub(crate) mod changes;
 pub(crate) mod checkpoint_source;
 pub(crate) mod condemned;
 pub(crate) mod damage;

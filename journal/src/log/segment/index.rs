@@ -73,6 +73,8 @@ pub(crate) struct ShardIndex {
     pub entities: Vec<u32>,
     /// The batches, in commit order.
     pub places: Vec<BatchLocation>,
+    /// The deletions in commit order: their position, entity index and upper sequence number.
+    pub deletions: Vec<(Position, u32, Seq)>,
     /// The last position used by any kind of frame.
     pub last: Position,
     /// The newest epoch.
@@ -129,7 +131,8 @@ impl SegmentIndex {
         let known = self.entity(entity, shard);
         known.deleted_to = known.deleted_to.max(Some(to));
         self.deletions.entry(entity.clone()).or_default().push((position, to));
-        self.shard(shard, epoch, position);
+        let at = self.entities.get_index_of(entity).unwrap_or_default() as u32;
+        self.shard(shard, epoch, position).deletions.push((position, at, to));
     }
 
     /// Returns an entity's index entry, creating it if necessary.

@@ -212,7 +212,7 @@ fn record_frame(
 ) -> Option<()> {
     let (shard, offset) = (header.shard, scanned.end);
     let item = match (header.kind, &mut *open) {
-        (Kind::Batch | Kind::Delete | Kind::Claim | Kind::Together, Some(_)) => {
+        (kind, Some(_)) if kind.is_write() => {
             return record_write(scanned, open, header).then_some(());
         }
         (_, Some(_)) => return None,

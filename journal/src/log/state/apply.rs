@@ -215,6 +215,13 @@ impl Machine {
                 outcomes.extend(decided);
                 continue;
             }
+            if op.header.kind == Kind::Skip {
+                let (_, placeholder, at) =
+                    writes.next().ok_or_else(|| Pause::Failed(malformed_write(placed.entry.id)))?;
+                let outcome = self.skip(placed, (&op, &placeholder, at), files, updates)?;
+                outcomes.extend([outcome.clone(), outcome]);
+                continue;
+            }
             let decided = match self.decide(placed.entry.id, &op, at, updates) {
                 Err(Pause::Needs(Need::Head { entity, deletions })) => {
                     self.read_head(placed, (entity, deletions), files, updates)?;
@@ -323,6 +330,38 @@ impl Machine {
         }
         let each: Vec<_> = appended.iter().map(|appended| Outcome::Appended(*appended)).collect();
         Ok(std::iter::once(Outcome::Together(appended)).chain(each).collect())
+    }
+
+    /// Decides a skip: indexes its placeholder as the entity's last event, and deletes all events.
+    fn skip(
+        &mut self,
+        placed: &Placed<'_>,
+        (op, placeholder, at): (&Op, &Op, u64),
+        files: &Files,
+        updates: &mut Vec<IndexUpdate>,
+    ) -> Result<Outcome, Pause> {
+        let id = placed.entry.id;
+        let (batch, to) = fits(id, placeholder)?;
+        let entity = batch.name.to_id().ok_or_else(|| Pause::Failed(malformed_write(id)))?;
+        // A suspension between the two updates would show readers a gap.
+        let head = loop {
+            match self.heads.get(batch.name) {
+                Some((_, head)) if head.deleted_to.is_some() => break *head,
+                _ => self.read_head(placed, (entity.clone(), true), files, updates)?,
+            }
+        };
+        let position = Position::new(id.index, placeholder.header.position.offset());
+        let advances = head.last_seq < to && self.check_epoch(op.header.term).is_ok();
+        if advances {
+            updates.push(batch_update(entity.clone(), &batch, to, placeholder, (position, at)));
+            self.heads.put(entity, CachedHead { last_seq: to, ..head });
+        }
+        let outcome =
+            self.delete(op, Position::new(id.index, op.header.position.offset()), updates);
+        if !advances {
+            self.amended.push(Amended { position, deleted_to: None });
+        }
+        outcome
     }
 
     /// Validates a batch and returns its entity's head before it.
@@ -545,7 +584,9 @@ pub(crate) fn reindex(
                     let place = BatchLocation { position, records, offset, len: len as u32 };
                     index.batch(&head.entity, (head.first_seq, last), shard, epoch, place);
                 }
-                (Kind::Delete, amended) if amended.is_none_or(|a| a.deleted_to.is_some()) => {
+                (Kind::Delete | Kind::Skip, amended)
+                    if amended.is_none_or(|a| a.deleted_to.is_some()) =>
+                {
                     let (name, to) = decode_delete(&op.payload)?;
                     let entity = name.to_id()?;
                     let to = amended.and_then(|a| a.deleted_to).unwrap_or(to);

@@ -6,6 +6,7 @@ use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 
 use super::LogJournal;
 use crate::{
+    changes::{Changes, Hold},
     check::{check_batch, check_together},
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
@@ -234,6 +235,39 @@ impl Journal for LogJournal {
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
         self.with_repair(self.log.tail(shard, after), shard)
+    }
+
+    fn skip_to(
+        &self,
+        entity: &EntityId,
+        to: Seq,
+        epoch: Term,
+    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        self.skip(entity, to, epoch)
+    }
+
+    fn hold(&self, shard: ShardId) -> Result<Hold, JournalError> {
+        self.hold_writes(shard)
+    }
+
+    fn changes(
+        &self,
+        shard: ShardId,
+        after: Position,
+        through: Position,
+        max_bytes: usize,
+    ) -> BoxFuture<'static, Result<Changes, JournalError>> {
+        self.read_changes(shard, (after, through), max_bytes)
+    }
+
+    fn deleted_since(
+        &self,
+        shard: ShardId,
+        since: Position,
+        after: Option<&EntityId>,
+        max: usize,
+    ) -> BoxFuture<'static, Result<Vec<(EntityId, Seq)>, JournalError>> {
+        self.list_deleted(shard, (since, after.cloned()), max)
     }
 
     fn stats(&self) -> Option<JournalStats> {

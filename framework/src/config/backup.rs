@@ -1,0 +1,55 @@
+//! Settings of continuous backup, which the `duractor-backup` crate runs.
+
+use serde::{Deserialize, Serialize};
+
+/// Settings of continuous backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BackupSection {
+    /// The backup location, such as `s3://bucket/prefix`. Backup is off if this is empty.
+    pub url: String,
+    /// The time between two restore points.
+    pub interval_ms: u64,
+    /// The time between two full backups. With 0, only the first one is automatic.
+    pub full_interval_ms: u64,
+    /// How far back restore points are kept.
+    pub keep_ms: u64,
+    /// How many of the newest full backups are kept regardless of their age.
+    pub keep_count: usize,
+    /// The rate limit for reading data to back up, across the cluster. 0 means unlimited.
+    pub bytes_per_s: u64,
+    /// Whether a cluster that is about to form with no data restores the newest point first.
+    pub restore_if_empty: bool,
+    /// Whether that restore leaves deliveries and reminders paused.
+    pub restore_paused: bool,
+}
+
+impl Default for BackupSection {
+    fn default() -> Self {
+        Self {
+            url: String::new(),
+            interval_ms: 1000,
+            full_interval_ms: 86_400_000,
+            keep_ms: 7 * 86_400_000,
+            keep_count: 2,
+            bytes_per_s: 128 << 20,
+            restore_if_empty: false,
+            restore_paused: false,
+        }
+    }
+}
+
+/// Checks the form of a backup location.
+pub(super) fn location(text: &str) -> Result<(), String> {
+    let (scheme, rest) = text.split_once("://").ok_or("it has no scheme")?;
+    match scheme {
+        "file" if rest.starts_with('/') => Ok(()),
+        "file" => Err("the path must be absolute, as in file:///var/backups/orders".into()),
+        "s3" | "gs" | "az" if rest.is_empty() || rest.starts_with('/') => {
+            Err("it has no bucket".into())
+        }
+        "s3" | "gs" | "az" => Ok(()),
+        _ => Err("its scheme is not supported".into()),
+    }
+}
