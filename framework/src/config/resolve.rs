@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::{
     error::{Problem, redact},
     keys::{Allowed, KEYS, Key},
+    kind::Kind,
     node_number,
     paths::{Candidates, Found, absolute, holds_data, is_in_home},
     sources::{DEFAULT, Given, Sources},
@@ -62,7 +63,7 @@ impl Resolved {
         if key.is_secret() {
             return convert(key, &given.raw.map_text(&|it| expander.expand_secret(it.trim()))?);
         }
-        if key.allowed == Allowed::Path {
+        if key.allowed == Allowed::Path && key.kind() != Kind::Location {
             let path = self.path(key, given, expander)?.into_os_string().into_string();
             return convert(key, &Raw::Text(path.map_err(|_| "the full path is not UTF-8")?));
         }

@@ -32,7 +32,9 @@ impl RpcClient {
     /// Sends a response that may be large, without delaying heartbeats.
     pub(crate) fn respond_in_bulk(&self, to: Member, id: u64, reply: Reply) {
         let frame = encode(&Message::Response { id, reply });
-        if let Err(error) = self.transport.send(to, Channel::Cluster, Priority::Bulk, frame) {
+        // A small one must not wait behind a shard's copy.
+        let lane = if frame.len() <= 4096 { Priority::Control } else { Priority::Bulk };
+        if let Err(error) = self.transport.send(to, Channel::Cluster, lane, frame) {
             let rejection = RejectReason::Unfinished { reason: error.to_string() };
             self.tell(to, &Message::Response { id, reply: Reply::Rejected { rejection } });
         }
