@@ -225,6 +225,8 @@ pub use services::{
 };
 
 pub use duractor_derive::{Command, Event, Payload};
+#[doc(inline)]
+pub use duractor_journal::encryption;
 pub use duractor_journal::{
     CommitStatus, EntityId, Env, Journal, JournalError, Member, NodeId, Position, RequestId, Seq,
     ShardId, Timestamp, env::Clock,

@@ -43,6 +43,16 @@ pub trait Clock: Send + Sync + 'static {
 pub trait Entropy: Send + Sync + 'static {
     /// Returns a uniformly distributed random number.
     fn next_u64(&self) -> u64;
+
+    /// Fills `bytes` with unpredictable bytes for keys and nonces. The default uses the system's
+    /// cryptographic generator, and only a simulation should replace it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system has no source of randomness.
+    fn fill_secret(&self, bytes: &mut [u8]) -> std::io::Result<()> {
+        aws_lc_rs::rand::fill(bytes).map_err(std::io::Error::other)
+    }
 }
 
 /// An executor for blocking work, which keeps it off the async worker threads.

@@ -3,6 +3,7 @@
 use std::{fmt, io, path::PathBuf};
 
 use crate::{
+    encryption::EncryptionError,
     id::{EntityId, Seq, ShardId, Term},
     transport::Member,
 };
@@ -195,6 +196,14 @@ pub enum JournalError {
     Failed {
         /// The first failure.
         cause: String,
+    },
+    /// A file is encrypted, and its key is wrong or missing. The file is not damaged.
+    #[error("{} cannot be opened: {error}", .path.display())]
+    Encryption {
+        /// The encrypted file.
+        path: PathBuf,
+        /// The problem with the key.
+        error: EncryptionError,
     },
 }
 

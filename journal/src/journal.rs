@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 pub use self::import::Imported;
 use crate::{
     changes::{Changes, Hold},
+    encryption::KeyUsage,
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     purger::Purger,
@@ -359,6 +360,12 @@ pub trait Journal: Send + Sync + 'static {
     /// Deleted events are skipped: a chunk has no event whose deletion completed before that chunk
     /// was requested, even if the stream was created earlier.
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks;
+
+    /// Returns how many of the journal's files are encrypted under each master key, or under none.
+    /// Must not block.
+    fn key_usage(&self) -> Vec<KeyUsage> {
+        Vec::new()
+    }
 
     /// Returns the status of the journal's background scrub, or `None` if it has none.
     fn scrub_status(&self) -> Option<ScrubStatus> {

@@ -9,6 +9,7 @@
 //! | `wait`, `buggify` | waiting for a condition; forcing rare code paths in simulations |
 //! | `spawn` | the cause of an actor's failure to start |
 //! | [`disk`], [`env`](mod@env), [`transport`] | injectable dependencies on the outside world |
+//! | [`encryption`] | keys and ciphers for encryption at rest |
 //! | [`error`] | errors, and whether a failed write may have taken effect |
 //! | `scrub` | the [status](ScrubStatus) of the background scrub |
 //! | `histogram`, `stats` | [statistics](JournalStats) for monitoring |
@@ -32,6 +33,7 @@ pub mod check;
 #[cfg(feature = "contract")]
 pub mod contract;
 pub mod disk;
+pub mod encryption;
 pub mod env;
 pub mod erasure;
 pub mod error;

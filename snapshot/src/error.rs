@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use duractor_journal::{CommitStatus, EntityId};
+use duractor_journal::{CommitStatus, EntityId, encryption::EncryptionError};
 
 /// Error returned by a snapshot store.
 ///
@@ -87,6 +87,14 @@ pub enum SnapshotError {
     Failed {
         /// The first failure.
         cause: String,
+    },
+    /// The file is encrypted, and cannot be opened with the given keys. It is left unchanged.
+    #[error("{} cannot be opened: {error}", .path.display())]
+    Encryption {
+        /// The encrypted file.
+        path: PathBuf,
+        /// The problem with the key.
+        error: EncryptionError,
     },
 }
 

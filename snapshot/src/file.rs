@@ -14,13 +14,17 @@ use std::{
     sync::Arc,
 };
 
-use duractor_journal::disk::{Disk, DiskFile, DiskLock, create_dir_durably};
+use duractor_journal::{
+    disk::{Disk, DiskFile, DiskLock, create_dir_durably},
+    encryption::Keyring,
+};
 use redb::Database;
 
 use crate::{
     error::SnapshotError,
     paged_file::{PagedFile, SharedPagedFile, Unsettled},
     salvage,
+    store_file::StoreFile,
     tables::{self, Fault, catch_panic},
 };
 
@@ -47,6 +51,7 @@ pub(crate) struct StoreLocation {
     pub(crate) cache_bytes: usize,
     pub(crate) on_damage: OnDamage,
     pub(crate) verify_on_open: bool,
+    pub(crate) keyring: Option<Keyring>,
 }
 
 /// The operation reported when a write or sync of the file fails.
@@ -69,6 +74,7 @@ pub(crate) struct OpenFile {
     /// `None` only while the file is being closed.
     db: Option<Database>,
     pub(crate) paged: Arc<PagedFile>,
+    pub(crate) stored: Arc<StoreFile>,
     /// Whether the store held snapshots when it was opened.
     pub(crate) had_snapshots: bool,
     /// Number of snapshots lost with the damaged file that this one replaced.
@@ -170,12 +176,20 @@ impl StoreLocation {
                 }
                 Err(error) => return Err(self.io("opening", &error)),
             };
-            let paged = Arc::new(PagedFile::new(file).map_err(|e| self.io("opening", &e))?);
+            let stored = self.decrypted(file)?;
+            let paged =
+                Arc::new(PagedFile::new(stored.clone()).map_err(|e| self.io("opening", &e))?);
             // Nothing is written to a file until it is known to be intact.
             paged.hold();
             let reason = match self.open_tables(&paged, verify && !made) {
                 Ok((db, had_snapshots)) => {
-                    return self.opened(OpenFile { db: Some(db), paged, had_snapshots, lost });
+                    return self.opened(OpenFile {
+                        db: Some(db),
+                        paged,
+                        stored,
+                        had_snapshots,
+                        lost,
+                    });
                 }
                 Err(Fault::Newer(version)) => return Err(self.newer(version)),
                 Err(Fault::Damaged(reason)) => reason,
@@ -194,9 +208,34 @@ impl StoreLocation {
                     message,
                 });
             }
-            lost += self.set_aside(reason)?;
+            lost += self.set_aside(reason, &*stored)?;
             made = true;
         }
+    }
+
+    /// Returns the contents of an existing file, which may be encrypted.
+    pub(crate) fn decrypted(
+        &self,
+        file: Arc<dyn DiskFile>,
+    ) -> Result<Arc<StoreFile>, SnapshotError> {
+        StoreFile::open(file, self.keyring.as_ref())
+            .map_err(|error| SnapshotError::Encryption { path: self.path.clone(), error })
+    }
+
+    /// Replaces the open file with a copy that is encrypted under the current key. After a failure
+    /// of [`WRITING`], it is unknown which of the two is durable, so nothing more may be written.
+    pub(crate) fn rekey(&self, file: &OpenFile) -> Result<(), SnapshotError> {
+        self.settled(&file.paged)?;
+        self.remove(NEW)?;
+        let unfinished = self.sibling(NEW);
+        let copied = self.disk.check_space(self.dir(), file.len()).and_then(|()| {
+            let copy = StoreFile::create(self.disk.create(&unfinished)?, self.keyring.as_ref())?;
+            file.stored.copy_to(&copy)?;
+            self.disk.rename(&unfinished, &self.path).map(|()| copy)
+        });
+        let copy = copied.inspect_err(|_| drop(self.disk.remove(&unfinished)));
+        file.stored.switch_to(&*copy.map_err(|e| self.io("re-encrypting", &e))?);
+        self.disk.sync_dir(self.dir()).map_err(|e| SnapshotError::io(WRITING, &self.path, &e))
     }
 
     /// Opens the database and returns whether it contains snapshots. If `verify` is true, redb
@@ -278,6 +317,8 @@ impl StoreLocation {
         file: Arc<dyn DiskFile>,
         fill: impl FnOnce(&Database, &PagedFile) -> Result<T, Fault>,
     ) -> Result<T, SnapshotError> {
+        let file = StoreFile::create(file, self.keyring.as_ref());
+        let file = file.map_err(|e| self.io("creating", &e))?;
         let paged = Arc::new(PagedFile::new(file).map_err(|e| self.io("creating", &e))?);
         let made = catch_panic(|| {
             let db = Database::builder()
@@ -322,7 +363,10 @@ impl StoreLocation {
     }
 
     pub(crate) fn newer(&self, version: u32) -> SnapshotError {
-        let reason = format!("it has format {version}, which was written by a newer version");
+        let reason = match version {
+            tables::PLACEHOLDER_FORMAT => "it is encrypted, and its data key is unreadable".into(),
+            _ => format!("it has format {version}, which was written by a newer version"),
+        };
         SnapshotError::Incompatible { path: self.path.clone(), reason }
     }
 
@@ -332,7 +376,7 @@ impl StoreLocation {
 
     /// Replaces the damaged store with one that holds the salvageable snapshots. Returns the number
     /// of snapshots known to be lost.
-    fn set_aside(&self, reason: String) -> Result<u64, SnapshotError> {
+    fn set_aside(&self, reason: String, damaged: &dyn DiskFile) -> Result<u64, SnapshotError> {
         if self.on_damage == OnDamage::Refuse {
             return Err(self.damaged(reason));
         }
@@ -346,8 +390,7 @@ impl StoreLocation {
                 paged.settle().map_err(|unsettled| Fault::Damaged(format!("{unsettled:?}")))
             };
             let (mut rows, mut bytes) = (Vec::new(), 0);
-            let damaged = self.disk.open(&self.path)?;
-            lost = salvage::values(&*damaged, |row| {
+            lost = salvage::values(damaged, |row| {
                 (saved, bytes) = (saved + 1, bytes + row.0.len() + row.1.len());
                 rows.push(row);
                 if bytes > COPY_BYTES {

@@ -12,6 +12,7 @@
 //! | `epoch` | the writes between two syncs |
 //! | `paged_file` | redb's storage backend on the disk trait, which absorbs disk failures |
 //! | `tables` | the operations inside redb: save, delete and lookup |
+//! | `store_file` | the encryption of the file, page by page |
 //! | `salvage` | reading and discarding a damaged file |
 //! | `file` | creating, opening and locking the file, and setting it aside if it is damaged |
 //! | `worker` | the single writer: group commit of all queued operations, and failure handling |
@@ -73,6 +74,7 @@ pub mod planted;
 pub mod port;
 mod salvage;
 pub mod store;
+mod store_file;
 mod tables;
 mod value;
 mod verify;
@@ -84,5 +86,5 @@ pub use memory::MemorySnapshots;
 pub use port::{Criteria, MAX_STATE_BYTES, Retention, Saved, Snapshot, SnapshotStore};
 pub use store::RedbSnapshots;
 pub use value::Compression;
-pub use verify::{Verified, verify};
+pub use verify::{Verified, verify, verify_with_keyring};
 pub use worker::SnapshotOptions;

@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Seq, Timestamp};
+use duractor_journal::{EntityId, Seq, Timestamp, encryption::KeyUsage};
 use futures_util::future::BoxFuture;
 
 use crate::error::SnapshotError;
@@ -199,6 +199,11 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// could not be read.
     fn damaged(&self) -> u64 {
         0
+    }
+
+    /// Returns how many of the store's files are encrypted under each master key, or under none.
+    fn key_usage(&self) -> Vec<KeyUsage> {
+        Vec::new()
     }
 
     /// Stops accepting calls, finishes the accepted saves, and closes the files. Later calls fail

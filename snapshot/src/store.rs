@@ -13,7 +13,11 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use duractor_journal::{EntityId, Env, wait::Boxed};
+use duractor_journal::{
+    EntityId, Env,
+    encryption::{KeyUsage, Keyring},
+    wait::Boxed,
+};
 use futures_util::future::{self, BoxFuture};
 use tokio::sync::{mpsc, oneshot};
 
@@ -66,21 +70,39 @@ impl RedbSnapshots {
         options: SnapshotOptions,
         env: Env,
     ) -> Result<Arc<Self>, SnapshotError> {
-        Self::open_boxed(path.into(), options, env).await
+        Self::open_boxed(path.into(), options, None, env).await
+    }
+
+    /// Like [`open`](Self::open), but encrypts the store if there is a keyring. A file that is
+    /// unencrypted, or is encrypted under another than the current key, is rewritten in the
+    /// background. Saves wait meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// Also returns [`SnapshotError::Encryption`] if the file's key is missing.
+    pub async fn open_with_keyring(
+        path: impl Into<PathBuf>,
+        options: SnapshotOptions,
+        keyring: Option<Keyring>,
+        env: Env,
+    ) -> Result<Arc<Self>, SnapshotError> {
+        Self::open_boxed(path.into(), options, keyring, env).await
     }
 
     #[inline(never)]
     fn open_boxed(
         path: PathBuf,
         options: SnapshotOptions,
+        keyring: Option<Keyring>,
         env: Env,
     ) -> Boxed<'static, Result<Arc<Self>, SnapshotError>> {
-        Boxed::new(Self::open_inner(path, options, env))
+        Boxed::new(Self::open_inner(path, options, keyring, env))
     }
 
     async fn open_inner(
         path: PathBuf,
         options: SnapshotOptions,
+        keyring: Option<Keyring>,
         env: Env,
     ) -> Result<Arc<Self>, SnapshotError> {
         let place = StoreLocation {
@@ -89,6 +111,7 @@ impl RedbSnapshots {
             cache_bytes: options.cache_bytes,
             on_damage: options.on_damage,
             verify_on_open: options.verify_on_open,
+            keyring,
         };
         let opened = env.offload(move || {
             let lock = place.lock()?;
@@ -251,6 +274,15 @@ impl SnapshotStore for RedbSnapshots {
 
     fn damaged(&self) -> u64 {
         self.inner.shared.damaged.load(Ordering::Relaxed)
+    }
+
+    fn key_usage(&self) -> Vec<KeyUsage> {
+        let shared = &self.inner.shared;
+        let bytes = shared.file_bytes.load(Ordering::Relaxed);
+        match &*shared.file() {
+            File::Open(file) => vec![KeyUsage::file(file.stored.master(), bytes)],
+            File::Broken(_) => Vec::new(),
+        }
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {

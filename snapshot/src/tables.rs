@@ -23,6 +23,8 @@ const SNAPSHOTS: TableDefinition<'static, &'static [u8], &'static [u8]> =
 /// File metadata: `"format"` maps to a u32 version and its crc32c, both little-endian.
 const META: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("meta");
 const FORMAT: u32 = 1;
+/// The format of the empty store with which an [encrypted file](crate::store_file) begins.
+pub(crate) const PLACEHOLDER_FORMAT: u32 = 2;
 
 /// Maximum number of entries that a lookup scans. An entity has only a few snapshots, but damaged
 /// pages could make an unbounded lookup loop forever.
@@ -57,10 +59,15 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<
 
 /// Creates the tables of a new file.
 pub(crate) fn create(db: &Database) -> Result<(), Fault> {
+    create_as(db, FORMAT)
+}
+
+/// Creates the tables of a new file that has the given format version.
+pub(crate) fn create_as(db: &Database, format: u32) -> Result<(), Fault> {
     let txn = db.begin_write()?;
     {
         txn.open_table(SNAPSHOTS)?;
-        let version = FORMAT.to_le_bytes();
+        let version = format.to_le_bytes();
         let stored = [version, crc32c::crc32c(&version).to_le_bytes()].concat();
         txn.open_table(META)?.insert(&b"format"[..], &stored[..])?;
     }

@@ -2,7 +2,10 @@
 
 use std::{path::Path, sync::Arc};
 
-use duractor_journal::disk::{Disk, ReadOnlyDisk};
+use duractor_journal::{
+    disk::{Disk, ReadOnlyDisk},
+    encryption::Keyring,
+};
 
 use crate::{
     error::SnapshotError,
@@ -35,16 +38,29 @@ pub struct Verified {
 /// - [`SnapshotError::Io`] if the file cannot be opened.
 /// - [`SnapshotError::Incompatible`] if a later release wrote the file.
 pub fn verify(path: &Path) -> Result<Verified, SnapshotError> {
+    verify_with_keyring(path, None)
+}
+
+/// Like [`verify`], for a store that may be encrypted.
+///
+/// # Errors
+///
+/// Also returns [`SnapshotError::Encryption`] if the file's key is missing.
+pub fn verify_with_keyring(
+    path: &Path,
+    keyring: Option<Keyring>,
+) -> Result<Verified, SnapshotError> {
     let location = StoreLocation {
         disk: Arc::new(ReadOnlyDisk),
         path: path.to_owned(),
         cache_bytes: CACHE_BYTES,
         on_damage: OnDamage::Refuse,
         verify_on_open: true,
+        keyring,
     };
     let _lock = location.lock()?;
     let failed = |error| SnapshotError::io("opening", path, &error);
-    let file = ReadOnlyDisk.open(path).map_err(failed)?;
+    let file = location.decrypted(ReadOnlyDisk.open(path).map_err(failed)?)?;
     let paged = Arc::new(PagedFile::new(file.clone()).map_err(failed)?);
     paged.hold();
     let fault = match location.open_tables(&paged, true) {

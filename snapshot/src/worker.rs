@@ -1,6 +1,8 @@
 //! The store's single writer, which commits all queued calls in one transaction (group commit) and
 //! then replies.
 
+mod rekey;
+
 use std::sync::{
     Arc, PoisonError, RwLock, RwLockReadGuard,
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -195,6 +197,8 @@ pub(crate) struct Worker {
     options: SnapshotOptions,
     /// The reason that writing has stopped, if it has.
     failed: Option<String>,
+    /// When to retry re-encrypting the file, after a failure.
+    rekey_at: Option<tokio::time::Instant>,
 }
 
 impl Worker {
@@ -203,7 +207,7 @@ impl Worker {
         place: StoreLocation,
         options: SnapshotOptions,
     ) -> Self {
-        Self { shared, place, options, failed: None }
+        Self { shared, place, options, failed: None, rekey_at: None }
     }
 
     /// Runs until the store is shut down or dropped.
@@ -212,7 +216,7 @@ impl Worker {
         mut calls: mpsc::UnboundedReceiver<Call>,
         lock: Box<dyn DiskLock>,
     ) {
-        while let Some(call) = calls.recv().await {
+        while let Some(call) = self.next_call(&mut calls).await {
             let mut group = Group::default();
             self.take(&mut group, call);
             while group.bytes < MAX_GROUP_BYTES && group.shutdown.is_empty() {

@@ -219,6 +219,7 @@ pub async fn serve_configured(
         );
     }
     let builder = Node::builder(data);
+    let builder = if mode == Mode::Standalone { builder.storage(&config) } else { builder };
     let start = async {
         match mode {
             Mode::Standalone => Ok(None),

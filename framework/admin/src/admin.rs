@@ -41,8 +41,9 @@ pub trait WithAdmin {
     /// Starts the node, and serves the admin API on `admin.listen` until the node has shut down.
     ///
     /// The `admin.*` settings come from the node's configuration or, if the builder has none, from
-    /// the environment. If `admin.listen` is empty, no port is opened, but other nodes can still
-    /// report on this one. The probes are served while the node is starting.
+    /// the environment, as do its [storage settings](NodeBuilder::storage) in that case. If
+    /// `admin.listen` is empty, no port is opened, but other nodes can still report on this one.
+    /// The probes are served while the node is starting.
     ///
     /// # Errors
     ///
@@ -59,9 +60,10 @@ impl WithAdmin for NodeBuilder {
                 None => Loader::new().environment().load()?,
             };
             config.node.data_dir = self.data_dir().to_owned();
+            let builder = if self.config().is_some() { self } else { self.storage(&config) };
             let admin = Admin::new(config)?;
             admin.listen().await?;
-            let node = self.start().await?;
+            let node = builder.start().await?;
             admin.attach(&node);
             Ok(node)
         };

@@ -10,7 +10,9 @@ use crate::{
     connection::Connection,
     doctor,
     failure::{EXIT_CODES, Exit, Result},
-    local::{self, certs::CertsCommand, config::CheckConfig, dump::Dump, token::NewUser},
+    local::{
+        self, certs::CertsCommand, config::CheckConfig, dump::Dump, keys::KeyArgs, token::NewUser,
+    },
     output::Output,
     remote::{
         Confirmed, Remote, Why,
@@ -63,6 +65,8 @@ enum Command {
     Verify {
         /// The node's data directory
         dir: PathBuf,
+        #[command(flatten)]
+        keys: KeyArgs,
     },
     /// Print the events in a stopped node's directory as JSON lines, without changing it
     Dump(Dump),
@@ -76,6 +80,8 @@ enum Command {
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
+        #[command(flatten)]
+        keys: KeyArgs,
     },
     /// Print a script that completes commands in a shell
     Completions {
@@ -267,12 +273,14 @@ impl Cli {
             Command::Config(ConfigCommand::Check(check)) => check.run(out),
             Command::Certs(command) => command.run(out),
             Command::Token(user) => user.print_token(out),
-            Command::Verify { dir } => local::verify::run(out, &dir),
+            Command::Verify { dir, keys } => local::verify::run(out, &dir, keys.keyring()?),
             Command::Dump(_) if connection.has_certificate() => {
                 Err(Exit::Usage.because("dump takes no --cert, and its --key is an entity's key"))
             }
             Command::Dump(dump) => dump.run(out),
-            Command::ForceNewCluster { dir, yes } => local::force::run(out, &dir, yes).await,
+            Command::ForceNewCluster { dir, yes, keys } => {
+                local::force::run(out, &dir, yes, keys.keyring()?).await
+            }
             Command::Completions { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Self::command(), "duractor", &mut script);

@@ -153,7 +153,8 @@ impl ClusterComponents {
     ) -> Result<String, ClusterError> {
         let path = self.config.node.data_dir.join(SNAPSHOTS);
         let (options, env) = (SnapshotOptions::default(), self.env.clone());
-        let snapshots = RedbSnapshots::open(path, options, env).await?;
+        let keyring = self.config.encryption.loaded();
+        let snapshots = RedbSnapshots::open_with_keyring(path, options, keyring, env).await?;
         let store = snapshots.clone();
         let entities = self.env.offload(move || store.entities()).await;
         let done = match entities.unwrap_or(Err(SnapshotError::Closed)) {

@@ -184,11 +184,12 @@ impl Cluster {
     /// awaits it.
     #[inline(never)]
     fn begin(
-        parts: ClusterComponents,
+        mut parts: ClusterComponents,
         new: bool,
         restorer: Option<Arc<dyn Restorer>>,
     ) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let run = async move {
+            parts.load_keys().await?;
             let identity = parts.establish(new, restorer.as_deref()).await?;
             let cluster = Self::run(parts, identity).await?;
             let founded = cluster.or_shut_down(founding::wait(&cluster.shared)).await;
@@ -228,9 +229,10 @@ impl Cluster {
     }
 
     async fn force_new_cluster_with_inner(
-        parts: ClusterComponents,
+        mut parts: ClusterComponents,
         confirm: &str,
     ) -> Result<Vec<ShardId>, ClusterError> {
+        parts.load_keys().await?;
         parts.force(confirm).await
     }
 

@@ -80,6 +80,14 @@ impl ClusterComponents {
         Self { config, env, connect, open, discovery, entities: true, rules: None }
     }
 
+    /// Loads the encryption keys, and checks that they fit the log before anything is changed.
+    pub(super) async fn load_keys(&mut self) -> Result<(), ClusterError> {
+        self.config.check()?;
+        self.config.encryption.load(&self.env).await?;
+        let log = self.config.log_config();
+        self.blocking(move |disk, _| Ok(log.check_keys(disk)?)).await
+    }
+
     /// Starts forming a new cluster by writing an identity to this node's data directory.
     pub(super) async fn form(&self) -> Result<Identity, ClusterError> {
         let dir = &self.config.node.data_dir;

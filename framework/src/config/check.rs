@@ -58,6 +58,11 @@ impl Config {
             );
             reject("log.max_batch_bytes", self.log.max_batch_bytes.to_string(), what);
         }
+        if let [first, second, ..] = self.encryption.sources()[..] {
+            let what =
+                format!("only one source of keys may be set; {first} is ({})", origin(first));
+            reject(second, "<set>".into(), what);
+        }
         let files =
             [("tls.ca", &self.tls.ca), ("tls.cert", &self.tls.cert), ("tls.key", &self.tls.key)];
         if let Some((given, _)) = files.iter().find(|(_, path)| !path.as_os_str().is_empty()) {

@@ -121,6 +121,7 @@ fn is_public(line: &str) -> bool {
     let is_named = |key: &Key| name.trim() == key.name || name.trim() == key.split().1;
     !value.contains('=')
         && redact(value) == value
+        && !name.contains("key_")
         && KEYS.iter().any(|key| is_named(key) && !key.is_secret())
 }
 

@@ -306,6 +306,10 @@ pub const KEYS: &[Key] = &[
     ),
     key("admin.webhook_url", "", Path, "URL to which cluster events are posted"),
     key("admin.webhook_token", "", Path, "Bearer token to send to the webhook"),
+    key("encryption.key_file", "", Path, "File with the encryption keys; enables encryption"),
+    key("encryption.key_env", "", Name, "Environment variable with the encryption keys"),
+    key("encryption.key_command", "", Path, "Shell command that prints the encryption keys"),
+    key("log.compression", "auto", Name, "Compression of sealed files; auto is lz4 if encrypted"),
 ];
 
 impl Key {
@@ -330,7 +334,7 @@ impl Key {
     /// Returns whether the key's value is never shown.
     #[must_use]
     pub fn is_secret(&self) -> bool {
-        matches!(self.kind(), Kind::Token | Kind::Url)
+        matches!(self.kind(), Kind::Token | Kind::Url | Kind::Command)
     }
 
     /// Returns a description of the allowed values.
@@ -348,6 +352,9 @@ impl Key {
             (Kind::Token, _) => "printable ASCII characters without spaces, or empty".into(),
             (Kind::Url, _) => "an HTTP or HTTPS URL, or empty".into(),
             (Kind::Location, _) => "a file://, s3://, gs:// or az:// URL, or empty".into(),
+            (Kind::Command, _) => "a shell command, or empty".into(),
+            (Kind::Variable, _) => "the name of an environment variable, or empty".into(),
+            (Kind::Compression, _) => "auto, lz4 or none".into(),
             (_, Switch) => "true or false".into(),
             (_, Name) => format!("1 to 64 letters, digits, '-', '_' or '.'{or_empty}"),
             (_, Names) => "a list of names of 1 to 64 letters, digits, '-', '_' or '.'".into(),

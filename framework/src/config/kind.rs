@@ -16,6 +16,12 @@ pub(super) enum Kind {
     Token,
     /// A secret HTTP or HTTPS URL.
     Url,
+    /// A shell command, which may contain secrets.
+    Command,
+    /// The name of an environment variable.
+    Variable,
+    /// The compression of sealed files.
+    Compression,
     /// The URL of a backup location.
     Location,
 }
@@ -34,6 +40,9 @@ impl Kind {
             "deny.nodes" => Self::NodeNumbers,
             "deny.certificates" => Self::Fingerprints,
             "admin.token" | "admin.webhook_token" => Self::Token,
+            "encryption.key_command" => Self::Command,
+            "encryption.key_env" => Self::Variable,
+            "log.compression" => Self::Compression,
             "admin.webhook_url" => Self::Url,
             "backup.url" => Self::Location,
             _ if is_number => {

@@ -128,7 +128,9 @@ impl Config {
         sources.reread();
         let mut changed = self.values()?;
         changed.retain(|key, value| self.origin_of(key, value) == PROGRAM);
-        build(sources, changed, &provenance.warnings)
+        let mut config = build(sources, changed, &provenance.warnings)?;
+        config.encryption.loaded = self.encryption.loaded();
+        Ok(config)
     }
 
     /// Returns whether this configures a node of a cluster, and not a standalone node: a file was

@@ -28,6 +28,7 @@
 mod admin;
 mod backup;
 mod check;
+mod encryption;
 mod error;
 mod file;
 #[cfg(feature = "cli")]
@@ -50,6 +51,7 @@ mod watcher;
 
 pub use admin::{AdminSection, Secret};
 pub use backup::BackupSection;
+pub use encryption::{EncryptionSection, LogCompression};
 pub use error::{ConfigError, Problem};
 #[cfg(feature = "cli")]
 pub use flags::Flags;

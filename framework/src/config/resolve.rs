@@ -5,9 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use duractor_journal::encryption::MasterKey;
 use serde_json::Value;
 
 use super::{
+    encryption::KEY_ENV,
     error::{Problem, redact},
     keys::{Allowed, KEYS, Key},
     kind::Kind,
@@ -62,6 +64,9 @@ impl Resolved {
     ) -> Result<Value, String> {
         if key.is_secret() {
             return convert(key, &given.raw.map_text(&|it| expander.expand_secret(it.trim()))?);
+        }
+        if is_master_key(key, given, expander) {
+            return Err("give the name of the file or variable, not the key itself".into());
         }
         if key.allowed == Allowed::Path && key.kind() != Kind::Location {
             let path = self.path(key, given, expander)?.into_os_string().into_string();
@@ -134,6 +139,15 @@ impl Resolved {
             // second one.
             if is_alone && unknown.key == OBSOLETE_SEEDS {
                 self.problems.push(unknown);
+            } else if unknown.key == self.text(KEY_ENV) {
+                // It holds the encryption keys.
+            } else if unknown.key.to_uppercase().starts_with("DURACTOR_ENCRYPT") {
+                // Ignoring it could leave the data unencrypted.
+                let what = format!(
+                    "{}; if it holds the key, set DURACTOR_ENCRYPTION_KEY_ENV={}",
+                    unknown.what, unknown.key
+                );
+                self.problems.push(Problem { what, ..unknown });
             } else {
                 self.warnings.push(unknown);
             }
@@ -141,11 +155,18 @@ impl Resolved {
     }
 }
 
+/// Returns whether a master key was given where its source should be named.
+fn is_master_key(key: &Key, given: &Given<'_>, expander: Expander<'_>) -> bool {
+    let expanded = || expander.expand(unquote(&given.raw.text()));
+    key.split().0 == "encryption" && expanded().is_ok_and(|text| MasterKey::is_key(&text))
+}
+
 fn rejection(key: &Key, given: &Given<'_>, cause: &str) -> Problem {
     let text = given.raw.text();
     let is_key_material = redact(&text) != text;
     let cause = if is_key_material { "this is the contents of a PEM file" } else { cause };
     let what = format!("expected {}; {cause}", key.range());
-    let value = (!key.is_secret()).then(|| redact(&text).to_owned());
+    let is_secret = key.is_secret() || key.split().0 == "encryption";
+    let value = (!is_secret).then(|| redact(&text).to_owned());
     Problem { value, ..Problem::new(key.name, &given.origin, what) }
 }

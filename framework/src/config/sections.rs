@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::{
     admin::AdminSection,
     backup::BackupSection,
+    encryption::{EncryptionSection, LogCompression},
     error::{ConfigError, Problem, redact},
     keys::{KEYS, Key},
     sources::{PROGRAM, Provenance},
@@ -54,6 +55,12 @@ pub struct Config {
     /// Settings of continuous backup.
     #[serde(default)]
     pub backup: BackupSection,
+    /// Settings of encryption at rest.
+    #[serde(default)]
+    pub encryption: EncryptionSection,
+    /// The value of `log.compression`. [`LogSection`] cannot gain fields.
+    #[serde(default)]
+    pub log_compression: LogCompression,
     /// `None` if the configuration was deserialized.
     #[serde(skip)]
     pub(super) provenance: Option<Arc<Provenance>>,
@@ -270,6 +277,9 @@ impl Config {
     }
 
     /// Returns the settings of the node's log, which is stored in `log` within the data directory.
+    ///
+    /// It loads no keys. To open an encrypted log yourself, set [`LogConfig::keyring`] to the result
+    /// of [`EncryptionSection::keyring`].
     #[must_use]
     pub fn log_config(&self) -> LogConfig {
         let mut log = LogConfig::new(self.node.data_dir.join("log"));
@@ -286,6 +296,11 @@ impl Config {
         log.copy_bytes_per_s = self.log.copy_bytes_per_s;
         log.scrub_interval_ms = self.scrub.interval_ms;
         log.scrub_bytes_per_s = self.scrub.bytes_per_s;
+        log.keyring = self.encryption.loaded();
+        log.compress = match self.log_compression {
+            LogCompression::Auto => None,
+            chosen => Some(chosen == LogCompression::Lz4),
+        };
         log
     }
 
@@ -329,6 +344,8 @@ impl Config {
     pub(super) fn values(&self) -> Result<BTreeMap<&'static str, Value>, ConfigError> {
         let mut tree = serde_json::to_value(self).map_err(conversion_error)?;
         tree["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
+        tree["log"]["compression"] = tree["log_compression"].take();
+        tree["encryption"]["key_command"] = self.encryption.key_command.expose().into();
         for (name, secret) in self.admin.secrets() {
             tree["admin"][name] = secret.expose().into();
         }
@@ -343,6 +360,7 @@ impl Config {
         for (key, value) in values {
             match key.split_once('.').unwrap_or_default() {
                 ("cluster", name @ "bootstrap_expect") => tree[name] = value.clone(),
+                ("log", "compression") => tree["log_compression"] = value.clone(),
                 (section, name) => tree[section][name] = value.clone(),
             }
         }

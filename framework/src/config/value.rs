@@ -132,6 +132,8 @@ fn element(key: &Key, text: &str) -> Result<String, String> {
         (Kind::Token, _) if text.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(()),
         (Kind::Token, _) => Err("it contains a space or a character outside ASCII".into()),
         (Kind::Url, _) => url(text),
+        (Kind::Compression, _) if matches!(text, "auto" | "lz4" | "none") => Ok(()),
+        (Kind::Compression, _) => Err("it is none of these".into()),
         (Kind::Location, _) => super::backup::location(text),
         (_, Allowed::Name | Allowed::Names) => name(text),
         (_, Allowed::DnsName) if is_srv(text) => Ok(()),

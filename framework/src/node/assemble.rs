@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, Env, Journal, LogConfig, LogJournal, ShardId, id::check_kind};
+use duractor_journal::{
+    EntityId, Env, Journal, LogConfig, LogJournal, ShardId, encryption::Keyring, id::check_kind,
+};
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
 use futures_util::future::{BoxFuture, join};
 
@@ -77,12 +79,16 @@ pub(super) async fn stores(
     snapshots: Option<Arc<dyn SnapshotStore>>,
     dir: &Path,
     env: &Env,
-    shards: u16,
+    config: LogConfig,
 ) -> Result<(Arc<dyn Journal>, Arc<dyn SnapshotStore>), NodeError> {
     tracing::debug!(dir = %dir.display(), "opening");
+    let keyring = config.keyring.clone();
+    if journal.is_none() && keyring.is_some() {
+        // Otherwise the snapshot store could be encrypted with a key that the log then rejects.
+        let (log, disk) = (config.clone(), env.disk.clone());
+        env.offload(move || log.check_keys(&*disk)).await.transpose()?;
+    }
     let open_journal = async {
-        let mut config = LogConfig::new(dir.join("log"));
-        config.shards = shards;
         match journal {
             Some(journal) => Ok(journal),
             None => Ok(LogJournal::open(config, env.clone()).await? as Arc<dyn Journal>),
@@ -93,7 +99,8 @@ pub(super) async fn stores(
         match snapshots {
             Some(snapshots) => Ok(snapshots),
             None => {
-                let opened = RedbSnapshots::open(path, options, env.clone()).await?;
+                let opened =
+                    RedbSnapshots::open_with_keyring(path, options, keyring, env.clone()).await?;
                 Ok(opened as Arc<dyn SnapshotStore>)
             }
         }
@@ -165,7 +172,9 @@ pub(super) async fn assemble(
         router.host(host);
     }
     let watcher_task = AbortOnDrop::new(&tokio::spawn(watcher.run()));
-    for task in std::iter::once(watcher_task).chain(tasks) {
+    let follow_keys = |keyring: &Keyring| tokio::spawn(keyring.clone().follow(shared.env.clone()));
+    let key_task = shared.keyring.get().map(|keyring| AbortOnDrop::new(&follow_keys(keyring)));
+    for task in std::iter::once(watcher_task).chain(tasks).chain(key_task) {
         root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
     }
     for shard in (0..shared.journal.shards()).filter(|_| !quiet).map(ShardId) {

@@ -7,6 +7,7 @@ use std::{any::TypeId, collections::BTreeSet, path::PathBuf, sync::Arc, time::Du
 
 use duractor_journal::{
     Env, Journal, Member, ShardId, Transport,
+    encryption::Keyring,
     id::{DEFAULT_SHARDS, MAX_SHARDS},
 };
 use duractor_snapshot::SnapshotStore;
@@ -16,12 +17,14 @@ use self::join::{ClusterSetup, wait_ready};
 use super::{
     Node,
     assemble::{Entry, Registered, Registration, assemble, check, stores},
+    storage::Storage,
 };
 use crate::{
     cluster::{
         Cluster,
         restoring::{Restorer, restore_if_empty},
     },
+    config::Config,
     entity::{
         erased::{BoxEntity, erase},
         event_sourced::EventSourced,
@@ -61,6 +64,7 @@ impl Node {
             cluster_setup: None,
             restorer: None,
             shards: DEFAULT_SHARDS,
+            storage: Storage::default(),
             recoveries: 50,
             max_open: 1 << 18,
             shutdown_timeout: Duration::from_secs(30),
@@ -92,6 +96,7 @@ pub struct NodeBuilder {
     cluster_setup: Option<ClusterSetup>,
     restorer: Option<Arc<dyn Restorer>>,
     shards: u16,
+    storage: Storage,
     recoveries: usize,
     max_open: u64,
     shutdown_timeout: Duration,
@@ -175,6 +180,24 @@ impl NodeBuilder {
     /// ones.
     pub fn env(self, env: Env) -> Self {
         Self { env, ..self }
+    }
+
+    /// Encrypts the node's data directory with these keys, instead of any that are configured.
+    /// Existing data is rewritten in the background.
+    ///
+    /// It does not affect a [journal](Self::journal) or [snapshot store](Self::snapshots) that you
+    /// have opened yourself. A [cluster](Self::cluster) that is already running takes its keys from
+    /// its configuration.
+    pub fn encryption(mut self, keyring: Keyring) -> Self {
+        self.storage.encryption.set_keyring(keyring);
+        self
+    }
+
+    /// Applies a configuration's `encryption`, `log` and `scrub` settings to a standalone node. A
+    /// cluster node takes them from its cluster's configuration.
+    pub fn storage(mut self, config: &Config) -> Self {
+        self.storage.configure(config);
+        self
     }
 
     /// Sets the journal. Defaults to one in the node's data directory.
@@ -310,13 +333,14 @@ impl NodeBuilder {
         self = self.with_system_kinds(&lease_manager);
         // Validate before anything is written.
         let registered = self.check()?;
-        let Some(cluster_setup) = self.cluster_setup.take() else {
+        let Some(mut cluster_setup) = self.cluster_setup.take() else {
             if self.journal.is_none() {
                 let restored = restore_if_empty(&self.dir, &self.env, self.restorer.as_deref());
                 self.shards = restored.await?.unwrap_or(self.shards);
             }
             return self.listen().begin(&lease_manager, registered).await;
         };
+        cluster_setup.inherit_keys(&self.storage.encryption);
         let cluster = cluster_setup.join(self.env.clone(), self.restorer.take()).await?;
         let builder = self.cluster(&cluster).listen();
         let started = match wait_ready(&cluster).await {
@@ -375,12 +399,14 @@ impl NodeBuilder {
     }
 
     async fn begin(
-        self,
+        mut self,
         lease_manager: &LeaseManager,
         (singletons, handlers): (Vec<SingletonSpec>, Handlers),
     ) -> Result<Node, NodeError> {
+        let keyring = self.storage.keyring(self.cluster.as_ref(), &self.env).await?;
+        let log = self.storage.log(&self.dir, self.shards, keyring.clone());
         let (journal, snapshots) =
-            stores(self.journal, self.snapshots, &self.dir, &self.env, self.shards).await?;
+            stores(self.journal, self.snapshots, &self.dir, &self.env, log).await?;
         let transport = self.replicas.as_ref().map(|(transport, _)| transport.clone());
         let (remote, listening) = match self.replicas {
             None => ((None, None), None),
@@ -406,6 +432,9 @@ impl NodeBuilder {
             self.recoveries,
             self.max_open,
         );
+        if let Some(keyring) = keyring {
+            shared.keyring.get_or_init(|| keyring);
+        }
         if let Some(tracer) = self.tracer {
             shared.tracer.get_or_init(|| tracer);
         }

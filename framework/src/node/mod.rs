@@ -15,6 +15,7 @@ mod erasure;
 pub(crate) mod events;
 mod lineage;
 mod parts;
+mod storage;
 
 pub use builder::NodeBuilder;
 

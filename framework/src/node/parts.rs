@@ -94,6 +94,12 @@ impl Node {
         self.shared.check_level(level)
     }
 
+    /// Returns the keys with which the node encrypts its data, or `None` if encryption is off.
+    #[must_use]
+    pub fn keyring(&self) -> Option<duractor_journal::encryption::Keyring> {
+        self.shared.keyring.get().cloned()
+    }
+
     /// Returns the node's injected dependencies.
     #[must_use]
     pub fn env(&self) -> &Env {

@@ -282,6 +282,8 @@ pub(crate) struct NodeContext {
     /// The highest level that every member supports.
     pub(crate) level: AtomicU16,
     pub(crate) tracer: OnceLock<Arc<dyn Tracer>>,
+    /// Set if the node's data is encrypted.
+    pub(crate) keyring: OnceLock<duractor_journal::encryption::Keyring>,
     pub(crate) quarantine_log: QuarantineLog,
     status: Status,
     /// The number of entities in memory plus the tasks that work for them.
@@ -336,6 +338,7 @@ impl NodeContext {
             mixed_versions: AtomicBool::new(false),
             level: AtomicU16::new(LEVEL),
             tracer: OnceLock::new(),
+            keyring: OnceLock::new(),
             quarantine_log: QuarantineLog::default(),
             status: Status::default(),
             busy: AtomicUsize::new(0),

@@ -81,7 +81,7 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
             }
         }
         Kind::Trailer => round_trip(payload, Trailer::decode, Trailer::encode),
-        Kind::Claim | Kind::Mark | Kind::End | Kind::Directory => {}
+        Kind::Claim | Kind::Mark | Kind::End | Kind::Directory | Kind::Key => {}
     }
 }
 

@@ -10,7 +10,10 @@ use super::{
         layout::{FileHeader, Meta},
         progress::{FilePlace, PROGRESS_FILE, Progress, Step},
     },
-    read::verify::{durable, verify_step},
+    read::{
+        digest::first_range,
+        verify::{durable, verify_step},
+    },
     segment::file_set::Source,
     state::shared::{LogContext, Task},
 };
@@ -145,6 +148,13 @@ impl FileScrub {
 
     /// Stores the progress. If that fails, a restart only repeats some work.
     pub(crate) async fn save(&self, progress: &Progress) {
+        let mut progress = progress.clone();
+        if let (Some(_), Step::Compare(_, cursor)) =
+            (&self.shared.config.keyring, &mut progress.next)
+        {
+            // The cursor names an entity, and this file is not encrypted.
+            *cursor = first_range();
+        }
         let (shared, bytes) = (self.shared.clone(), progress.encode(self.shared.log_id));
         let job = move || {
             if shared.is_stopped() {

@@ -520,7 +520,8 @@ impl GroupLog {
     ) -> Result<CheckpointReceiver, JournalError> {
         let shared = &self.shared;
         let (env, dir) = (shared.env.clone(), shared.dir().clone());
-        let site = Destination { env, dir, log_id: shared.log_id, shards: shared.config.shards };
+        let (shards, packing) = (shared.config.shards, shared.config.packing());
+        let site = Destination { env, dir, log_id: shared.log_id, shards, packing };
         CheckpointReceiver::begin(site, self.group.shard, at, epoch)
     }
 

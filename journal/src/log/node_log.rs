@@ -33,6 +33,7 @@ use super::{
     },
 };
 use crate::{
+    encryption::KeyUsage,
     env::Env,
     error::JournalError,
     histogram::Histogram,
@@ -264,9 +265,17 @@ impl NodeLog {
         LogUsage {
             sealed_files: set.sealed.len(),
             segments: set.live.len(),
-            bytes: set.sealed.iter().map(|sealed| sealed.len).sum::<u64>()
+            bytes: set.sealed.iter().map(|sealed| sealed.stored_len).sum::<u64>()
                 + set.live.iter().map(|live| live.capacity).sum::<u64>(),
         }
+    }
+
+    /// Returns the number and size of the files under each master key.
+    pub(crate) fn key_usage(&self) -> Vec<KeyUsage> {
+        let set = self.shared.files.now();
+        let sealed = set.sealed.iter().map(|it| KeyUsage::file(it.master, it.stored_len));
+        let live = set.live.iter().map(|it| KeyUsage::file(it.master(), it.capacity));
+        KeyUsage::totals(sealed.chain(live))
     }
 
     /// Returns an entity's applied events in order, excluding deleted ones.

@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     disk::{Disk, ReadOnlyDisk},
+    encryption::Keyring,
     env::Env,
     error::JournalError,
     id::{EntityId, Position, ShardId},
@@ -59,11 +60,28 @@ impl LogReader {
     ///   sealed file is damaged.
     /// - [`JournalError::Read`] if `dir` has no log.
     pub fn open(dir: &Path, log_id: Option<u64>) -> Result<Self, JournalError> {
+        Self::open_with_keyring(dir, log_id, None)
+    }
+
+    /// Like [`open`](Self::open), for a log that may be encrypted.
+    ///
+    /// # Errors
+    ///
+    /// Also returns [`JournalError::Encryption`] if a key is missing.
+    pub fn open_with_keyring(
+        dir: &Path,
+        log_id: Option<u64>,
+        keyring: Option<Keyring>,
+    ) -> Result<Self, JournalError> {
         let (disk, path) = (ReadOnlyDisk, Meta::path(dir));
         disk.open(&path).map_err(|error| JournalError::read(&path, &error))?;
         let meta = Meta::open_or_create(&disk, dir, Meta { log_id: 0, shards: 1 }, log_id)?;
-        let config =
-            LogConfig { shards: meta.shards, log_id: Some(meta.log_id), ..LogConfig::new(dir) };
+        let config = LogConfig {
+            shards: meta.shards,
+            log_id: Some(meta.log_id),
+            keyring,
+            ..LogConfig::new(dir)
+        };
         let env = Env { disk: Arc::new(disk), ..Env::production() };
         let Opened { lock, files, groups, torn_tail, .. } = open(&config, &env)?;
         let files = Arc::new(files);

@@ -250,6 +250,13 @@ impl Entropy for SimEntropy {
     fn next_u64(&self) -> u64 {
         mix(self.state.fetch_add(STEP, Ordering::Relaxed))
     }
+
+    fn fill_secret(&self, bytes: &mut [u8]) -> std::io::Result<()> {
+        for chunk in bytes.chunks_mut(8) {
+            chunk.copy_from_slice(&self.next_u64().to_le_bytes()[..chunk.len()]);
+        }
+        Ok(())
+    }
 }
 
 /// Runs jobs inline, and workers as tasks on the runtime.

@@ -97,6 +97,7 @@ impl Report {
         let links = ClusterComponents::configured(config.clone(), env.clone());
         self.errors.extend(links.err().map(|error| error.to_string()));
         self.errors.extend(Admin::new(config.clone()).err().map(|error| error.to_string()));
+        self.errors.extend(config.encryption.keyring(&env).err().map(|error| error.to_string()));
         if is_set(&tls.key) && !config.net.insecure {
             let (ca, certificate, key) = (tls.ca.clone(), tls.cert.clone(), tls.key.clone());
             let checked = TlsFiles { ca, certificate, key }.check(

@@ -8,7 +8,7 @@ use duractor_journal::{EventRecord, JournalError, LogReader};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::data_dir::DataDir;
+use super::{data_dir::DataDir, keys::KeyArgs};
 use crate::{
     failure::{Exit, Result, problems},
     output::Output,
@@ -32,6 +32,8 @@ pub(crate) struct Dump {
     /// Include Duractor's own kinds, such as locks and the cluster's state
     #[arg(long)]
     internal: bool,
+    #[command(flatten)]
+    keys: KeyArgs,
 }
 
 /// One line of the output.
@@ -62,7 +64,8 @@ type Chunks<'a> =
 impl Dump {
     pub(crate) fn run(&self, out: &Output) -> Result {
         let dir = DataDir::open(&self.dir)?;
-        let log = LogReader::open(&dir.log(), None).map_err(|error| match error {
+        let log = LogReader::open_with_keyring(&dir.log(), None, self.keys.keyring()?);
+        let log = log.map_err(|error| match error {
             JournalError::Corrupt(_) => Exit::Problems.because(error),
             _ => Exit::Failed.because(error),
         })?;

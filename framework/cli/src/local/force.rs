@@ -6,6 +6,7 @@ use duractor::{
     Env, JournalError,
     cluster::{Cluster, ClusterError},
     config::Config,
+    encryption::Keyring,
 };
 use serde_json::json;
 
@@ -16,7 +17,7 @@ use crate::{
     text::list,
 };
 
-pub(crate) async fn run(out: &Output, path: &Path, yes: bool) -> Result {
+pub(crate) async fn run(out: &Output, path: &Path, yes: bool, keyring: Option<Keyring>) -> Result {
     let dir = DataDir::open(path)?;
     let owner = dir.owner().map_err(|error| Exit::Failed.because(error))?.ok_or_else(|| {
         let path = path.display();
@@ -36,10 +37,14 @@ pub(crate) async fn run(out: &Output, path: &Path, yes: bool) -> Result {
     config.node.data_dir = path.canonicalize().map_err(|error| Failure::file(path, error))?;
     (config.node.number, config.cluster.shards) = (node, owner.shards);
     config.cluster.name = cluster.clone();
+    if let Some(keyring) = keyring {
+        config.encryption.set_keyring(keyring);
+    }
     out.note("forcing a new cluster; this can take a few minutes");
     let forced = Cluster::force_new_cluster(config, Env::production(), &confirmation).await;
     let lost = forced.map_err(|error| match error {
         ClusterError::Journal(JournalError::Locked { .. }) => Exit::Rejected.because(error),
+        ClusterError::Journal(JournalError::Encryption { .. }) => Exit::Failed.because(error),
         _ => Exit::OutcomeUnknown
             .because(error)
             .hint("the node may not start until this command has succeeded"),

@@ -5,5 +5,6 @@ pub(crate) mod config;
 mod data_dir;
 pub(crate) mod dump;
 pub(crate) mod force;
+pub(crate) mod keys;
 pub(crate) mod token;
 pub(crate) mod verify;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use duractor::cluster::{ADMIN_AUDIT_FILE, ClusterError};
 use duractor_admin::audit;
-use duractor_journal::{JournalError, LogReader};
+use duractor_journal::{JournalError, LogReader, encryption::Keyring};
 use indicatif::{ProgressBar, ProgressFinish, ProgressIterator, ProgressStyle};
 use serde::Serialize;
 
@@ -41,7 +41,7 @@ impl State {
     }
 }
 
-pub(crate) fn run(out: &Output, path: &Path) -> Result {
+pub(crate) fn run(out: &Output, path: &Path, keyring: Option<Keyring>) -> Result {
     let dir = DataDir::open(path)?;
     let (mut files, identity) = (Vec::new(), path.join("identity"));
     let owner = dir.owner().unwrap_or_else(|error| {
@@ -54,8 +54,8 @@ pub(crate) fn run(out: &Output, path: &Path) -> Result {
     files.extend(owner.iter().map(|it| {
         State::Intact.of(&identity, None, format!("node {} of {}", it.member.node, it.cluster))
     }));
-    files.extend(check_log(out, dir.log(), owner.and_then(|owner| owner.log_id))?);
-    files.extend(check_snapshots(&path.join("snapshots.redb")));
+    files.extend(check_log(out, dir.log(), owner.and_then(|owner| owner.log_id), keyring.clone())?);
+    files.extend(check_snapshots(&path.join("snapshots.redb"), keyring));
     files.extend(check_audit(&path.join(ADMIN_AUDIT_FILE)));
     out.result(&files, |files| {
         let rows = files.iter();
@@ -66,10 +66,16 @@ pub(crate) fn run(out: &Output, path: &Path) -> Result {
     problems(in_state(State::Damaged).max(in_state(State::Unchecked)))
 }
 
-fn check_log(out: &Output, dir: PathBuf, log_id: Option<u64>) -> Result<Vec<Checked>> {
-    let log = match LogReader::open(&dir, log_id) {
+fn check_log(
+    out: &Output,
+    dir: PathBuf,
+    log_id: Option<u64>,
+    keyring: Option<Keyring>,
+) -> Result<Vec<Checked>> {
+    let log = match LogReader::open_with_keyring(&dir, log_id, keyring) {
         Ok(log) => log,
         Err(error @ JournalError::Locked { .. }) => return Err(Exit::Rejected.because(error)),
+        Err(error @ JournalError::Encryption { .. }) => return Err(Exit::Failed.because(error)),
         Err(error) => {
             let rest = "the log cannot be opened, so its other files may be damaged too";
             return Ok(vec![log_failure(&dir, error), State::Unchecked.of(&dir, None, rest)]);
@@ -100,8 +106,8 @@ fn log_failure(file: &Path, error: JournalError) -> Checked {
     }
 }
 
-fn check_snapshots(file: &Path) -> Option<Checked> {
-    file.exists().then(|| match duractor_snapshot::verify(file) {
+fn check_snapshots(file: &Path, keyring: Option<Keyring>) -> Option<Checked> {
+    file.exists().then(|| match duractor_snapshot::verify_with_keyring(file, keyring) {
         Ok(found) => match found.damage {
             Some(damage) => State::Damaged.of(file, found.offset, damage),
             None => State::Intact.of(file, None, count(found.snapshots as usize, "snapshot")),

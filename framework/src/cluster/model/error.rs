@@ -326,6 +326,9 @@ pub enum ClusterError {
     /// The node cannot start from restored data, or the restore at startup failed.
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    /// The encryption keys could not be loaded.
+    #[error(transparent)]
+    Encryption(#[from] duractor_journal::encryption::EncryptionError),
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

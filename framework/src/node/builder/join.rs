@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use super::NodeBuilder;
 use crate::{
     cluster::{Cluster, ClusterComponents, ClusterError, Phase, RejectReason, restoring::Restorer},
-    config::Config,
+    config::{Config, EncryptionSection},
     node::Node,
 };
 
@@ -154,6 +154,13 @@ impl NodeBuilder {
 }
 
 impl ClusterSetup {
+    /// Uses the builder's own encryption settings, if it has any.
+    pub(super) fn inherit_keys(&mut self, encryption: &EncryptionSection) {
+        if encryption.is_enabled() {
+            self.config.encryption = encryption.clone();
+        }
+    }
+
     /// Starts the node's cluster component.
     pub(super) async fn join(
         self,

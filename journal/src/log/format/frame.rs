@@ -59,6 +59,8 @@ pub(crate) enum Kind {
     /// A deletion that may extend beyond the entity's last event. It is followed by a batch with a
     /// placeholder for the last deleted event, so that indexes need no special case.
     Skip = 17,
+    /// Encrypted files only: the wrapped data key, directly after the file's header.
+    Key = 32,
 }
 
 impl Kind {
@@ -68,7 +70,7 @@ impl Kind {
             Batch, Delete, Claim, Mark, End, Entity, Order, OrderTop, Directory, Shards, Trailer,
             Entry, Vote, Applied, Group, Together, Skip,
         ];
-        ALL.get(usize::from(kind).wrapping_sub(1)).copied()
+        ALL.get(usize::from(kind).wrapping_sub(1)).copied().or((kind == Key as u8).then_some(Key))
     }
 
     /// Returns whether frames of this kind are part of an entry.

@@ -14,8 +14,9 @@
 //! Every file starts with a 64-byte header:
 //! ```text
 //!  0         8         12    16     24     32       36    40     48        60    64
-//!  | magic   | version | kind| first| last | gener. |  0  | salt | log id  |  0  | crc |
+//!  | magic   | version | kind| first| last | gener. | enc.| salt | log id  |  0  | crc |
 //! ```
+//! An unencrypted, uncompressed file has version 2, and any other has version 3.
 
 use std::{
     io,
@@ -36,8 +37,8 @@ pub(crate) const RESERVED_BYTES: u64 = 2 * HEADER_BYTES as u64;
 /// Bytes written to a new file between fsyncs. This is limited because a concurrent group commit
 /// waits for everything that was submitted to the disk before it.
 pub(crate) const SYNC_BYTES: u64 = 1 << 20;
-/// The format version in which files are written.
-pub(crate) const FORMAT_VERSION: u32 = 2;
+/// The newest format version.
+pub(crate) const FORMAT_VERSION: u32 = 3;
 /// The first released format version. It and all later ones are read.
 const OLDEST_VERSION: u32 = 2;
 const MAGIC: &[u8; 8] = b"DURALOG\n";
@@ -48,6 +49,16 @@ pub(crate) enum FileKind {
     Meta = 0,
     Segment = 1,
     Sealed = 2,
+}
+
+/// How a file's frames are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    Plain = 0,
+    /// A sealed file in compressed blocks.
+    Packed = 1,
+    /// A segment with encrypted frames, or a sealed file in encrypted blocks.
+    Encrypted = 2,
 }
 
 /// The header at the start of every file.
@@ -68,13 +79,20 @@ pub(crate) struct FileHeader {
 
 impl FileHeader {
     pub(crate) fn to_bytes(self) -> [u8; FILE_HEADER_BYTES as usize] {
+        self.to_bytes_as(Encoding::Plain)
+    }
+
+    pub(crate) fn to_bytes_as(self, encoding: Encoding) -> [u8; FILE_HEADER_BYTES as usize] {
+        // Earlier releases must still read the files that use nothing new.
+        let version = if encoding == Encoding::Plain { OLDEST_VERSION } else { FORMAT_VERSION };
         let mut bytes = [0; FILE_HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(MAGIC);
-        bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        bytes[8..12].copy_from_slice(&version.to_le_bytes());
         bytes[12..16].copy_from_slice(&(self.kind as u32).to_le_bytes());
         bytes[16..24].copy_from_slice(&self.first.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.last.to_le_bytes());
         bytes[32..36].copy_from_slice(&self.generation.to_le_bytes());
+        bytes[36..40].copy_from_slice(&(encoding as u32).to_le_bytes());
         bytes[40..48].copy_from_slice(&self.salt.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.log_id.to_le_bytes());
         let crc = bound_crc(0, 0, &bytes[..60]);
@@ -84,6 +102,14 @@ impl FileHeader {
 
     /// Reads and validates a file's header.
     pub(crate) fn read(path: &Path, file: &dyn DiskFile) -> Result<FileHeader, JournalError> {
+        Self::read_encoded(path, file).map(|(header, _)| header)
+    }
+
+    /// Like [`read`](Self::read), but also returns the file's encoding.
+    pub(crate) fn read_encoded(
+        path: &Path,
+        file: &dyn DiskFile,
+    ) -> Result<(FileHeader, Encoding), JournalError> {
         let mut bytes = [0; FILE_HEADER_BYTES as usize];
         let read = file.read_at(0, &mut bytes).map_err(|e| JournalError::read(path, &e))?;
         let corrupt = |what: &str| JournalError::corrupt(path, 0, what);
@@ -113,14 +139,21 @@ impl FileHeader {
             2 => FileKind::Sealed,
             _ => return Err(corrupt("the file's kind is unknown")),
         };
-        Ok(FileHeader {
+        let encoding = match (u32_at(36), kind) {
+            (0, _) => Encoding::Plain,
+            (1, FileKind::Sealed) => Encoding::Packed,
+            (2, FileKind::Segment | FileKind::Sealed) => Encoding::Encrypted,
+            _ => return Err(corrupt("the file's encoding is unknown")),
+        };
+        let header = FileHeader {
             kind,
             first: u64_at(16),
             last: u64_at(24),
             generation: u32_at(32),
             salt: u64_at(40),
             log_id: u64_at(48),
-        })
+        };
+        Ok((header, encoding))
     }
 }
 

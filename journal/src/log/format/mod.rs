@@ -5,6 +5,7 @@ pub(crate) mod chunk;
 pub(crate) mod codec;
 pub(crate) mod entry;
 pub(crate) mod frame;
+pub(crate) mod framing;
 pub(crate) mod layout;
 pub(crate) mod markers;
 pub(crate) mod progress;

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::deleted::DeletedFilter;
 use crate::{
@@ -14,7 +14,8 @@ use crate::{
     log::{
         format::{
             codec::Decoder,
-            frame::{Header, Kind, verify},
+            frame::{HEADER_BYTES, Header, Kind},
+            framing::Framing,
         },
         segment::{
             file_set::{Files, Source},
@@ -52,9 +53,11 @@ pub(crate) fn read_frames(
     access: ReadMode,
     mut each: impl FnMut(&Header, &Bytes) -> Option<()>,
 ) -> Result<(), ReadMiss> {
-    let (path, file, salt, len): (_, &Arc<dyn DiskFile>, _, _) = match source {
-        Source::Live(live) => (&live.path, &live.file, live.salt, live.capacity),
-        Source::Sealed(sealed) => (&sealed.path, &sealed.file, sealed.header.salt, sealed.len),
+    let (path, file, framing, len): (_, &Arc<dyn DiskFile>, _, _) = match source {
+        Source::Live(live) => (&live.path, &live.file, live.framing(), live.capacity),
+        Source::Sealed(sealed) => {
+            (&sealed.path, &sealed.file, Framing::plain(sealed.header.salt), sealed.len)
+        }
     };
     let mut rest = extents;
     while let Some(first) = rest.first() {
@@ -67,19 +70,24 @@ pub(crate) fn read_frames(
             )
             .into());
         }
-        let mut buffer = vec![0; (end - first.offset) as usize];
+        let mut buffer = BytesMut::zeroed((end - first.offset) as usize);
         access.read(path, &**file, first.offset, &mut buffer)?;
-        let buffer = Bytes::from(buffer);
         for extent in &rest[..count] {
             let mut at = extent.offset;
             while at < extent.offset + extent.len {
-                let bytes = &buffer[(at - first.offset) as usize..];
-                let (header, payload) = verify(bytes, salt, at).ok_or_else(|| {
+                // The buffer holds the bytes from the end of the previous frame on.
+                let gap = buffer.len().checked_sub((end - at) as usize);
+                let opened = gap.and_then(|gap| {
+                    buffer.advance(gap);
+                    framing.open(&mut buffer, at)
+                });
+                let (header, stored) = opened.ok_or_else(|| {
                     JournalError::corrupt(path, at, "a frame failed verification")
                 })?;
-                each(&header, &buffer.slice_ref(payload))
+                buffer.advance(HEADER_BYTES);
+                each(&header, &buffer.split_to(header.len as usize).freeze())
                     .ok_or_else(|| JournalError::corrupt(path, at, "a frame is malformed"))?;
-                at += header.frame_bytes() as u64;
+                at += stored as u64;
             }
         }
         rest = &rest[count..];

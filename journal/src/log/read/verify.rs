@@ -30,6 +30,8 @@ pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
 
 /// Verifies the frames of one file that are still in use and returns their count.
 pub(crate) fn verify_source(set: &FileSet, source: &Source) -> Result<u64, JournalError> {
+    // Drops the blocks that a packed file has cached.
+    durable(source).0.evict(0, 0);
     match source {
         Source::Sealed(sealed) if set.replaced_events(sealed) > 0 => {
             verify_unreplaced(set, source, sealed)

@@ -12,9 +12,11 @@ use std::{
 use super::index::{BatchLocation, EntityIndex, Run, SegmentIndex};
 use crate::{
     disk::{Disk, DiskFile},
+    encryption::{DataKey, KeyId, Keyring},
     id::{EntityId, Position, Seq, ShardId},
-    log::format::layout::{
-        FILE_HEADER_BYTES, FileHeader, FileKind, SYNC_BYTES, create_atomically, segment_name,
+    log::format::{
+        framing::{Framing, new_key},
+        layout::{Encoding, FileHeader, FileKind, SYNC_BYTES, create_atomically, segment_name},
     },
 };
 
@@ -30,6 +32,8 @@ pub(crate) struct Live {
     pub path: PathBuf,
     pub file: Arc<dyn DiskFile>,
     pub salt: u64,
+    /// The key of the frames, if they are encrypted.
+    pub key: Option<DataKey>,
     /// The length of the file.
     pub capacity: u64,
     /// End offset of the durable frames.
@@ -46,6 +50,7 @@ impl Live {
         id: u64,
         (salt, log_id): (u64, u64),
         capacity: u64,
+        keyring: Option<&Keyring>,
     ) -> io::Result<Live> {
         let header = FileHeader {
             kind: FileKind::Segment,
@@ -59,13 +64,26 @@ impl Live {
         // free space from other writers each time.
         disk.check_space(dir, capacity)?;
         let name = segment_name(id);
+        let (key, start) = match keyring {
+            Some(keyring) => new_key(keyring, header).map(|(key, start)| (Some(key), start))?,
+            None => (None, header.to_bytes().to_vec()),
+        };
         let (file, ()) = create_atomically(disk, dir, &name, |file| {
-            file.write_at(0, &header.to_bytes())?;
-            zero(file, FILE_HEADER_BYTES, capacity)
+            file.write_at(0, &start)?;
+            zero(file, start.len() as u64, capacity)
         })?;
-        let written = AtomicU64::new(FILE_HEADER_BYTES);
+        let written = AtomicU64::new(start.len() as u64);
         let path = dir.join(name);
-        Ok(Live { id, path, file, salt, capacity, written, index: Mutex::default() })
+        Ok(Live { id, path, file, salt, key, capacity, written, index: Mutex::default() })
+    }
+
+    pub(crate) fn framing(&self) -> Framing<'_> {
+        Framing { salt: self.salt, key: self.key.as_ref() }
+    }
+
+    /// Returns the master key under which the segment is encrypted, if any.
+    pub(crate) fn master(&self) -> Option<KeyId> {
+        self.key.as_ref().map(DataKey::master)
     }
 
     /// Extends the segment to `capacity` bytes.
@@ -86,7 +104,8 @@ impl Live {
     ) -> io::Result<()> {
         let (kind, salt) = (FileKind::Segment, self.salt);
         let header = FileHeader { kind, first: id, last: id, generation: 0, salt, log_id };
-        self.file.write_at(0, &header.to_bytes())?;
+        let encoding = self.key.as_ref().map_or(Encoding::Plain, |_| Encoding::Encrypted);
+        self.file.write_at(0, &header.to_bytes_as(encoding))?;
         self.file.sync_data()?;
         let path = dir.join(segment_name(id));
         disk.rename(&self.path, &path)?;
@@ -180,7 +199,7 @@ mod tests {
     #[test]
     fn entities_can_be_added_during_iteration() {
         let (disk, dir) = (CrashDisk::default(), Path::new("/log"));
-        let live = Live::create(&disk, dir, 1, (5, 6), 16 << 10).expect("a segment");
+        let live = Live::create(&disk, dir, 1, (5, 6), 16 << 10, None).expect("a segment");
         let id = |n: usize| EntityId::new("order", &n.to_string()).expect("valid");
         let note = |n: usize| {
             live.with(|index| index.delete(&id(n), Seq(1), ShardId(0), Term(1), Position::ZERO));

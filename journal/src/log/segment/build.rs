@@ -17,6 +17,7 @@ use super::{
         encode_entity, encode_order, encode_order_top, encode_shards, index_header,
     },
     index::{BatchLocation, EntityIndex, Run, SegmentIndex},
+    packed::{Packer, Packing},
 };
 use crate::{
     buggify::buggify,
@@ -25,7 +26,7 @@ use crate::{
     log::format::{
         bloom::{self, FILTER_BYTES, page_of},
         frame::{HEADER_BYTES, Header, Kind, claimed, stamp, verify},
-        layout::{FileHeader, SYNC_BYTES},
+        layout::{Encoding, FileHeader, SYNC_BYTES},
     },
 };
 
@@ -50,6 +51,7 @@ pub(crate) struct ShardMark {
 /// A sealed file under construction.
 pub(crate) struct Builder<F> {
     file: F,
+    packer: Option<Packer>,
     salt: u64,
     buffer: Vec<u8>,
     /// File offset of the buffer's first byte.
@@ -88,10 +90,20 @@ struct Ordered {
     top: u64,
 }
 
-impl<F: Deref<Target: DiskFile>> Builder<F> {
+impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
+    /// Starts a file that is stored as `packing` says.
+    pub(crate) fn packed(file: F, header: FileHeader, packing: &Packing) -> io::Result<Self> {
+        Ok(Self { packer: Packer::new(header, packing)?, ..Self::new(file, header) })
+    }
+
+    pub(crate) fn encoding(&self) -> Encoding {
+        self.packer.as_ref().map_or(Encoding::Plain, Packer::encoding)
+    }
+
     pub(crate) fn new(file: F, header: FileHeader) -> Self {
         Self {
             file,
+            packer: None,
             salt: header.salt,
             buffer: header.to_bytes().to_vec(),
             flushed: 0,
@@ -206,11 +218,15 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
 
     /// Reads back a frame that is already in the file: spilled data or a directory page.
     fn read_back(&self, at: u64) -> io::Result<Vec<u8>> {
+        let read = |frame: &mut [u8]| match &self.packer {
+            Some(packer) => packer.read(&*self.file, at, frame),
+            None => self.file.read_exact_at(at, frame),
+        };
         let mut frame = vec![0; HEADER_BYTES];
-        self.file.read_exact_at(at, &mut frame)?;
+        read(&mut frame)?;
         let len = claimed(&frame).map_or(HEADER_BYTES, |header| header.frame_bytes());
         frame.resize(len, 0);
-        self.file.read_exact_at(at, &mut frame)?;
+        read(&mut frame)?;
         if verify(&frame, self.salt, at).is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -256,7 +272,8 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
         self.push(index_header(Kind::Shards, &frame), &frame)?;
         let frame = trailer.encode();
         self.push(index_header(Kind::Trailer, &frame), &frame)?;
-        self.flush()
+        self.flush()?;
+        self.packer.take().map_or(Ok(()), |packer| packer.finish(&*self.file))
     }
 
     fn shards(&mut self, marks: &BTreeMap<ShardId, ShardMark>) -> io::Result<Vec<ShardRow>> {
@@ -384,7 +401,10 @@ impl<F: Deref<Target: DiskFile>> Builder<F> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.write_at(self.flushed, &self.buffer)?;
+        match &mut self.packer {
+            Some(packer) => packer.append(&*self.file, &self.buffer)?,
+            None => self.file.write_at(self.flushed, &self.buffer)?,
+        }
         self.flushed += self.buffer.len() as u64;
         self.buffer.clear();
         if self.flushed - self.synced >= SYNC_BYTES {

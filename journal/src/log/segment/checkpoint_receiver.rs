@@ -19,10 +19,12 @@ use bytes::Bytes;
 use super::{
     build::{Builder, ShardMark},
     footer::Checkpoint,
+    packed::Packing,
     sealed::Sealed,
 };
 use crate::{
     disk::{Disk, DiskFile},
+    encryption::Keyring,
     env::Env,
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
@@ -31,7 +33,7 @@ use crate::{
         codec::BatchHead,
         entry::LogId,
         frame::{HEADER_BYTES, Header, Kind},
-        layout::{FileHeader, FileKind, sealed_name},
+        layout::{Encoding, FileHeader, FileKind, sealed_name},
     },
 };
 
@@ -43,6 +45,7 @@ pub(crate) struct Destination {
     pub dir: PathBuf,
     pub log_id: u64,
     pub shards: u16,
+    pub packing: Packing,
 }
 
 /// A checkpoint that is being received. Its methods block on the disk.
@@ -91,11 +94,14 @@ impl CheckpointReceiver {
             salt,
             log_id: destination.log_id,
         };
+        let temporary = Temporary { disk: destination.env.disk.clone(), path, file: file.clone() };
+        let builder = Builder::packed(file, header, &destination.packing);
+        let builder = builder.map_err(|e| failed(&temporary.path, &e))?;
         Ok(CheckpointReceiver {
             cut: Cut { shard, at, epoch },
-            temporary: Temporary { disk: destination.env.disk.clone(), path, file: file.clone() },
+            temporary,
             header,
-            builder: Some(Builder::new(file, header)),
+            builder: Some(builder),
             place: ImageCursor::Start,
             frame: Vec::new(),
             last_seq: Seq::ZERO,
@@ -276,12 +282,13 @@ impl CheckpointReceiver {
             term: Term(self.cut.at.term),
             checkpoint: Some(Checkpoint { membership: membership.clone() }),
         };
+        let (encoding, keyring) = (builder.encoding(), self.destination.packing.keyring);
         let written = builder
             .finish(&BTreeMap::from([(self.cut.shard, mark)]))
             .and_then(|()| self.temporary.file.sync_data());
         written.map_err(|e| failed(&self.temporary.path, &e))?;
         let (cut, header, temporary) = (self.cut, self.header, self.temporary);
-        Ok(Staged { cut, membership, header, temporary })
+        Ok(Staged { cut, membership, header, encoding, keyring, temporary })
     }
 }
 
@@ -294,6 +301,8 @@ pub(crate) struct Staged {
     pub cut: Cut,
     pub membership: Option<(LogId, Bytes)>,
     header: FileHeader,
+    encoding: Encoding,
+    keyring: Option<Keyring>,
     temporary: Temporary,
 }
 
@@ -305,7 +314,7 @@ impl Staged {
     /// Returns any error from the disk. The log is then unchanged.
     pub(crate) fn number(&mut self, segment: u64) -> io::Result<()> {
         (self.header.first, self.header.last) = (segment, segment);
-        self.temporary.file.write_at(0, &self.header.to_bytes())?;
+        self.temporary.file.write_at(0, &self.header.to_bytes_as(self.encoding))?;
         self.temporary.file.sync_data()
     }
 
@@ -320,7 +329,7 @@ impl Staged {
         let to = dir.join(sealed_name(self.header.first, self.header.last, 1));
         let renamed = disk.rename(from, &to).and_then(|()| disk.sync_dir(dir));
         renamed.map_err(|error| JournalError::io("installing", &to, &error))?;
-        Sealed::open(to, file.clone()).map(Arc::new)
+        Sealed::load(to, file.clone(), self.keyring.as_ref()).map(Arc::new)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reading, verifying and decoding stored entries into the form that Raft uses.
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
 use super::{
     active::Live,
@@ -12,7 +12,7 @@ use crate::{
     id::{Position, ShardId},
     log::format::{
         entry::{Body, Entry, LogId, Ops},
-        frame::{Header, Kind, verify},
+        frame::{HEADER_BYTES, Header, Kind},
         markers::{Begin, decode_begin},
     },
 };
@@ -61,11 +61,10 @@ pub(crate) fn read_entries_by(
         }
         let mut buffer = vec![0; (end - first.offset) as usize];
         access.read(&live.path, &*live.file, first.offset, &mut buffer)?;
-        let buffer = Bytes::from(buffer);
         for stored in &rest[..count] {
             let from = (stored.spot.offset - first.offset) as usize;
-            let bytes = buffer.slice(from..from + stored.spot.len as usize);
-            each(decode(live, stored, &bytes)?, stored)?;
+            let bytes = &mut buffer[from..from + stored.spot.len as usize];
+            each(decode(live, stored, bytes)?, stored)?;
         }
         rest = &rest[count..];
     }
@@ -73,11 +72,13 @@ pub(crate) fn read_entries_by(
 }
 
 /// Decodes an entry from its bytes in the segment.
-fn decode(live: &Live, stored: &Stored, bytes: &Bytes) -> Result<Entry, JournalError> {
+fn decode(live: &Live, stored: &Stored, bytes: &mut [u8]) -> Result<Entry, JournalError> {
     let Stored { shard, id, spot: EntryLocation { offset, .. } } = *stored;
     let corrupt = |at: u64, what: &str| JournalError::corrupt(&live.path, at, what);
-    let (header, payload) = verify(bytes, live.salt, offset)
-        .ok_or_else(|| corrupt(offset, "frame failed verification"))?;
+    let framing = live.framing();
+    let (header, start) =
+        framing.open(bytes, offset).ok_or_else(|| corrupt(offset, "frame failed verification"))?;
+    let payload = &bytes[HEADER_BYTES..header.frame_bytes()];
     let ours = header.kind == Kind::Entry
         && header.shard == shard
         && (header.term.0, header.position.index()) == (id.term, id.index);
@@ -86,15 +87,16 @@ fn decode(live: &Live, stored: &Stored, bytes: &Bytes) -> Result<Entry, JournalE
         Begin::Blank => Body::Blank,
         Begin::Membership(members) => Body::Membership(members),
         Begin::Ops { .. } => {
-            let start = header.frame_bytes();
             let mut ops = BytesMut::with_capacity(bytes.len() - start);
             let mut at = start;
             while at < bytes.len() {
                 let place = offset + at as u64;
-                let (header, payload) = verify(&bytes[at..], live.salt, place)
+                let (header, stored) = framing
+                    .open(&mut bytes[at..], place)
                     .ok_or_else(|| corrupt(place, "frame failed verification"))?;
                 let position = Position::new(0, header.position.offset());
-                at += header.frame_bytes();
+                let payload = &bytes[at + HEADER_BYTES..at + header.frame_bytes()];
+                at += stored;
                 ops.extend_from_slice(&Header { flush: 0, position, ..header }.unstamped());
                 ops.extend_from_slice(payload);
             }

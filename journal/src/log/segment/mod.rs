@@ -12,6 +12,7 @@ pub(crate) mod file_set;
 pub(crate) mod footer;
 pub(crate) mod head_cache;
 pub(crate) mod index;
+pub(crate) mod packed;
 pub(crate) mod read_mode;
 pub(crate) mod scan;
 pub(crate) mod seal;

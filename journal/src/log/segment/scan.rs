@@ -37,7 +37,7 @@ use crate::{
         frame::{
             HEADER_BYTES, Header, Kind, claimed, claimed_bytes, is_of_later_release, stamp, verify,
         },
-        layout::FILE_HEADER_BYTES,
+        framing::Framing,
         markers::{Applied, Begin, Carried, decode_applied, decode_begin, decode_carried},
     },
 };
@@ -68,6 +68,8 @@ pub(crate) fn verify_frames(
 pub(crate) struct Scanned {
     /// The records, in write order.
     pub items: Vec<(ShardId, Item)>,
+    /// Offset of the first frame.
+    start: u64,
     /// Offset of the next frame to write.
     pub end: u64,
     /// Whether the last frame is a [`Kind::End`], which means that the segment is full.
@@ -83,7 +85,7 @@ pub(crate) struct Scanned {
 impl Scanned {
     /// Returns whether the segment has no frames.
     pub(crate) fn is_empty(&self) -> bool {
-        self.end == FILE_HEADER_BYTES
+        self.end == self.start
     }
 }
 
@@ -118,16 +120,18 @@ pub(crate) enum Tail {
 pub(crate) fn scan(
     path: &Path,
     file: &dyn DiskFile,
-    salt: u64,
+    framing: Framing<'_>,
     tail: Tail,
 ) -> Result<Scanned, JournalError> {
+    let (salt, start) = (framing.salt, framing.start());
     let len = file.len().map_err(|e| JournalError::read(path, &e))?;
     let mut window = Window { path, file, len, start: 0, bytes: Vec::new() };
-    let mut chain = Chain(FILE_HEADER_BYTES);
+    let mut chain = Chain(start);
     let mut scanned = Scanned {
         items: Vec::new(),
-        end: FILE_HEADER_BYTES,
-        last_commit: FILE_HEADER_BYTES,
+        start,
+        end: start,
+        last_commit: start,
         complete: false,
         torn: 0,
         may_be_acknowledged: false,
@@ -146,6 +150,17 @@ pub(crate) fn scan(
         if !chain.accepts(&header, scanned.end) {
             break;
         }
+        // The writes of an entry are decrypted only when the entry is read.
+        let mut copy;
+        let payload = if framing.key.is_some() && open.is_none() {
+            copy = bytes[..header.frame_bytes()].to_vec();
+            let (plain, _) = framing.open(&mut copy, scanned.end).ok_or_else(|| {
+                JournalError::corrupt(path, scanned.end, "frame failed authentication")
+            })?;
+            &copy[HEADER_BYTES..plain.frame_bytes()]
+        } else {
+            payload
+        };
         record_frame(&mut scanned, &mut open, &header, payload).ok_or_else(|| {
             JournalError::corrupt(path, scanned.end, "frame has invalid contents")
         })?;
@@ -220,7 +235,9 @@ fn record_frame(
         (Kind::Entry, None) => {
             let id = LogId { term: header.term.0, index: header.position.index() };
             if let Begin::Ops { count, bytes } = decode_begin(payload)? {
-                let bytes = u64::from(bytes);
+                // Encryption adds as much to each write as it has added to this frame.
+                let overhead = u64::from(header.len) - payload.len() as u64;
+                let bytes = u64::from(bytes) + u64::from(count) * overhead;
                 *open = Some(OpenEntry { shard, id, offset, count, bytes });
                 return Some(());
             }

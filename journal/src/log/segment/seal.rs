@@ -12,6 +12,7 @@ use super::{
     file_set::FileSet,
     footer::ShardRow,
     index::{Run, ShardIndex},
+    packed::Packing,
     sealed::Sealed,
 };
 use crate::{
@@ -20,7 +21,8 @@ use crate::{
     id::{EntityId, Seq, ShardId},
     log::format::{
         codec::decode_batch_name,
-        frame::{Kind, verify},
+        frame::{HEADER_BYTES, Kind},
+        framing::Framing,
         layout::{FileHeader, FileKind, create_atomically, sealed_name},
     },
 };
@@ -34,6 +36,7 @@ pub(crate) struct Sealing<'a> {
     pub dir: &'a Path,
     pub salt: u64,
     pub log_id: u64,
+    pub packing: Packing,
     /// All files of the log, because deletions in newer files also apply.
     pub set: &'a FileSet,
     /// Per shard, the last entry whose deletions apply: the applied index recorded on disk.
@@ -75,7 +78,7 @@ impl Sealing<'_> {
                     true => deleted_to.max(Some(known.last_seq)),
                     false => deleted_to,
                 };
-                let from = (live.path.as_path(), live.salt);
+                let from = (live.path.as_path(), live.framing());
                 read_runs(
                     &*live.file,
                     from,
@@ -123,7 +126,7 @@ impl Sealing<'_> {
                     continue;
                 }
                 for (input, runs) in &parts {
-                    let from = (input.path.as_path(), input.header.salt);
+                    let from = (input.path.as_path(), Framing::plain(input.header.salt));
                     read_runs(
                         &*input.file,
                         from,
@@ -157,7 +160,7 @@ impl Sealing<'_> {
         let path = self.dir.join(&name);
         let mut unreadable = None;
         let created = create_atomically(self.disk, self.dir, &name, |file| {
-            let mut builder = Builder::new(file, header);
+            let mut builder = Builder::packed(file, header, &self.packing)?;
             match fill(&mut builder) {
                 Ok(()) => builder.finish(marks),
                 Err(Failure::Write(error)) => Err(error),
@@ -168,7 +171,9 @@ impl Sealing<'_> {
             }
         });
         match (created, unreadable) {
-            (Ok((file, ())), _) => Ok(Arc::new(Sealed::open(path, file)?)),
+            (Ok((file, ())), _) => {
+                Ok(Arc::new(Sealed::load(path, file, self.packing.keyring.as_ref())?))
+            }
             (Err(_), Some(error)) => Err(error),
             (Err(error), None) => Err(JournalError::write("sealing", path, &error)),
         }
@@ -204,10 +209,10 @@ fn kept(runs: &[Run], deleted_to: Option<Seq>) -> Vec<Run> {
 /// Reads `runs`, coalescing contiguous ones, and passes each to `each` with its bytes.
 fn read_runs(
     file: &dyn DiskFile,
-    (path, _): (&Path, u64),
+    (path, _): (&Path, Framing<'_>),
     mut runs: &[Run],
     buffer: &mut Vec<u8>,
-    mut each: impl FnMut(&Run, &[u8]) -> Result<(), Failure>,
+    mut each: impl FnMut(&Run, &mut [u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     while let Some(first) = runs.first() {
         let (mut count, mut len) = (1, u64::from(first.len));
@@ -221,7 +226,7 @@ fn read_runs(
         buffer.resize(len as usize, 0);
         file.read_exact_at(first.offset, buffer).map_err(|e| JournalError::read(path, &e))?;
         for run in &runs[..count] {
-            each(run, &buffer[(run.offset - first.offset) as usize..][..run.len as usize])?;
+            each(run, &mut buffer[(run.offset - first.offset) as usize..][..run.len as usize])?;
         }
         runs = &runs[count..];
     }
@@ -231,22 +236,23 @@ fn read_runs(
 /// Copies the batches of a run that contain undeleted events.
 fn copy(
     builder: &mut Builder<&dyn DiskFile>,
-    stretch: &[u8],
-    (path, salt): (&Path, u64),
+    stretch: &mut [u8],
+    (path, framing): (&Path, Framing<'_>),
     run: &Run,
     deleted_to: Option<Seq>,
 ) -> Result<(), Failure> {
     let mut at = 0;
     while at < stretch.len() {
         let offset = run.offset + at as u64;
-        let (header, payload) = verify(&stretch[at..], salt, offset)
+        let (header, stored) = framing
+            .open(&mut stretch[at..], offset)
             .ok_or_else(|| JournalError::corrupt(path, offset, "frame failed verification"))?;
         let frame = &stretch[at..at + header.frame_bytes()];
-        at += frame.len();
+        at += stored;
         if header.kind != Kind::Batch {
             continue;
         }
-        let head = decode_batch_name(payload)
+        let head = decode_batch_name(&frame[HEADER_BYTES..])
             .ok_or_else(|| JournalError::corrupt(path, offset, "frame has invalid contents"))?;
         let last = head.first_seq.plus(head.count - 1);
         if last > deleted_to.unwrap_or_default() {

@@ -35,16 +35,19 @@ use super::{
         decode_order_top, decode_page, decode_shards,
     },
     index::{BatchLocation, EntityIndex},
+    packed::Unpacked,
     read_mode::{ReadMiss, ReadMode},
 };
 use crate::{
     disk::DiskFile,
+    encryption::{DataKey, KeyId, Keyring},
     error::JournalError,
     id::{EntityId, Position, ShardId},
     log::format::{
         bloom::{FILTER_BYTES, may_have, page_of},
         frame::{Kind, MAX_PAYLOAD_BYTES, claimed, verify},
-        layout::{FileHeader, FileKind},
+        framing::read_start,
+        layout::{Encoding, FileHeader, FileKind},
     },
 };
 
@@ -56,6 +59,10 @@ pub(crate) struct Sealed {
     pub trailer: Trailer,
     pub shards: Vec<ShardRow>,
     pub len: u64,
+    /// The size on disk, which differs from `len` if the file is [packed](super::packed).
+    pub stored_len: u64,
+    /// The master key under which the file is encrypted, if any.
+    pub master: Option<KeyId>,
     /// Estimated number of deleted events in the file. Used to decide when to compact it.
     pub dead: AtomicU64,
     /// Whether `dead` includes deletions from before the file was opened.
@@ -63,6 +70,22 @@ pub(crate) struct Sealed {
 }
 
 impl Sealed {
+    /// Opens a stored file, which may be packed.
+    pub(crate) fn load(
+        path: PathBuf,
+        file: Arc<dyn DiskFile>,
+        keyring: Option<&Keyring>,
+    ) -> Result<Sealed, JournalError> {
+        let (header, encoding, key) = read_start(&path, &*file, keyring)?;
+        if encoding == Encoding::Plain {
+            return Self::open(path, file);
+        }
+        let stored_len = file.len().map_err(|e| JournalError::read(&path, &e))?;
+        let master = key.as_ref().map(DataKey::master);
+        let unpacked = Unpacked::open(&path, file, header.salt, key)?;
+        Ok(Sealed { stored_len, master, ..Self::open(path, Arc::new(unpacked))? })
+    }
+
     /// Reads the header, the trailer and the shard rows.
     pub(crate) fn open(path: PathBuf, file: Arc<dyn DiskFile>) -> Result<Sealed, JournalError> {
         let header = FileHeader::read(&path, &*file)?;
@@ -75,6 +98,8 @@ impl Sealed {
             trailer: none,
             shards: Vec::new(),
             len,
+            stored_len: len,
+            master: None,
             dead: AtomicU64::new(0),
             counted: AtomicBool::new(false),
         };

@@ -193,10 +193,11 @@ impl Machine {
         updates: &mut Vec<IndexUpdate>,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), Pause> {
-        let mut offset = placed.spot.offset + u64::from(placed.spot.len) - ops.bytes().len() as u64;
+        let overhead = placed.live.framing().overhead();
+        let mut offset = first_write(placed.spot, ops, overhead);
         let mut writes = ops.iter().enumerate().map(|(n, op)| {
             let at = offset;
-            offset += op.header.frame_bytes() as u64;
+            offset += (op.header.frame_bytes() + overhead) as u64;
             (n, op, at)
         });
         while let Some((n, op, at)) = writes.next() {
@@ -518,7 +519,10 @@ impl Machine {
             return;
         }
         live.with(|index| {
-            for update in updates.drain(..) {
+            for mut update in updates.drain(..) {
+                if let IndexUpdate::Batch(.., place) = &mut update {
+                    place.len += live.framing().overhead() as u32;
+                }
                 apply_update(index, self.shard, update);
             }
             if let Some(known) = index.shards.get_mut(&self.shard) {
@@ -526,6 +530,11 @@ impl Machine {
             }
         });
     }
+}
+
+/// Returns the offset of an entry's first write. Encryption adds `overhead` bytes to each.
+fn first_write(spot: EntryLocation, ops: &Ops, overhead: usize) -> u64 {
+    spot.offset + u64::from(spot.len) - (ops.bytes().len() + ops.count() as usize * overhead) as u64
 }
 
 /// Returns the index update for a batch.
@@ -568,14 +577,14 @@ fn apply_update(index: &mut SegmentIndex, shard: ShardId, update: IndexUpdate) {
 pub(crate) fn reindex(
     index: &mut SegmentIndex,
     shard: ShardId,
-    (entry, spot): (&Entry, EntryLocation),
+    (entry, spot, overhead): (&Entry, EntryLocation, usize),
     amended: impl Fn(Position) -> Option<Amended>,
 ) -> Option<()> {
     if let Body::Ops(ops) = &entry.body {
-        let mut offset = spot.offset + u64::from(spot.len) - ops.bytes().len() as u64;
+        let mut offset = first_write(spot, ops, overhead);
         for op in ops.iter() {
             let position = Position::new(entry.id.index, op.header.position.offset());
-            let (epoch, len) = (op.header.term, op.header.frame_bytes());
+            let (epoch, len) = (op.header.term, op.header.frame_bytes() + overhead);
             match (op.header.kind, amended(position)) {
                 (Kind::Batch, None) => {
                     let head = decode_batch_head(&op.payload)?;

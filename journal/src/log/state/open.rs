@@ -14,11 +14,16 @@ use std::{
 use super::{options::LogConfig, recover::Recovered, recovery_flag, shared::SharedLock};
 use crate::{
     disk::{Disk, create_dir_durably},
+    encryption::Keyring,
     env::Env,
     error::JournalError,
     id::{MAX_SHARDS, ShardId},
     log::{
-        format::layout::{FILE_HEADER_BYTES, FileHeader, FileKind, FileName, Meta, parse_name},
+        format::{
+            framing::{Framing, read_start},
+            layout::{FileHeader, FileKind, FileName, Meta, parse_name},
+            progress::PROGRESS_FILE,
+        },
         segment::{
             active::Live,
             file_set::Files,
@@ -76,7 +81,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
         group
     };
     let groups = (0..meta.shards).map(group).collect();
-    let found = list(disk, dir, names, &meta)?;
+    let found = list(disk, dir, names, &meta, config.keyring.as_ref())?;
     // A log that has been opened before always has a segment.
     if config.log_id.is_some() && found.files.is_empty() {
         return Err(JournalError::corrupt(dir, 0, "the log's segments are missing"));
@@ -93,6 +98,9 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
         torn_tail: None,
     };
     read(disk, found.files, &mut opened)?;
+    if config.keyring.is_some() {
+        opened.remove_unencrypted(disk)?;
+    }
     Ok(opened)
 }
 
@@ -140,6 +148,7 @@ fn list(
     dir: &Path,
     names: Vec<String>,
     meta: &Meta,
+    keyring: Option<&Keyring>,
 ) -> Result<ValidFiles, JournalError> {
     let (mut files, mut stale) = (Vec::new(), Vec::new());
     for name in names {
@@ -161,7 +170,7 @@ fn list(
     let mut found = ValidFiles { files: Vec::new(), next_segment: 1 };
     for (at, (first, Reverse((last, _)), name)) in files.into_iter().enumerate() {
         if chain.contains(&at) {
-            found.files.push(open_file(disk, dir.join(name), meta, (first, last))?);
+            found.files.push(open_file(disk, dir.join(name), meta, (first, last), keyring)?);
             found.next_segment = last + 1;
         } else if last <= end {
             stale.push(name);
@@ -182,19 +191,21 @@ fn open_file(
     path: PathBuf,
     meta: &Meta,
     range: (u64, u64),
+    keyring: Option<&Keyring>,
 ) -> Result<FoundFile, JournalError> {
     let file = disk.open(&path).map_err(|e| JournalError::io("opening", &path, &e))?;
     if path.extension().is_some_and(|e| e == "sealed") {
-        let sealed = Sealed::open(path, file)?;
+        let sealed = Sealed::load(path, file, keyring)?;
         check_header(&sealed.path, &sealed.header, meta, range)?;
         return Ok(FoundFile::Sealed(sealed));
     }
-    let header = FileHeader::read(&path, &*file)?;
+    let (header, _, key) = read_start(&path, &*file, keyring)?;
     check_header(&path, &header, meta, range)?;
     let capacity = file.len().map_err(|e| JournalError::read(&path, &e))?;
     let (id, salt) = (range.0, header.salt);
-    let (written, index) = (AtomicU64::new(FILE_HEADER_BYTES), Mutex::default());
-    Ok(FoundFile::Segment(Live { id, path, file, salt, capacity, written, index }))
+    let start = Framing { salt, key: key.as_ref() }.start();
+    let (written, index) = (AtomicU64::new(start), Mutex::default());
+    Ok(FoundFile::Segment(Live { id, path, file, salt, key, capacity, written, index }))
 }
 
 /// Selects the gapless chain of files that reaches furthest.
@@ -244,7 +255,7 @@ fn read(disk: &dyn Disk, found: Vec<FoundFile>, opened: &mut Opened) -> Result<(
     let mut files = Vec::new();
     for file in found.into_iter().rev() {
         let scanned = match &file {
-            FoundFile::Segment(live) => Some(scan(&live.path, &*live.file, live.salt, tail)?),
+            FoundFile::Segment(live) => Some(scan(&live.path, &*live.file, live.framing(), tail)?),
             FoundFile::Sealed(_) => None,
         };
         if scanned.as_ref().is_none_or(|scanned| !scanned.is_empty()) {
@@ -373,6 +384,24 @@ impl Opened {
         Ok(())
     }
 
+    /// Removes the unencrypted files that are not needed: the spare segment, which must never be
+    /// used, and the scrub's progress, which can name an entity.
+    fn remove_unencrypted(&mut self, disk: &dyn Disk) -> Result<(), JournalError> {
+        let spare = self.spare.take_if(|spare| spare.key.is_none());
+        self.next_segment = spare.as_ref().map_or(self.next_segment, |spare| spare.id);
+        let was_plain = self.files.now().live.iter().any(|live| live.key.is_none());
+        let progress = was_plain.then(|| self.dir.join(PROGRESS_FILE));
+        for path in spare.map(|spare| spare.path).into_iter().chain(progress) {
+            match disk.remove(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(JournalError::io("removing", &path, &error));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     fn group(&mut self, path: &Path, shard: ShardId) -> Result<&mut Recovered, JournalError> {
         let missing = || JournalError::corrupt(path, 0, format!("{shard} does not exist"));
         self.groups.get_mut(usize::from(shard.0)).ok_or_else(missing)
@@ -389,8 +418,8 @@ impl Opened {
             return Ok(active);
         }
         let key = (env.entropy.next_u64(), self.meta.log_id);
-        let bytes = config.segment_bytes;
-        let made = Live::create(&*env.disk, &config.dir, self.next_segment, key, bytes);
+        let (bytes, keyring) = (config.segment_bytes, config.keyring.as_ref());
+        let made = Live::create(&*env.disk, &config.dir, self.next_segment, key, bytes, keyring);
         let live = made.map_err(|error| match error.kind() {
             io::ErrorKind::StorageFull => JournalError::DiskFull { message: error.to_string() },
             _ => JournalError::io("creating a segment in", &config.dir, &error),
@@ -398,7 +427,8 @@ impl Opened {
         self.next_segment += 1;
         let live = Arc::new(live);
         self.files.change(|set| set.live.push(live.clone()));
-        Ok((live, FILE_HEADER_BYTES))
+        let end = live.end();
+        Ok((live, end))
     }
 }
 

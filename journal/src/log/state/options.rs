@@ -3,7 +3,18 @@
 use std::path::PathBuf;
 
 use crate::{
-    disk::Disk, error::JournalError, id::DEFAULT_SHARDS, log::format::layout::Meta, record::Limits,
+    disk::Disk,
+    encryption::Keyring,
+    error::JournalError,
+    id::DEFAULT_SHARDS,
+    log::{
+        format::{
+            framing::read_start,
+            layout::{FileName, Meta, parse_name},
+        },
+        segment::packed::Packing,
+    },
+    record::Limits,
 };
 
 /// The settings of a [`LogJournal`](crate::LogJournal). Create one with [`LogConfig::new`], and
@@ -81,6 +92,15 @@ pub struct LogConfig {
     /// The rate limit for the scrub's reads, in bytes per second, including those on behalf of
     /// other nodes. Defaults to 8 MiB. 0 means unlimited.
     pub scrub_bytes_per_s: u64,
+    /// The keys with which the log is encrypted. Defaults to `None`, with which an encrypted log
+    /// cannot be opened.
+    ///
+    /// Files that are unencrypted, or are encrypted under another than the current key, are
+    /// rewritten in the background.
+    pub keyring: Option<Keyring>,
+    /// Whether new sealed files are compressed with lz4, which earlier releases cannot read.
+    /// Defaults to `None`, which compresses them if they are encrypted.
+    pub compress: Option<bool>,
 }
 
 impl LogConfig {
@@ -103,7 +123,34 @@ impl LogConfig {
             idle_mark_ms: Some(100),
             scrub_interval_ms: 24 * 60 * 60 * 1_000,
             scrub_bytes_per_s: 8 << 20,
+            keyring: None,
+            compress: None,
         }
+    }
+
+    /// Checks that [`keyring`](Self::keyring) has the keys of the log in [`dir`](Self::dir), if
+    /// there is one. Changes nothing, and blocks while it reads the start of each file.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JournalError::Encryption`] if a key is missing. Other problems are ignored.
+    pub fn check_keys(&self, disk: &dyn Disk) -> Result<(), JournalError> {
+        for name in disk.list(&self.dir).unwrap_or_default() {
+            let path = self.dir.join(&name);
+            if matches!(parse_name(&name), FileName::Segment(_) | FileName::Sealed { .. })
+                && let Ok(file) = disk.open(&path)
+                && let Err(error @ JournalError::Encryption { .. }) =
+                    read_start(&path, &*file, self.keyring.as_ref())
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn packing(&self) -> Packing {
+        let compress = self.compress.unwrap_or(self.keyring.is_some());
+        Packing { keyring: self.keyring.clone(), compress }
     }
 
     /// Returns the number of shards with which the log in [`dir`](Self::dir) was created, or `None`

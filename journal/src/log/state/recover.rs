@@ -109,7 +109,8 @@ pub(crate) fn index_applied(groups: &[Recovered], live: &Live) -> Result<(), Jou
     read_entries(live, &entries, |entry, Stored { shard, spot, .. }| {
         let amended = &groups[usize::from(shard.0)].amended;
         let amended = |position| amended.get(&position).copied();
-        live.with(|index| reindex(index, *shard, (&entry, *spot), amended)).ok_or_else(|| {
+        let placed = (&entry, *spot, live.framing().overhead());
+        live.with(|index| reindex(index, *shard, placed, amended)).ok_or_else(|| {
             let what = "the entry's writes are malformed";
             JournalError::corrupt(&live.path, spot.offset, what)
         })

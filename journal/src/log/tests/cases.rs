@@ -140,7 +140,7 @@ async fn entries_in_page_cache_are_read_inline() {
 #[test]
 fn new_segment_is_synced_every_mebibyte() {
     let disk = CrashDisk::default();
-    Live::create(&disk, Path::new("/log"), 1, (1, 1), 4 << 20).unwrap();
+    Live::create(&disk, Path::new("/log"), 1, (1, 1), 4 << 20, None).unwrap();
     assert_eq!(disk.syncs(), 4, "expected one fsync per MiB");
 }
 
@@ -153,7 +153,7 @@ async fn commits_tolerate_one_extra_unsealed_segment() {
     let shared = LogContext::new(config(), env(&disk, 1), 1, Arc::new(Files::new(2)), Vec::new());
     // The last segment is active, and one more may be unsealed.
     for (segments, waits) in [(1, false), (2, false), (3, false), (4, true)] {
-        let live = Live::create(&disk, Path::new("/log"), segments, (1, 1), 4 << 10).unwrap();
+        let live = Live::create(&disk, Path::new("/log"), segments, (1, 1), 4 << 10, None).unwrap();
         shared.files.change(|set| set.live.push(Arc::new(live)));
         let before = Instant::now();
         Writer::wait_for_sealing(&shared).await;
@@ -337,7 +337,7 @@ async fn writing_resumes_in_segment_without_end_frame() {
     );
     let first = Path::new("/log").join(segment_name(1));
     let header = FileHeader::read(&first, &*disk.open(&first).unwrap()).unwrap();
-    Live::create(&disk, Path::new("/log"), 3, (9, header.log_id), 16 << 10).unwrap();
+    Live::create(&disk, Path::new("/log"), 3, (9, header.log_id), 16 << 10, None).unwrap();
     for (seed, indexes) in [(2, 1..3), (3, 3..20), (4, 20..21)] {
         disk = disk.after_crash(Keep::Nothing);
         let (log, _requests) = open(&disk, seed).await.unwrap();

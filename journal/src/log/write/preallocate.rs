@@ -9,12 +9,9 @@ use std::{
 use tokio::time::Instant;
 
 use crate::{
+    encryption::KeyId,
     error::JournalError,
-    log::{
-        format::layout::{FILE_HEADER_BYTES, RESERVED_BYTES},
-        segment::active::Live,
-        state::shared::LogContext,
-    },
+    log::{format::layout::RESERVED_BYTES, segment::active::Live, state::shared::LogContext},
 };
 
 /// Creates segments before they are needed.
@@ -46,7 +43,8 @@ impl PreallocatedSegments {
         if self.spare.is_none() {
             let key = (shared.env.entropy.next_u64(), shared.log_id);
             let bytes = shared.config.segment_bytes / if self.short { 4 } else { 1 };
-            let made = Live::create(&*shared.env.disk, shared.dir(), self.next_id, key, bytes);
+            let (disk, keyring) = (&*shared.env.disk, shared.config.keyring.as_ref());
+            let made = Live::create(disk, shared.dir(), self.next_id, key, bytes, keyring);
             self.spare = Some(made.map_err(|error| self.failed(shared, &error))?);
             self.next_id += 1;
             // There was disk space for a segment, so there may be enough to seal one.
@@ -74,12 +72,27 @@ impl PreallocatedSegments {
             Some((at, error)) if at.elapsed() < RETRY => return Err(error.clone()),
             _ => self.prepare(shared)?,
         }
-        let needed = FILE_HEADER_BYTES + bytes + RESERVED_BYTES;
+        let needed = self.spare.as_ref().map_or(0, Live::end) + bytes + RESERVED_BYTES;
         let extended = match &mut self.spare {
             Some(spare) if spare.capacity < needed => spare.extend(needed),
             _ => Ok(()),
         };
         extended.map_err(|error| self.failed(shared, &error))
+    }
+
+    /// Creates the next segment again if it is not encrypted under the `current` master key.
+    pub(crate) fn rekey(
+        &mut self,
+        shared: &LogContext,
+        current: Option<KeyId>,
+    ) -> Result<(), JournalError> {
+        let Some(stale) = self.spare.as_ref().filter(|it| it.master() != current) else {
+            return Ok(());
+        };
+        let removed = shared.env.disk.remove(&stale.path);
+        removed.map_err(|error| JournalError::io("removing", &stale.path, &error))?;
+        (self.next_id, self.spare) = (stale.id, None);
+        self.prepare(shared)
     }
 
     /// Takes the next segment, with capacity for `bytes` of frames.
@@ -101,7 +114,7 @@ impl PreallocatedSegments {
 
     /// Publishes the available space.
     fn publish_space(&self, shared: &LogContext) {
-        let spare = self.spare.as_ref().map_or(0, |spare| spare.capacity - FILE_HEADER_BYTES);
+        let spare = self.spare.as_ref().map_or(0, |spare| spare.capacity - spare.end());
         shared.space.spare.store(spare, Ordering::Release);
         shared.space.note(self.failed.as_ref().map(|(_, error)| error.clone()));
     }

@@ -8,6 +8,7 @@ use super::LogJournal;
 use crate::{
     changes::{Changes, Hold},
     check::{check_batch, check_together},
+    encryption::KeyUsage,
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{
@@ -268,6 +269,10 @@ impl Journal for LogJournal {
         max: usize,
     ) -> BoxFuture<'static, Result<Vec<(EntityId, Seq)>, JournalError>> {
         self.list_deleted(shard, (since, after.cloned()), max)
+    }
+
+    fn key_usage(&self) -> Vec<KeyUsage> {
+        self.log.key_usage()
     }
 
     fn stats(&self) -> Option<JournalStats> {

@@ -3,6 +3,7 @@
 //! what they see.
 
 mod purge;
+mod rekey;
 mod rewrite;
 
 use std::{
@@ -20,6 +21,7 @@ use super::{
     stalled_groups::{StalledGroups, renew},
 };
 use crate::{
+    encryption::Keyring,
     error::JournalError,
     id::ShardId,
     log::{
@@ -124,6 +126,8 @@ impl Maintenance {
             let delay = if waits.is_some() { RETRY_DELAY } else { delay };
             let delay = self.shared.full.remaining().map_or(delay, |left| left.min(delay));
             self.renew_entries();
+            let key = self.shared.config.keyring.as_ref().map(Keyring::current);
+            let delay = self.rekey(key).await.map_or(delay, |due| due.min(delay));
             tokio::select! {
                 biased;
                 request = self.requests.recv() => match request {
@@ -134,6 +138,7 @@ impl Maintenance {
                     None => return,
                 },
                 () = self.shared.work.notified() => {}
+                () = rekey::rotated(&self.shared, key) => {}
                 () = tokio::time::sleep(delay) => {}
             }
             self.shared.sealing_stalled.store(false, Ordering::Release);

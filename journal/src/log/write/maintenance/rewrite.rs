@@ -69,6 +69,7 @@ impl Maintenance {
             dir: shared.dir(),
             salt: shared.env.entropy.next_u64(),
             log_id: shared.log_id,
+            packing: shared.config.packing(),
             set,
             marked,
             stopped,

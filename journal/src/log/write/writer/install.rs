@@ -14,9 +14,8 @@ use crate::{
     id::ShardId,
     log::{
         format::{
-            entry::{Entry, LogId},
+            entry::{Body, Entry, LogId},
             frame::{HEADER_BYTES, Kind},
-            layout::FILE_HEADER_BYTES,
         },
         segment::{
             active::Live,
@@ -96,7 +95,7 @@ impl Writer {
         let members = staged.membership.as_ref().map_or(0, |(_, members)| members.len());
         // The shard's own carried-over state may grow by what the checkpoint brings.
         let free_space =
-            carried.iter().map(|(_, frame, _)| frame.len()).sum::<usize>() + members + 256;
+            carried.iter().map(|(_, frame, _)| self.stored(frame)).sum::<usize>() + members + 256;
         Ok((kept, free_space as u64))
     }
 
@@ -120,7 +119,7 @@ impl Writer {
             JournalError::FailedUnderWay { cause: error.to_string() }
         })?;
         let next = Arc::new(next);
-        (self.active, self.end, self.carried) = (next.clone(), FILE_HEADER_BYTES, false);
+        (self.active, self.end, self.carried) = (next.clone(), next.end(), false);
         self.shared.files.change(|set| {
             set.sealed.push(sealed);
             set.live.push(next);
@@ -188,7 +187,11 @@ impl Writer {
         }
         let applied = self.shared.group(shard).replica().applied;
         let entries = self.entries_before(shard, u64::MAX, applied)?;
-        let bytes: usize = entries.iter().map(|entry| entry.bytes() + HEADER_BYTES).sum();
+        let stored = |entry: &Entry| {
+            let writes = if let Body::Ops(ops) = &entry.body { ops.count() as usize } else { 0 };
+            entry.bytes() + HEADER_BYTES + (1 + writes) * self.overhead()
+        };
+        let bytes: usize = entries.iter().map(stored).sum();
         // Add space for the carried-over state and the reserve for votes.
         let free_space = bytes as u64 + 2 * self.shared.reserve();
         self.preallocated().prepare_for(&self.shared, free_space)?;

@@ -26,13 +26,14 @@ use tokio::{
 use super::preallocate::{PreallocatedSegments, RETRY};
 use crate::{
     buggify::buggify,
+    encryption::TRAILER_BYTES,
     error::JournalError,
     id::{Position, ShardId, Term},
     log::{
         format::{
             entry::{Body, Entry, LogId},
-            frame::{HEADER_BYTES, Header, Kind, stamp},
-            layout::{FILE_HEADER_BYTES, RESERVED_BYTES},
+            frame::{HEADER_BYTES, Header, Kind},
+            layout::RESERVED_BYTES,
             markers::{encode_applied, encode_begin, encode_carried, encode_vote},
         },
         segment::{active::Live, entries::EntryLocation},
@@ -248,10 +249,10 @@ impl Writer {
         while let Some(entry) = entries.front() {
             let begin = encode_begin(entry);
             let ops = match &entry.body {
-                Body::Ops(ops) => ops.bytes().len(),
+                Body::Ops(ops) => ops.bytes().len() + ops.count() as usize * self.overhead(),
                 Body::Blank | Body::Membership(_) => 0,
             };
-            let len = begin.len() + ops;
+            let len = self.stored(&begin) + ops;
             if !self.fits(len, true) {
                 // The entries staged so far go into the current segment.
                 let staged = std::mem::take(&mut spots);
@@ -301,18 +302,13 @@ impl Writer {
         let index = entry.id.index;
         self.push_frame(Kind::Entry, shard, Position::new(index, 0), Term(entry.id.term), &begin);
         if let Body::Ops(ops) = &entry.body {
-            let start = self.buffer.len();
-            self.buffer.extend_from_slice(ops.bytes());
-            let mut at = start;
-            while let Some(header) = Header::parse_unstamped(&self.buffer[at..]) {
+            let (framing, mut rest) = (self.active.framing(), &ops.bytes()[..]);
+            while let Some(header) = Header::parse_unstamped(rest) {
                 let position = Position::new(index, header.position.offset());
                 let header = Header { flush: self.end as u32, position, ..header };
-                let next = at + header.frame_bytes();
-                stamp(&mut self.buffer[at..next], self.active.salt, self.end + at as u64, header);
-                at = next;
-                if at == self.buffer.len() {
-                    break;
-                }
+                let (frame, next) = rest.split_at(header.frame_bytes());
+                framing.push(&mut self.buffer, self.end, header, frame);
+                rest = next;
             }
         }
         spot
@@ -320,14 +316,24 @@ impl Writer {
 
     fn vote(&mut self, shard: ShardId, vote: Bytes, done: Flushed) {
         let frame = encode_vote(&vote);
-        if !self.fits(frame.len(), false)
-            && let Err(error) = self.make_space(frame.len(), false)
+        if !self.fits(self.stored(&frame), false)
+            && let Err(error) = self.make_space(self.stored(&frame), false)
         {
             tracing::error!(%error, "no disk space to write a Raft vote");
             return done(Err(error));
         }
         self.push_frame(Kind::Vote, shard, Position::ZERO, Term(0), &frame);
         self.staged.push(Staged::Vote { shard, vote, done });
+    }
+
+    /// Returns the number of bytes that encryption adds to each frame.
+    fn overhead(&self) -> usize {
+        self.shared.config.keyring.as_ref().map_or(0, |_| TRAILER_BYTES)
+    }
+
+    /// Returns the space that a frame needs in a segment.
+    fn stored(&self, frame: &[u8]) -> usize {
+        frame.len() + self.overhead()
     }
 
     /// Returns whether the segment has space for `bytes` of frames.
@@ -344,7 +350,9 @@ impl Writer {
         if entries && next_is_ready && buggify("early_segment") {
             return false;
         }
-        self.carried && self.has_space(bytes + kept)
+        // Once encryption is enabled, no entry is written to an unencrypted segment.
+        let is_allowed = !entries || self.active.framing().overhead() == self.overhead();
+        is_allowed && self.carried && self.has_space(bytes + kept)
     }
 
     /// Makes space for `bytes` of frames in this segment or the next.
@@ -373,7 +381,7 @@ impl Writer {
     /// Stages the carried-over state in this segment. Returns `false` if it does not fit.
     fn carry_here(&mut self) -> bool {
         let carried = self.carried_state(self.active.id);
-        self.carried = self.has_space(carried.iter().map(|(_, frame, _)| frame.len()).sum());
+        self.carried = self.has_space(carried.iter().map(|(_, frame, _)| self.stored(frame)).sum());
         if self.carried {
             self.stage_carried(carried);
         }
@@ -420,7 +428,7 @@ impl Writer {
             let mut replica = group.replica();
             let Some(mark) = replica.mark(self.active.id) else { continue };
             let frame = encode_applied(&mark.payload);
-            if !self.has_space(frame.len()) {
+            if !self.has_space(self.stored(&frame)) {
                 group.unmarked.store(true, Ordering::Release);
                 all = false;
                 continue;
@@ -567,7 +575,7 @@ impl Writer {
             let mut preallocated = self.preallocated();
             let carried = self.carried_state(preallocated.next_id());
             let free_space =
-                carried.iter().map(|(_, frame, _)| frame.len() as u64).sum::<u64>() + bytes;
+                carried.iter().map(|(_, frame, _)| self.stored(frame) as u64).sum::<u64>() + bytes;
             preallocated.take(&self.shared, free_space).map(|next| (next, carried))
         };
         let (next, carried) = taken.inspect_err(|error| {
@@ -582,7 +590,7 @@ impl Writer {
         self.publish_space();
         let next = Arc::new(next);
         self.active = next.clone();
-        self.end = FILE_HEADER_BYTES;
+        self.end = next.end();
         self.carried = true;
         self.stage_carried(carried);
         self.shared.files.change(|set| set.live.push(next));
@@ -643,11 +651,9 @@ impl Writer {
         term: Term,
         frame: &[u8],
     ) {
-        let (start, len) = (self.buffer.len(), (frame.len() - HEADER_BYTES) as u32);
+        let len = (frame.len() - HEADER_BYTES) as u32;
         let header = Header { len, flush: self.end as u32, kind, shard, position, term };
-        self.buffer.extend_from_slice(frame);
-        let offset = self.end + start as u64;
-        stamp(&mut self.buffer[start..], self.active.salt, offset, header);
+        self.active.framing().push(&mut self.buffer, self.end, header, frame);
     }
 
     fn write_buffer(&mut self) -> io::Result<()> {

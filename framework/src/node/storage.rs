@@ -1,0 +1,62 @@
+//! The settings of the stores that a node opens.
+
+use std::path::Path;
+
+use duractor_journal::{
+    Env, LogConfig,
+    encryption::{EncryptionError, Keyring},
+};
+
+use crate::{
+    cluster::Cluster,
+    config::{Config, EncryptionSection},
+    runtime::error::NodeError,
+};
+
+/// The settings of the stores in a node's data directory.
+pub(super) struct Storage {
+    pub(super) log: LogConfig,
+    pub(super) encryption: EncryptionSection,
+}
+
+impl Default for Storage {
+    fn default() -> Self {
+        Self { log: LogConfig::new(""), encryption: EncryptionSection::default() }
+    }
+}
+
+impl Storage {
+    pub(super) fn configure(&mut self, config: &Config) {
+        self.log = config.log_config();
+        if config.encryption.is_enabled() && self.encryption.loaded().is_none() {
+            self.encryption = config.encryption.clone();
+        }
+    }
+
+    /// Returns the node's keys. A cluster has already opened the log, so its keys are the node's.
+    pub(super) async fn keyring(
+        &mut self,
+        cluster: Option<&Cluster>,
+        env: &Env,
+    ) -> Result<Option<Keyring>, NodeError> {
+        let Some(cluster) = cluster else { return Ok(self.encryption.load(env).await?) };
+        match (cluster.config().encryption.loaded(), self.encryption.loaded()) {
+            (Some(theirs), ours) if ours.as_ref().is_none_or(|it| *it == theirs) => {
+                Ok(Some(theirs))
+            }
+            (None, _) if !self.encryption.is_enabled() => Ok(None),
+            _ => {
+                let reason = "the cluster was started without these keys; set them in its \
+                              configuration instead";
+                Err(EncryptionError::unavailable("the node's builder", reason).into())
+            }
+        }
+    }
+
+    /// Returns the settings of the log in a data directory.
+    pub(super) fn log(&self, dir: &Path, shards: u16, keyring: Option<Keyring>) -> LogConfig {
+        let mut log = self.log.clone();
+        (log.dir, log.shards, log.keyring) = (dir.join("log"), shards, keyring);
+        log
+    }
+}
