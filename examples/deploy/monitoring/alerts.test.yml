@@ -222,6 +222,25 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: Work that stays paused
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x50
+      - series: 'duractor_work_paused{job="duractor", instance="a"}'
+        values: 1+0x40 0+0x10
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", alertname="DuractorWorkPaused"}
+        eval_time: 20m
+        exp_samples: []
+      - expr: sum by (alertname) (ALERTS{alertstate="firing", alertname="DuractorWorkPaused"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="DuractorWorkPaused"}', value: 1}
+      - expr: ALERTS{alertstate="firing", alertname="DuractorWorkPaused"}
+        eval_time: 45m
+        exp_samples: []
+
   - name: Expiry is relative to the lifetime
     interval: 1m
     input_series:

@@ -155,6 +155,14 @@ groups:
           summary: "Deliveries between entities were abandoned."
           runbook_url: docs/runbooks.md#duractordeliveriesabandoned
 
+      - alert: DuractorWorkPaused
+        expr: max by (job) (duractor_work_paused) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Deliveries, reminders and schedules are still paused after a restore."
+          runbook_url: docs/runbooks.md#duractorworkpaused
+
       - alert: DuractorCertificateExpiring
         expr: |
           (duractor_certificate_expiry_timestamp_seconds - time())

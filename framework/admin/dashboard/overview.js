@@ -39,6 +39,18 @@ function eventFeed() {
     : empty("Leader changes, failures and quarantines appear here as they happen."));
 }
 
+/** Describes a restore or a forced cluster, and offers to resume the work that it has paused. */
+function lineageCard({ number, began_ms: began, restore_point_ms: point, work_paused: isPaused }) {
+  if (!number) return null;
+  const resume = action("Resume work", "Resume deliveries, reminders and schedules",
+    "Those that ran after the restore point run again. They cannot be paused again.",
+    async (reason) => (await post("/cluster/work/resume", { reason })).message);
+  const work = isPaused ? pill("warn", "paused") : pill("good", "running");
+  return card("Lineage", isPaused && resume,
+    table(["Number", "Began", "Origin", "Deliveries, reminders and schedules"],
+      [[number, time(began), point == null ? "Forced" : ["Restored to ", time(point)], work]]));
+}
+
 const overviewPage = {
   title: "Overview",
   icon: "M3 12h4l3-8 4 16 3-8h4",
@@ -57,6 +69,7 @@ const overviewPage = {
       bytes(state.stats.get(node.node)?.disk_used_bytes), node.version || "–",
     ]);
     return [
+      lineageCard(state.status.lineage),
       h("div.tiles", null,
         share(nodes, "Nodes up", (node) => node.up),
         share(shards, "Shards with a leader", (shard) => shard.leader != null),

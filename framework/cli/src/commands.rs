@@ -24,6 +24,7 @@ use crate::{
         operations::RebalanceCommand,
         paging::Paging,
         stuck::{DeliveriesCommand, QuarantineCommand},
+        work::WorkCommand,
     },
 };
 
@@ -238,6 +239,11 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<DeliveriesCommand>,
     },
+    /// Show or resume the deliveries, reminders and schedules that a restore has paused
+    Work {
+        #[command(subcommand)]
+        command: Option<WorkCommand>,
+    },
     /// List the locks and semaphores that are in use
     Locks(Paging),
     /// List the singletons, and where they run
@@ -322,6 +328,7 @@ impl ApiCommand {
             Self::Entities { command } => remote.entities(command).await,
             Self::Quarantine { command } => remote.quarantine(command).await,
             Self::Deliveries { command } => remote.deliveries(command).await,
+            Self::Work { command } => remote.work(command).await,
             Self::Locks(paging) => remote.locks(paging).await,
             Self::Singletons => remote.singletons().await,
             Self::Schedules => remote.schedules().await,

@@ -157,6 +157,12 @@ impl Connect for TcpConnector {
         self.now().is_some_and(|links| links.is_resolving(address))
     }
 
+    fn mark_foreign(&self, peer: Member, session: u64) {
+        if let Some(links) = self.now() {
+            links.mark_foreign(peer, session);
+        }
+    }
+
     fn certificates(&self) -> Option<Certificates> {
         self.now()?.certificates()
     }

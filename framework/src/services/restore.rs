@@ -66,19 +66,30 @@ pub struct RestorePlan {
     /// Whether deliveries, reminders and schedules wait for
     /// [`Node::resume_work`](crate::Node::resume_work). Defaults to `false`.
     pub paused: bool,
+    /// The size of the log's segments during the restore. Defaults to that of [`LogConfig`].
+    pub segment_bytes: u64,
 }
 
 impl RestorePlan {
     /// Creates a plan with the default options.
     #[must_use]
     pub fn new(source: impl Into<String>, shards: u16, point: Timestamp) -> Self {
-        let source = source.into();
-        Self { source, shards, point, after_lineage: 0, latest: point, paused: false }
+        let (source, segment_bytes) = (source.into(), LogConfig::new("").segment_bytes);
+        Self {
+            source,
+            shards,
+            point,
+            after_lineage: 0,
+            latest: point,
+            paused: false,
+            segment_bytes,
+        }
     }
 
     fn log_config(&self, dir: &Path) -> LogConfig {
         let mut config = LogConfig::new(dir.join("log"));
         (config.shards, config.limits, config.scrub_interval_ms) = (self.shards, LIMITS, 0);
+        config.segment_bytes = self.segment_bytes;
         // No replica reads the entries, so their segments can be sealed early.
         (config.unsealed_segments, config.recent_bytes) = (2, 4 << 20);
         config

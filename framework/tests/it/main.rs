@@ -28,6 +28,7 @@ mod exactly_once;
 mod golden_names;
 mod leader;
 mod lifecycle;
+mod lineage;
 mod link_contract;
 mod link_kit;
 mod link_peers;

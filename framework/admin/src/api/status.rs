@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::common::Problem;
+use super::{common::Problem, lineage::LineageStatus};
 
 /// The status of the whole cluster. A standalone node appears as a cluster with one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -33,6 +33,9 @@ pub struct Status {
     pub problems: Vec<Problem>,
     /// The state of rebalancing, or null if there is no cluster leader to report it.
     pub rebalance: Option<RebalanceStatus>,
+    /// The lineage of the data.
+    #[serde(default)]
+    pub lineage: LineageStatus,
 }
 
 /// The overall health of a cluster.

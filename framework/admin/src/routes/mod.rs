@@ -4,6 +4,7 @@ mod audit;
 mod diagnostics;
 mod entities;
 mod events;
+mod lineage;
 mod meta;
 mod metrics;
 mod nodes;
@@ -23,6 +24,7 @@ pub(crate) fn register(registry: &mut Registry) {
     entities::register(registry);
     events::register(registry);
     diagnostics::register(registry);
+    lineage::register(registry);
     meta::register(registry);
     metrics::register(registry);
     nodes::register(registry);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{entities::quarantine_problem, node_of, probes::readiness};
+use super::{entities::quarantine_problem, lineage::lineage_status, node_of, probes::readiness};
 use crate::{
     access::Access,
     api::{
@@ -230,6 +230,7 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         shards,
         problems,
         rebalance: own.and_then(|own| own.balance).map(rebalance_status),
+        lineage: lineage_status(node),
     })
 }
 

@@ -31,6 +31,7 @@ pub(super) enum Check {
     FileLimit,
     Timings,
     FailureTolerance,
+    PausedWork,
     Health,
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct Finding {
 }
 
 impl Check {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Reachability,
         Self::ClockSkew,
         Self::Certificates,
@@ -61,6 +62,7 @@ impl Check {
         Self::FileLimit,
         Self::Timings,
         Self::FailureTolerance,
+        Self::PausedWork,
         Self::Health,
     ];
 
@@ -87,6 +89,7 @@ pub(crate) fn examine(status: &Status, measured: &PerNode<NodeDiagnostics>) -> V
     }
     findings.extend(timings(&measured.nodes));
     findings.extend(failure_tolerance(status));
+    findings.extend(paused_work(status));
     findings.extend(health(status, &measured.nodes));
     findings
 }
@@ -253,6 +256,17 @@ fn failure_tolerance(status: &Status) -> Option<Finding> {
     };
     let message = format!("the cluster survives no further node failure: {cause}");
     Some(Check::FailureTolerance.found(Warning, None, message, remedy))
+}
+
+fn paused_work(status: &Status) -> Option<Finding> {
+    status.lineage.work_paused.then(|| {
+        let message = format!(
+            "deliveries, reminders and schedules are paused since the restore that began lineage {}",
+            status.lineage.number
+        );
+        let remedy = "check what they would repeat, then run `duractor work resume`";
+        Check::PausedWork.found(Warning, None, message, remedy)
+    })
 }
 
 /// Reports leaderless shards, failed measurements, and the problems that the nodes know of.

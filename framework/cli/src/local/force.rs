@@ -55,6 +55,7 @@ pub(crate) async fn run(out: &Output, path: &Path, yes: bool, keyring: Option<Ke
         if !lost.is_empty() {
             out.line(format!("These shards start empty or with outdated data: {}", list(&lost)));
         }
+        out.line("It starts a new lineage, in which projections deliver all events again.");
         out.line("Start it as usual, then add other nodes with empty data directories.");
     });
     Ok(())

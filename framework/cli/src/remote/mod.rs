@@ -12,6 +12,7 @@ mod services;
 mod stats;
 mod status;
 pub(crate) mod stuck;
+pub(crate) mod work;
 
 use clap::Args;
 use duractor_admin::api::{Done, PerNode, Problem, Reason};

@@ -4,7 +4,7 @@ use duractor_admin::api::{
     DrainKind, History, NodeStatus, Phase, Problem, RebalanceStatus, ShardStatus, Status,
 };
 
-use super::Remote;
+use super::{Remote, work::lineage_fields};
 use crate::{
     client::Route,
     failure::Result,
@@ -46,6 +46,7 @@ fn show_status(out: &Output, status: &Status) {
     let up = nodes.iter().filter(|node| node.up).count();
     let led = shards.iter().filter(|shard| shard.leader.is_some()).count();
     let id = status.cluster_id.as_ref().map_or("standalone".to_owned(), |id| format!("id {id}"));
+    let [lineage, work] = lineage_fields(&status.lineage);
     out.fields([
         ("Cluster", format!("{cluster} ({id})")),
         ("Health", name(status.health)),
@@ -56,6 +57,8 @@ fn show_status(out: &Output, status: &Status) {
         ),
         ("Survives", count(status.failures_survived as usize, "node failure")),
         ("Rebalancing", optional(status.rebalance.as_ref().map(describe_rebalance))),
+        lineage,
+        work,
     ]);
     out.line("");
     show_nodes(out, nodes);

@@ -44,6 +44,8 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("quarantine clear notes KEY --reason KEY", 0, "quarantined"),
     ("deliveries", 0, "No abandoned deliveries"),
     ("deliveries retry notes KEY --number 7", 5, "7"),
+    ("work", 0, "0 (original)"),
+    ("work resume", 0, "were not paused"),
     ("locks", 0, "1 of 1"),
     ("singletons", 0, "No singletons"),
     ("schedules", 0, "No schedules"),

@@ -7,3 +7,4 @@ mod credentials;
 mod exit_codes;
 mod stopped;
 mod support;
+mod work;

@@ -122,7 +122,7 @@ pub(crate) struct Served {
     pub(crate) dir: TempDir,
 }
 
-fn config(dir: &TempDir, settings: &[(&str, &str)]) -> Config {
+pub(crate) fn config(dir: &TempDir, settings: &[(&str, &str)]) -> Config {
     let loader = Loader::new()
         .set("node.data_dir", dir.path().join("data").display().to_string())
         .set("cluster.shards", "4")

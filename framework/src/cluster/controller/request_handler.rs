@@ -107,6 +107,11 @@ impl RequestHandler {
                         if self.rejected.is_new(from, &rejection) {
                             tracing::warn!(%from, %rejection, "rejected a peer node");
                         }
+                        if let (RejectReason::OtherCluster { .. }, Some(connect)) =
+                            (&rejection, shared.connect.get())
+                        {
+                            connect.mark_foreign(from, session);
+                        }
                         reject_peer(shared, from, rejection);
                     }
                 }

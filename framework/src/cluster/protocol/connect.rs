@@ -71,6 +71,12 @@ pub trait Connect: Send + Sync + 'static {
     fn problems(&self) -> Vec<String> {
         Vec::new()
     }
+
+    /// Records that the process behind a session belongs to another cluster. Its later connections
+    /// must not displace the link to a member that has the same id.
+    fn mark_foreign(&self, peer: Member, session: u64) {
+        let _ = (peer, session);
+    }
 }
 
 /// A factory that opens a node's journal over its transport.

@@ -43,6 +43,8 @@ struct Table {
     dials: BTreeMap<String, AbortHandle>,
     /// The dialed addresses whose first lookup has not finished.
     resolving: BTreeSet<String>,
+    /// For each member id, the boot id of a process that uses it but belongs to another cluster.
+    foreign: BTreeMap<Member, u64>,
 }
 
 impl Table {
@@ -114,6 +116,16 @@ impl LinkContext {
         self.table().links.get(&peer).cloned()
     }
 
+    /// Keeps the process behind a session from displacing another's link from now on.
+    pub(crate) fn mark_foreign(&self, peer: Member, session: u64) {
+        let mut table = self.table();
+        if let Some(boot) =
+            table.links.get(&peer).filter(|it| it.number == session).map(|it| it.boot)
+        {
+            table.foreign.insert(peer, boot);
+        }
+    }
+
     /// Returns all links in node order, with clients last.
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
         self.table().links.values().cloned().collect()
@@ -153,7 +165,9 @@ impl LinkContext {
         let old = table.links.get(&met.peer).cloned();
         if let Some(old) = &old {
             let existing = ExistingLink { boot: old.boot, token: old.token, dialled: old.dialled };
-            if !replaces_existing(self.config.me.node, &existing, met, dialled) {
+            let is_foreign =
+                old.boot != met.boot && table.foreign.get(&met.peer) == Some(&met.boot);
+            if is_foreign || !replaces_existing(self.config.me.node, &existing, met, dialled) {
                 return Err(Rejection::new(
                     ConnectionRejectReason::Duplicate,
                     format!("with {}", met.peer),

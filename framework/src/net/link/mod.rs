@@ -255,6 +255,11 @@ impl Links {
         self.core.is_resolving(address)
     }
 
+    /// Records that the process behind a session belongs to another cluster.
+    pub(crate) fn mark_foreign(&self, peer: Member, session: u64) {
+        self.core.mark_foreign(peer, session);
+    }
+
     /// Returns the earliest expiry time of the certificates in this node's certificate file, or
     /// `None` for insecure links.
     #[must_use]

@@ -79,6 +79,9 @@ pub(super) fn all(
     out.counter(names::QUARANTINES, shared.observed.quarantines.load(Relaxed));
     out.counter(names::ABANDONED, shared.observed.abandoned.load(Relaxed));
     out.gauge(names::NODE_FAILED, shared.has_failed());
+    let lineage = shared.lineage.state();
+    out.gauge(names::LINEAGE, lineage.lineage.number());
+    out.gauge(names::WORK_PAUSED, lineage.paused);
     let status = cluster.map(Cluster::status);
     if let Some(status) = &status {
         members(&mut out, status);

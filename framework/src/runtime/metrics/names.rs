@@ -32,6 +32,9 @@ names! {
         "Time to load an entity into memory.";
 
     NODE_FAILED = "duractor_node_failed": "1 if the node has stopped and must be restarted.";
+    LINEAGE = "duractor_lineage": "The number of the data's lineage; 0 for the original one.";
+    WORK_PAUSED = "duractor_work_paused":
+        "1 if a restore has paused deliveries, reminders and schedules.";
     PROBLEMS = "duractor_problems": "Problems in the node's cluster status.";
     PEER_DOWN = "duractor_peer_down": "1 if this node cannot reach the member.";
     CLIENTS = "duractor_clients_connected": "Clients connected to this node.";

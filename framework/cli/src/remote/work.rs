@@ -1,0 +1,42 @@
+//! The work that a restore has paused, and the lineage that it began.
+
+use clap::Subcommand;
+use duractor_admin::api::LineageStatus;
+
+use super::{Remote, Why};
+use crate::{client::Route, failure::Result, output::Output, text::time};
+
+#[derive(Subcommand)]
+pub(crate) enum WorkCommand {
+    /// Show whether the work is paused; this is the default
+    Status,
+    /// Start the paused deliveries, reminders and schedules; they cannot be paused again
+    Resume(Why),
+}
+
+impl Remote<'_> {
+    pub(crate) async fn work(&self, command: Option<WorkCommand>) -> Result {
+        match command.unwrap_or(WorkCommand::Status) {
+            WorkCommand::Status => {
+                let show = |out: &Output, it: &LineageStatus| out.fields(lineage_fields(it));
+                self.show(Route::api("cluster/lineage"), show).await
+            }
+            WorkCommand::Resume(why) => {
+                self.change(Route::api("cluster/work/resume"), why.body()).await
+            }
+        }
+    }
+}
+
+pub(super) fn lineage_fields(it: &LineageStatus) -> [(&'static str, String); 2] {
+    let origin = match (it.began_ms.map(time), it.restore_point_ms.map(time)) {
+        (None, _) => "original".to_owned(),
+        (Some(began), None) => format!("forced at {began}"),
+        (Some(began), Some(point)) => format!("restored to {point} at {began}"),
+    };
+    let work = match it.work_paused {
+        true => "paused: deliveries, reminders and schedules wait for `duractor work resume`",
+        false => "running",
+    };
+    [("Lineage", format!("{} ({origin})", it.number)), ("Work", work.to_owned())]
+}
