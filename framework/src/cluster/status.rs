@@ -136,7 +136,9 @@ pub(super) fn not_ready(shared: &ClusterContext) -> Option<String> {
     if let Some(reason) = waiting_for_voters(&groups) {
         return Some(reason);
     }
-    match shared.state().phase_of(shared.me) {
+    // A forced node has the state of its old cluster until it leads shard 0.
+    let (state, cluster_id) = (shared.state(), Some(shared.identity().cluster_id));
+    match state.phase_of(shared.me).filter(|_| state.cluster_id == cluster_id) {
         None => return Some("the cluster state has not been received yet".into()),
         Some(Phase::Joining) => return Some("the node is still catching up".into()),
         Some(Phase::Removed) => return Some("the node was removed".into()),

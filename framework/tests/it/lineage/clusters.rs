@@ -9,7 +9,10 @@ use duractor::{
     Env, Node, NodeBuilder, NodeError, NotReady,
     cluster::{Cluster, ClusterError},
     config::{Config, Loader},
-    link::dev::{DevCa, free_addresses},
+    link::{
+        TlsFiles,
+        dev::{DevCa, free_addresses},
+    },
     restore::RestoreError,
 };
 use futures_util::future::join_all;
@@ -24,7 +27,7 @@ use crate::common::{Add, account};
 
 struct Site {
     home: TempDir,
-    ca: DevCa,
+    files: [TlsFiles; 3],
     addresses: Vec<String>,
 }
 
@@ -33,11 +36,11 @@ impl Site {
         let home = tempfile::tempdir().unwrap();
         let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
         let addresses = free_addresses(3).unwrap().iter().map(ToString::to_string).collect();
-        Self { home, ca, addresses }
+        Self { home, files: [1, 2, 3].map(|node| ca.node(node).unwrap()), addresses }
     }
 
     fn config(&self, generation: &str, node: u32, expect: u32) -> Config {
-        let files = self.ca.node(node).unwrap();
+        let files = &self.files[node as usize - 1];
         let text = |path: &std::path::Path| path.display().to_string();
         Loader::new()
             .set("node.number", node.to_string())

@@ -82,7 +82,8 @@ fn with_kinds(builder: NodeBuilder) -> NodeBuilder {
 }
 
 async fn count(node: &Node, key: &str, by: u64) -> u64 {
-    node.entity::<Counter>(key).unwrap().ask(Count { by }).timeout(TIMEOUT).await.unwrap()
+    let counter = node.entity::<Counter>(key).unwrap();
+    counter.ask(Count { by }).with_generated_request_id().timeout(TIMEOUT).await.unwrap()
 }
 
 async fn until(what: &str, is_done: impl AsyncFn() -> bool) {
@@ -99,7 +100,7 @@ async fn tokens(node: &Node) -> [u64; 2] {
     let guard = node.lock("fence").unwrap().try_acquire(TIMEOUT).await.unwrap();
     let lock = guard.token();
     guard.release().await.unwrap();
-    [lock, node.leader().run(async |leadership| leadership.token()).await.unwrap()]
+    [lock, node.leader().run_if_leader(async |leadership| leadership.token()).await.unwrap()]
 }
 
 #[track_caller]
@@ -163,7 +164,7 @@ impl Backup {
         }
         for snapshot in &self.deleted {
             let epoch = target.epoch(snapshot.entity.shard(shards));
-            target.snapshots().save(snapshot.clone(), Retention::All).await?;
+            target.snapshots().save(vec![snapshot.clone()], Retention::All).await?;
             journal.skip_to(&snapshot.entity, snapshot.seq, epoch).await?;
         }
         Ok(target.finish().await?)
