@@ -6,7 +6,7 @@
 //!
 //! The receiver therefore gets each notice at least once. It detects duplicates by the notice's
 //! number, and uses the mailer's fencing token to reject a mailer that stalled while another took
-//! over.
+//! over. After a restore, numbers can repeat, so the receiver compares them only within a lineage.
 
 #![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 
@@ -26,6 +26,8 @@ use crate::web::{self, Pool};
 pub const OUTBOX: &str = "mail";
 /// Header with a notice's number, which is the same each time the notice is sent.
 pub const NUMBER: HeaderName = HeaderName::from_static("notice-number");
+/// Header with the number of the cluster's lineage, which changes with a restore.
+pub const LINEAGE: HeaderName = HeaderName::from_static("notice-lineage");
 /// Header with the mailer's fencing token. A receiver should reject a token lower than one it has
 /// seen.
 pub const TOKEN: HeaderName = HeaderName::from_static("fencing-token");
@@ -154,6 +156,8 @@ impl Handle<CountNotices> for Outbox {
 /// sent.
 pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Result<(), BoxError> {
     let outbox = mailer.entity::<Outbox>(OUTBOX)?;
+    // After a restore, some of the waiting notices have already been sent.
+    mailer.work_resumed().await;
     loop {
         let notices = outbox.ask(Oldest { count: BATCH }).await?;
         let pause = if notices.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
@@ -171,7 +175,7 @@ pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Resul
         let mut to = 0;
         for (number, notice) in &notices {
             if let Some(receiver) = &receiver {
-                sent = send(&pool, receiver, mailer.token(), *number, notice).await;
+                sent = send(&pool, receiver, &mailer, *number, notice).await;
             } else {
                 tracing::info!(
                     number,
@@ -194,14 +198,15 @@ pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Resul
 async fn send(
     pool: &Pool,
     receiver: &Uri,
-    token: u64,
+    mailer: &Singleton,
     number: u64,
     notice: &Notice,
 ) -> Result<(), BoxError> {
     let request = Request::post(receiver.clone())
         .header(header::CONTENT_TYPE, "application/json")
         .header(NUMBER, number)
-        .header(TOKEN, token)
+        .header(LINEAGE, mailer.lineage().number())
+        .header(TOKEN, mailer.token())
         .body(Body::from(serde_json::to_vec(notice)?))?;
     let (status, _) = web::exchange(pool, request).await?;
     match status.is_success() {

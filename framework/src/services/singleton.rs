@@ -243,8 +243,10 @@ impl Singleton {
         self.lineage
     }
 
-    /// Waits while a restore has paused schedules, or until the singleton should finish.
-    pub(crate) async fn work_resumed(&self) {
+    /// Waits while a restore has [paused](crate::Node::is_work_paused) deliveries, reminders and
+    /// schedules, or until the singleton [should finish](Self::ending). Call it first in a singleton
+    /// that would repeat an external effect after a restore.
+    pub async fn work_resumed(&self) {
         let Some(shared) = self.shared.upgrade() else { return };
         if shared.lineage.holds_work(Some(self.epoch)) {
             tokio::select! {
