@@ -15,6 +15,7 @@ use std::{
 };
 
 use duractor_journal::{
+    Seq,
     disk::{Disk, DiskFile, DiskLock, create_dir_durably},
     encryption::Keyring,
 };
@@ -23,9 +24,11 @@ use redb::Database;
 use crate::{
     error::SnapshotError,
     paged_file::{PagedFile, SharedPagedFile, Unsettled},
+    port::Keep,
     salvage,
     store_file::StoreFile,
     tables::{self, Fault, catch_panic},
+    value,
 };
 
 /// Policy for a store whose file is damaged.
@@ -428,6 +431,39 @@ impl StoreLocation {
              that could be salvaged; entities whose events were deleted may not be recoverable"
         );
         Ok(lost)
+    }
+
+    /// Copies the kept snapshots of the open store to a new file under a temporary name.
+    pub(crate) fn copy(&self, from: &OpenFile, keep: &Keep) -> Result<(), SnapshotError> {
+        self.remove(NEW)?;
+        self.make(&self.sibling(NEW), |db, paged| {
+            let (mut rows, mut bytes) = (Vec::new(), 0);
+            from.with(|old| {
+                tables::for_each(old, |key, stored| {
+                    let seq = key.last_chunk().map(|seq| Seq(u64::from_be_bytes(*seq)));
+                    if value::entity_of(key).zip(seq).is_some_and(|(id, seq)| keep(&id, seq)) {
+                        bytes += key.len() + stored.len();
+                        rows.push((key.to_vec(), stored.to_vec()));
+                    }
+                    if bytes > COPY_BYTES {
+                        bytes = 0;
+                        tables::put(db, &std::mem::take(&mut rows))?;
+                        paged.settle().map_err(|why| Fault::Damaged(format!("{why:?}")))?;
+                    }
+                    Ok(())
+                })
+            })?;
+            if from.paged.read_errors() > 0 {
+                return Err(Fault::Damaged("a page could not be read".into()));
+            }
+            tables::put(db, &rows)
+        })
+    }
+
+    /// Durably gives the store's name to the [copy](Self::copy).
+    pub(crate) fn replace_with_copy(&self) -> Result<(), SnapshotError> {
+        let renamed = self.disk.rename(&self.sibling(NEW), &self.path);
+        renamed.and_then(|()| self.disk.sync_dir(self.dir())).map_err(|e| self.io("replacing", &e))
     }
 
     /// Returns the first unused `….damaged-N` path.

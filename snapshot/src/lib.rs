@@ -83,7 +83,7 @@ mod worker;
 pub use error::SnapshotError;
 pub use file::OnDamage;
 pub use memory::MemorySnapshots;
-pub use port::{Criteria, MAX_STATE_BYTES, Retention, Saved, Snapshot, SnapshotStore};
+pub use port::{Criteria, Keep, MAX_STATE_BYTES, Retention, Saved, Snapshot, SnapshotStore};
 pub use store::RedbSnapshots;
 pub use value::Compression;
 pub use verify::{Verified, verify, verify_with_keyring};

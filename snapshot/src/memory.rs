@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 
 use crate::{
     error::SnapshotError,
-    port::{Criteria, Retention, Saved, Snapshot, SnapshotStore, check_sizes},
+    port::{Criteria, Keep, Retention, Saved, Snapshot, SnapshotStore, check_sizes},
 };
 
 /// An in-memory snapshot store. A clone of its `Arc` that outlives a node plays the role of the
@@ -116,6 +116,16 @@ impl SnapshotStore for MemorySnapshots {
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<u64, SnapshotError>> {
         Box::pin(future::ready(self.delete_now(entity, criteria)))
+    }
+
+    fn purge(&self, keep: Keep) -> BoxFuture<'static, Result<(), SnapshotError>> {
+        let purge = |mut inner: MutexGuard<'_, Inner>| {
+            inner.entities.retain(|entity, snapshots| {
+                snapshots.retain(|seq, _| keep(entity, *seq));
+                !snapshots.is_empty()
+            });
+        };
+        Box::pin(future::ready(self.open().map(purge)))
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {

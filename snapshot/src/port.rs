@@ -141,6 +141,10 @@ pub struct Saved {
     pub oldest: Seq,
 }
 
+/// A predicate that selects, by entity and sequence number, the snapshots that a
+/// [purge](SnapshotStore::purge) keeps.
+pub type Keep = Box<dyn Fn(&EntityId, Seq) -> bool + Send + Sync>;
+
 /// A store of entity snapshots.
 ///
 /// Every implementation guarantees the following:
@@ -209,6 +213,18 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// Stops accepting calls, finishes the accepted saves, and closes the files. Later calls fail
     /// with [`SnapshotError::Closed`].
     fn shutdown(&self) -> BoxFuture<'static, ()>;
+
+    /// Durably removes the snapshots that `keep` rejects, and every trace of those that were
+    /// removed earlier. It is ordered like a save. Erasure needs this.
+    ///
+    /// # Errors
+    ///
+    /// After an error, nothing may have been removed. The default always fails.
+    fn purge(&self, keep: Keep) -> BoxFuture<'static, Result<(), SnapshotError>> {
+        drop(keep);
+        let cause = "this store cannot purge snapshots".to_owned();
+        Box::pin(std::future::ready(Err(SnapshotError::Failed { cause })))
+    }
 }
 
 /// Rejects oversized states before anything is written.

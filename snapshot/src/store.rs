@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     error::SnapshotError,
     file::StoreLocation,
-    port::{Criteria, Retention, Saved, Snapshot, SnapshotStore, check_sizes},
+    port::{Criteria, Keep, Retention, Saved, Snapshot, SnapshotStore, check_sizes},
     tables,
     worker::{CALL_OVERHEAD_BYTES, Call, File, SnapshotOptions, StoreContext, Worker},
 };
@@ -270,6 +270,13 @@ impl SnapshotStore for RedbSnapshots {
         }
         let (tx, rx) = oneshot::channel();
         self.call(Call::Delete { entity: entity.clone(), criteria, reply: tx }, rx)
+    }
+
+    /// Copies the kept snapshots to a new file, which needs disk space for them. Loads continue
+    /// meanwhile, and saves wait.
+    fn purge(&self, keep: Keep) -> BoxFuture<'static, Result<(), SnapshotError>> {
+        let (tx, rx) = oneshot::channel();
+        self.call(Call::Purge { keep, reply: tx }, rx)
     }
 
     fn damaged(&self) -> u64 {

@@ -151,6 +151,25 @@ pub(crate) fn entities(db: &Database) -> Result<Vec<EntityId>, Fault> {
     Ok(found)
 }
 
+/// Passes every key and value to `each`. Fails unless it saw as many as the table has.
+pub(crate) fn for_each(
+    db: &Database,
+    mut each: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let table = db.begin_read()?.open_table(SNAPSHOTS)?;
+    let (expected, mut seen) = (table.len()?, 0);
+    for (entry, _) in table.iter()?.zip(0..=expected) {
+        let (key, stored) = entry?;
+        each(key.value(), stored.value())?;
+        seen += 1;
+    }
+    if seen == expected {
+        Ok(())
+    } else {
+        Err(Fault::Damaged("the table has missing or extra keys".into()))
+    }
+}
+
 /// Logs that a stored snapshot is being treated as absent.
 pub(crate) fn report(entity: &EntityId, reason: &str) {
     tracing::warn!(%entity, reason, "stored snapshot failed verification and is treated as absent");

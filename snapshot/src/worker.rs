@@ -1,6 +1,7 @@
 //! The store's single writer, which commits all queued calls in one transaction (group commit) and
 //! then replies.
 
+mod purge;
 mod rekey;
 
 use std::sync::{
@@ -15,7 +16,7 @@ use crate::{
     error::SnapshotError,
     file::{OnDamage, OpenFile, StoreLocation, WRITING},
     paged_file::Unsettled,
-    port::{Criteria, Retention, Saved, Snapshot},
+    port::{Criteria, Keep, Retention, Saved, Snapshot},
     tables::{self, Change, ChangeResult, Fault, Row},
     value::{self, Compression},
 };
@@ -102,6 +103,10 @@ pub(crate) enum Call {
     Shutdown {
         reply: oneshot::Sender<()>,
     },
+    Purge {
+        keep: Keep,
+        reply: ReplySender<()>,
+    },
 }
 
 pub(crate) type ReplySender<T> = oneshot::Sender<Result<T, SnapshotError>>;
@@ -154,6 +159,7 @@ impl Call {
             Call::Shutdown { reply } => {
                 let _ = reply.send(());
             }
+            Call::Purge { reply, .. } => drop(reply.send(Err(SnapshotError::Closed))),
             Call::Reopen { .. } => {}
         }
     }
@@ -188,6 +194,8 @@ struct Group {
     bytes: usize,
     reopen: bool,
     shutdown: Vec<oneshot::Sender<()>>,
+    /// A purge, which ends the group.
+    purge: Option<(Keep, ReplySender<()>)>,
 }
 
 /// The store's single writer.
@@ -219,13 +227,19 @@ impl Worker {
         while let Some(call) = self.next_call(&mut calls).await {
             let mut group = Group::default();
             self.take(&mut group, call);
-            while group.bytes < MAX_GROUP_BYTES && group.shutdown.is_empty() {
+            while group.bytes < MAX_GROUP_BYTES
+                && group.shutdown.is_empty()
+                && group.purge.is_none()
+            {
                 match calls.try_recv() {
                     Ok(call) => self.take(&mut group, call),
                     Err(_) => break,
                 }
             }
             self.perform(&mut group);
+            if let Some((keep, reply)) = group.purge.take() {
+                drop(reply.send(self.purge(&keep)));
+            }
             if !group.shutdown.is_empty() {
                 calls.close();
                 while let Ok(call) = calls.try_recv() {
@@ -262,6 +276,7 @@ impl Worker {
                 group.reopen |= opened == self.shared.opened.load(Ordering::Acquire);
             }
             Call::Shutdown { reply } => group.shutdown.push(reply),
+            Call::Purge { keep, reply } => group.purge = Some((keep, reply)),
         }
     }
 
