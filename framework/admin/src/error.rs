@@ -131,7 +131,7 @@ impl From<AskError> for ErrorBody {
     fn from(error: AskError) -> Self {
         let code = match &error {
             AskError::InvalidId(_) => ErrorCode::InvalidRequest,
-            AskError::NotRegistered { .. } => ErrorCode::NotFound,
+            AskError::NotRegistered { .. } | AskError::Erased { .. } => ErrorCode::NotFound,
             _ if error.commit_status() == CommitStatus::None && !error.is_transient() => {
                 ErrorCode::Rejected
             }

@@ -229,6 +229,12 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<EntitiesCommand>,
     },
+    /// List the erasures that are not yet complete, oldest first
+    Erasures {
+        /// The maximum number of erasures [default: 100]
+        #[arg(long)]
+        limit: Option<usize>,
+    },
     /// List quarantined entities, or clear a quarantine
     Quarantine {
         #[command(subcommand)]
@@ -326,6 +332,7 @@ impl ApiCommand {
             Self::Scrub { command } => remote.scrub(command).await,
             Self::LogLevel { filter, node, why } => remote.log_level(filter, node, why).await,
             Self::Entities { command } => remote.entities(command).await,
+            Self::Erasures { limit } => remote.erasures(limit).await,
             Self::Quarantine { command } => remote.quarantine(command).await,
             Self::Deliveries { command } => remote.deliveries(command).await,
             Self::Work { command } => remote.work(command).await,

@@ -310,6 +310,18 @@ pub const KEYS: &[Key] = &[
     key("encryption.key_env", "", Name, "Environment variable with the encryption keys"),
     key("encryption.key_command", "", Path, "Shell command that prints the encryption keys"),
     key("log.compression", "auto", Name, "Compression of sealed files; auto is lz4 if encrypted"),
+    key(
+        "erasure.deadline_ms",
+        "3600000",
+        Number(1000, 31_536_000_000),
+        "Time within which an erasure must be complete on every node; later, it is overdue",
+    ),
+    key(
+        "erasure.interval_ms",
+        "10000",
+        Number(0, 86_400_000),
+        "Shortest pause between two purges of a node's files; erasures share the next purge",
+    ),
 ];
 
 impl Key {

@@ -29,6 +29,7 @@ mod admin;
 mod backup;
 mod check;
 mod encryption;
+mod erasure;
 mod error;
 mod file;
 #[cfg(feature = "cli")]
@@ -52,6 +53,7 @@ mod watcher;
 pub use admin::{AdminSection, Secret};
 pub use backup::BackupSection;
 pub use encryption::{EncryptionSection, LogCompression};
+pub use erasure::ErasureSection;
 pub use error::{ConfigError, Problem};
 #[cfg(feature = "cli")]
 pub use flags::Flags;

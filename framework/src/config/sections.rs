@@ -10,6 +10,7 @@ use super::{
     admin::AdminSection,
     backup::BackupSection,
     encryption::{EncryptionSection, LogCompression},
+    erasure::ErasureSection,
     error::{ConfigError, Problem, redact},
     keys::{KEYS, Key},
     sources::{PROGRAM, Provenance},
@@ -52,6 +53,9 @@ pub struct Config {
     /// Settings of the admin API.
     #[serde(default)]
     pub admin: AdminSection,
+    /// Settings of erasure.
+    #[serde(default)]
+    pub erasure: ErasureSection,
     /// Settings of continuous backup.
     #[serde(default)]
     pub backup: BackupSection,

@@ -233,6 +233,12 @@ pub enum AskError {
         /// The entity.
         entity: EntityId,
     },
+    /// The entity was [erased](crate::erasure). It has no state, and its key can never be used again.
+    #[error("{entity} was erased")]
+    Erased {
+        /// The entity.
+        entity: EntityId,
+    },
 }
 
 impl AskError {
@@ -244,6 +250,9 @@ impl AskError {
                 AskError::OutcomeUnknown { shard, reason }
             }
             JournalError::Unavailable { shard, reason } => AskError::Unavailable { shard, reason },
+            JournalError::WrongExpectedSeq { entity, actual: Seq::MAX, .. } => {
+                AskError::Erased { entity }
+            }
             error => AskError::Journal(error),
         }
     }

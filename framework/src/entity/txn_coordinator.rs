@@ -30,6 +30,8 @@ use crate::{
 /// The entity kind of coordinators.
 pub(crate) const COORDINATOR: &str = "duractor.transaction";
 
+/// The kind that replaces an erased participant.
+pub(crate) const REDACTED: &str = "duractor.redacted";
 /// The maximum number of aborted attempts remembered per key. Once it is reached, no attempt
 /// commits.
 const MAX_ABORTED: usize = 1024;
@@ -106,11 +108,25 @@ pub(crate) struct Resolve {
 #[command(reply = Option<Vec<Bytes>>, name = "look")]
 pub(crate) struct Inspect {}
 
+/// Forgets the names and replies of erased participants. Needs cluster level 4.
+#[derive(Debug, Clone, Command)]
+#[command(reply = (), name = "redact")]
+pub(crate) struct Redact {
+    pub(crate) erased: Vec<EntityId>,
+}
+
+impl Decisions {
+    /// Returns the participants of the committed attempt. An erased one has the kind [`REDACTED`].
+    pub(crate) fn participants(&self) -> impl Iterator<Item = &EntityId> {
+        self.committed.iter().flat_map(|(_, parts, _)| parts).map(|(entity, _)| entity)
+    }
+}
+
 impl EventSourced for Coordinator {
     const KIND: &'static str = COORDINATOR;
     type State = Decisions;
     type Event = Decided;
-    type Commands = (Commit, Resolve, Inspect);
+    type Commands = (Commit, Resolve, Inspect, Redact);
 
     fn apply(state: &mut Decisions, event: &Decided) {
         match event {
@@ -167,6 +183,22 @@ impl Handle<Resolve> for Coordinator {
             return Effect::reply(false);
         }
         Effect::persist(Decided::Aborted { attempt }).reply_with(false)
+    }
+}
+
+impl Handle<Redact> for Coordinator {
+    fn handle(&self, state: &Decisions, redact: Redact, _: &Context) -> Effect<Self, ()> {
+        let (Some((attempt, mut parts, mut replies)), Ok(nobody)) =
+            (state.committed.clone(), EntityId::new(REDACTED, "-"))
+        else {
+            return Effect::reply(());
+        };
+        for ((entity, _), reply) in parts.iter_mut().zip(&mut replies) {
+            if redact.erased.contains(entity) {
+                (*entity, *reply) = (nobody.clone(), Bytes::new());
+            }
+        }
+        Effect::persist(Decided::Committed { attempt, parts, replies }).reply_with(())
     }
 }
 

@@ -40,6 +40,7 @@ use crate::{
     },
     services::{
         coordination::SessionOptions,
+        erasure::{self, service::Erasures, wire::AskErasure},
         inspect::{self, InspectShard},
         leader::Leader,
         query::keys::{self, Keys},
@@ -145,7 +146,9 @@ pub(super) async fn assemble(
     let agendas = Wakeups::new(&shared, &wakeup_index, &all)?;
     // These are set only here.
     let _ = shared.kinds.set(Arc::downgrade(&kinds));
+    let erasures = Erasures::new(&shared, &all, cluster.clone());
     let host: Arc<dyn Host> = Arc::new(CommandDispatcher {
+        erasures: Arc::downgrade(&erasures),
         shared: Arc::downgrade(&shared),
         kinds: Arc::downgrade(&all),
     });
@@ -183,6 +186,9 @@ pub(super) async fn assemble(
         let wakeup_task = tokio::spawn(wakeup_task);
         root.cast(RootMessage::Keep(AbortOnDrop::new(&wakeup_task))).map_err(actor_error)?;
     }
+    if !quiet {
+        root.cast(RootMessage::Keep(erasure::task::start(erasures))).map_err(actor_error)?;
+    }
     tracing::info!(shards = shared.journal.shards(), kinds = all.len(), "the node is up");
     let (sessions, lifecycle) = (Arc::default(), Arc::<Lifecycle>::default());
     let events = EventSource::new(shared.clone(), cluster.clone(), lifecycle.clone());
@@ -219,6 +225,7 @@ fn occupy(cluster: &Cluster, shared: &Arc<NodeContext>, kinds: &AllKinds) {
 struct CommandDispatcher {
     shared: Weak<NodeContext>,
     kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
+    erasures: Weak<Erasures>,
 }
 
 impl Host for CommandDispatcher {
@@ -250,6 +257,11 @@ impl Host for CommandDispatcher {
         }
         if inbound.command == InspectShard::NAME {
             return inspect::inbound(shared, inbound);
+        }
+        if inbound.command == AskErasure::NAME
+            && let Some(erasures) = self.erasures.upgrade()
+        {
+            return erasure::request::inbound(erasures, inbound);
         }
         if inbound.command == Keys::NAME {
             return keys::arrived(shared, inbound);

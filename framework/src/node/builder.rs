@@ -24,7 +24,7 @@ use crate::{
         Cluster,
         restoring::{Restorer, restore_if_empty},
     },
-    config::Config,
+    config::{Config, ErasureSection},
     entity::{
         erased::{BoxEntity, erase},
         event_sourced::EventSourced,
@@ -72,6 +72,7 @@ impl Node {
             kinds: Vec::new(),
             singletons: Vec::new(),
             projected: Vec::new(),
+            erasure: None,
             session: SessionOptions::default(),
             handlers: Vec::new(),
             forward: None,
@@ -106,6 +107,7 @@ pub struct NodeBuilder {
     singletons: Vec<Result<SingletonSpec, NodeError>>,
     /// The name and entity kind of each projection.
     projected: Vec<(&'static str, &'static str)>,
+    erasure: Option<ErasureSection>,
     session: SessionOptions,
     handlers: Vec<AddHandler>,
     forward: Option<Arc<dyn Forward>>,
@@ -193,11 +195,17 @@ impl NodeBuilder {
         self
     }
 
-    /// Applies a configuration's `encryption`, `log` and `scrub` settings to a standalone node. A
-    /// cluster node takes them from its cluster's configuration.
+    /// Applies a configuration's `encryption`, `erasure`, `log` and `scrub` settings to a standalone
+    /// node. A cluster node takes them from its cluster's configuration.
     pub fn storage(mut self, config: &Config) -> Self {
         self.storage.configure(config);
-        self
+        self.erasure(config.erasure.clone())
+    }
+
+    /// Sets the deadline and the pace of [erasure](crate::erasure). Defaults to the `erasure.*` keys
+    /// of the cluster's configuration, or to their defaults.
+    pub fn erasure(self, settings: ErasureSection) -> Self {
+        Self { erasure: Some(settings), ..self }
     }
 
     /// Sets the journal. Defaults to one in the node's data directory.
@@ -439,6 +447,9 @@ impl NodeBuilder {
             shared.tracer.get_or_init(|| tracer);
         }
         lease_manager.attach(&shared);
+        let erasure =
+            self.erasure.or_else(|| Some(self.cluster.as_ref()?.config().erasure.clone()));
+        shared.observed.erasure.set_up(erasure.unwrap_or_default(), self.projected);
         let (cluster, forward) = (self.cluster.clone(), self.forward);
         let leader = Leader::new(&shared, Setup { cluster, transport, handlers, forward }, &env);
         let own = (self.shutdown_timeout, self.session, leader);

@@ -108,6 +108,8 @@ pub(crate) trait DynRegistry: Send + Sync {
 
     /// Clears an entity's quarantine. Returns `false` if it was not quarantined.
     fn release(&self, id: &EntityId) -> bool;
+    /// Removes the erased entities from memory. Returns whether an actor still has one's state.
+    fn evict_erased(&self, is_erased: &dyn Fn(&EntityId) -> bool) -> bool;
 
     /// Passes a transaction step to an entity.
     fn step(self: Arc<Self>, entity: EntityId, step: RawStep, options: Options, reply: RemoteReply);

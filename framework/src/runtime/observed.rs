@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     entity::txn::TxId,
+    runtime::erasure_state::ErasureState,
     support::listing::{Listed, Listing},
 };
 
@@ -25,6 +26,7 @@ pub(crate) struct Observed {
     pub(crate) quarantines: AtomicU64,
     /// The number of deliveries that were abandoned.
     pub(crate) abandoned: AtomicU64,
+    pub(crate) erasure: ErasureState,
 }
 
 /// The quarantine of one entity, which is listed until this is dropped.

@@ -322,6 +322,11 @@ impl DynRegistry for EntityRegistry {
         }
     }
 
+    fn evict_erased(&self, is_erased: &dyn Fn(&EntityId) -> bool) -> bool {
+        let erased = self.all(|mailbox| is_erased(&mailbox.id));
+        erased.iter().filter(|mailbox| mailbox.erased()).count() > 0
+    }
+
     fn forget_all(&self) {
         // Drop the mailboxes outside the locks, because that drops their queued commands and
         // notifies the callers.

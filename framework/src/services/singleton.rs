@@ -317,6 +317,13 @@ impl Singleton {
         Ok(shared.env.clock.now())
     }
 
+    /// Lets the erasures up to a position of this shard stop waiting for a projection.
+    pub(crate) fn passed(&self, projection: &'static str, position: Position) {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.observed.erasure.reach(self.shard, projection, position);
+        }
+    }
+
     /// Returns the node's journal.
     ///
     /// # Errors

@@ -131,6 +131,10 @@ impl Answer for GetView {
             None => {
                 let full = journal.shortage(ShardId(0)).filter(|it| it.is_disk_full());
                 problems.extend(full.map(|shortage| shortage.error.to_string()));
+                if let overdue @ 1.. = local.local_overdue_erasures() {
+                    problems
+                        .push(format!("erasures are overdue: {overdue}; see `duractor erasures`"));
+                }
                 let damage = journal.scrub_status().into_iter().flat_map(|it| it.unrepaired);
                 problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
                 let leader = node.check_running().is_ok().then_some(me);

@@ -6,6 +6,7 @@ mod access;
 mod audit;
 mod cluster;
 mod entities;
+mod erasure;
 mod events;
 mod growing;
 mod metrics;

@@ -103,14 +103,14 @@ impl Remote<'_> {
 }
 
 /// A progress bar on a terminal, and otherwise a line for each change.
-struct Bar<'a> {
+pub(super) struct Bar<'a> {
     out: &'a Output,
     bar: Option<ProgressBar>,
     said: String,
 }
 
 impl<'a> Bar<'a> {
-    fn new(out: &'a Output) -> Self {
+    pub(super) fn new(out: &'a Output) -> Self {
         let style = ProgressStyle::with_template("[{bar:30}] {elapsed:>3} {wide_msg}");
         let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
         let bar = (io::stderr().is_terminal() && !out.json)
@@ -118,23 +118,28 @@ impl<'a> Bar<'a> {
         Self { out, bar, said: String::new() }
     }
 
-    fn update(&mut self, progress: &DrainProgress) {
-        let (left, what) = match progress.mode {
-            DrainKind::Leaderships => (progress.leads.len(), "leadership"),
-            DrainKind::Decommission => (progress.keeps.len(), "replica"),
-        };
+    /// Sets the number of steps that are left.
+    pub(super) fn remaining(&self, left: usize) {
         if let Some(bar) = &self.bar {
             let total = bar.length().unwrap_or(0).max(left as u64);
             bar.set_length(total);
             bar.set_position(total - left as u64);
         }
+    }
+
+    fn update(&mut self, progress: &DrainProgress) {
+        let (left, what) = match progress.mode {
+            DrainKind::Leaderships => (progress.leads.len(), "leadership"),
+            DrainKind::Decommission => (progress.keeps.len(), "replica"),
+        };
+        self.remaining(left);
         self.say(match left {
             0 => format!("node {}: {}", progress.node, progress.why),
             _ => format!("node {}: {} to move", progress.node, count(left, what)),
         });
     }
 
-    fn say(&mut self, text: String) {
+    pub(super) fn say(&mut self, text: String) {
         match &self.bar {
             Some(bar) => bar.set_message(escape(&text)),
             None if text != self.said && !self.out.json => self.out.note(&text),

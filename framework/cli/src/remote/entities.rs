@@ -6,7 +6,9 @@ use duractor_admin::api::{
 };
 
 use super::{
-    Remote, note_unreachable,
+    Remote,
+    erasure::{Erase, UntilGone},
+    note_unreachable,
     paging::{Page, PageSize, Paging},
 };
 use crate::{
@@ -37,6 +39,23 @@ pub(crate) enum EntitiesCommand {
     Events(Range),
     /// List an entity's events without their payloads
     Timeline(Range),
+    /// Erase an entity's data from every node; this cannot be undone
+    ///
+    /// Commands to the entity fail from now on, and its key can never be used again. Asks for
+    /// confirmation only on a terminal. Needs the admin role.
+    Erase {
+        #[command(flatten)]
+        entity: Entity,
+        #[command(flatten)]
+        erase: Erase,
+    },
+    /// Show whether an entity's erasure is complete, and which nodes it waits for
+    Erasure {
+        #[command(flatten)]
+        entity: Entity,
+        #[command(flatten)]
+        wait: UntilGone,
+    },
 }
 
 #[derive(Args)]
@@ -119,6 +138,12 @@ impl Remote<'_> {
             EntitiesCommand::State(entity) => self.show(entity.route(&["state"]), show_state).await,
             EntitiesCommand::Events(range) => self.entity_events(range, true).await,
             EntitiesCommand::Timeline(range) => self.entity_events(range, false).await,
+            EntitiesCommand::Erase { entity, erase } => {
+                self.erase(|below| entity.route(below), erase).await
+            }
+            EntitiesCommand::Erasure { entity, wait } => {
+                self.erasure(entity.route(&["erasure"]), wait).await
+            }
         }
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod audit;
 mod bundle;
 pub(crate) mod drain;
 pub(crate) mod entities;
+mod erasure;
 pub(crate) mod events;
 pub(crate) mod nodes;
 pub(crate) mod operations;

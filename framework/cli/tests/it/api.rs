@@ -46,6 +46,12 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("deliveries retry notes KEY --number 7", 5, "7"),
     ("work", 0, "0 (original)"),
     ("work resume", 0, "were not paused"),
+    ("entity erase notes nobody", 5, "nothing is stored"),
+    ("entity erasure notes doomed", 5, "not been erased"),
+    ("entity erase notes doomed", 0, "Deadline"),
+    ("entity erasure notes doomed --wait 1m", 0, "complete"),
+    ("entity show notes doomed", 5, "was erased"),
+    ("erasures", 0, "No erasure is pending"),
     ("locks", 0, "1 of 1"),
     ("singletons", 0, "No singletons"),
     ("schedules", 0, "No schedules"),
@@ -79,6 +85,7 @@ async fn every_operation_of_the_api_has_a_working_command() {
     let certs = tempfile::tempdir().unwrap();
     let mut nodes = cluster(certs.path(), &[("timing.join_timeout_ms", "77000")]).await;
     nodes[0].note(KEY, PAYLOAD).await;
+    nodes[0].note("doomed", PAYLOAD).await;
     let guard = nodes[0].node.lock("report").unwrap().try_acquire(TIMEOUT).await.unwrap();
     let used = mount_recording(&mut nodes[0]).await;
     let first = &nodes[0];

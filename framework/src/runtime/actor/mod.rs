@@ -92,6 +92,8 @@ enum End {
     Passivate,
     /// The incarnation failed and cannot continue.
     Crash(String),
+    /// The entity was erased, so nothing more may be saved.
+    Erased,
     /// This node no longer owns the shard, or owns it under another epoch.
     Deposed,
 }
@@ -232,7 +234,9 @@ impl Incarnation {
             }
             Err(Halt::Deposed) => self.deposed(&myself),
             Err(Halt::Refuse(error)) => {
-                if self.mailbox.vacate_rejecting(&error) {
+                if self.mailbox.vacate_rejecting(&error)
+                    && !matches!(error, AskError::Erased { .. })
+                {
                     // The task that woke the entity waits one second and then assumes that it is
                     // awake.
                     self.wake_again();

@@ -69,6 +69,8 @@ impl Incarnation {
                 Notice::Entered(result) => self.entered(result),
                 Notice::WorkItem(work_item, done) => self.work_item_done(work_item, done),
                 Notice::Settled(settled) => self.settled(settled),
+                Notice::Erased if matches!(self.end, End::Deposed | End::Crash(_)) => {}
+                Notice::Erased => self.end = End::Erased,
             }
         }
     }

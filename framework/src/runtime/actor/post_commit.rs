@@ -21,6 +21,7 @@ use crate::{
         mailbox::{Mailbox, RejectedCommand, Signal},
         watchdog::Activity,
     },
+    sharding::obsolete::is_obsolete,
     support::task::{AbortOnDrop, spawn},
 };
 
@@ -236,6 +237,9 @@ async fn replicate_snapshot(mailbox: &Mailbox, snapshot: Snapshot, saved: Saved,
 }
 
 async fn delete_events(mailbox: &Mailbox, to: Seq, epoch: Term) {
+    if is_obsolete(&*mailbox.kind.shared.journal, &mailbox.id, to).await {
+        return;
+    }
     match mailbox.kind.shared.journal.delete_to(&mailbox.id, to, epoch).await {
         Ok(()) => tracing::debug!(entity = %mailbox.id, %to, "events deleted"),
         Err(error) => tracing::warn!(entity = %mailbox.id, %to, %error, "failed to delete events"),

@@ -6,7 +6,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use duractor_journal::{EventRecord, JournalError, ReplayRange, Seq};
+use duractor_journal::{EventRecord, Head, JournalError, ReplayRange, Seq};
 use futures_util::StreamExt;
 
 use super::Halt;
@@ -14,7 +14,7 @@ use crate::{
     codec::event::Event,
     entity::{
         erased_effect::panic_text,
-        error::has_stopped,
+        error::{AskError, has_stopped},
         state_machine::{Rules, StateMachine, window::CompletedRequest},
         system_state::{Reserved, is_reserved},
     },
@@ -47,6 +47,9 @@ pub(super) async fn replay(
         // No events follow the snapshot. Check whether the stream ends here or later events were
         // deleted.
         let head = journal.head(&mailbox.id).await.map_err(halt)?;
+        if head == Head::ERASED {
+            return Err(Halt::Refuse(AskError::Erased { entity: mailbox.id.clone() }));
+        }
         // On a follower, new events may have arrived since the replay.
         let is_complete = if may_lag { head.deleted_to <= base } else { head.last_seq == base };
         if !is_complete {

@@ -66,6 +66,12 @@ impl Incarnation {
                 self.mailbox.vacate();
                 Ok(())
             }
+            End::Erased => {
+                self.mailbox.put_back(core.take_stash().into_iter());
+                self.leave(myself);
+                self.mailbox.vacate();
+                Ok(())
+            }
             End::Deposed => {
                 self.mailbox.put_back(core.take_stash().into_iter());
                 // If only the journal knows of the change so far, delay the restart. The next

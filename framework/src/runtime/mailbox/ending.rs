@@ -11,7 +11,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{Inner, Mailbox, Phase};
+use super::{Inner, Mailbox, Notice, Phase};
 use crate::entity::{erased_effect::BoxEnvelope, error::AskError};
 
 /// Transitions that the actor makes before it stops.
@@ -179,6 +179,16 @@ impl Mailbox {
             self.kind.remove(self);
         }
         quarantined
+    }
+
+    /// Ends the incarnation or the quarantine of an entity that was erased. Returns whether an actor
+    /// still has its state.
+    pub(crate) fn erased(self: &Arc<Self>) -> bool {
+        self.release();
+        let mut inner = self.lock();
+        inner.notices.push(Notice::Erased);
+        inner.wake();
+        matches!(inner.phase, Phase::Active(_))
     }
 
     /// Handles a change of the shard's owner or epoch. The actor works out the consequences itself.

@@ -89,6 +89,8 @@ pub(crate) enum Notice {
     WorkItem(WorkItem, WorkOutcome),
     /// The outcome of the entity's single-shard transaction.
     Settled(Settled),
+    /// The entity was erased.
+    Erased,
 }
 
 /// Which commands an actor can take from its mailbox.

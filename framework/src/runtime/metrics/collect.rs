@@ -78,6 +78,9 @@ pub(super) fn all(
     out.gauge(names::QUARANTINED, shared.observed.quarantined.count() as u64);
     out.counter(names::QUARANTINES, shared.observed.quarantines.load(Relaxed));
     out.counter(names::ABANDONED, shared.observed.abandoned.load(Relaxed));
+    out.gauge(names::ERASURES_PENDING, shared.observed.erasure.pending.load(Relaxed));
+    out.gauge(names::ERASURES_OVERDUE, shared.observed.erasure.overdue.load(Relaxed));
+    out.counter(names::PURGES, shared.observed.erasure.purges.load(Relaxed));
     out.gauge(names::NODE_FAILED, shared.has_failed());
     let lineage = shared.lineage.state();
     out.gauge(names::LINEAGE, lineage.lineage.number());

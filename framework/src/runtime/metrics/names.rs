@@ -31,6 +31,9 @@ names! {
     RECOVERY_DURATION = "duractor_recovery_duration_seconds":
         "Time to load an entity into memory.";
 
+    ERASURES_PENDING = "duractor_erasures_pending": "Incomplete erasures in the shards that this node owns.";
+    ERASURES_OVERDUE = "duractor_erasures_overdue": "Those of them that are older than erasure.deadline_ms.";
+    PURGES = "duractor_erasure_purges_total": "Completed purges of this node's files.";
     NODE_FAILED = "duractor_node_failed": "1 if the node has stopped and must be restarted.";
     LINEAGE = "duractor_lineage": "The number of the data's lineage; 0 for the original one.";
     WORK_PAUSED = "duractor_work_paused":

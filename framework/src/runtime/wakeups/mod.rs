@@ -19,6 +19,7 @@
 //! | `task.rs` | the task that reads the index while this node owns the shard, and wakes entities |
 
 mod entity;
+mod forget;
 mod scheduler;
 mod task;
 
@@ -36,6 +37,7 @@ use self::{
 };
 pub(crate) use self::{
     entity::{WakeupIndex, entity_in, wakeup_index_of},
+    forget::forget_erased,
     task::{empty_index_epoch, run_wakeups},
 };
 use crate::{

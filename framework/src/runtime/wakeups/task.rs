@@ -171,7 +171,10 @@ async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, mut st
                     tracing::debug!(entity = %id, %error, "failed to wake the entity; will retry");
                 }
                 let now = shared.millis(Instant::now());
-                of.book().woken(&id, result.is_ok(), now);
+                match result {
+                    Err(AskError::Erased { .. }) => of.book().remove(&id),
+                    result => of.book().woken(&id, result.is_ok(), now),
+                }
             }
             () = of.changed.notified(), if !full => {}
             () = sleep(wait.unwrap_or(Duration::MAX)), if !full && wait.is_some() => {}

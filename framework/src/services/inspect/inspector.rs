@@ -92,6 +92,7 @@ impl Inspector {
 }
 
 /// One kind or entity. The methods that return an `Option` return `None` if nothing is stored.
+/// They fail with [`AskError::Erased`] if the entity was erased.
 impl Inspector {
     /// Returns one page of a kind's keys, like [`Node::keys`](crate::Node::keys). The kind need not
     /// be registered. The framework's own kinds have no keys.

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use duractor_journal::{CommitStatus, EntityId, Member, ReplayRange, Seq, ShardId, Timestamp};
+use duractor_journal::{
+    CommitStatus, EntityId, Member, ReplayRange, Seq, ShardId, Timestamp, erasure::is_erased,
+};
 use futures_util::{FutureExt, StreamExt, future::join_all};
 use tokio::time::{Instant, timeout_at};
 
@@ -67,6 +69,14 @@ pub(super) async fn answer(
     until: Option<Instant>,
 ) -> Result<Reply, AskError> {
     let journal = &*shared.journal;
+    if let Query::Entity { entity }
+    | Query::State { entity }
+    | Query::Events { entity, .. }
+    | Query::Retry { entity, .. } = &query
+        && is_erased(journal, entity).await.map_err(AskError::journal)?
+    {
+        return Err(AskError::Erased { entity: entity.clone() });
+    }
     match query {
         Query::Entity { entity } => Reply::of(&describe(shared, shard, &entity).await?),
         Query::State { entity } => stored::state(shared, &entity).await,

@@ -105,6 +105,25 @@ pub trait Projection: Send + Sync + 'static {
         ready(Ok(Resume::Recorded))
     }
 
+    /// Removes everything about an [erased](crate::erasure) entity from the read model. It is
+    /// called at least once, and none of the entity's events follow. Events that were not yet
+    /// projected never arrive. The default does nothing.
+    ///
+    /// The erasure waits for this call for up to half of `erasure.deadline_ms`. Then the key is
+    /// purged, and the erasure's status names this projection as having missed it.
+    ///
+    /// # Errors
+    ///
+    /// Errors are handled as for [`project`](Self::project).
+    fn erased(
+        &self,
+        key: &str,
+        worker: &Singleton,
+    ) -> impl Future<Output = Result<(), BoxError>> + Send {
+        let _ = (key, worker);
+        ready(Ok(()))
+    }
+
     /// Removes everything that the read model has from the [worker's shard](Singleton::shard),
     /// including a position that it stores. Defaults to doing nothing.
     ///

@@ -24,7 +24,10 @@ use crate::{
         system_state::is_reserved,
     },
     runtime::{entity_ref::EntityRef, error::NodeError},
-    services::singleton::{Singleton, SingletonSpec},
+    services::{
+        erasure::notice,
+        singleton::{Singleton, SingletonSpec},
+    },
 };
 
 /// The delay between advancing and recording the position. Each record costs a commit, and
@@ -78,8 +81,9 @@ async fn follow<P: Projection>(
     let shard = worker.shard();
     let mut tail = worker.journal()?.tail(shard, progress.at);
     let mut skipped = 0;
+    worker.passed(P::NAME, progress.at);
     loop {
-        let records = tokio::select! {
+        let mut records = tokio::select! {
             biased;
             () = worker.ending() => return Ok(()),
             () = progress.is_due() => {
@@ -96,6 +100,11 @@ async fn follow<P: Projection>(
         };
         let Some(through) = records.last().map(|last| last.position) else { continue };
         skipped += records.len();
+        for entity in notice::entities(&records, P::Entity::KIND) {
+            projection.erased(entity.key(), worker).await?;
+            records.retain(|record| record.entity != entity);
+        }
+        worker.passed(P::NAME, through);
         let mut metadata = BTreeMap::new();
         let events = events_of::<P::Entity>(records, &mut metadata)?;
         worker.set_event_metadata(metadata);

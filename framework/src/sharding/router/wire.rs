@@ -88,6 +88,7 @@ pub(super) enum ErrorDetail {
     LimitReached { what: String, limit: u64 },
     RequestIdReused { expected: String, found: String },
     UnknownVersion { version: u16, newest: u16 },
+    Erased(EntityId),
 }
 
 impl ErrorDetail {
@@ -113,6 +114,7 @@ impl ErrorDetail {
                 ErrorDetail::Unavailable(short(error))
             }
             AskError::Lost { .. } => ErrorDetail::Lost,
+            AskError::Erased { entity } => ErrorDetail::Erased(entity.clone()),
             AskError::LimitReached { what, limit, .. } => {
                 ErrorDetail::LimitReached { what: short(what), limit: *limit as u64 }
             }
@@ -180,6 +182,7 @@ impl Rejection {
                 AskError::Unavailable { shard, reason: with_node(reason) }
             }
             ErrorDetail::Lost => AskError::Lost { entity },
+            ErrorDetail::Erased(entity) => AskError::Erased { entity },
             ErrorDetail::LimitReached { what, limit } => {
                 AskError::LimitReached { entity, what: what.into(), limit: limit as usize }
             }

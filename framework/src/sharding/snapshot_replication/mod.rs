@@ -39,7 +39,7 @@ use self::{
     voter_sync::{ProposedVoters, ReplicationGuard},
     wire::Frame,
 };
-use crate::support::task::AbortOnDrop;
+use crate::{sharding::obsolete::is_obsolete, support::task::AbortOnDrop};
 
 /// The time limit for a quorum to save a snapshot. If it expires, the events are kept until the
 /// next snapshot.
@@ -314,6 +314,9 @@ impl SnapshotReplicator {
 
     async fn save(&self, snapshot: Snapshot, keep: usize) -> Result<(), String> {
         let (entity, seq) = (snapshot.entity.clone(), snapshot.seq);
+        if is_obsolete(&*self.journal, &entity, seq).await {
+            return Ok(());
+        }
         match self.snapshots.save(vec![snapshot], Retention::newest(keep)).await {
             Ok(_) => {
                 tracing::info!(%entity, %seq, "saved a snapshot fetched from another node");
@@ -341,6 +344,9 @@ impl SnapshotReplicator {
     async fn take(self: &Arc<Self>, from: Member, frame: Frame) {
         match frame {
             Frame::Save { id, keep, snapshot } => {
+                if is_obsolete(&*self.journal, &snapshot.entity, snapshot.seq).await {
+                    return;
+                }
                 let keep = Retention::newest(usize::try_from(keep).unwrap_or(usize::MAX));
                 match self.snapshots.save(vec![snapshot], keep).await {
                     Ok(saved) => {

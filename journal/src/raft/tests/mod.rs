@@ -2,6 +2,7 @@
 //! membership.
 
 mod cases;
+mod erasure;
 mod golden;
 mod recovery;
 mod storage_suite;

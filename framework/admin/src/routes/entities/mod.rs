@@ -2,6 +2,7 @@
 
 mod contents;
 mod coordination;
+mod erasure;
 mod kinds;
 mod repair;
 
@@ -30,6 +31,7 @@ pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(entity));
     contents::register(registry);
     coordination::register(registry);
+    erasure::register(registry);
     kinds::register(registry);
     repair::register(registry);
 }

@@ -1,0 +1,102 @@
+//! Erasing an entity, and the progress of erasures.
+
+use axum::{Json, extract::State};
+use duractor::erasure::{self, EraseError, ErasureStatus};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::{EntityPath, KeyParams, problems};
+use crate::{
+    access::Access,
+    api::{EraseRequest, ErasureInfo, ErasureStage, Erasures, ErrorCode, Problem},
+    context::Shared,
+    error::ApiResult,
+    http::extract::{JsonBody, Path, Query},
+    registry::Registry,
+};
+
+pub(super) fn register(registry: &mut Registry) {
+    registry.add(Access::Admin, routes!(erase_entity));
+    registry.add(Access::Viewer, routes!(erasure_status));
+    registry.add(Access::Viewer, routes!(pending_erasures));
+}
+
+/// Erases an entity permanently. Every node then removes its data in the background.
+#[utoipa::path(post, path = "/api/v1/entities/{kind}/{key}/erase", tag = "entities",
+    params(EntityPath, KeyParams), request_body = EraseRequest,
+    responses((status = OK, description = "The erasure is committed", body = ErasureInfo)))]
+async fn erase_entity(
+    State(context): State<Shared>,
+    Path(path): Path<EntityPath>,
+    Query(KeyParams { key }): Query<KeyParams>,
+    JsonBody(EraseRequest { force, .. }): JsonBody<EraseRequest>,
+) -> ApiResult<ErasureInfo> {
+    let (id, node) = (path.id(key)?, context.node()?);
+    match if force { node.force_erase(&id).await } else { node.erase(&id).await } {
+        Ok(status) => Ok(Json(info(status))),
+        Err(EraseError::Ask(error)) => Err(error.into()),
+        Err(error @ EraseError::NotFound { .. }) => Err(ErrorCode::NotFound.because(error)),
+        Err(error) => Err(ErrorCode::Rejected.because(error)),
+    }
+}
+
+/// Returns the progress of an entity's erasure.
+#[utoipa::path(get, path = "/api/v1/entities/{kind}/{key}/erasure", tag = "entities",
+    params(EntityPath, KeyParams),
+    responses((status = OK, description = "The progress", body = ErasureInfo)))]
+async fn erasure_status(
+    State(context): State<Shared>,
+    Path(path): Path<EntityPath>,
+    Query(KeyParams { key }): Query<KeyParams>,
+) -> ApiResult<ErasureInfo> {
+    let id = path.id(key)?;
+    let status = context.node()?.erasure_status(&id).await?;
+    let not_erased = || ErrorCode::NotFound.because(format!("{id} has not been erased"));
+    status.map(info).map(Json).ok_or_else(not_erased)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Params {
+    /// The maximum number of erasures. Defaults to 100.
+    #[param(minimum = 1)]
+    limit: Option<usize>,
+}
+
+/// Lists the erasures that are not yet complete, oldest first.
+#[utoipa::path(get, path = "/api/v1/erasures", tag = "entities", params(Params),
+    responses((status = OK, description = "The oldest erasures", body = Erasures)))]
+async fn pending_erasures(
+    State(context): State<Shared>,
+    Query(Params { limit }): Query<Params>,
+) -> ApiResult<Erasures> {
+    let limit = context.page_size(limit)?;
+    let listed = context.node()?.pending_erasures(limit).await;
+    Ok(Json(Erasures {
+        erasures: listed.items.into_iter().map(info).collect(),
+        total: listed.total as u64,
+        unreachable: problems(listed.gaps),
+    }))
+}
+
+fn info(status: ErasureStatus) -> ErasureInfo {
+    let nodes = status.pending_nodes.into_iter();
+    ErasureInfo {
+        id: status.erasure.to_string(),
+        shard: status.erasure.shard.0,
+        stage: match status.stage {
+            erasure::ErasureStage::Complete => ErasureStage::Complete,
+            erasure::ErasureStage::Purging => ErasureStage::Purging,
+            _ => ErasureStage::Preparing,
+        },
+        requested_ms: status.requested.0,
+        deadline_ms: status.deadline.0,
+        overdue: status.overdue,
+        completed_ms: status.completed.map(|at| at.0),
+        pending_nodes: nodes.map(|it| Problem { node: it.node.0, message: it.reason }).collect(),
+        waiting_for: status.waiting_for,
+        missed_projections: status.missed_projections,
+    }
+}

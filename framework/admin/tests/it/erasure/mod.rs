@@ -1,0 +1,181 @@
+//! Erasure, with the entities that its tests use.
+
+mod cluster;
+mod standalone;
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use duractor::{BoxError, Chunk, EntityId, Metadata, Projection, RequestId, Singleton, prelude::*};
+use tokio::time::timeout;
+
+use crate::support::PATIENCE;
+
+/// Everything about the erased entity contains this, and nothing else does.
+const MARKER: &str = "m4rk3r";
+const KEY: &str = "key m4rk3r/%";
+/// The entity's route.
+const ROUTE: &str = "/api/v1/entities/person/key%20m4rk3r%2F%25";
+/// Small segments are quick to search.
+const SETTINGS: &[(&str, &str)] = &[("erasure.interval_ms", "0"), ("log.segment_bytes", "65536")];
+
+#[derive(Event)]
+struct Said {
+    text: String,
+}
+
+/// Stores a text, and replies with it.
+#[derive(Command)]
+#[command(reply = String)]
+struct Say(String);
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Remind {}
+
+/// Delivers a text to the person with this key.
+#[derive(Command)]
+#[command(reply = ())]
+struct Greet(String);
+
+#[derive(Command)]
+#[command(reply = usize)]
+struct Count {}
+
+struct People;
+
+impl EventSourced for People {
+    const KIND: &'static str = "person";
+    type State = Vec<String>;
+    type Event = Said;
+    type Commands = (Say, Remind, Greet, Count);
+
+    fn apply(said: &mut Vec<String>, event: &Said) {
+        said.push(event.text.clone());
+    }
+
+    fn tags(&self, event: &Said) -> Vec<String> {
+        vec![event.text.clone()]
+    }
+
+    fn settings(&self) -> EntitySettings {
+        EntitySettings::default().snapshot_every(2)
+    }
+}
+
+impl Handle<Say> for People {
+    fn handle(&self, _: &Vec<String>, Say(text): Say, _: &Context) -> Effect<Self, String> {
+        Self::persist(Said { text: text.clone() }).reply_with(text)
+    }
+}
+
+impl Handle<Remind> for People {
+    fn handle(&self, _: &Vec<String>, _: Remind, _: &Context) -> Effect<Self, ()> {
+        Effect::nothing().remind_after("later", Duration::from_secs(3600), Remind {}).no_reply()
+    }
+}
+
+impl Handle<Greet> for People {
+    fn handle(&self, _: &Vec<String>, Greet(to): Greet, _: &Context) -> Effect<Self, ()> {
+        Effect::nothing().deliver::<People, _>(&to, Say("hello".into())).no_reply()
+    }
+}
+
+impl Handle<Count> for People {
+    fn handle(&self, said: &Vec<String>, _: Count, _: &Context) -> Effect<Self, usize> {
+        Effect::reply(said.len())
+    }
+}
+
+/// A read model of the people's keys.
+#[derive(Clone, Default)]
+struct Directory(Arc<Mutex<BTreeSet<String>>>);
+
+impl Projection for Directory {
+    const NAME: &'static str = "directory";
+    type Entity = People;
+
+    async fn project(&self, chunk: Chunk<Said>, _: &Singleton) -> Result<(), BoxError> {
+        self.0.lock().unwrap().extend(chunk.events.into_iter().map(|it| it.key));
+        Ok(())
+    }
+
+    async fn erased(&self, key: &str, _: &Singleton) -> Result<(), BoxError> {
+        self.0.lock().unwrap().remove(key);
+        Ok(())
+    }
+}
+
+fn id(key: &str) -> EntityId {
+    EntityId::new(People::KIND, key).unwrap()
+}
+
+/// Returns a key that is, or is not, in the erased entity's shard.
+fn neighbor(same_shard: bool) -> String {
+    let fits = |key: &String| (id(key).shard(4) == id(KEY).shard(4)) == same_shard;
+    (0..).map(|n| format!("other-{n}")).find(fits).unwrap()
+}
+
+/// Puts the marker everywhere that an entity's data can be, next to the data of other entities.
+async fn plant(node: &Node) {
+    let [person, near, far] = [KEY.into(), neighbor(true), neighbor(false)]
+        .map(|key: String| node.entity::<People>(&key).unwrap());
+    for n in 0..8 {
+        let mut metadata = Metadata::new();
+        metadata.insert("who", MARKER).unwrap();
+        let request = RequestId::new(&format!("{MARKER}-{n}")).unwrap();
+        person
+            .ask(Say(format!("{MARKER} {n}")))
+            .request_id(request)
+            .metadata(metadata)
+            .await
+            .unwrap();
+        near.ask(Say("hello".into())).await.unwrap();
+    }
+    for entity in [&person, &near] {
+        entity.ask(Remind {}).await.unwrap();
+    }
+    let mut transaction = node.transaction();
+    transaction.ask(&person, Say(MARKER.into()));
+    transaction.ask(&far, Say("hello".into()));
+    transaction.run().await.unwrap();
+}
+
+/// Checks that the entity is erased, and that the others have lost nothing.
+async fn check(node: &Node) {
+    let [person, near, far] = [KEY.into(), neighbor(true), neighbor(false)]
+        .map(|key: String| node.entity::<People>(&key).unwrap());
+    let said = person.ask(Say("again".into())).await;
+    assert!(matches!(&said, Err(AskError::Erased { entity }) if *entity == id(KEY)), "{said:?}");
+    assert_eq!((near.ask(Count {}).await.unwrap(), far.ask(Count {}).await.unwrap()), (8, 1));
+    assert_eq!(near.pending_work().await.unwrap().reminders.len(), 1);
+    assert_eq!(node.keys::<People>(None, 10).await.unwrap().len(), 2);
+}
+
+/// Returns the files below a directory that contain the marker.
+fn traces(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            found.extend(traces(&path));
+        } else if String::from_utf8_lossy(&std::fs::read(&path).unwrap_or_default())
+            .contains(MARKER)
+        {
+            found.push(path);
+        }
+    }
+    found
+}
+
+async fn until(condition: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, wait).await.unwrap();
+}

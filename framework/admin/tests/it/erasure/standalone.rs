@@ -1,0 +1,136 @@
+//! Erasure on one node.
+
+use duractor::erasure::{EraseError, Erasure, record};
+use duractor_journal::{AppendBatch, Journal, LogJournal, NewEvent, Seq, Timestamp};
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::*;
+use crate::support::{ROOT, Served, config};
+
+async fn start(
+    dir: TempDir,
+    more: &[(&str, &str)],
+    add: impl FnOnce(NodeBuilder) -> NodeBuilder,
+) -> Served {
+    let config = config(&dir, &[SETTINGS, more].concat());
+    let builder = Node::builder(&config.node.data_dir).shards(4).storage(&config);
+    Served::start(dir, config, add(builder.register(People))).await
+}
+
+async fn open_log(dir: &TempDir) -> Arc<LogJournal> {
+    LogJournal::open(config(dir, SETTINGS).log_config(), duractor::Env::production()).await.unwrap()
+}
+
+#[tokio::test]
+async fn marker_is_in_no_file_after_an_erasure() {
+    let directory = Directory::default();
+    let served =
+        start(tempfile::tempdir().unwrap(), &[], |it| it.projection(directory.clone())).await;
+    plant(&served.node).await;
+    until(async || directory.0.lock().unwrap().contains(KEY)).await;
+    served.node.shutdown().await;
+    let log = open_log(&served.dir).await;
+    log.maintain().await.unwrap();
+    log.shutdown().await;
+
+    let served = start(served.dir, &[], |it| it.projection(directory.clone())).await;
+    served.node.entity::<People>(KEY).unwrap().ask(Say(MARKER.into())).await.unwrap();
+    let mut types: Vec<_> =
+        traces(served.dir.path()).iter().map(|it| it.extension().unwrap().to_owned()).collect();
+    types.sort();
+    assert_eq!(types, ["log", "redb", "sealed"]);
+    served.post(&format!("{ROUTE}/release"), json!({})).await;
+    let erased = served.post(&format!("{ROUTE}/erase"), json!({ "reason": KEY })).await;
+    assert_eq!(erased.body["id"], Erasure::of(&id(KEY), 4).to_string(), "{erased:?}");
+    check(&served.node).await;
+    let done = served.until(&format!("{ROUTE}/erasure"), |it| it["stage"] == "complete").await;
+    assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+    assert_eq!((&done["missed_projections"], directory.0.lock().unwrap().len()), (&json!([]), 2));
+    assert_eq!(served.post(&format!("{ROUTE}/erase"), json!({})).await.body, done);
+    for route in ["", "/state", "/events"] {
+        let reply = served.get_as(Some(ROOT), &format!("{ROUTE}{route}")).await;
+        assert!(reply.status == 404 && reply.body.to_string().contains("was erased"), "{reply:?}");
+    }
+    served.node.shutdown().await;
+
+    let served = start(served.dir, &[], |it| it).await;
+    check(&served.node).await;
+    assert_eq!(served.get("/api/v1/erasures").await["total"], 0);
+    served.node.shutdown().await;
+    assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+}
+
+#[tokio::test]
+async fn node_completes_an_erasure_that_was_recorded_while_it_was_stopped() {
+    let served = start(tempfile::tempdir().unwrap(), &[], |it| it).await;
+    plant(&served.node).await;
+    served.node.shutdown().await;
+    let (log, erasure) = (open_log(&served.dir).await, Erasure::of(&id(KEY), 4));
+    record(&*log, erasure, log.claim(erasure.shard).await.unwrap(), Timestamp(1)).await.unwrap();
+    log.shutdown().await;
+
+    let served = start(served.dir, &[], |it| it).await;
+    timeout(PATIENCE, served.node.wait_erased(&id(KEY))).await.unwrap().unwrap().unwrap();
+    assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+    check(&served.node).await;
+    served.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn pending_deliveries_need_force_and_later_ones_are_abandoned() {
+    let dir = tempfile::tempdir().unwrap();
+    // An unknown event quarantines the receiver, so deliveries to it stay pending.
+    let (log, entity) = (open_log(&dir).await, id("broken"));
+    let (epoch, events) =
+        (log.claim(entity.shard(4)).await.unwrap(), vec![NewEvent::new("?", 1, "")]);
+    let (expected_seq, timestamp, request) = (Seq::ZERO, Timestamp(1), None);
+    log.append(AppendBatch { entity, epoch, expected_seq, timestamp, request, events })
+        .await
+        .unwrap();
+    log.shutdown().await;
+    let served = start(dir, &[], |it| it).await;
+    let [ann, bob] = ["ann", "bob"].map(|key| served.node.entity::<People>(key).unwrap());
+
+    assert!(matches!(ann.erase().await, Err(EraseError::NotFound { .. })));
+    let own = served.post("/api/v1/entities/duractor.agenda/0-0/erase", json!({})).await;
+    assert_eq!(own.status, 409);
+    ann.ask(Greet("broken".into())).await.unwrap();
+    assert!(matches!(ann.erase().await, Err(EraseError::PendingDeliveries { count: 1, .. })));
+    let forced = served.post("/api/v1/entities/person/ann/erase", json!({ "force": true })).await;
+    assert_eq!(forced.status, 200, "{forced:?}");
+
+    bob.ask(Greet("broken".into())).await.unwrap();
+    served.node.erase(&id("broken")).await.unwrap();
+    until(async || bob.pending_work().await.unwrap().dead == 1).await;
+    assert_eq!(served.get("/api/v1/quarantine").await["total"], 0);
+    served.node.shutdown().await;
+}
+
+struct Failing;
+
+impl Projection for Failing {
+    const NAME: &'static str = "failing";
+    type Entity = People;
+
+    async fn project(&self, _: Chunk<Said>, _: &Singleton) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    async fn erased(&self, _: &str, _: &Singleton) -> Result<(), BoxError> {
+        Err("the read model is down".into())
+    }
+}
+
+#[tokio::test]
+async fn failing_projection_delays_an_erasure_only_until_its_time_is_up() {
+    let deadline = [("erasure.deadline_ms", "2000")];
+    let served = start(tempfile::tempdir().unwrap(), &deadline, |it| it.projection(Failing)).await;
+    plant(&served.node).await;
+    served.node.erase(&id(KEY)).await.unwrap();
+    let done =
+        timeout(PATIENCE, served.node.wait_erased(&id(KEY))).await.unwrap().unwrap().unwrap();
+    assert_eq!(done.missed_projections, ["failing"]);
+    assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+    served.node.shutdown().await;
+}

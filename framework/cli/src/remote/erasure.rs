@@ -1,0 +1,132 @@
+//! Erasing an entity, and following erasures.
+
+use std::{
+    io::{self, IsTerminal},
+    time::Duration,
+};
+
+use clap::Args;
+use duractor_admin::api::{EraseRequest, ErasureInfo, Erasures};
+use tokio::time::{Instant, sleep};
+
+use super::{Confirmed, Remote, drain::Bar, paging::note_skipped};
+use crate::{
+    client::{Reply, Route},
+    connection::parse_duration,
+    failure::{Exit, Result},
+    output::{Output, row},
+    text::{list, name, optional, time},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Args)]
+pub(crate) struct Erase {
+    /// Discard the entity's pending deliveries, instead of failing if it has any
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    flags: Confirmed,
+    #[command(flatten)]
+    wait: UntilGone,
+}
+
+#[derive(Args)]
+pub(crate) struct UntilGone {
+    /// Wait until the data is gone from every node, for up to this long [default: 1h]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "1h", value_parser = parse_duration)]
+    wait: Option<Duration>,
+}
+
+impl Remote<'_> {
+    /// Erases the entity whose routes `route` returns.
+    pub(super) async fn erase(&self, route: impl Fn(&[&str]) -> Route, erase: Erase) -> Result {
+        let Erase { force, flags, wait } = erase;
+        let warning = "This destroys the entity's data, and its key can never be used again.";
+        self.out.confirm(flags.yes || !io::stdin().is_terminal(), warning, "erase")?;
+        let request = EraseRequest { reason: flags.why.text(), force };
+        let erased = self.client.post(route(&["erase"]), request).await?;
+        self.follow_erasure(route(&["erasure"]), erased, wait).await
+    }
+
+    pub(super) async fn erasure(&self, route: Route, wait: UntilGone) -> Result {
+        let status = self.client.get(route.clone()).await?;
+        self.follow_erasure(route, status, wait).await
+    }
+
+    pub(crate) async fn erasures(&self, limit: Option<usize>) -> Result {
+        self.show(Route::api("erasures").query("limit", limit), |out, all: &Erasures| {
+            let rows = all
+                .erasures
+                .iter()
+                .map(|it| row![it.id, stage(it), time(it.requested_ms), waiting(it)]);
+            out.table(["ID", "STAGE", "REQUESTED", "WAITING FOR"], rows, "No erasure is pending.");
+            note_skipped(out, &all.unreachable);
+            if all.total > all.erasures.len() as u64 {
+                out.note(format!("{} are pending in all: raise --limit.", all.total));
+            }
+        })
+        .await
+    }
+
+    /// Prints an erasure's status, after waiting for its completion if that is wanted.
+    async fn follow_erasure(
+        &self,
+        route: Route,
+        mut last: Reply<ErasureInfo>,
+        wait: UntilGone,
+    ) -> Result {
+        let Some(limit) = wait.wait else {
+            if last.print(self.out, show).completed_ms.is_none() && !self.out.json {
+                self.out.note("The nodes remove the data in the background; `duractor entity erasure KIND KEY --wait` waits for that.");
+            }
+            return Ok(());
+        };
+        let (began, mut bar) = (Instant::now(), Bar::new(self.out));
+        while last.value.completed_ms.is_none() && began.elapsed() < limit {
+            bar.remaining(last.value.pending_nodes.len());
+            bar.say(format!("{}: {}", stage(&last.value), waiting(&last.value)));
+            sleep(POLL_INTERVAL).await;
+            match self.client.get(route.clone()).await {
+                Ok(reply) => last = reply,
+                Err(failure) if failure.exit == Exit::Unreachable => bar.say(failure.message),
+                Err(failure) => {
+                    let why = format!("the entity is erased, but then: {}", failure.message);
+                    return Err(Exit::OutcomeUnknown.because(why));
+                }
+            }
+        }
+        drop(bar);
+        match last.print(self.out, show).completed_ms {
+            Some(_) => Ok(()),
+            None => Err(Exit::OutcomeUnknown
+                .because("the erasure did not complete in time (--wait), and continues")
+                .hint("repeat the command to keep waiting")),
+        }
+    }
+}
+
+fn stage(erasure: &ErasureInfo) -> String {
+    format!("{}{}", name(erasure.stage), if erasure.overdue { " (overdue)" } else { "" })
+}
+
+fn waiting(erasure: &ErasureInfo) -> String {
+    let nodes = erasure.pending_nodes.iter().map(|it| format!("node {} ({})", it.node, it.message));
+    erasure.waiting_for.clone().unwrap_or_else(|| list(nodes))
+}
+
+fn show(out: &Output, erasure: &ErasureInfo) {
+    out.fields([
+        ("Erasure", erasure.id.clone()),
+        ("Stage", stage(erasure)),
+        ("Requested", time(erasure.requested_ms)),
+        ("Deadline", time(erasure.deadline_ms)),
+        ("Completed", optional(erasure.completed_ms.map(time))),
+        ("Waiting for", waiting(erasure)),
+    ]);
+    for projection in &erasure.missed_projections {
+        out.note(format!(
+            "warning: the projection {projection} may not have been told; check its read model"
+        ));
+    }
+}

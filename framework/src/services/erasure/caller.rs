@@ -1,0 +1,129 @@
+//! The caller's side of erasure.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{EntityId, ShardId, erasure::Erasure};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
+
+use super::{
+    model::{EraseError, ErasureStatus},
+    wire::{AskErasure, Request, Response},
+};
+use crate::{
+    codec::json::Json,
+    entity::{error::AskError, event_sourced::EventSourced},
+    runtime::{
+        dispatch, entity_ref::EntityRef, node_context::NodeContext, wakeups::wakeup_index_of,
+    },
+    services::inspect::{Gap, Listed},
+    support::task::deadline,
+};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+const ERASE_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl<E: EventSourced> EntityRef<E> {
+    /// Erases the entity. See [`Node::erase`](crate::Node::erase).
+    ///
+    /// # Errors
+    ///
+    /// The same as for `Node::erase`.
+    pub async fn erase(&self) -> Result<ErasureStatus, EraseError> {
+        erase(&self.kind.shared, &self.id, false).await
+    }
+}
+
+/// Sends a request to a shard's owner. Every request can be repeated.
+pub(super) async fn ask(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    request: Request,
+    timeout: Duration,
+) -> Result<Response, AskError> {
+    let index = wakeup_index_of(shard, shared.journal.shards())?;
+    let (command, tries) = (AskErasure { request: Json(request) }, (true, deadline(timeout)));
+    match dispatch::ask(shared, &index, &command, tries).await {
+        Ok(Json(response)) => Ok(response),
+        Err(AskError::UnknownCommand { .. }) => Ok(Response::Unsupported(format!(
+            "the owner of {shard} runs a release without erasure; finish the upgrade"
+        ))),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) fn unexpected(shard: ShardId, response: Response) -> AskError {
+    let reason = match response {
+        Response::Unsupported(reason) => reason,
+        _ => "its owner sent an unexpected response".to_owned(),
+    };
+    AskError::Unavailable { shard, reason }
+}
+
+/// Sends a request that changes nothing, so that its outcome cannot be unknown.
+async fn read(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    request: Request,
+) -> Result<Response, AskError> {
+    ask(shared, shard, request, READ_TIMEOUT).await.map_err(|error| match error {
+        AskError::Timeout { .. } | AskError::Lost { .. } | AskError::OutcomeUnknown { .. } => {
+            AskError::Unavailable { shard, reason: "its owner did not reply".to_owned() }
+        }
+        error => error,
+    })
+}
+
+pub(crate) fn erase<'a>(
+    shared: &'a Arc<NodeContext>,
+    entity: &EntityId,
+    force: bool,
+) -> BoxFuture<'a, Result<ErasureStatus, EraseError>> {
+    let (shard, entity) = (entity.shard(shared.journal.shards()), entity.clone());
+    let request = Request::Erase { entity: entity.clone(), force };
+    let response = ask(shared, shard, request, ERASE_TIMEOUT);
+    response
+        .map(move |response| match response? {
+            Response::Status(status) => Ok(status),
+            Response::NotFound => Err(EraseError::NotFound { entity }),
+            Response::Deliveries(count) => Err(EraseError::PendingDeliveries { entity, count }),
+            Response::Locked => Err(EraseError::Locked { entity }),
+            Response::Unsupported(reason) => Err(EraseError::Unsupported { reason }),
+            other => Err(unexpected(shard, other).into()),
+        })
+        .boxed()
+}
+
+pub(crate) async fn status(
+    shared: &Arc<NodeContext>,
+    entity: &EntityId,
+) -> Result<Option<ErasureStatus>, AskError> {
+    let Erasure { shard, digest } = Erasure::of(entity, shared.journal.shards());
+    match read(shared, shard, Request::Status { digest }).await? {
+        Response::Status(status) => Ok(Some(status)),
+        // A release without erasure cannot be a member once anything has been erased.
+        Response::NotFound | Response::Unsupported(_) => Ok(None),
+        other => Err(unexpected(shard, other)),
+    }
+}
+
+pub(crate) async fn pending(shared: &Arc<NodeContext>, limit: usize) -> Listed<ErasureStatus> {
+    let shards = || (0..shared.journal.shards()).map(ShardId);
+    let responses = join_all(shards().map(|shard| read(shared, shard, Request::Pending { limit })));
+    let mut listed = Listed { items: Vec::new(), total: 0, gaps: Vec::new() };
+    for (shard, response) in shards().zip(responses.await) {
+        match response {
+            Ok(Response::Pending { oldest, total }) => {
+                listed.items.extend(oldest);
+                listed.total += total;
+            }
+            Ok(_) => {}
+            Err(error) => listed.gaps.push(Gap { shard, reason: error.to_string() }),
+        }
+    }
+    listed.items.sort_by_key(|status| (status.requested, status.erasure));
+    listed.items.truncate(limit);
+    listed
+}

@@ -1,0 +1,101 @@
+//! The status of an erasure, and the reasons why one cannot begin.
+
+use duractor_journal::{CommitStatus, EntityId, NodeId, Timestamp, erasure::Erasure};
+use serde::{Deserialize, Serialize};
+
+use crate::entity::error::AskError;
+
+/// The progress of an erasure. It never contains the entity's key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ErasureStatus {
+    /// The erasure.
+    pub erasure: Erasure,
+    /// How far it has come.
+    pub stage: ErasureStage,
+    /// When it was committed.
+    pub requested: Timestamp,
+    /// When it must be complete, according to `erasure.deadline_ms`.
+    pub deadline: Timestamp,
+    /// Whether it is incomplete after its deadline.
+    pub overdue: bool,
+    /// When every node had confirmed its purge.
+    pub completed: Option<Timestamp>,
+    /// The nodes that have not confirmed their purge.
+    pub pending_nodes: Vec<PendingNode>,
+    /// What holds the erasure up before the nodes can purge.
+    pub waiting_for: Option<String>,
+    /// The projections that may not have been told. Erase the entity from their read models by hand.
+    pub missed_projections: Vec<String>,
+}
+
+/// The stages of an erasure, in order. The entity is unavailable in all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ErasureStage {
+    /// Projections are being told, and the framework's own entities are forgetting the key.
+    Preparing,
+    /// The nodes are removing the data from their files.
+    Purging,
+    /// The data is gone from every member's files.
+    Complete,
+}
+
+/// A node that may still have an erased entity's data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PendingNode {
+    /// The node. A standalone node is node 1.
+    pub node: NodeId,
+    /// Why it has not finished.
+    pub reason: String,
+}
+
+/// The reason why an entity was not erased.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum EraseError {
+    /// Nothing was ever stored for the entity. The key is probably mistyped.
+    #[error("nothing is stored for the entity {entity}; check its kind and key")]
+    NotFound {
+        /// The entity.
+        entity: EntityId,
+    },
+    /// The entity has deliveries that did not complete within a few seconds, and would be lost.
+    #[error(
+        "{entity} has {count} pending deliveries; retry when they have completed, or force the erasure to discard them"
+    )]
+    PendingDeliveries {
+        /// The entity.
+        entity: EntityId,
+        /// The number of deliveries.
+        count: u64,
+    },
+    /// The entity did not become free within a few seconds. Retry later.
+    #[error("{entity} is locked by a transaction, or is busy; retry later")]
+    Locked {
+        /// The entity.
+        entity: EntityId,
+    },
+    /// The entity is one of the framework's own, or the node cannot erase.
+    #[error("cannot erase: {reason}")]
+    Unsupported {
+        /// The cause.
+        reason: String,
+    },
+    /// The request failed like a command. It is safe to repeat.
+    #[error(transparent)]
+    Ask(#[from] AskError),
+}
+
+impl EraseError {
+    /// Returns whether the entity may have been erased nevertheless.
+    #[must_use]
+    pub fn commit_status(&self) -> CommitStatus {
+        match self {
+            Self::Ask(error) => error.commit_status(),
+            _ => CommitStatus::None,
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Taking erasures through their stages, in the shards that this node owns.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use duractor_journal::{Member, Seq, ShardId, erasure::Erasure};
+use futures_util::future::{join_all, try_join_all};
+use tokio::time::timeout;
+
+use super::{
+    caller::{ask, unexpected},
+    notice, purge, references,
+    register::{self, HAS_NOTICE, IS_NOTICE, NO_TRANSACTIONS, Open, Step},
+    service::{Digests, Erasures},
+    wire::{Progress, Request, Response},
+};
+use crate::entity::error::AskError;
+
+/// The most erasures that are prepared at a time, in all shards and in one.
+const MAX_PREPARED: usize = 8192;
+const MAX_PER_SHARD: usize = 2048;
+/// The time limits for a step of a coordinator scan, for cleaning a shard, and for a report.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
+const CLEAN_TIMEOUT: Duration = Duration::from_secs(120);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The erasures of one shard that wait for no projection.
+struct Ready {
+    shard: ShardId,
+    erasures: Vec<Open>,
+    /// The projections for which the time ran out, with the erasure's event.
+    missed: Vec<(Seq, String)>,
+}
+
+impl Ready {
+    fn with_transactions(&self) -> impl Iterator<Item = [u8; 32]> {
+        let unsure = self.erasures.iter().filter(|open| open.flags & NO_TRANSACTIONS == 0);
+        unsure.map(|open| open.erasure.digest)
+    }
+}
+
+/// Prepares the erasures that are ready. They share one scan of the coordinators.
+pub(super) async fn prepare(service: &Erasures) {
+    let (mut all, mut left) = (Vec::new(), MAX_PREPARED);
+    for shard in service.shards().filter(|shard| service.epoch(*shard).is_ok()) {
+        match ready(service, shard, left.min(MAX_PER_SHARD)).await {
+            Ok(ready) if ready.erasures.is_empty() => {}
+            Ok(ready) => {
+                left -= ready.erasures.len();
+                all.push(ready);
+            }
+            Err(error) => note(service, shard, Err(error)),
+        }
+    }
+    let (scanned, simple): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|it| it.with_transactions().next().is_some());
+    let finish = async |ready: Ready, needs: Result<Vec<(ShardId, Seq)>, AskError>| {
+        let shard = ready.shard;
+        let cleaned = timeout(CLEAN_TIMEOUT, async { clean(service, ready, needs?).await }).await;
+        let reason = "removing the references to erased entities timed out".to_owned();
+        note(service, shard, cleaned.unwrap_or(Err(AskError::Unavailable { shard, reason })));
+    };
+    for ready in simple {
+        finish(ready, Ok(Vec::new())).await;
+    }
+    if !scanned.is_empty() {
+        let digests: Vec<_> = scanned.iter().flat_map(Ready::with_transactions).collect();
+        let needs =
+            try_join_all(service.shards().map(|shard| scan(service, shard, &digests))).await;
+        for ready in scanned {
+            finish(ready, needs.clone()).await;
+        }
+    }
+}
+
+fn note(service: &Erasures, shard: ShardId, result: Result<(), AskError>) {
+    let errors = &mut service.state().prepare_errors;
+    match result {
+        Ok(()) => drop(errors.remove(&shard)),
+        Err(error) => {
+            if errors.insert(shard, error.to_string()).is_none() {
+                tracing::warn!(shard = shard.0, %error, "failed to prepare erasures; will retry");
+            }
+        }
+    }
+}
+
+/// Returns up to `max` of a shard's oldest unprepared erasures, as far as they are ready.
+async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, AskError> {
+    let unprepared: Vec<_> =
+        service.register(shard).await?.unprepared().take(max).cloned().collect();
+    let mut ready = Ready { shard, erasures: Vec::new(), missed: Vec::new() };
+    // The request evicts the entity too, unless it failed without knowing its outcome.
+    let erased = digests(&unprepared);
+    let evict = |entity: &_| erased.contains(entity);
+    if unprepared.is_empty()
+        || service.kinds.iter().filter(|it| it.evict_erased(&evict)).count() > 0
+    {
+        return Ok(ready);
+    }
+    let (state, now) = (&service.shared.observed.erasure, service.shared.env.clock.now());
+    let patience = Duration::from_millis(state.settings().deadline_ms / 2);
+    for open in unprepared {
+        let mut behind = state.behind(&open.kind, shard, open.position);
+        behind.retain(|_| open.flags & HAS_NOTICE != 0);
+        if !behind.is_empty() && now.since(open.at) < patience {
+            let waiting =
+                format!("the projection {} has not reached an erasure", behind.join(", "));
+            service.state().prepare_errors.insert(shard, waiting);
+            break;
+        }
+        ready.missed.extend(behind.into_iter().map(|name| (open.seq, name.to_owned())));
+        ready.erasures.push(open);
+    }
+    Ok(ready)
+}
+
+fn digests(erasures: &[Open]) -> Digests {
+    Digests(Arc::new(erasures.iter().map(|open| open.erasure.digest).collect()))
+}
+
+/// Has a shard's owner redact all of its coordinators. Returns how far its register must be purged.
+async fn scan(
+    service: &Erasures,
+    shard: ShardId,
+    digests: &[[u8; 32]],
+) -> Result<(ShardId, Seq), AskError> {
+    let mut after = None;
+    loop {
+        let request = Request::Redact { digests: digests.to_vec(), after };
+        match ask(&service.shared, shard, request, SCAN_TIMEOUT).await? {
+            Response::Redacted { next: None, needs } => return Ok((shard, needs)),
+            Response::Redacted { next, .. } => after = next,
+            other => return Err(unexpected(shard, other)),
+        }
+    }
+}
+
+/// Cleans a shard's wakeup index, erases the notices, and lets the nodes purge.
+async fn clean(
+    service: &Erasures,
+    ready: Ready,
+    mut needs: Vec<(ShardId, Seq)>,
+) -> Result<(), AskError> {
+    let (Ready { shard, erasures, missed }, shards) = (ready, service.shared.journal.shards());
+    references::clean_wakeup_index(service, shard, &digests(&erasures)).await?;
+    let mut events = Vec::new();
+    for open in erasures.iter().filter(|open| open.flags & HAS_NOTICE != 0) {
+        let notice = Erasure::of(&notice::entity_of(open.erasure, shards)?, shards);
+        events.push(register::erased(notice, IS_NOTICE, ""));
+    }
+    let projections: BTreeSet<_> = missed.iter().map(|(_, name)| name.clone()).collect();
+    needs.retain(|(of, seq)| *of != shard && *seq > Seq::ZERO);
+    let through = erasures.last().map_or(Seq::ZERO, |open| open.seq);
+    events.push(Step::Prepared { through, needs, missed }.to_event().map_err(AskError::Codec)?);
+    service.append(shard, events).await?;
+    for projection in projections {
+        tracing::error!(
+            projection,
+            shard = shard.0,
+            "a projection has missed erasures; its read model may still have their data"
+        );
+    }
+    Ok(())
+}
+
+/// Asks every member how far it has purged, and completes the erasures that all have.
+pub(super) async fn complete(service: &Erasures) {
+    let (mut rounds, mut needs) = (Vec::new(), BTreeMap::new());
+    for shard in service.shards().filter(|shard| service.epoch(*shard).is_ok()) {
+        let Ok(register) = service.register(shard).await else { continue };
+        for (of, seq) in register.rounds.iter().flat_map(|round| &round.needs) {
+            let needed: &mut Seq = needs.entry(*of).or_default();
+            *needed = (*seq).max(*needed);
+        }
+        rounds.push((shard, register.rounds.clone()));
+    }
+    if needs.is_empty() {
+        return;
+    }
+    let (members, query) = (service.members(), &Progress { needs: needs.into_iter().collect() });
+    let report = |member: Member| async move {
+        match &service.cluster {
+            Some(cluster) => {
+                cluster.query(member, query, REPORT_TIMEOUT).await.map_err(|it| it.to_string())
+            }
+            None => Ok(purge::report(service, query).await),
+        }
+    };
+    let reports = join_all(members.iter().copied().map(report)).await;
+    service.state().reports = members.into_iter().zip(reports).collect();
+    for (shard, rounds) in rounds {
+        let done = rounds.iter().take_while(|round| service.pending_nodes(Some(round)).is_empty());
+        let Some(through) = done.last().map(|round| round.through) else { continue };
+        let Ok(event) = (Step::Completed { through }).to_event() else { continue };
+        match service.append(shard, vec![event]).await {
+            Ok(()) => tracing::info!(shard = shard.0, "erasures are complete on every node"),
+            Err(error) => tracing::debug!(shard = shard.0, %error, "failed to complete erasures"),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Removing erased data from this node's log and snapshot store.
+//!
+//! The node's progress in each shard is stored as a snapshot of the register. If that is lost, the
+//! node only purges once more.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use bytes::Bytes;
+use duractor_journal::{EntityId, Seq, ShardId, erasure::register_of};
+use duractor_snapshot::{Criteria, Retention, Snapshot};
+
+use super::{
+    service::{Digests, Erasures},
+    wire::{Progress, Purged},
+};
+use crate::entity::{erased_effect::BoxError, error::AskError};
+
+/// Returns how far this node has purged a shard whose register ends at `last`.
+async fn purged(service: &Erasures, shard: ShardId, last: Seq) -> Seq {
+    let known = service.state().purged.get(&shard).copied();
+    let purged = match known {
+        Some(purged) => purged,
+        None if last == Seq::ZERO => Seq::ZERO,
+        None => {
+            let register = register_of(shard, service.shared.journal.shards());
+            let stored = service.shared.snapshots.load(&register, Criteria::ALL).await;
+            let stored = stored.ok().flatten().map_or(Seq::ZERO, |snapshot| snapshot.seq);
+            *service.state().purged.entry(shard).or_insert(stored)
+        }
+    };
+    // A replica that has started again from the beginning may receive the data again.
+    if purged > last {
+        service.state().purged.insert(shard, Seq::ZERO);
+        return Seq::ZERO;
+    }
+    purged
+}
+
+/// Returns whether this node has no replica of a shard, and its journal shows none of its data.
+async fn is_vacant(service: &Erasures, shard: ShardId) -> bool {
+    let journal = &service.shared.journal;
+    !journal.has_replica(shard)
+        && journal.entities(shard, None, 1).await.is_ok_and(|it| it.is_empty())
+}
+
+/// Returns whether a shard gives this node a reason to purge.
+pub(super) async fn is_due(service: &Erasures, shard: ShardId) -> Result<bool, AskError> {
+    let (last, to_purge) = service.register(shard).await.map(|it| (it.seq, it.to_purge))?;
+    let was_asked = {
+        let mut state = service.state();
+        if state.vacated.contains(&shard) && service.shared.journal.has_replica(shard) {
+            state.vacated.remove(&shard);
+        }
+        state.asked.contains(&shard) && !state.vacated.contains(&shard)
+    };
+    Ok(purged(service, shard, last).await < to_purge
+        || was_asked && is_vacant(service, shard).await)
+}
+
+/// Answers an owner's question about this node's progress.
+pub(super) async fn report(service: &Erasures, progress: &Progress) -> Vec<Purged> {
+    let mut report = Vec::new();
+    for &(shard, needed) in &progress.needs {
+        let last = service.register(shard).await.map_or(Seq::ZERO, |register| register.seq);
+        let (mut purged, is_vacant) =
+            (purged(service, shard, last).await, is_vacant(service, shard).await);
+        let has_replica = service.shared.journal.has_replica(shard);
+        let mut state = service.state();
+        if is_vacant && state.vacated.contains(&shard) {
+            purged = needed;
+        } else if purged < needed && state.asked.insert(shard) {
+            service.changed.notify_one();
+        }
+        let reason = match &state.purge_error {
+            Some(error) => format!("its purge failed and will be retried: {error}"),
+            None if is_vacant || last >= needed => "it is purging, or about to".to_owned(),
+            None if has_replica => format!("its replica of {shard} is catching up"),
+            None => format!("it has not yet dropped its former replica of {shard}"),
+        };
+        report.push((shard, purged, reason));
+    }
+    report
+}
+
+/// Purges everything that the registers on this node have erased and trimmed so far.
+pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
+    let (shared, shards) = (&service.shared, service.shared.journal.shards());
+    let purger = shared.journal.purger().ok_or("the journal does not implement erasure")?;
+    let (mut erased, mut trimmed, mut deleted) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+    let (mut reached, mut vacant) = (Vec::new(), BTreeSet::new());
+    for shard in service.shards() {
+        let register = service.register(shard).await?;
+        let purged = purged(service, shard, register.seq).await;
+        erased.extend(register.erased.keys());
+        for (entity, &(to, event)) in &register.trimmed {
+            trimmed.insert(entity.clone(), to);
+            deleted.extend((event > purged).then(|| (entity.clone(), to)));
+        }
+        reached.extend((register.to_purge > purged).then_some((shard, register.to_purge)));
+        drop(register);
+        if is_vacant(service, shard).await {
+            vacant.insert(shard);
+        }
+    }
+    let files = purger.purge(deleted).await?;
+
+    // The log takes a while, and a shard may have moved here meanwhile.
+    vacant.retain(|shard| !shared.journal.has_replica(*shard));
+    let (erased, dropped) = (Digests(Arc::new(erased)), vacant.clone());
+    let keep = move |entity: &EntityId, seq: Seq| {
+        !erased.contains(entity)
+            && trimmed.get(entity).is_none_or(|to| seq >= *to)
+            && !dropped.contains(&entity.shard(shards))
+    };
+    shared.snapshots.purge(Box::new(keep)).await?;
+
+    let timestamp = shared.env.clock.now();
+    let progress = reached.iter().map(|&(shard, seq)| {
+        let entity = register_of(shard, shards);
+        Snapshot { entity, seq, timestamp, schema_version: 1, state: Bytes::new() }
+    });
+    shared.snapshots.save(progress.collect(), Retention::newest(1)).await?;
+    let mut state = service.state();
+    state.purged.extend(reached);
+    state.vacated.extend(vacant);
+    shared.observed.erasure.purges.fetch_add(1, Relaxed);
+    tracing::info!(files, "purged erased data from this node's log and snapshots");
+    Ok(())
+}

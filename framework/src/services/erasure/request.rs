@@ -1,0 +1,218 @@
+//! Answering requests on a shard's owner, and committing an erasure there.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{AppendBatch, EntityId, Head, Position, Seq, ShardId, erasure::Erasure};
+use futures_util::FutureExt;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use super::{
+    notice, references,
+    register::{self, HAS_NOTICE, NO_TRANSACTIONS, Register},
+    service::{COMMIT_TIMEOUT, Digests, Erasures},
+    wire::{AskErasure, Request, Response},
+};
+use crate::{
+    codec::{
+        command::{Command, encode_reply},
+        json::Json,
+    },
+    entity::{
+        error::AskError,
+        system_state::{SystemState, is_reserved},
+    },
+    runtime::{mailbox::EntityRegistry, system_commands::inspect_system_state},
+    sharding::router::InboundCommand,
+    support::task::{deadline, spawn},
+};
+
+/// The cluster level that erasure needs.
+const LEVEL: u16 = 4;
+/// How long a request waits for an entity's transaction and deliveries, and how often it checks.
+const PATIENCE: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Handles a request for a shard that this node owns.
+pub(crate) fn inbound(service: Arc<Erasures>, inbound: InboundCommand) {
+    let InboundCommand { entity, version, payload, reply, .. } = inbound;
+    let answer = async move {
+        let request = AskErasure::decode(version, &payload).map_err(AskError::Codec)?.request.0;
+        let response = answer(&service, entity.shard(service.shared.journal.shards()), request);
+        encode_reply::<AskErasure>(&Json(response.await?)).map_err(AskError::Codec)
+    };
+    spawn(async move { reply.send(answer.await) }.boxed());
+}
+
+async fn answer(
+    service: &Erasures,
+    shard: ShardId,
+    request: Request,
+) -> Result<Response, AskError> {
+    service.shared.confirm(shard).await?;
+    match request {
+        Request::Erase { entity, force } => erase(service, shard, &entity, force).await,
+        Request::Status { digest } => status(service, Erasure { shard, digest }).await,
+        Request::Pending { limit } => {
+            let register = service.register(shard).await?;
+            let oldest = register.open.iter().take(limit);
+            let oldest = oldest.filter_map(|open| service.status(&register, open.erasure));
+            Ok(Response::Pending { oldest: oldest.collect(), total: register.open.len() })
+        }
+        Request::Redact { digests, after } => {
+            let erased = Digests(Arc::new(digests.into_iter().collect()));
+            references::redact_coordinators(service, shard, &erased, after).await
+        }
+    }
+}
+
+async fn status(service: &Erasures, erasure: Erasure) -> Result<Response, AskError> {
+    let register = service.register(erasure.shard).await?;
+    Ok(service.status(&register, erasure).map_or(Response::NotFound, Response::Status))
+}
+
+/// Returns why an entity cannot be erased on this node, regardless of its state.
+fn unsupported(service: &Erasures, entity: &EntityId) -> Option<String> {
+    let shared = &service.shared;
+    if is_reserved(entity.kind()) {
+        Some(format!("{} is one of the framework's own kinds", entity.kind()))
+    } else if shared.journal.purger().is_none() {
+        Some("the node's journal does not implement erasure".to_owned())
+    } else if shared.router.is_some() && service.cluster.is_none() {
+        Some("the node has replicas, but no cluster that lists them".to_owned())
+    } else {
+        shared.check_level(LEVEL).err().map(|error| error.to_string())
+    }
+}
+
+async fn erase(
+    service: &Erasures,
+    shard: ShardId,
+    entity: &EntityId,
+    force: bool,
+) -> Result<Response, AskError> {
+    if let Some(reason) = unsupported(service, entity) {
+        return Ok(Response::Unsupported(reason));
+    }
+    let erasure = Erasure::of(entity, service.shared.journal.shards());
+    match service.shared.journal.head(entity).await.map_err(AskError::journal)? {
+        Head { last_seq: Seq::ZERO, .. } => return Ok(Response::NotFound),
+        Head::ERASED => {}
+        _ => {
+            let committed = commit_when_free(service, (shard, entity), force).await;
+            service.changed.notify_one();
+            if let Some(refusal) = committed? {
+                return Ok(refusal);
+            }
+        }
+    }
+    // Later commands must not be served from memory.
+    if let Some(mailbox) = service.registry(entity.kind()).and_then(|kind| kind.find(entity)) {
+        mailbox.erased();
+    }
+    status(service, erasure).await
+}
+
+/// Commits an erasure once the entity has no open transaction and no pending delivery. Returns the
+/// refusal if that takes too long.
+async fn commit_when_free(
+    service: &Erasures,
+    target: (ShardId, &EntityId),
+    force: bool,
+) -> Result<Option<Response>, AskError> {
+    let (entity, until) = (target.1, deadline(PATIENCE));
+    let Some(kind) = service.registry(entity.kind()) else {
+        return commit(service, target, None, force).await;
+    };
+    loop {
+        // Wait without the register's lock, which other erasures need.
+        let waited = timeout_at(
+            until.max(deadline(POLL_INTERVAL * 10)),
+            inspect_system_state(&kind, entity, deliveries),
+        );
+        let refusal = match waited.await {
+            Err(_) => Some(Response::Locked),
+            Ok(Ok(count)) if count > 0 && !force => Some(Response::Deliveries(count)),
+            Ok(Ok(_)) => commit(service, target, Some(&kind), force).await?,
+            // The entity cannot run, so nothing can change meanwhile.
+            Ok(Err(AskError::Quarantined { .. })) => commit(service, target, None, force).await?,
+            Ok(Err(AskError::Erased { .. })) => None,
+            Ok(Err(error)) => return Err(error),
+        };
+        if refusal.is_none() || Instant::now() >= until {
+            return Ok(refusal);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn deliveries(state: &SystemState) -> u64 {
+    state.outbox().map_or(0, |outbox| outbox.pending().len() as u64)
+}
+
+/// Commits an erasure. If the entity can run, its own actor submits it between two commands, so
+/// that no transaction or delivery can begin after the check.
+async fn commit(
+    service: &Erasures,
+    (shard, entity): (ShardId, &EntityId),
+    kind: Option<&Arc<EntityRegistry>>,
+    force: bool,
+) -> Result<Option<Response>, AskError> {
+    let journal = service.shared.journal.clone();
+    let register = service.register(shard).await?;
+    if register.erased.contains_key(&Erasure::of(entity, journal.shards()).digest) {
+        return Ok(None);
+    }
+    let unknown = batches(service, &register, entity, 0)?;
+    let appended = match kind {
+        None => journal.append_all(unknown),
+        Some(kind) => {
+            let simple = batches(service, &register, entity, NO_TRANSACTIONS)?;
+            let ((sender, mut submitted), until) = (oneshot::channel(), deadline(PATIENCE / 2));
+            let submit = move |state: &SystemState| {
+                drop(sender.send(match deliveries(state) {
+                    _ if Instant::now() >= until => Err(Response::Locked),
+                    count if count > 0 && !force => Err(Response::Deliveries(count)),
+                    _ if state.last_held() == 0 => Ok(journal.append_all(simple)),
+                    _ => Ok(journal.append_all(unknown)),
+                }));
+            };
+            let inspected = timeout(PATIENCE, inspect_system_state(kind, entity, submit)).await;
+            match (submitted.try_recv(), inspected) {
+                (Ok(Ok(appended)), _) => appended,
+                (Ok(Err(refusal)), _) => return Ok(Some(refusal)),
+                (Err(_), Ok(Err(error))) => return Err(error),
+                (Err(_), _) => return Ok(Some(Response::Locked)),
+            }
+        }
+    };
+    let appended = timeout(COMMIT_TIMEOUT, appended).await;
+    let appended = appended.map_err(|_| AskError::Timeout { entity: entity.clone() })?;
+    appended
+        .inspect_err(|error| service.shared.on_journal_error(error))
+        .map_err(AskError::journal)?;
+    Ok(None)
+}
+
+/// Returns the atomic append that commits an erasure, with its notice if a projection needs one.
+fn batches(
+    service: &Erasures,
+    register: &Register,
+    entity: &EntityId,
+    flags: u8,
+) -> Result<Vec<AppendBatch>, AskError> {
+    let shards = service.shared.journal.shards();
+    let (erasure, projections) = (Erasure::of(entity, shards), &service.shared.observed.erasure);
+    let is_projected = !projections.behind(entity.kind(), erasure.shard, Position::MAX).is_empty();
+    let flags = if is_projected { flags | HAS_NOTICE } else { flags };
+    let events = vec![register::erased(erasure, flags, entity.kind())];
+    let batch = service.batch(erasure.shard, register, events)?;
+    if !is_projected {
+        return Ok(vec![batch]);
+    }
+    let (entity, events) = (notice::entity_of(erasure, shards)?, vec![notice::event(entity)]);
+    // The notice comes first, so a projection that has passed the erasure has read it.
+    Ok(vec![AppendBatch { entity, events, expected_seq: Seq::ZERO, ..batch.clone() }, batch])
+}

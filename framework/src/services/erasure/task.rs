@@ -1,0 +1,130 @@
+//! The background task of erasure. A node without incomplete erasures only compares a few numbers
+//! in memory once a second.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures_util::FutureExt;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{owner, purge, service::Erasures, wire::Progress};
+use crate::support::task::{AbortOnDrop, spawn};
+
+/// How often the node looks for work, without and with incomplete erasures.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const BUSY_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after preparing or purging is this many times its duration, which limits each to a
+/// quarter of the time.
+const PAUSE_FACTOR: u32 = 3;
+
+/// Starts the task, and makes the node report its progress to the other members.
+pub(crate) fn start(service: Arc<Erasures>) -> AbortOnDrop {
+    if let Some(cluster) = &service.cluster {
+        let service = Arc::downgrade(&service);
+        cluster.answer(move |progress: Progress| {
+            let service = service.upgrade();
+            let report = async move {
+                match service {
+                    Some(service) => purge::report(&service, &progress).await,
+                    None => Vec::new(),
+                }
+            };
+            report.boxed()
+        });
+    }
+    AbortOnDrop::new(&spawn(run(service).boxed()))
+}
+
+async fn run(service: Arc<Erasures>) {
+    let [to_prepare, to_purge, to_complete] = [(); 3].map(|()| Notify::new());
+    let prepare = async {
+        loop {
+            to_prepare.notified().await;
+            let began = Instant::now();
+            owner::prepare(&service).await;
+            pause(&service, (began.elapsed() * PAUSE_FACTOR).max(BUSY_INTERVAL)).await;
+        }
+    };
+    let complete = async {
+        loop {
+            to_complete.notified().await;
+            owner::complete(&service).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = service.shared.closing() => {}
+        () = watch(&service, [&to_prepare, &to_purge, &to_complete]) => {}
+        () = prepare => {}
+        () = keep_purging(&service, &to_purge) => {}
+        () = complete => {}
+    }
+}
+
+/// Wakes the parts that have work, and updates the metrics.
+async fn watch(service: &Erasures, [to_prepare, to_purge, to_complete]: [&Notify; 3]) {
+    let mut interval = IDLE_INTERVAL;
+    loop {
+        let _ = timeout(interval, service.changed.notified()).await;
+        let (mut pending, mut overdue) = (0, 0);
+        for shard in service.shards() {
+            if purge::is_due(service, shard).await.unwrap_or(false) {
+                to_purge.notify_one();
+            }
+            let (Ok(_), Ok(register)) = (service.epoch(shard), service.register(shard).await)
+            else {
+                continue;
+            };
+            if register.unprepared().next().is_some() {
+                to_prepare.notify_one();
+            }
+            if !register.rounds.is_empty() {
+                to_complete.notify_one();
+            }
+            let is_overdue = |at| service.shared.env.clock.now() > service.deadline(at);
+            pending += register.open.len() as u64;
+            overdue += register.open.iter().take_while(|open| is_overdue(open.at)).count() as u64;
+        }
+        let state = &service.shared.observed.erasure;
+        state.pending.store(pending, Relaxed);
+        if state.overdue.swap(overdue, Relaxed) == 0 && overdue > 0 {
+            tracing::error!(overdue, "erasures are overdue");
+        }
+        interval = if pending > 0 { BUSY_INTERVAL } else { IDLE_INTERVAL };
+    }
+}
+
+async fn keep_purging(service: &Erasures, wanted: &Notify) {
+    loop {
+        wanted.notified().await;
+        // Erasures that are requested together are prepared one shard after the other.
+        sleep(BUSY_INTERVAL).await;
+        let mut is_due = false;
+        for shard in service.shards() {
+            is_due = is_due || purge::is_due(service, shard).await.unwrap_or(false);
+        }
+        if !is_due {
+            continue;
+        }
+        let began = Instant::now();
+        let error = purge::purge(service).await.err().map(|error| error.to_string());
+        if let Some(error) = &error {
+            tracing::warn!(error, "failed to purge erased data; will retry");
+        }
+        let busy = if error.is_some() { IDLE_INTERVAL } else { began.elapsed() * PAUSE_FACTOR };
+        service.state().purge_error = error;
+        let interval = service.shared.observed.erasure.settings().interval_ms;
+        pause(service, busy.max(Duration::from_millis(interval))).await;
+    }
+}
+
+/// Lets further erasures gather, for no more than an eighth of the deadline.
+async fn pause(service: &Erasures, wanted: Duration) {
+    let deadline_ms = service.shared.observed.erasure.settings().deadline_ms;
+    sleep(wanted.min(Duration::from_millis(deadline_ms / 8))).await;
+}
