@@ -13,6 +13,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
+use super::conceal::conceal_key;
 use crate::{
     access::Access,
     api::{AuditOutcome, ErrorCode, User},
@@ -80,13 +81,14 @@ async fn audited(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     // A browser sends its client certificate with requests that other sites make it send.
     if parts.headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
         return Err(ErrorCode::Forbidden.because("changes from other web sites are not allowed"));
     }
     let body = read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
-    let change = describe(&context, user, &parts, split_reason(&body)?);
+    let mut change = describe(&context, user, &parts, split_reason(&body)?);
+    conceal_key(&mut change, &mut parts).await;
     context.node()?;
     let mut request = Request::from_parts(parts, body.into());
     DefaultBodyLimit::disable().apply(&mut request);
@@ -133,7 +135,6 @@ fn describe(
     request: &Parts,
     (reason, parameters): (String, String),
 ) -> Change {
-    // The query can name the entity.
     let target = request.uri.path_and_query().map_or(request.uri.path(), |it| it.as_str());
     let action = format!("{} {target}", request.method);
     Change { node: context.me().node.0, user, action, parameters, reason }

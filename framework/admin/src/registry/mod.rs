@@ -1,6 +1,7 @@
 //! The registry of routes. A route can only be added together with the access that it requires, and
 //! the same call describes it in the OpenAPI document.
 
+mod conceal;
 mod guard;
 
 use axum::{Router, middleware::from_fn_with_state};

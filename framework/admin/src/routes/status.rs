@@ -131,10 +131,7 @@ impl Answer for GetView {
             None => {
                 let full = journal.shortage(ShardId(0)).filter(|it| it.is_disk_full());
                 problems.extend(full.map(|shortage| shortage.error.to_string()));
-                if let overdue @ 1.. = local.local_overdue_erasures() {
-                    problems
-                        .push(format!("erasures are overdue: {overdue}; see `duractor erasures`"));
-                }
+
                 let damage = journal.scrub_status().into_iter().flat_map(|it| it.unrepaired);
                 problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
                 let leader = node.check_running().is_ok().then_some(me);
@@ -148,6 +145,9 @@ impl Answer for GetView {
         };
         problems.extend(context.policy().problems.iter().cloned());
         problems.extend(quarantine_problem(&node));
+        if let overdue @ 1.. = node.local_overdue_erasures() {
+            problems.push(format!("erasures are overdue: {overdue}; see `duractor erasures`"));
+        }
         View { node: me.node.0, ready: readiness(&context).await.is_ok(), problems, shards }
     }
 }

@@ -30,7 +30,8 @@ async fn every_key_is_listed_and_addressable() {
     }
     served.post("/api/v1/entities/notes/-/release?key=..", json!({})).await;
     let audit = served.get("/api/v1/audit").await.to_string();
-    assert!(audit.contains("release?key=.."), "{audit}");
+    let id = duractor::erasure::Erasure::of(&duractor::EntityId::new("notes", "..").unwrap(), 4);
+    assert!(audit.contains(&format!("notes/{id}/release\"")), "{audit}");
     served.node.shutdown().await;
 }
 

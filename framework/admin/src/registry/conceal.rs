@@ -1,0 +1,35 @@
+//! Keeping entity keys out of the audit log, from which they could never be erased.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    extract::{FromRequestParts, Path, Query},
+    http::request::Parts,
+};
+use duractor::{EntityId, erasure::Erasure};
+
+use crate::audit::Change;
+
+/// Replacing a shorter key in a reason would also replace ordinary words and numbers.
+const MIN_KEY_BYTES: usize = 6;
+
+/// Replaces the key in a change to an entity with the id that its erasure has or would have.
+pub(super) async fn conceal_key(change: &mut Change, request: &mut Parts) {
+    let path = request.uri.path().to_owned();
+    let Some((base, rest)) = path.split_once("/entities/") else { return };
+    let [kind, _, action] = rest.splitn(3, '/').collect::<Vec<_>>()[..] else { return };
+    let entity = entity(request).await;
+    let id = entity.as_ref().map_or("-".to_owned(), |it| Erasure::of(it, 1).to_string());
+    // The query can name the key too.
+    change.action = format!("{} {base}/entities/{kind}/{id}/{action}", request.method);
+    if let Some(entity) = entity.filter(|it| it.key().len() >= MIN_KEY_BYTES) {
+        change.reason = change.reason.replace(entity.key(), "<key>");
+    }
+}
+
+async fn entity(request: &mut Parts) -> Option<EntityId> {
+    type Fields = BTreeMap<String, String>;
+    let Path(path) = Path::<Fields>::from_request_parts(request, &()).await.ok()?;
+    let Query(query) = Query::<Fields>::try_from_uri(&request.uri).ok()?;
+    EntityId::new(path.get("kind")?, query.get("key").or(path.get("key"))?).ok()
+}
