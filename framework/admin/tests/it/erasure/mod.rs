@@ -125,8 +125,7 @@ async fn plant(node: &Node) {
     let [person, near, far] = [KEY.into(), neighbor(true), neighbor(false)]
         .map(|key: String| node.entity::<People>(&key).unwrap());
     for n in 0..8 {
-        let mut metadata = Metadata::new();
-        metadata.insert("who", MARKER).unwrap();
+        let metadata = Metadata::new().with("who", MARKER).unwrap();
         let request = RequestId::new(&format!("{MARKER}-{n}")).unwrap();
         person
             .ask(Say(format!("{MARKER} {n}")))
