@@ -17,6 +17,7 @@ use duractor_journal::{
     EntityId, Env, Journal, Limits, LogConfig, LogJournal, Member, Position, ShardId, Term,
     Timestamp,
     disk::{Disk, DiskLock, create_dir_durably},
+    encryption::Keyring,
     id::MAX_SHARDS,
 };
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
@@ -68,6 +69,8 @@ pub struct RestorePlan {
     pub paused: bool,
     /// The size of the log's segments during the restore. Defaults to that of [`LogConfig`].
     pub segment_bytes: u64,
+    /// The keys with which the directory is encrypted. Defaults to `None`.
+    pub keyring: Option<Keyring>,
 }
 
 impl RestorePlan {
@@ -83,20 +86,17 @@ impl RestorePlan {
             latest: point,
             paused: false,
             segment_bytes,
+            keyring: None,
         }
     }
 
     fn log_config(&self, dir: &Path) -> LogConfig {
         let mut config = LogConfig::new(dir.join("log"));
         (config.shards, config.limits, config.scrub_interval_ms) = (self.shards, LIMITS, 0);
-        config.segment_bytes = self.segment_bytes;
+        (config.segment_bytes, config.keyring) = (self.segment_bytes, self.keyring.clone());
         // No replica reads the entries, so their segments can be sealed early.
         (config.unsealed_segments, config.recent_bytes) = (2, 4 << 20);
         config
-    }
-
-    fn snapshot_options(&self) -> SnapshotOptions {
-        SnapshotOptions { cache_bytes: 16 << 20, ..SnapshotOptions::default() }
     }
 }
 
@@ -141,8 +141,10 @@ impl RestoreTarget {
         let journal = LogJournal::open(plan.log_config(dir), env.clone()).await?;
         let rest = async {
             let epochs = try_join_all((0..plan.shards).map(|n| journal.claim(ShardId(n)))).await?;
-            let (path, options) = (dir.join(SNAPSHOTS), plan.snapshot_options());
-            Ok::<_, RestoreError>((epochs, RedbSnapshots::open(path, options, env.clone()).await?))
+            let options = SnapshotOptions { cache_bytes: 16 << 20, ..SnapshotOptions::default() };
+            let (path, keyring) = (dir.join(SNAPSHOTS), plan.keyring.clone());
+            let snapshots = RedbSnapshots::open_with_keyring(path, options, keyring, env.clone());
+            Ok::<_, RestoreError>((epochs, snapshots.await?))
         };
         let (epochs, snapshots) = match rest.await {
             Ok(opened) => opened,

@@ -3,16 +3,18 @@
 use std::{fs, path::Path, sync::Arc};
 
 use duractor::{
-    BoxError, EntityId, Env, Journal, Node, NodeError, Seq, Timestamp,
+    BoxError, EntityId, Env, Journal, Member, Node, NodeError, Seq, ShardId, Timestamp,
     cluster::ADMIN_AUDIT_FILE,
     restore::{RestoreError, RestorePlan, RestoreTarget},
 };
 use duractor_journal::{
-    AppendBatch, LogConfig, LogJournal, NewEvent,
+    AppendBatch, LogConfig, LogJournal, NewEvent, Replication, Term,
     disk::crash::{CrashDisk, Fault, Keep},
+    encryption::{FileKeys, Keyring},
+    transport::NoPeers,
 };
 
-use super::{SHARDS, plan};
+use super::{Backup, SHARDS, check_counters, plan, until, with_kinds};
 
 async fn open(dir: &Path, plan: RestorePlan) -> Result<RestoreTarget, RestoreError> {
     RestoreTarget::open(dir, Env::production(), plan).await
@@ -131,4 +133,49 @@ async fn restore_can_be_repeated_after_a_crash_at_any_step() {
         assert!(node.lineage().number() > 0, "step {at}");
         node.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn directory_is_encrypted_from_the_first_write() {
+    let home = tempfile::tempdir().unwrap();
+    let (key_file, mut backup) = (home.path().join("key"), Backup::of_counters().await);
+    fs::write(&key_file, "5a".repeat(32)).unwrap();
+    let keyring = Keyring::new(FileKeys::new(key_file), &Env::production()).unwrap();
+    for (name, keyring) in [("plain", None), ("encrypted", Some(keyring.clone()))] {
+        let dir = home.path().join(name);
+        backup.plan.keyring = keyring;
+        backup.restore_into(&dir).await.unwrap();
+        for sub in ["", "log"] {
+            let files = fs::read_dir(dir.join(sub)).unwrap();
+            let mut contents = files.filter_map(|file| fs::read(file.unwrap().path()).ok());
+            let is_readable = contents.any(|bytes| bytes.windows(7).any(|it| it == b"counter"));
+            assert_eq!(is_readable, name == "plain", "{name}/{sub}");
+        }
+    }
+    let builder = with_kinds(Node::builder(home.path().join("encrypted")));
+    let node = builder.encryption(keyring).start().await.unwrap();
+    check_counters(&node).await;
+    node.shutdown().await;
+}
+
+/// A forced node may have no replica of a shard, whose tokens must not start over.
+#[tokio::test]
+async fn terms_are_raised_in_groups_with_and_without_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let (me, env, mut config) = (Member::new(1, 1), Env::production(), LogConfig::new(dir.path()));
+    (config.shards, config.segment_bytes) = (SHARDS, 64 << 10);
+    let alone = Replication::new(Arc::new(NoPeers(me)));
+    let journal = LogJournal::open_replicated(config.clone(), env.clone(), alone).await.unwrap();
+    journal.initialize(ShardId(0), [me].into()).await.unwrap();
+    until("the claim", async || journal.claim(ShardId(0)).await.is_ok()).await;
+    journal.shutdown().await;
+
+    let raise = || LogJournal::raise_terms(config.clone(), env.clone(), me, Term(5_000_000));
+    assert_eq!([raise().await.unwrap(), raise().await.unwrap()], [5_000_000, 5_000_001].map(Term));
+    let journal = LogJournal::open(config, env).await.unwrap();
+    for shard in (0..SHARDS).map(ShardId) {
+        assert!(journal.claim(shard).await.unwrap() > Term(5_000_001), "{shard}");
+        assert_eq!(journal.group(shard).last_index > Some(1 << 32), shard == ShardId(1));
+    }
+    journal.shutdown().await;
 }
