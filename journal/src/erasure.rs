@@ -5,7 +5,7 @@
 //! the journal lists and returns nothing of that entity, reports its head as [`Head::ERASED`], and
 //! rejects every write to it. Replicas therefore agree, whenever each of them [purges](crate::Purger).
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use futures_util::StreamExt;
@@ -22,6 +22,8 @@ use crate::{
 pub const REGISTER: &str = "duractor.erasures";
 /// The name of the event that commits an erasure.
 pub const ERASED: &str = "erased";
+/// The most erasures that are recorded in one batch.
+const EVENTS_PER_BATCH: usize = 256;
 
 /// Identifies an erased entity without naming it. It is displayed as 64 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -97,9 +99,9 @@ pub async fn is_erased(journal: &dyn Journal, entity: &EntityId) -> Result<bool,
 }
 
 /// Commits an erasure into a journal on which no node runs, unless it is already recorded. A node
-/// that starts on the journal completes it.
+/// that starts on the journal completes it. `epoch` is the shard's writer epoch.
 ///
-/// This reads the shard's whole register. `epoch` is the shard's writer epoch.
+/// This reads the shard's whole register, so use [`record_all`] for many erasures.
 ///
 /// # Errors
 ///
@@ -110,31 +112,45 @@ pub async fn record(
     epoch: Term,
     timestamp: Timestamp,
 ) -> Result<(), JournalError> {
-    let (shard, shards) = (erasure.shard, journal.shards());
+    record_all(journal, erasure.shard, [erasure], epoch, timestamp).await
+}
+
+/// Like [`record`], for those of `erasures` that are in `shard`. Nothing else may write to that
+/// shard's register meanwhile.
+///
+/// # Errors
+///
+/// The same as for [`record`].
+pub async fn record_all(
+    journal: &dyn Journal,
+    shard: ShardId,
+    erasures: impl IntoIterator<Item = Erasure>,
+    epoch: Term,
+    timestamp: Timestamp,
+) -> Result<(), JournalError> {
+    let shards = journal.shards();
     if shard.0 >= shards {
         return Err(JournalError::UnknownShard { shard, shards });
     }
-    let (entity, mut seen) = (register_of(shard, shards), None);
-    loop {
-        let (mut chunks, mut expected_seq) = (journal.replay(&entity, ReplayRange::ALL), Seq::ZERO);
-        while let Some(chunk) = chunks.next().await {
-            for record in chunk? {
-                if Erasure::recorded_by(&record, shards) == Some(erasure) {
-                    return Ok(());
-                }
-                expected_seq = record.seq;
+    let mut missing: BTreeSet<_> = erasures.into_iter().collect();
+    missing.retain(|erasure| erasure.shard == shard);
+    let (register, mut expected_seq) = (register_of(shard, shards), Seq::ZERO);
+    let mut chunks = journal.replay(&register, ReplayRange::ALL);
+    while let Some(chunk) = chunks.next().await {
+        for record in chunk? {
+            if let Some(erasure) = Erasure::recorded_by(&record, shards) {
+                missing.remove(&erasure);
             }
-        }
-        let (entity, events) = (entity.clone(), vec![erasure.event(&[])]);
-        let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
-        match journal.append(batch).await {
-            // A concurrent call has appended first.
-            Err(JournalError::WrongExpectedSeq { actual, .. }) if Some(actual) > seen => {
-                seen = Some(actual);
-            }
-            appended => return appended.map(drop),
+            expected_seq = record.seq;
         }
     }
+    let events: Vec<_> = missing.iter().map(|erasure| erasure.event(&[])).collect();
+    for events in events.chunks(journal.limits().max_batch_events.clamp(1, EVENTS_PER_BATCH)) {
+        let (entity, events) = (register.clone(), events.to_vec());
+        let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
+        expected_seq = journal.append(batch).await?.last_seq;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

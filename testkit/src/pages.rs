@@ -16,6 +16,7 @@ pages! {
     Evolution: "evolution.md",
     StoredSchemas: "stored-schemas.md",
     Inspecting: "inspecting.md",
+    Erasure: "erasure.md",
     Quarantine: "quarantine.md",
     Messages: "messages.md",
     Sagas: "sagas.md",

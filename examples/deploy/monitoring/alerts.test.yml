@@ -222,6 +222,22 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: An erasure that is overdue
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x10
+      - series: 'duractor_erasures_overdue{job="duractor", instance="a"}'
+        values: 0+0x4 2+0x5
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", alertname="DuractorErasureOverdue"}
+        eval_time: 3m
+        exp_samples: []
+      - expr: sum by (alertname) (ALERTS{alertstate="firing", alertname="DuractorErasureOverdue"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="DuractorErasureOverdue"}', value: 1}
+
   - name: Work that stays paused
     interval: 1m
     input_series:

@@ -155,6 +155,13 @@ groups:
           summary: "Deliveries between entities were abandoned."
           runbook_url: docs/runbooks.md#duractordeliveriesabandoned
 
+      - alert: DuractorErasureOverdue
+        expr: sum by (job) (duractor_erasures_overdue) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Erased data is still on some node's disk after the deadline."
+          runbook_url: docs/runbooks.md#duractorerasureoverdue
+
       - alert: DuractorWorkPaused
         expr: max by (job) (duractor_work_paused) > 0
         for: 30m

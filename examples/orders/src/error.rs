@@ -110,6 +110,7 @@ impl From<AskError> for ApiError {
             }
             AskError::NotOwner { .. } => Self::new(unavailable, "not-owner", error.to_string()),
             _ if error.is_transient() => Self::new(unavailable, "unavailable", error.to_string()),
+            AskError::Erased { .. } => Self::new(StatusCode::GONE, "erased", error.to_string()),
             // The ID is not a valid entity key.
             AskError::InvalidId(_) => {
                 Self::new(StatusCode::BAD_REQUEST, "bad-id", error.to_string())

@@ -93,9 +93,9 @@ async function followEvents(onEvent) {
   }
 }
 
-/** Returns a button that asks for a reason and then makes a change. Viewers cannot press it. */
-function action(label, title, explanation, run) {
-  const isAllowed = state.user.role !== "viewer";
+/** Returns a button that asks for a reason and then makes a change. It needs `role` or admin. */
+function action(label, title, explanation, run, role = "operator") {
+  const isAllowed = [role, "admin"].includes(state.user.role);
   const onclick = () => {
     const dialog = document.getElementById("dialog");
     const reason = h("input", { name: "reason", required: true, maxlength: 1000, autocomplete: "off" });
@@ -118,7 +118,7 @@ function action(label, title, explanation, run) {
       h("label", null, "Reason, for the audit log", reason), error, h("div.row", null, cancel, submit)));
     dialog.showModal();
   };
-  const hint = isAllowed ? title : "This needs the operator role";
+  const hint = isAllowed ? title : `This needs the ${role} role`;
   return h("button", { onclick, disabled: !isAllowed, title: hint }, label);
 }
 

@@ -9,6 +9,23 @@ const releaseButton = ({ kind, key }) =>
     async (reason) =>
       (await post(`${entityPath(kind)}/release?${new URLSearchParams({ key })}`, { reason })).message);
 
+const eraseButton = ({ kind, key }) => action("Erase", `Erase ${kind}/${key}`,
+  "This destroys the entity's data on every node, and its key can never be used again. It cannot be undone.",
+  async (reason) => {
+    await post(`${entityPath(kind)}/erase?${new URLSearchParams({ key })}`, { reason });
+    return "The entity is erased. The nodes are removing its data.";
+  }, "admin");
+
+/** Shows erasures with their stage and what they wait for. */
+const erasureTable = (erasures, ifEmpty) => table(["Erasure", "Stage", "Requested", "Completed", "Waiting for"],
+  erasures.map((it) => [
+    h("code", { title: it.id }, it.id.slice(0, 12)),
+    it.overdue ? pill("bad", "overdue") : pill(it.stage === "complete" ? "good" : "warn", it.stage),
+    time(it.requested_ms),
+    it.completed_ms != null && time(it.completed_ms),
+    it.waiting_for ?? it.pending_nodes.map(({ node, message }) => h("div", null, `Node ${node}: ${message}`)),
+  ]), ifEmpty);
+
 function keyList({ kinds, kind, keys }, parameters) {
   const open = (target) => { location.hash = link("entities", target); };
   const onsubmit = (event) => {
@@ -54,6 +71,7 @@ function entityDetail({ entity, current, events }, parameters) {
   const isLoading = state.data.hash !== location.hash;
   if (isLoading) return h("div.card", null, h("header"), empty("Loading…"));
   if (!entity) return h("div.card", null, h("header"), empty("Choose a key to see its state and events."));
+  if (entity.erasure?.id) return card("Erased", null, erasureTable([entity.erasure]));
   if (!entity.kind) return notice("bad", entity.error);
   const facts = [`shard ${entity.shard}`, `node ${entity.owner}`, `revision ${entity.revision}`];
   const work = [
@@ -64,7 +82,7 @@ function entityDetail({ entity, current, events }, parameters) {
   return h("div.stack", null,
     card(h("code", null, `${entity.kind}/${entity.key}`),
       [facts.map((fact) => pill("", fact)), entity.active && pill("good", "in memory"),
-        entity.quarantine && releaseButton(entity)],
+        entity.quarantine && releaseButton(entity), eraseButton(entity)],
       h("div.body.stack", null,
         entity.quarantine && notice("bad", `Quarantined: ${entity.quarantine.reason}`),
         [entity.error, current?.error].filter(Boolean).map((error) => notice("warn", error)),
@@ -91,6 +109,7 @@ const entitiesPage = {
       isChosen && payloads && attempt(get(`${path}/state`, { key })),
       isChosen && attempt(get(`${path}/${payloads ? "events" : "timeline"}`, page)),
     ]);
+    if (entity && !entity.kind) entity.erasure = await attempt(get(`${path}/erasure`, { key }));
     return { kinds, kind, keys, entity, current, events };
   },
   render: (data, parameters) =>

@@ -1,4 +1,4 @@
-// Problems, quarantined entities and abandoned deliveries.
+// Problems, quarantined entities, pending erasures and abandoned deliveries.
 
 const retryButton = ({ from: { kind, key }, number, needs_force: risk }) =>
   action("Retry", `Retry delivery ${number}`, risk ?? "The command is delivered again.", async (reason) => {
@@ -14,9 +14,10 @@ const problemsPage = {
     // Finding abandoned deliveries is a scan, so it runs only on request and is not repeated.
     const abandoned = scan == null ? null
       : (state.data.hash === location.hash && previous.abandoned) || await attempt(get("/deliveries/abandoned", { after: scan || null }));
-    return { quarantine: await attempt(get("/quarantine", { after })), abandoned };
+    const [quarantine, erasures] = await Promise.all([get("/quarantine", { after }), get("/erasures")].map(attempt));
+    return { quarantine, abandoned, erasures };
   },
-  render({ quarantine, abandoned }) {
+  render({ quarantine, abandoned, erasures }) {
     const problems = state.status.problems.map((it) => [h("b", null, it.node), it.message]);
     const entities = (quarantine.entities ?? []).map((it) =>
       [entityLink(it), it.node, time(it.since_ms), it.reason, releaseButton(it)]);
@@ -32,6 +33,9 @@ const problemsPage = {
         [quarantine.total > 0 && pill("bad", count(quarantine.total)),
           quarantine.next != null && more({ after: quarantine.next }, "Next")],
         table(["Entity", "Node", "Since", "Reason", ""], entities, "None found.")),
+      failures(erasures),
+      card("Pending erasures", erasures.total > 0 && pill("warn", count(erasures.total)),
+        erasureTable(erasures.erasures ?? [], "None.")),
       failures(abandoned),
       card("Abandoned deliveries",
         isScanning && more({ scan: abandoned?.next ?? "" }, abandoned ? "Continue the scan" : "Scan"),

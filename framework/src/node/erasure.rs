@@ -10,7 +10,7 @@ use crate::{
     entity::error::AskError,
     runtime::mailbox::EntityRegistry,
     services::{
-        erasure::{EraseError, ErasureStatus, caller},
+        erasure::{EraseError, ErasureStatus, caller, notice},
         inspect::Listed,
     },
 };
@@ -102,6 +102,8 @@ impl Node {
     #[must_use]
     pub fn uses_entity_keys(&self, kind: &str) -> bool {
         let mut all = self.kinds.values().filter_map(|it| it.downcast_ref::<EntityRegistry>());
-        all.any(|it| it.rules.entity.kind() == kind && it.settings().entity_keys)
+        // The notice that gives projections an erased key must become unreadable too.
+        let matches = |it: &EntityRegistry| kind == notice::KIND || it.rules.entity.kind() == kind;
+        all.any(|it| matches(it) && it.settings().entity_keys)
     }
 }

@@ -28,5 +28,5 @@ pub(crate) mod service;
 pub(crate) mod task;
 pub(crate) mod wire;
 
-pub use duractor_journal::erasure::{Erasure, is_erased, record};
+pub use duractor_journal::erasure::{Erasure, is_erased, record, record_all};
 pub use model::{EraseError, ErasureStage, ErasureStatus, PendingNode};

@@ -8,7 +8,8 @@ use duractor_journal::{EntityId, EventRecord, InvalidId, NewEvent, erasure::Eras
 
 use crate::runtime::wakeups::entity_in;
 
-const KIND: &str = "duractor.erasing";
+/// The entity kind of notices.
+pub(crate) const KIND: &str = "duractor.erasing";
 
 /// Returns the entity that holds an erasure's notice.
 pub(super) fn entity_of(erasure: Erasure, shards: u16) -> Result<EntityId, InvalidId> {
