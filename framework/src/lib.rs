@@ -205,6 +205,8 @@ pub use node::{
         ClusterHealth, InvalidNodeEventId, NodeEvent, NodeEventId, NodeEventKind, NodeEvents,
     },
 };
+#[doc(hidden)]
+pub use runtime::backup_hooks::{BackupHooks, BackupReadings};
 pub use runtime::{
     command_counters::CommandStats,
     entity_ref::{Ask, AskStale, EntityRef, Stale},

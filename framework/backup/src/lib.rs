@@ -1,1 +1,61 @@
 //! Continuous backup and point-in-time restore for Duractor.
+//!
+//! [`Backup`] archives a running cluster or standalone node to a [`Location`]: a directory or an
+//! object store. The location can then [list](Location::catalog), [verify](Location::verify) and
+//! [restore](Location::restore) its backups without the cluster. [`BackupSetup`] sets this up from
+//! the `backup.*` configuration keys.
+//!
+//! # Examples
+//!
+//! ```
+//! use duractor::{Env, Node, config::BackupSection};
+//! use duractor_backup::{Backup, Location, Target};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let dir = tempfile::tempdir()?;
+//! # let dir = dir.path();
+//! # let url = format!("file://{}/backups", dir.display());
+//! let location = Location::open(&url, None, Env::production())?;
+//! let node = Node::builder(dir.join("data")).start().await?;
+//! let backup = Backup::start(&node, location.clone(), &BackupSection::default());
+//! let time = backup.flush().await?;
+//! node.shutdown().await;
+//!
+//! let restored = location.restore(Target::Time(time)).run(dir.join("restored")).await?;
+//! assert!(restored.point <= time);
+//! # Ok(())
+//! # }
+//! ```
+
+/// Returns whether a bug is planted.
+macro_rules! planted {
+    ($bug:ident) => {{
+        #[cfg(feature = "planted")]
+        let is_planted = $crate::planted::is($crate::planted::Bug::$bug);
+        #[cfg(not(feature = "planted"))]
+        let is_planted = false;
+        is_planted
+    }};
+}
+
+mod archive;
+mod catalog;
+mod configured;
+mod error;
+mod format;
+mod location;
+#[cfg(feature = "planted")]
+#[doc(hidden)]
+pub mod planted;
+mod restore;
+pub mod store;
+mod verify;
+
+pub use archive::{Backup, BackupStatus, FullProgress};
+pub use catalog::{Catalog, FullBackup, RestoreRange};
+pub use configured::BackupSetup;
+pub use error::BackupError;
+pub use location::Location;
+pub use restore::{Progress, Restore, Restored, Target};
+pub use verify::{Verified, Verify};

@@ -329,7 +329,13 @@ impl NodeBuilder {
     /// body of an `async fn` is compiled again in every crate that awaits it.
     #[inline(never)]
     fn boxed_start(self) -> BoxFuture<'static, Result<Node, NodeError>> {
-        self.run().boxed()
+        let has_backup_url = self.config().is_some_and(|config| !config.backup.url.is_empty());
+        let expect_backup = move |node: &Node| {
+            if has_backup_url {
+                node.expect_backup();
+            }
+        };
+        self.run().map(move |started| started.inspect(expect_backup)).boxed()
     }
 
     async fn run(mut self) -> Result<Node, NodeError> {

@@ -325,6 +325,9 @@ impl Node {
 
     async fn shutdown_inner(&self) {
         self.lifecycle.begin_stop();
+        if let Some(backup) = self.shared.backup.get().and_then(|hooks| hooks.upgrade()) {
+            backup.before_shutdown().await;
+        }
         let started = Instant::now();
         let finish = self.shutdown_timeout / 2;
         let endings = self.end_singletons(finish);

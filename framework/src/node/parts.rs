@@ -1,6 +1,6 @@
 //! Access to a node's parts and lifecycle, for tools that run beside it.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use duractor_journal::{EntityId, Env, Journal, Seq};
 use duractor_snapshot::{Criteria, Snapshot, SnapshotStore};
@@ -10,6 +10,7 @@ use super::Node;
 use crate::{
     cluster::{Cluster, model::readiness::NotReady},
     entity::error::AskError,
+    runtime::backup_hooks::BackupHooks,
     sharding::snapshot_replication::Fetched,
     support::task::until,
 };
@@ -98,6 +99,26 @@ impl Node {
     #[must_use]
     pub fn keyring(&self) -> Option<duractor_journal::encryption::Keyring> {
         self.shared.keyring.get().cloned()
+    }
+
+    /// Connects the node to its archiver. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn attach_backup(&self, hooks: Weak<dyn BackupHooks>) {
+        self.shared.backup.get_or_init(|| hooks);
+    }
+
+    /// Logs an error unless an archiver is attached soon.
+    pub(super) fn expect_backup(&self) {
+        let shared = Arc::downgrade(&self.shared);
+        tokio::spawn(async move {
+            tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+            if shared.upgrade().is_some_and(|shared| shared.backup.get().is_none()) {
+                tracing::error!(
+                    "backup.url is set, but this program takes no backups; start the node with \
+                     `start_with_admin`, or use the duractor-backup crate"
+                );
+            }
+        });
     }
 
     /// Returns the node's injected dependencies.

@@ -5,6 +5,7 @@
 //! the shard.
 
 pub(crate) mod actor;
+pub(crate) mod backup_hooks;
 pub(crate) mod clock_watch;
 pub(crate) mod command_counters;
 pub(crate) mod dispatch;

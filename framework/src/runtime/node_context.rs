@@ -39,8 +39,9 @@ use crate::{
         txn::RawStep,
     },
     runtime::{
-        clock_watch::ClockWatch, command_counters::CommandCounters, lineage_watch::LineageWatch,
-        observed::Observed, quarantine_log::QuarantineLog, watchdog::Watchdog,
+        backup_hooks::BackupHooks, clock_watch::ClockWatch, command_counters::CommandCounters,
+        lineage_watch::LineageWatch, observed::Observed, quarantine_log::QuarantineLog,
+        watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -283,6 +284,7 @@ pub(crate) struct NodeContext {
     pub(crate) mixed_versions: AtomicBool,
     /// The highest level that every member supports.
     pub(crate) level: AtomicU16,
+    pub(crate) backup: OnceLock<Weak<dyn BackupHooks>>,
     pub(crate) tracer: OnceLock<Arc<dyn Tracer>>,
     /// Set if the node's data is encrypted.
     pub(crate) keyring: OnceLock<duractor_journal::encryption::Keyring>,
@@ -339,6 +341,7 @@ impl NodeContext {
             handoff_hooks: OnceLock::new(),
             mixed_versions: AtomicBool::new(false),
             level: AtomicU16::new(LEVEL),
+            backup: OnceLock::new(),
             tracer: OnceLock::new(),
             keyring: OnceLock::new(),
             quarantine_log: QuarantineLog::default(),

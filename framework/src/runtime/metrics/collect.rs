@@ -96,6 +96,13 @@ pub(super) fn all(
     if let Some(status) = shared.journal.scrub_status() {
         scrub(&mut out, &status);
     }
+    if let Some(backup) = shared.backup.get().and_then(|hooks| hooks.upgrade()) {
+        let readings = backup.readings();
+        out.add(names::BACKUP_AGE, Value::Gauge(readings.age.as_secs_f64()));
+        out.gauge(names::BACKUP_FULL_AGE, readings.full_age.as_secs());
+        out.gauge(names::BACKUP_PROBLEMS, readings.problems);
+        out.counter(names::BACKUP_UPLOADED, readings.uploaded_bytes);
+    }
     out.series.sort_by_key(|series| series.name);
     out.series
 }

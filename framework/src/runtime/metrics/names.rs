@@ -34,6 +34,12 @@ names! {
     ERASURES_PENDING = "duractor_erasures_pending": "Incomplete erasures in the shards that this node owns.";
     ERASURES_OVERDUE = "duractor_erasures_overdue": "Those of them that are older than erasure.deadline_ms.";
     PURGES = "duractor_erasure_purges_total": "Completed purges of this node's files.";
+    BACKUP_AGE = "duractor_backup_age_seconds": "Age of the newest point that can be restored.";
+    BACKUP_FULL_AGE = "duractor_backup_full_age_seconds": "Age of the newest full backup.";
+    BACKUP_PROBLEMS = "duractor_backup_problems": "Backup activities that keep failing.";
+    BACKUP_UPLOADED = "duractor_backup_uploaded_bytes_total":
+        "Bytes of data that this node has written to the backup location.";
+
     NODE_FAILED = "duractor_node_failed": "1 if the node has stopped and must be restarted.";
     LINEAGE = "duractor_lineage": "The number of the data's lineage; 0 for the original one.";
     WORK_PAUSED = "duractor_work_paused":

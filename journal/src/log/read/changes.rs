@@ -77,6 +77,9 @@ pub(crate) fn changes(
     changes.records.retain(|record| &*record.event.name != SKIPPED);
     changes.compacted |= changes.records.len() < count;
     changes.records.retain(|record| record.position > after);
+    let erased = set.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
+    changes.records.retain(|record| erased.entry(&record.entity).is_none());
+    changes.deleted.retain(|(entity, _)| erased.entry(entity).is_none());
     Ok(changes)
 }
 

@@ -1,0 +1,215 @@
+//! Continuous archiving: uploading the changes up to each cut, and committing them in a manifest.
+
+use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+
+use duractor_journal::Timestamp;
+use tokio::time::Instant;
+
+use super::{
+    claim::{Claim, displaced},
+    session::{Cut, Session, Upload},
+    status::Activity,
+};
+use crate::{
+    error::{BackupError, show},
+    format::{
+        erasures::Erasures,
+        manifest::{Full, Head, Manifest, Mark, Point, Writer},
+        names,
+    },
+    location::{Latest, request},
+};
+
+/// The number of waiting cuts that one manifest can commit.
+const MAX_POINTS: usize = 256;
+/// The shortest time without a restore point that ends a range.
+const MIN_GAP: Duration = Duration::from_secs(30);
+
+/// The writer of a session's manifests.
+pub(super) struct Chain<'a> {
+    session: &'a Session,
+    /// The newest manifest, with this session as its writer. Its points are empty if the next one
+    /// begins a chain.
+    last: Manifest,
+    erasures: Erasures,
+    /// Snapshots in the archive may be newer than a cut that began before this.
+    compacted_at: Option<Instant>,
+}
+
+impl<'a> Chain<'a> {
+    pub(super) async fn open(
+        session: &'a Session,
+        writer: Writer,
+        claim: Claim,
+        latest: Latest,
+    ) -> Result<Self, BackupError> {
+        let location = &session.context.location;
+        let kept = latest.manifest.filter(|_| claim != Claim::Fresh);
+        let erasures = match &kept {
+            Some(kept) => location.read_erasures(&kept.erasures).await?,
+            None => {
+                let mut root = [0; 32];
+                aws_lc_rs::rand::fill(&mut root).map_err(BackupError::unavailable)?;
+                Erasures::new(root)
+            }
+        };
+        if latest.highest == 0 {
+            // A location with manifests always has a head, so that its loss can be noticed.
+            location
+                .put(names::HEAD, location.seal_json(names::HEAD, &Head::default()).await?)
+                .await?;
+        }
+        let mut last = Manifest { number: latest.highest, writer, ..kept.unwrap_or_default() };
+        if claim != Claim::Continue {
+            (last.chain, last.points, last.restorable) = (last.number + 1, Vec::new(), false);
+        }
+        Ok(Self { session, last, erasures, compacted_at: None })
+    }
+
+    /// Archives cuts until another writer, or this cluster's data, contradicts the location.
+    pub(super) async fn run(mut self) -> Result<Infallible, BackupError> {
+        let session = self.session;
+        loop {
+            let waiting = || {
+                let cuts = &mut session.work().cuts;
+                let count = cuts.len().min(MAX_POINTS);
+                (count > 0).then(|| cuts.drain(..count).collect())
+            };
+            self.archive(session.context.until(waiting).await).await?;
+        }
+    }
+
+    async fn archive(&mut self, cuts: Vec<Cut>) -> Result<(), BackupError> {
+        let (session, began) = (self.session, cuts[0].began);
+        let (points, confirmed) = self.points(cuts)?;
+        let is_settled = self.compacted_at.is_none_or(|at| at < began);
+        let (is_first, copied, has_news) = {
+            let work = session.work();
+            let copied = work.copied.as_ref().filter(|(_, at)| *at < began);
+            let has_news = !work.erased.is_subset(&self.erasures.erased);
+            (work.last.is_none(), copied.map(|(full, _)| full.clone()), has_news)
+        };
+        let has_full = self.last.fulls.last().is_some_and(|full| full.chain == self.last.chain);
+        let improves = is_settled && (copied.is_some() || (has_full && !self.last.restorable));
+        let is_idle = points.iter().all(|point| point.positions == self.last.positions());
+        if is_idle && !(is_first || improves || has_news) {
+            self.last.confirm(confirmed);
+            session.change(|work| work.last = Some(self.last.clone()));
+            return Ok(());
+        }
+
+        let number = self.last.number + 1;
+        let mut next = Manifest { number, points, ..self.last.clone() };
+        let mut upload = match self.last.positions() {
+            [] => Upload::default(),
+            since => Upload::between(since, next.positions()),
+        };
+        let prefix = names::prefix(names::DATA, number);
+        session.upload(&mut upload, (&prefix, &next.erasures), Activity::Archive, |_| {}).await;
+        next.compacted = upload.tasks.iter().any(|task| task.compacted);
+        next.objects = upload.objects;
+        if next.compacted {
+            self.compacted_at = Some(Instant::now());
+            session.work().cuts.clear();
+            session.context.change(|state| state.cut_wanted = true);
+        }
+        let is_exact = is_settled && !next.compacted;
+        let completed = copied.filter(|_| is_exact).map(|full| self.complete(full, &mut next));
+        next.restorable = is_exact && (has_full || completed.is_some());
+        let settings = &session.context.settings;
+        if next.restorable {
+            next.extend_ranges(MIN_GAP.max(3 * Duration::from_millis(settings.interval_ms)));
+        }
+        let horizon = Timestamp(session.context.now().0.saturating_sub(settings.keep_ms));
+        next.retain(settings.keep_count, horizon);
+        // Rewriting them with each full backup lets a rotated encryption key be retired.
+        self.store_erasures(&mut next, completed.is_some()).await?;
+        self.commit(&next, is_first).await?;
+
+        next.confirm(confirmed);
+        let before = std::mem::replace(&mut self.last, next.clone());
+        session.change(|work| {
+            work.sweep_expired |= is_first || before.fulls != next.fulls;
+            work.sweep_erasures |= before.erasures != next.erasures;
+            work.last = Some(next);
+            if completed.is_some() {
+                (work.running, work.copied) = (None, None);
+            }
+        });
+        if let Some(Full { name, bytes, events, .. }) = completed {
+            tracing::info!(name, bytes, events, "the full backup is complete");
+        }
+        session.write_head().await;
+        Ok(())
+    }
+
+    /// Returns the distinct points of cuts with increasing times, and the time of the last cut.
+    fn points(&self, cuts: Vec<Cut>) -> Result<(Vec<Point>, Timestamp), BackupError> {
+        let confirmed = self.last.ranges.last().map(|range| range.last.time).unwrap_or_default();
+        let (mut points, mut time) = (Vec::<Point>::new(), confirmed.max(self.last.time()));
+        for Cut { point, .. } in cuts {
+            if point.positions.iter().zip(self.last.positions()).any(|(now, before)| now < before) {
+                return Err(displaced("it has newer data than this cluster"));
+            }
+            time = point.time.max(Timestamp(time.0 + 1));
+            if points.last().is_none_or(|last| last.positions != point.positions) {
+                points.push(Point { time, ..point });
+            }
+        }
+        Ok((points, time))
+    }
+
+    /// Lists a copied full backup in the manifest whose first point completes it.
+    fn complete(&self, mut full: Full, next: &mut Manifest) -> Full {
+        full.first = Mark { manifest: next.number, time: next.points[0].time };
+        full.name = show(full.first.time).replace(['-', ':'], "");
+        next.fulls.push(full.clone());
+        full
+    }
+
+    async fn store_erasures(
+        &mut self,
+        next: &mut Manifest,
+        always: bool,
+    ) -> Result<(), BackupError> {
+        let (context, location) = (&self.session.context, &self.session.context.location);
+        let (erased, keys_used): (BTreeSet<_>, _) = {
+            let mut work = self.session.work();
+            (std::mem::take(&mut work.erased), work.keys_used)
+        };
+        let is_same =
+            erased.is_subset(&self.erasures.erased) && keys_used <= self.erasures.keys_used;
+        if is_same && !always && !next.erasures.is_empty() {
+            return Ok(());
+        }
+        self.erasures.update(&erased, keys_used);
+        let name = names::unique(&names::prefix(names::ERASURES, next.number), context.random());
+        let body = postcard::to_stdvec(&self.erasures).map_err(BackupError::unavailable)?;
+        let object = location.seal(&name, body).await?;
+        context.retry(Activity::Archive, || location.put(&name, object.clone())).await;
+        next.erasures = name;
+        Ok(())
+    }
+
+    /// Creates a manifest, unless another writer has created one with its number.
+    async fn commit(&self, next: &Manifest, is_first: bool) -> Result<(), BackupError> {
+        let (context, location) = (&self.session.context, &self.session.context.location);
+        let name = names::manifest(next.number);
+        let object = location.seal_json(&name, next).await?;
+        let create = || request(&name, location.store.create(&name, object.clone()));
+        let attempt = || async {
+            // An earlier attempt may have succeeded without a response.
+            Ok(create().await? || location.read_manifest(next.number).await? == *next)
+        };
+        if !context.retry(Activity::Archive, attempt).await {
+            return Err(BackupError::unavailable("another writer has continued the backups"));
+        }
+        if is_first && create().await.unwrap_or(false) {
+            tracing::warn!(
+                location = location.name(),
+                "the backup store ignores conditional writes, so two writers could damage the backups"
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,139 @@
+//! The state that a node's backup tasks share, and calls between nodes.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use duractor::{Node, cluster::NodeQuery, config::BackupSection};
+use duractor_journal::{Hold, Member, ShardId, Timestamp, wait};
+use futures_util::FutureExt;
+use tokio::sync::Notify;
+
+use super::status::{Activity, BackupStatus, Problems};
+use crate::{error::BackupError, format::erasures::Erasures, location::Location};
+
+/// The member id of a node without a cluster.
+const STANDALONE: Member = Member::new(1, 1);
+
+pub(super) struct Context {
+    pub(super) node: Node,
+    pub(super) location: Location,
+    pub(super) settings: BackupSection,
+    pub(super) started: Timestamp,
+    state: Mutex<State>,
+    /// Notified after every change of the state, or of the leader's [session](super::session).
+    pub(super) changed: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    /// Whether this node runs the archiver.
+    pub(super) leads: bool,
+    /// The leader's status, without the problems if this node is the leader.
+    pub(super) status: BackupStatus,
+    pub(super) problems: Problems,
+    /// A full backup is needed unless one restores this time or a later one.
+    pub(super) full_wanted: Option<Timestamp>,
+    pub(super) cut_wanted: bool,
+    /// Whether an operator has told this cluster to continue another one's backups.
+    pub(super) take_over: bool,
+    /// The number of a cut, and the shards that this node holds for it.
+    pub(super) holds: Option<(u64, Vec<(ShardId, Hold)>)>,
+    /// The erasures that this node used last, with their object's name.
+    pub(super) erasures: Option<(String, Arc<Erasures>)>,
+    /// The bytes that this node has uploaded.
+    pub(super) uploaded: u64,
+}
+
+/// A request from one node's backup tasks to another node.
+pub(super) trait Call<T>: NodeQuery<Reply = Result<T, String>> {
+    fn answer(self, context: Arc<Context>) -> impl Future<Output = Result<T, BackupError>> + Send;
+}
+
+impl Context {
+    pub(super) fn new(node: Node, location: Location, settings: BackupSection) -> Arc<Self> {
+        let started = node.env().clock.now();
+        let (state, changed) = (Mutex::default(), Notify::new());
+        Arc::new(Self { node, location, settings, started, state, changed })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.state());
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until `check` returns a value.
+    pub(super) async fn until<T>(&self, check: impl FnMut() -> Option<T>) -> T {
+        wait::until(&self.changed, check).await
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        self.node.env().clock.now()
+    }
+
+    pub(super) fn random(&self) -> u64 {
+        self.node.env().entropy.next_u64()
+    }
+
+    /// Records the outcome of an attempt.
+    pub(super) fn note<T>(&self, activity: Activity, result: Result<T, BackupError>) -> Option<T> {
+        let problems = &mut self.state().problems;
+        match &result {
+            Ok(_) => problems.succeeded(activity),
+            Err(error) => problems.failed(activity, error),
+        }
+        result.ok()
+    }
+
+    /// Repeats an attempt until it succeeds.
+    pub(super) async fn retry<T, F>(&self, activity: Activity, mut attempt: impl FnMut() -> F) -> T
+    where
+        F: Future<Output = Result<T, BackupError>>,
+    {
+        let mut delay = Duration::from_millis(100);
+        loop {
+            if let Some(done) = self.note(activity, attempt().await) {
+                return done;
+            }
+            tokio::time::sleep(delay).await;
+            delay = (2 * delay).min(Duration::from_secs(2));
+        }
+    }
+
+    pub(super) fn members(&self) -> Vec<Member> {
+        match self.node.cluster() {
+            Some(cluster) => cluster.state().present().into_keys().collect(),
+            None => vec![STANDALONE],
+        }
+    }
+
+    /// Answers other nodes' calls of one type.
+    pub(super) fn serve<C: Call<T>, T: 'static>(self: &Arc<Self>) {
+        let (Some(cluster), context) = (self.node.cluster(), Arc::downgrade(self)) else { return };
+        cluster.answer(move |call: C| {
+            let context = context.upgrade();
+            let answer = async move {
+                let context = context.ok_or("the node has stopped")?;
+                call.answer(context).await.map_err(|error| error.to_string())
+            };
+            answer.boxed()
+        });
+    }
+
+    pub(super) async fn ask<C: Call<T>, T>(
+        self: &Arc<Self>,
+        member: Member,
+        call: C,
+        timeout: Duration,
+    ) -> Result<T, BackupError> {
+        let Some(cluster) = self.node.cluster() else { return call.answer(self.clone()).await };
+        let reply = cluster.query(member, &call, timeout).await;
+        let reply = reply.unwrap_or_else(|error| Err(error.to_string()));
+        reply.map_err(|reason| BackupError::unavailable(format!("node {}: {reason}", member.node)))
+    }
+}

@@ -1,0 +1,169 @@
+//! Taking a consistent cut.
+//!
+//! The leader asks each shard's owner to hold its writes, and releases them once all have replied.
+//! There was then a moment at which no shard accepted a write, so the shards' positions are a state
+//! that a crash at that moment could have left. A hold lasts about one round trip. It also ends by
+//! itself after a time limit, in which case the cut fails.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use duractor::cluster::NodeQuery;
+use duractor_journal::{Member, Ownership, Position, ShardId};
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::context::{Call, Context};
+use crate::{error::BackupError, format::manifest::Point};
+
+/// The time limit for a hold on a healthy cluster, and the highest limit on a slow one.
+const MIN_HOLD: Duration = Duration::from_millis(50);
+const MAX_HOLD: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for the writes before a hold to commit.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) type Owners = BTreeMap<ShardId, Member>;
+type Positions = Vec<(ShardId, Position)>;
+
+/// Asks for the shards that a node owns, with their committed positions.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Probe {}
+
+impl NodeQuery for Probe {
+    const NAME: &'static str = "duractor.backup.probe";
+    type Reply = Result<Positions, String>;
+}
+
+impl Call<Positions> for Probe {
+    async fn answer(self, context: Arc<Context>) -> Result<Positions, BackupError> {
+        let journal = context.node.journal();
+        let all: Vec<_> = journal.ownerships().take(journal.shards().into()).collect().await;
+        let owned = all.into_iter().filter(|(_, it)| matches!(it, Ownership::Mine { .. }));
+        let owned: Vec<_> = owned.map(|(shard, _)| shard).collect();
+        let barriers: Vec<_> = owned.iter().map(|shard| journal.barrier(*shard)).collect();
+        let positions = owned.into_iter().zip(join_all(barriers).await);
+        Ok(positions.filter_map(|(shard, position)| Some((shard, position.ok()?))).collect())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct HoldWrites {
+    cut: u64,
+    shards: Vec<ShardId>,
+    limit_ms: u64,
+}
+
+impl NodeQuery for HoldWrites {
+    const NAME: &'static str = "duractor.backup.hold";
+    type Reply = Result<(), String>;
+}
+
+impl Call<()> for HoldWrites {
+    async fn answer(self, context: Arc<Context>) -> Result<(), BackupError> {
+        let journal = context.node.journal();
+        let holds = self.shards.iter().map(|shard| journal.hold(*shard).map(|it| (*shard, it)));
+        context.state().holds = Some((self.cut, holds.collect::<Result<_, _>>()?));
+        tokio::spawn(async move {
+            sleep(Duration::from_millis(self.limit_ms).min(MAX_HOLD)).await;
+            context.state().holds.take_if(|(cut, _)| *cut == self.cut);
+        });
+        Ok(())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Release {
+    cut: u64,
+}
+
+impl NodeQuery for Release {
+    const NAME: &'static str = "duractor.backup.release";
+    type Reply = Result<Positions, String>;
+}
+
+impl Call<Positions> for Release {
+    async fn answer(self, context: Arc<Context>) -> Result<Positions, BackupError> {
+        let holds = context.state().holds.take_if(|(cut, _)| *cut == self.cut);
+        let expired = || BackupError::unavailable("the other nodes did not respond in time");
+        let (shards, released): (Vec<_>, Vec<_>) =
+            holds.ok_or_else(expired)?.1.into_iter().map(|(id, hold)| (id, hold.release())).unzip();
+        let positions = timeout(COMMIT_TIMEOUT, join_all(released)).await;
+        let positions = positions.map_err(|_| BackupError::unavailable("writes do not commit"))?;
+        Ok(shards.into_iter().zip(positions.into_iter().collect::<Result<Vec<_>, _>>()?).collect())
+    }
+}
+
+/// Takes the cuts of one leader.
+pub(super) struct Cutter {
+    context: Arc<Context>,
+    /// The owners according to the last probe.
+    pub(super) owners: Owners,
+    last: Vec<Position>,
+    limit: Duration,
+}
+
+impl Cutter {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        Self { context, owners: Owners::new(), last: Vec::new(), limit: MIN_HOLD }
+    }
+
+    /// Finds each shard's owner and position. Writes are held only if this has just succeeded, so
+    /// that an unreachable node does not make the others wait.
+    pub(super) async fn probe(&mut self) -> Result<Vec<Position>, BackupError> {
+        let context = self.context.clone();
+        let mut replies = FuturesUnordered::new();
+        for member in context.members() {
+            let reply = context.ask(member, Probe {}, PROBE_TIMEOUT);
+            replies.push(async move { (member, reply.await) });
+        }
+        let (shards, mut positions) = (context.node.journal().shards(), BTreeMap::new());
+        let mut errors = String::new();
+        while let Some(missing) = (0..shards).map(ShardId).find(|it| !positions.contains_key(it)) {
+            match replies.next().await {
+                Some((member, Ok(owned))) => {
+                    self.owners.extend(owned.iter().map(|(shard, _)| (*shard, member)));
+                    positions.extend(owned);
+                }
+                Some((_, Err(error))) => errors += &format!("; {error}"),
+                None => {
+                    let reason = format!("no node that has backup.url set owns {missing}{errors}");
+                    return Err(BackupError::unavailable(reason));
+                }
+            }
+        }
+        Ok(positions.into_values().collect())
+    }
+
+    /// Takes a cut, given the positions from a probe that began at `probed`.
+    pub(super) async fn cut(
+        &mut self,
+        positions: Vec<Position>,
+        probed: Instant,
+    ) -> Result<Point, BackupError> {
+        let context = self.context.clone();
+        if positions == self.last || planted!(IndependentCuts) {
+            let time = context.now().0.saturating_sub(probed.elapsed().as_millis() as u64);
+            return Ok(Point { time: duractor::Timestamp(time), positions });
+        }
+        let limit = self.limit.max(4 * probed.elapsed()).min(MAX_HOLD);
+        let mut nodes: BTreeMap<Member, Vec<ShardId>> = BTreeMap::new();
+        self.owners.iter().for_each(|(shard, owner)| nodes.entry(*owner).or_default().push(*shard));
+        let (cut, limit_ms) = (context.random(), limit.as_millis() as u64);
+        let (mut holding, mut releasing) = (Vec::new(), Vec::new());
+        for (member, shards) in nodes {
+            holding.push(context.ask(member, HoldWrites { cut, shards, limit_ms }, limit));
+            releasing.push(context.ask(member, Release { cut }, COMMIT_TIMEOUT));
+        }
+        let held = join_all(holding).await;
+        let time = context.now();
+        let released = join_all(releasing).await;
+        self.limit = (2 * limit).min(MAX_HOLD);
+        held.into_iter().collect::<Result<(), _>>()?;
+        let released = released.into_iter().collect::<Result<Vec<_>, _>>()?;
+        self.limit = (limit / 2).max(MIN_HOLD);
+        let positions: BTreeMap<_, _> = released.into_iter().flatten().collect();
+        self.last = positions.into_values().collect();
+        Ok(Point { time, positions: self.last.clone() })
+    }
+}

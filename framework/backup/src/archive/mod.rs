@@ -1,0 +1,302 @@
+//! The archiver, which runs on every node. The cluster leader takes the cuts and writes the
+//! manifests, and each shard's owner uploads that shard's data.
+
+mod chain;
+mod claim;
+mod context;
+mod copy;
+mod cut;
+mod full;
+mod session;
+mod status;
+mod sweep;
+
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+
+use duractor::{BackupHooks, BackupReadings, Node, cluster::NodeQuery, config::BackupSection};
+use duractor_journal::{Term, Timestamp};
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+pub use self::status::{BackupStatus, FullProgress};
+use self::{
+    chain::Chain,
+    claim::{HEARTBEAT, Identity},
+    context::{Call, Context},
+    session::Session,
+    status::{Activity, Problems},
+};
+use crate::{
+    catalog::{Catalog, FullBackup},
+    error::BackupError,
+    location::Location,
+};
+
+/// How often a node checks whether it has become the leader, or a backup is complete.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a request waits for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a leader's shutdown waits for its last writes to be archived.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long [`Backup::create`] waits for a problem to end.
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A node's part in the cluster's continuous backup. Cheap to clone.
+///
+/// Start it on every node. It runs until the node has stopped, also if this handle is dropped.
+#[derive(Clone)]
+pub struct Backup(Arc<Context>);
+
+impl Backup {
+    /// Starts backing up to a location, with all settings except the URL.
+    ///
+    /// Problems with the store never stop the node. They are retried and logged, and appear in the
+    /// [status](Self::status) and the metrics.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a Tokio runtime.
+    #[must_use]
+    pub fn start(node: &Node, location: Location, settings: &BackupSection) -> Self {
+        let context = Context::new(node.clone(), location, settings.clone());
+        context.serve::<cut::Probe, _>();
+        context.serve::<cut::HoldWrites, _>();
+        context.serve::<cut::Release, _>();
+        context.serve::<copy::CopyStep, _>();
+        context.serve::<Request, _>();
+        let backup = Self(context);
+        let hooks = Arc::new(backup.clone());
+        node.attach_backup(Arc::<Self>::downgrade(&hooks));
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = hooks.0.node.stopped() => {}
+                () = hooks.follow_leader() => {}
+                () = lead_when_elected(&hooks.0) => {}
+            }
+        });
+        backup
+    }
+
+    /// Returns the state of the cluster's backups.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BackupError::Unavailable`] if no leader responds within a few seconds.
+    pub async fn status(&self) -> Result<BackupStatus, BackupError> {
+        self.request(Request::Status).await
+    }
+
+    /// Asks for a full backup that restores the time `since` or a later one, and returns without
+    /// waiting for it. `None` means now. A new leader forgets the request, so repeat it with
+    /// [`BackupStatus::now`] from the first reply until the catalog has such a backup.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`status`](Self::status).
+    pub async fn request_full(
+        &self,
+        since: Option<Timestamp>,
+    ) -> Result<BackupStatus, BackupError> {
+        self.request(Request::Full { since }).await
+    }
+
+    /// Takes a full backup that has every write acknowledged before the call.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BackupError::Unavailable`] if no leader responds, or the archiver keeps reporting a
+    /// problem for 20 seconds. The backup is still taken when the problem ends.
+    pub async fn create(&self) -> Result<FullBackup, BackupError> {
+        let (mut since, mut healthy) = (None, Instant::now());
+        loop {
+            let BackupStatus { now, mut catalog, problems, .. } = self.request_full(since).await?;
+            let since = *since.get_or_insert(now);
+            if let Some(full) = catalog.fulls.pop().filter(|full| full.time >= since) {
+                return Ok(full);
+            }
+            if problems.is_empty() {
+                healthy = Instant::now();
+            } else if healthy.elapsed() >= PROBLEM_TIMEOUT {
+                return Err(BackupError::unavailable(problems.join("; ")));
+            }
+            sleep(POLL_INTERVAL / 4).await;
+        }
+    }
+
+    /// Lets this cluster continue the backups of another cluster with the same origin, such as the
+    /// one that it was restored from. That cluster then stops backing up.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`status`](Self::status).
+    pub async fn take_over(&self) -> Result<BackupStatus, BackupError> {
+        self.request(Request::TakeOver).await
+    }
+
+    /// Waits until every write that was acknowledged before the call can be restored. There is no
+    /// time limit.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`status`](Self::status).
+    pub async fn flush(&self) -> Result<Timestamp, BackupError> {
+        let since = self.request(Request::Cut).await?.now;
+        loop {
+            let status = self.status().await?;
+            if let Some(newest) = status.catalog.newest().filter(|newest| *newest >= since) {
+                return Ok(newest);
+            }
+            sleep(POLL_INTERVAL / 10).await;
+        }
+    }
+
+    async fn request(&self, request: Request) -> Result<BackupStatus, BackupError> {
+        let (context, began) = (&self.0, Instant::now());
+        loop {
+            let reply = match context.node.leader().current() {
+                Some(leader) => context.ask(leader.member, request, LEADER_TIMEOUT).await,
+                None => Err(BackupError::unavailable("the cluster has no leader")),
+            };
+            if reply.is_ok() || began.elapsed() >= LEADER_TIMEOUT {
+                return reply;
+            }
+            sleep(POLL_INTERVAL / 4).await;
+        }
+    }
+
+    /// Keeps a copy of the leader's status, so that this node's metrics outlast the leader.
+    async fn follow_leader(&self) {
+        loop {
+            if let Ok(status) = self.status().await {
+                let mut state = self.0.state();
+                if !state.leads && !status.catalog.ranges.is_empty() {
+                    state.status = BackupStatus { running: None, problems: Vec::new(), ..status };
+                }
+            }
+            sleep(HEARTBEAT).await;
+        }
+    }
+}
+
+impl BackupHooks for Backup {
+    fn readings(&self) -> BackupReadings {
+        let (state, now) = (self.0.state(), self.0.now());
+        let catalog = &state.status.catalog;
+        let age = |time: Option<Timestamp>| now.since(time.unwrap_or(self.0.started));
+        BackupReadings {
+            age: age(catalog.newest()),
+            full_age: age(catalog.fulls.last().map(|full| full.time)),
+            problems: state.problems.reported().len() as u64,
+            uploaded_bytes: state.uploaded,
+        }
+    }
+
+    fn before_shutdown(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let is_working = {
+                let state = self.0.state();
+                state.problems.reported().is_empty() && self.0.node.leader().is_leader()
+            };
+            if is_working && timeout(FLUSH_TIMEOUT, self.flush()).await.is_err() {
+                tracing::warn!("shutting down before the latest writes are backed up");
+            }
+        })
+    }
+}
+
+/// A request to the leader.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Request {
+    Status,
+    Cut,
+    Full { since: Option<Timestamp> },
+    TakeOver,
+}
+
+impl NodeQuery for Request {
+    const NAME: &'static str = "duractor.backup.request";
+    type Reply = Result<BackupStatus, String>;
+}
+
+impl Call<BackupStatus> for Request {
+    async fn answer(self, context: Arc<Context>) -> Result<BackupStatus, BackupError> {
+        let mut state = context.state();
+        if !state.leads {
+            return Err(BackupError::unavailable("the node does not run the archiver"));
+        }
+        // A point of this very millisecond may lack a write, and points may be ahead of the clock.
+        let newest = state.status.catalog.newest().unwrap_or_default();
+        let now = Timestamp(context.now().max(newest).0 + 1);
+        match self {
+            Self::Status => {}
+            Self::Cut => state.cut_wanted = true,
+            Self::Full { since } => {
+                state.full_wanted = state.full_wanted.max(Some(since.unwrap_or(now).min(now)));
+            }
+            Self::TakeOver => state.take_over = true,
+        }
+        context.changed.notify_waiters();
+        let (location, problems) = (context.location.name().to_owned(), state.problems.reported());
+        Ok(BackupStatus { location, now, problems, ..state.status.clone() })
+    }
+}
+
+async fn lead_when_elected(context: &Arc<Context>) {
+    let leader = context.node.leader();
+    loop {
+        // The work ends only with the leadership.
+        let _ = leader.run_if_leader(|leadership| lead(context, Term(leadership.token()))).await;
+        context.change(|state| {
+            (state.leads, state.take_over, state.problems) = (false, false, Problems::default());
+        });
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn lead(context: &Arc<Context>, epoch: Term) {
+    context.change(|state| state.leads = true);
+    let identity = context.retry(Activity::Claim, || Identity::begin(&context.node, epoch)).await;
+    loop {
+        context.change(|state| state.status.running = None);
+        let Err(error) = write_location(context, &identity).await;
+        context.note::<()>(Activity::Claim, Err(error));
+        let told = context.until(|| context.state().take_over.then_some(()));
+        let _ = timeout(Duration::from_secs(1), told).await;
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Writes to the location for as long as this cluster may.
+async fn write_location(
+    context: &Arc<Context>,
+    identity: &Identity,
+) -> Result<Infallible, BackupError> {
+    let latest = context.location.latest().await?;
+    let take_over = std::mem::take(&mut context.state().take_over);
+    let claim = identity.claim(&latest, context.now(), take_over)?;
+    if let Some(loss) = &latest.loss {
+        tracing::error!(%loss, "the backup location has lost an object");
+    }
+    let catalog = latest.manifest.as_ref().map(Catalog::of).unwrap_or_default();
+    let session = Session::new(context.clone());
+    let chain = Chain::open(&session, identity.writer, claim, latest).await?;
+    context.change(|state| state.status.catalog = catalog);
+    let started = async {
+        context.until(|| session.work().last.as_ref().map(drop)).await;
+        // A permission that was not needed must not apply to a later conflict.
+        context.change(|state| (state.problems, state.take_over) = (Problems::default(), false));
+        tracing::info!(location = context.location.name(), "continuous backup is running");
+    };
+    let helpers = async {
+        tokio::join!(biased; started, session.keep_cutting(), session.keep_taking_fulls(), session.keep_sweeping());
+        pending().await
+    };
+    tokio::select! {
+        biased;
+        ended = chain.run() => ended,
+        error = session.keep_beating() => Err(error),
+        never = helpers => never,
+    }
+}

@@ -1,0 +1,277 @@
+//! The state of the leader while it writes to the location, and the work that continuous archiving
+//! and full backups share.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use duractor::erasure::Erasure;
+use duractor_journal::{Member, Position, ShardId};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    claim::HEARTBEAT,
+    context::Context,
+    copy::{CopyStep, Task},
+    cut::{Cutter, Owners},
+    status::Activity,
+    sweep,
+};
+use crate::{
+    catalog::Catalog,
+    error::BackupError,
+    format::{
+        manifest::{Full, Head, Manifest, ObjectRef, Point},
+        names,
+    },
+};
+
+/// The number of cuts that may wait for the store. Beyond it, every second one is dropped.
+const MAX_WAITING_CUTS: usize = 8192;
+/// The bounds of an object's uncompressed size, unless one snapshot is larger.
+const MIN_STEP_BYTES: u64 = 16 << 10;
+const MAX_STEP_BYTES: u64 = 4 << 20;
+const STEP_TIMEOUT: Duration = Duration::from_secs(150);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+pub(super) struct Cut {
+    pub(super) point: Point,
+    /// The cut includes everything that was committed before this.
+    pub(super) began: Instant,
+}
+
+pub(super) struct Session {
+    pub(super) context: Arc<Context>,
+    work: Mutex<Work>,
+    /// Locked while the head is written, so that the writes stay in order.
+    head: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+pub(super) struct Work {
+    /// The newest manifest that this session wrote.
+    pub(super) last: Option<Manifest>,
+    /// The cuts that are not archived yet, oldest first.
+    pub(super) cuts: VecDeque<Cut>,
+    owners: Owners,
+    /// What copies have reported, for the next manifest.
+    pub(super) erased: BTreeSet<Erasure>,
+    pub(super) keys_used: bool,
+    /// The directory of the full backup that no manifest lists yet.
+    pub(super) running: Option<String>,
+    /// That backup, once it is copied. Only a cut that begins afterwards can complete it.
+    pub(super) copied: Option<(Full, Instant)>,
+    pub(super) sweep_erasures: bool,
+    pub(super) sweep_expired: bool,
+    /// The rate limit allows the next step from this moment.
+    throttled_until: Option<Instant>,
+}
+
+/// The result of a copy.
+#[derive(Default)]
+pub(super) struct Upload {
+    pub(super) objects: Vec<ObjectRef>,
+    pub(super) tasks: Vec<Task>,
+}
+
+impl Upload {
+    /// Creates the tasks for the changes between two cuts. An empty `since` means the beginning.
+    pub(super) fn between(since: &[Position], through: &[Position]) -> Self {
+        let task = |(n, through): (usize, &Position)| {
+            Task::new(ShardId(n as u16), since.get(n).copied().unwrap_or_default(), *through)
+        };
+        Self { objects: Vec::new(), tasks: through.iter().enumerate().map(task).collect() }
+    }
+}
+
+impl Session {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        Self { context, work: Mutex::default(), head: tokio::sync::Mutex::default() }
+    }
+
+    pub(super) fn work(&self) -> MutexGuard<'_, Work> {
+        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut Work)) {
+        let mut work = self.work();
+        change(&mut work);
+        let catalog = work.last.as_ref().map(Catalog::of);
+        drop(work);
+        self.context.change(|state| {
+            if let Some(catalog) = catalog {
+                state.status.catalog = catalog;
+            }
+        });
+    }
+
+    /// Takes a cut in each interval, whether or not the store is available.
+    pub(super) async fn keep_cutting(&self) {
+        let (context, interval) = (&self.context, self.context.settings.interval_ms.max(1));
+        let mut cutter = Cutter::new(context.clone());
+        loop {
+            context.state().cut_wanted = false;
+            let began = Instant::now();
+            let probed = cutter.probe().await;
+            self.work().owners.clone_from(&cutter.owners);
+            let (was_probed, cut) = match probed {
+                Ok(positions) => (true, cutter.cut(positions, began).await),
+                Err(error) => (false, Err(error)),
+            };
+            match context.note(Activity::Cut, cut) {
+                Some(point) => self.change(|work| work.push(Cut { point, began })),
+                None if was_probed => {}
+                None => {
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                }
+            }
+            // Cut just before each multiple of the interval, so that a restore to a whole second
+            // finds a point that is only milliseconds earlier.
+            let left = interval - (context.now().0 + interval.min(1000) / 50) % interval;
+            let left = if left <= interval / 10 { left + interval } else { left };
+            tokio::select! {
+                biased;
+                () = context.until(|| context.state().cut_wanted.then_some(())) => {}
+                () = sleep(Duration::from_millis(left)) => {}
+            }
+        }
+    }
+
+    /// Runs an upload's tasks on the shards' owners, retrying until all are done.
+    pub(super) async fn upload(
+        &self,
+        upload: &mut Upload,
+        (prefix, erasures): (&str, &str),
+        activity: Activity,
+        mut on_step: impl FnMut(&Upload),
+    ) {
+        let (context, rate) = (&self.context, self.context.settings.bytes_per_s);
+        let max_bytes = if rate == 0 { MAX_STEP_BYTES } else { rate / 8 };
+        let max_bytes = max_bytes.clamp(MIN_STEP_BYTES, MAX_STEP_BYTES) as usize;
+        let mut delay = RETRY_DELAY;
+        while !upload.tasks.iter().all(Task::is_done) {
+            let throttled_until = self.work().throttled_until;
+            if let Some(until) = throttled_until.filter(|until| *until > Instant::now()) {
+                sleep_until(until).await;
+            }
+            let began = Instant::now();
+            let mut steps = Vec::new();
+            {
+                let work = self.work();
+                let mut nodes: BTreeMap<Member, Vec<Task>> = BTreeMap::new();
+                for task in upload.tasks.iter().filter(|task| !task.is_done()) {
+                    // A cut has succeeded, so each shard has had an owner.
+                    let Some(owner) = work.owners.get(&task.shard) else { continue };
+                    nodes.entry(*owner).or_default().push(task.clone());
+                }
+                let erasures = work.last.as_ref().map_or(erasures, |last| &last.erasures);
+                for (member, tasks) in nodes {
+                    let (prefix, erasures) = (prefix.to_owned(), erasures.to_owned());
+                    let step = CopyStep { prefix, erasures, tasks, max_bytes };
+                    steps.push(context.ask(member, step, STEP_TIMEOUT));
+                }
+            }
+            let mut outcome = Ok(());
+            for step in join_all(steps).await {
+                let Ok(copied) = step.map_err(|error| outcome = Err(error)) else { continue };
+                let mut work = self.work();
+                work.erased.extend(copied.erased);
+                work.keys_used |= copied.keys_used;
+                if rate > 0 {
+                    let cost = Duration::from_secs_f64(copied.bytes as f64 / rate as f64);
+                    work.throttled_until =
+                        Some(began.max(work.throttled_until.unwrap_or(began)) + cost);
+                }
+                upload.objects.extend(copied.object);
+                for task in copied.tasks {
+                    if let Some(known) = upload.tasks.get_mut(usize::from(task.shard.0)) {
+                        *known = task;
+                    }
+                }
+            }
+            on_step(upload);
+            if context.note(activity, outcome).is_none() {
+                sleep(delay).await;
+                delay = (2 * delay).min(10 * RETRY_DELAY);
+            }
+        }
+    }
+
+    /// Points the head at the newest manifest.
+    pub(super) async fn write_head(&self) {
+        let _turn = self.head.lock().await;
+        let (location, written) = (&self.context.location, self.context.now());
+        let head = self.work().last.as_ref().map(|last| {
+            let range = last.ranges.last().filter(|range| range.last.manifest == last.number);
+            let confirmed = range.map_or(last.time(), |range| range.last.time);
+            Head { manifest: last.number, confirmed, written }
+        });
+        let Some(head) = head else { return };
+        let put = async {
+            location.put(names::HEAD, location.seal_json(names::HEAD, &head).await?).await
+        };
+        self.context.note(Activity::Heartbeat, put.await);
+    }
+
+    /// Shows that this cluster is running, and returns once another one has taken over.
+    pub(super) async fn keep_beating(&self) -> BackupError {
+        let number = || self.work().last.as_ref().map(|last| last.number);
+        loop {
+            let before = number();
+            sleep(HEARTBEAT).await;
+            let Some(idle_at) = number().filter(|now| Some(*now) == before) else { continue };
+            let next = self.context.location.read_manifest(idle_at + 1).await;
+            let writer = self.work().last.as_ref().map(|last| last.writer);
+            if next.is_ok_and(|next| Some(next.writer) != writer) {
+                return BackupError::unavailable("another writer has continued the backups");
+            }
+            self.write_head().await;
+        }
+    }
+
+    /// Removes objects whenever a manifest has made some unnecessary.
+    pub(super) async fn keep_sweeping(&self) {
+        let context = &self.context;
+        loop {
+            let due = || {
+                let mut work = self.work();
+                let expired = std::mem::take(&mut work.sweep_expired);
+                (std::mem::take(&mut work.sweep_erasures) || expired).then_some(expired)
+            };
+            let expired = context.until(due).await;
+            context.retry(Activity::Sweep, || self.sweep(expired)).await;
+        }
+    }
+
+    async fn sweep(&self, expired: bool) -> Result<(), BackupError> {
+        let location = &self.context.location;
+        let (last, running) = {
+            let work = self.work();
+            (work.last.clone(), work.running.clone())
+        };
+        let Some(last) = last else { return Ok(()) };
+        // A leader that was paused for long can recreate a manifest that retention has removed.
+        let newest = location.newest_after(last.number).await?.last().copied();
+        if newest > self.work().last.as_ref().map(|last| last.number) {
+            return Err(BackupError::unavailable("the location has a newer manifest"));
+        }
+        sweep::erasures(location, &last).await?;
+        if expired {
+            sweep::expired(location, &last, running.as_deref()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Work {
+    fn push(&mut self, cut: Cut) {
+        if self.cuts.len() >= MAX_WAITING_CUTS {
+            self.cuts = std::mem::take(&mut self.cuts).into_iter().step_by(2).collect();
+        }
+        self.cuts.push_back(cut);
+    }
+}

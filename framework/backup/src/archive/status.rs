@@ -1,0 +1,106 @@
+//! What the archiver reports.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use duractor_journal::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{catalog::Catalog, error::BackupError};
+
+/// How long an activity must keep failing before it is reported. Elections take less time.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
+/// The time between two log messages about one activity.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The state of a cluster's backups, as its leader knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupStatus {
+    /// The location's URL.
+    pub location: String,
+    /// The leader's clock.
+    pub now: Timestamp,
+    /// What the location can restore.
+    pub catalog: Catalog,
+    /// The full backup that is being taken.
+    pub running: Option<FullProgress>,
+    /// What keeps failing. The archiver retries all of it.
+    pub problems: Vec<String>,
+}
+
+/// The progress of a full backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FullProgress {
+    /// The shards that have been copied.
+    pub shards_done: u16,
+    /// The number of shards.
+    pub shards: u16,
+    /// The events that have been copied.
+    pub events: u64,
+    /// Their stored size.
+    pub bytes: u64,
+}
+
+/// A part of the archiver that can fail independently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Activity {
+    Claim,
+    Cut,
+    Archive,
+    Full,
+    Heartbeat,
+    Sweep,
+}
+
+impl Activity {
+    fn describe(self) -> &'static str {
+        match self {
+            Self::Claim => "cannot start archiving",
+            Self::Cut => "cannot take a restore point",
+            Self::Archive => "cannot archive new events",
+            Self::Full => "cannot take a full backup",
+            Self::Heartbeat => "cannot update the location's head",
+            Self::Sweep => "cannot remove expired objects",
+        }
+    }
+}
+
+struct Failure {
+    since: Instant,
+    logged: Option<Instant>,
+    message: String,
+}
+
+/// The activities whose last attempt failed.
+#[derive(Default)]
+pub(super) struct Problems(BTreeMap<Activity, Failure>);
+
+impl Problems {
+    pub(super) fn failed(&mut self, activity: Activity, error: &BackupError) {
+        let first = Failure { since: Instant::now(), logged: None, message: String::new() };
+        let failure = self.0.entry(activity).or_insert(first);
+        failure.message = format!("{}: {error}", activity.describe());
+        let is_lasting =
+            failure.since.elapsed() >= REPORT_AFTER || matches!(error, BackupError::InUse { .. });
+        if is_lasting && failure.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            tracing::error!(problem = failure.message, "backups are failing; will retry");
+            failure.logged = Some(Instant::now());
+        } else {
+            tracing::debug!(problem = failure.message, "a backup step failed; will retry");
+        }
+    }
+
+    pub(super) fn succeeded(&mut self, activity: Activity) {
+        if let Some(Failure { logged: Some(_), message, .. }) = self.0.remove(&activity) {
+            tracing::info!(problem = message, "a backup problem has ended");
+        }
+    }
+
+    pub(super) fn reported(&self) -> Vec<String> {
+        let reported = self.0.values().filter(|failure| failure.logged.is_some());
+        reported.map(|failure| failure.message.clone()).collect()
+    }
+}

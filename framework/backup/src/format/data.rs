@@ -1,0 +1,174 @@
+//! The contents of data objects: a sequence of items in the postcard format.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use aws_lc_rs::aead::{Aad, Nonce};
+use bytes::Bytes;
+use duractor::erasure::Erasure;
+use duractor_journal::{
+    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, Term, Timestamp,
+};
+use duractor_snapshot::Snapshot;
+use serde::{Deserialize, Serialize};
+
+use super::erasures::{Erasures, leaf_of};
+use crate::error::BackupError;
+
+/// This type is stored, so its variants and fields must stay in this order.
+#[derive(Serialize, Deserialize)]
+enum Item {
+    Event {
+        entity: EntityId,
+        seq: Seq,
+        position: Position,
+        timestamp: Timestamp,
+        request: Option<(RequestId, Bytes)>,
+        name: Arc<str>,
+        schema_version: u16,
+        tags: Vec<String>,
+        metadata: BTreeMap<String, String>,
+        payload: Bytes,
+    },
+    Deletion {
+        entity: EntityId,
+        to: Seq,
+        snapshot: Option<(Seq, Timestamp, u16, Bytes)>,
+    },
+    /// All items of one entity, encrypted with its key for this object.
+    Sealed {
+        leaf: u64,
+        items: Bytes,
+    },
+}
+
+/// The deletion of an entity's events up to `to`, with a snapshot that covers them if one existed.
+pub(crate) struct Deletion {
+    pub(crate) entity: EntityId,
+    pub(crate) to: Seq,
+    pub(crate) snapshot: Option<Snapshot>,
+}
+
+/// The decoded contents of an object. Each entity's events are in order.
+#[derive(Default)]
+pub(crate) struct Data {
+    pub(crate) events: Vec<EventRecord>,
+    pub(crate) deletions: Vec<Deletion>,
+}
+
+/// Each key encrypts one message.
+fn nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; 12])
+}
+
+fn put(out: &mut Vec<u8>, item: &Item, name: &str) -> Result<(), BackupError> {
+    postcard::to_io(item, out).map(drop).map_err(|error| BackupError::damaged(name, error))
+}
+
+impl Data {
+    /// Encodes the object `name`. `private` returns an entity's digest if its kind has per-entity
+    /// keys. Also returns whether any such key was used.
+    pub(crate) fn encode(
+        self,
+        name: &str,
+        keys: &Erasures,
+        mut private: impl FnMut(&EntityId) -> Option<Erasure>,
+    ) -> Result<(Vec<u8>, bool), BackupError> {
+        let (mut out, mut sealed) = (Vec::new(), BTreeMap::<u64, Vec<u8>>::new());
+        let events = self.events.into_iter().map(|record| {
+            let EventRecord { entity, seq, position, timestamp, request, event, .. } = record;
+            let NewEvent { name, schema_version, tags, metadata, payload } = event;
+            let request = request.map(|Request { id, reply }| (id, reply));
+            Item::Event {
+                entity,
+                seq,
+                position,
+                timestamp,
+                request,
+                name,
+                schema_version,
+                tags,
+                metadata,
+                payload,
+            }
+        });
+        let deletions = self.deletions.into_iter().map(|Deletion { entity, to, snapshot }| {
+            let snapshot = snapshot.map(|it| (it.seq, it.timestamp, it.schema_version, it.state));
+            Item::Deletion { entity, to, snapshot }
+        });
+        for item in events.chain(deletions) {
+            let (Item::Event { entity, .. } | Item::Deletion { entity, .. }) = &item else {
+                continue;
+            };
+            match private(entity) {
+                Some(digest) => put(sealed.entry(leaf_of(&digest)).or_default(), &item, name)?,
+                None => put(&mut out, &item, name)?,
+            }
+        }
+        let keys_used = !sealed.is_empty();
+        for (leaf, items) in sealed {
+            let Some(key) = keys.key(leaf, name) else { continue };
+            let mut items = lz4_flex::compress_prepend_size(&items);
+            let encrypted = key.seal_in_place_append_tag(nonce(), Aad::empty(), &mut items);
+            encrypted.map_err(|error| BackupError::damaged(name, error))?;
+            put(&mut out, &Item::Sealed { leaf, items: items.into() }, name)?;
+        }
+        Ok((out, keys_used))
+    }
+
+    /// Decodes the object `name`, without the items whose key was destroyed.
+    pub(crate) fn decode(name: &str, body: &[u8], keys: &Erasures) -> Result<Self, BackupError> {
+        let mut data = Self::default();
+        data.extend(name, body, Some(keys)).map(|()| data)
+    }
+
+    fn extend(
+        &mut self,
+        object: &str,
+        mut rest: &[u8],
+        keys: Option<&Erasures>,
+    ) -> Result<(), BackupError> {
+        let damaged = |reason: &dyn ToString| BackupError::damaged(object, reason.to_string());
+        while !rest.is_empty() {
+            let item;
+            (item, rest) = postcard::take_from_bytes(rest).map_err(|error| damaged(&error))?;
+            match item {
+                Item::Event {
+                    entity,
+                    seq,
+                    position,
+                    timestamp,
+                    request,
+                    name,
+                    schema_version,
+                    tags,
+                    metadata,
+                    payload,
+                } => self.events.push(EventRecord {
+                    entity,
+                    seq,
+                    position,
+                    epoch: Term(0),
+                    timestamp,
+                    request: request.map(|(id, reply)| Request { id, reply }),
+                    event: NewEvent { name, schema_version, tags, metadata, payload },
+                }),
+                Item::Deletion { entity, to, snapshot } => {
+                    let snapshot = snapshot.map(|(seq, timestamp, schema_version, state)| {
+                        Snapshot { entity: entity.clone(), seq, timestamp, schema_version, state }
+                    });
+                    self.deletions.push(Deletion { entity, to, snapshot });
+                }
+                Item::Sealed { leaf, items } => {
+                    let keys = keys.ok_or_else(|| damaged(&"an item is encrypted twice"))?;
+                    let Some(key) = keys.key(leaf, object) else { continue };
+                    let mut items = Vec::from(items);
+                    let items = key.open_in_place(nonce(), Aad::empty(), &mut items);
+                    let items = items.map_err(|_| damaged(&"an entity's key does not fit"))?;
+                    let items = lz4_flex::decompress_size_prepended(items);
+                    self.extend(object, &items.map_err(|error| damaged(&error))?, None)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,7 @@
+//! The format of a backup location. `docs/backup-format.md` describes it.
+
+pub(crate) mod data;
+pub(crate) mod envelope;
+pub(crate) mod erasures;
+pub(crate) mod manifest;
+pub(crate) mod names;

@@ -1,0 +1,27 @@
+//! The names of objects. Within its directory, each name begins with a manifest's number.
+
+pub(crate) const HEAD: &str = "head";
+pub(crate) const MANIFESTS: &str = "manifests";
+pub(crate) const DATA: &str = "data";
+pub(crate) const FULL: &str = "full";
+pub(crate) const ERASURES: &str = "erasures";
+
+pub(crate) fn manifest(number: u64) -> String {
+    prefix(MANIFESTS, number)
+}
+
+pub(crate) fn prefix(dir: &str, number: u64) -> String {
+    format!("{dir}/{number:012}")
+}
+
+/// Returns a name that no other attempt to write the same data uses.
+pub(crate) fn unique(prefix: &str, random: u64) -> String {
+    format!("{prefix}-{random:016x}")
+}
+
+/// Returns the manifest number in a name, or `None` if the object is not part of a backup.
+pub(crate) fn number(name: &str) -> Option<u64> {
+    let (digits, rest) = name.split_once('/')?.1.split_at_checked(12)?;
+    let is_ours = if name.starts_with(MANIFESTS) { rest.is_empty() } else { rest.starts_with('-') };
+    digits.parse().ok().filter(|_| is_ours)
+}

@@ -1,0 +1,229 @@
+//! Reading and writing the objects of a backup location.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use duractor_journal::{Env, encryption::Keyring};
+use futures_util::TryStreamExt;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    catalog::Catalog,
+    error::BackupError,
+    format::{
+        data::Data,
+        envelope,
+        erasures::Erasures,
+        manifest::{Head, Manifest, ObjectRef},
+        names,
+    },
+    store::{self, Store, StoreError, StoreFuture},
+};
+
+/// The time limit for one request to the store, including its retries.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// How many of the newest manifests may be damaged before the location counts as unreadable.
+const MAX_DAMAGED_MANIFESTS: usize = 16;
+
+/// A place where backups are stored, together with the keys that encrypt them. Cheap to clone.
+#[derive(Clone)]
+pub struct Location {
+    name: Arc<str>,
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) keyring: Option<Keyring>,
+    pub(crate) env: Env,
+}
+
+/// The newest state of a location.
+pub(crate) struct Latest {
+    /// The newest manifest that is intact, [confirmed](Manifest::confirm) by the head.
+    pub(crate) manifest: Option<Manifest>,
+    pub(crate) head: Head,
+    /// The highest manifest number that is known to have been used.
+    pub(crate) highest: u64,
+    /// The loss of the head or of a newer manifest.
+    pub(crate) loss: Option<BackupError>,
+}
+
+pub(crate) fn failed(object: &str, StoreError(reason): StoreError) -> BackupError {
+    BackupError::Store { object: object.to_owned(), reason }
+}
+
+/// Awaits a request to the store.
+pub(crate) async fn request<T>(object: &str, sent: StoreFuture<'_, T>) -> Result<T, BackupError> {
+    let result = tokio::time::timeout(REQUEST_TIMEOUT, sent).await;
+    let result = result.unwrap_or_else(|_| Err(StoreError("the request timed out".into())));
+    result.map_err(|error| failed(object, error))
+}
+
+impl Location {
+    /// Opens the location at a `file://`, `s3://`, `gs://` or `az://` URL. Credentials come from
+    /// the provider's usual environment variables, or from the machine's role.
+    ///
+    /// With a keyring, new objects are encrypted. Unencrypted ones can still be read.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BackupError::InvalidUrl`]. The store is not contacted.
+    pub fn open(url: &str, keyring: Option<Keyring>, env: Env) -> Result<Self, BackupError> {
+        Ok(Self::new(url, store::open(url)?, keyring, env))
+    }
+
+    /// Creates a location in any store. `name` appears in messages.
+    pub fn new(name: &str, store: Arc<dyn Store>, keyring: Option<Keyring>, env: Env) -> Self {
+        Self { name: name.into(), store, keyring, env }
+    }
+
+    /// Returns the location's URL or name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns what the location can restore, according to its newest intact manifest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be read, or the key does not fit.
+    pub async fn catalog(&self) -> Result<Catalog, BackupError> {
+        Ok(self.latest().await?.manifest.as_ref().map(Catalog::of).unwrap_or_default())
+    }
+
+    pub(crate) fn empty(&self) -> BackupError {
+        BackupError::Empty { location: self.name().to_owned() }
+    }
+
+    /// Runs work that takes CPU time or may wait for a key.
+    pub(crate) async fn offload<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(Option<&Keyring>) -> Result<T, BackupError> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let keyring = self.keyring.clone();
+        let done = self.env.offload(move || job(keyring.as_ref())).await;
+        done.unwrap_or_else(|| Err(BackupError::unavailable("a background job was cancelled")))
+    }
+
+    /// Reads, checks and decodes an object.
+    async fn read<T: Send + 'static>(
+        &self,
+        name: &str,
+        decode: impl FnOnce(&str, &[u8]) -> Result<T, BackupError> + Send + 'static,
+    ) -> Result<T, BackupError> {
+        let found = request(name, self.store.get(name)).await?;
+        let object = found.ok_or_else(|| BackupError::Missing { object: name.to_owned() })?;
+        let name = name.to_owned();
+        self.offload(move |keys| decode(&name, &envelope::open(&name, &object, keys)?)).await
+    }
+
+    pub(crate) async fn read_json<T>(&self, name: &str) -> Result<T, BackupError>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
+        let decode = |name: &str, body: &[u8]| {
+            serde_json::from_slice(body).map_err(|error| BackupError::damaged(name, error))
+        };
+        self.read(name, decode).await
+    }
+
+    pub(crate) async fn read_manifest(&self, number: u64) -> Result<Manifest, BackupError> {
+        let name = names::manifest(number);
+        let manifest: Manifest = self.read_json(&name).await?;
+        let shards = manifest.positions().len();
+        if shards == 0 || manifest.points.iter().any(|point| point.positions.len() != shards) {
+            return Err(BackupError::damaged(&name, "its restore points are malformed"));
+        }
+        Ok(manifest)
+    }
+
+    pub(crate) async fn read_erasures(&self, name: &str) -> Result<Erasures, BackupError> {
+        let decode = |name: &str, body: &[u8]| {
+            postcard::from_bytes(body).map_err(|error| BackupError::damaged(name, error))
+        };
+        self.read(name, decode).await
+    }
+
+    pub(crate) async fn read_data(
+        &self,
+        object: &ObjectRef,
+        keys: Arc<Erasures>,
+    ) -> Result<Data, BackupError> {
+        self.read(&object.name, move |name, body| Data::decode(name, body, &keys)).await
+    }
+
+    pub(crate) async fn seal(&self, name: &str, body: Vec<u8>) -> Result<Bytes, BackupError> {
+        let name = name.to_owned();
+        self.offload(move |keys| envelope::seal(&name, &body, keys)).await
+    }
+
+    pub(crate) async fn seal_json(
+        &self,
+        name: &str,
+        value: &impl Serialize,
+    ) -> Result<Bytes, BackupError> {
+        let body = serde_json::to_vec(value).map_err(|error| BackupError::damaged(name, error))?;
+        self.seal(name, body).await
+    }
+
+    pub(crate) async fn put(&self, name: &str, object: Bytes) -> Result<(), BackupError> {
+        request(name, self.store.put(name, object)).await
+    }
+
+    /// Returns the highest numbers of the manifests after this one.
+    pub(crate) async fn newest_after(&self, number: u64) -> Result<BTreeSet<u64>, BackupError> {
+        let mut listed = self.store.list(names::MANIFESTS, &names::manifest(number));
+        let mut newest = BTreeSet::new();
+        while let Some(name) = request(names::MANIFESTS, Box::pin(listed.try_next())).await? {
+            newest.extend(names::number(&name));
+            if newest.len() > MAX_DAMAGED_MANIFESTS {
+                newest.pop_first();
+            }
+        }
+        Ok(newest)
+    }
+
+    pub(crate) async fn latest(&self) -> Result<Latest, BackupError> {
+        let (head, mut loss) = match self.read_json::<Head>(names::HEAD).await {
+            Ok(head) => (head, None),
+            Err(error) if error.is_loss() => (Head::default(), Some(error)),
+            Err(error) => return Err(error),
+        };
+        let after = head.manifest.saturating_sub(MAX_DAMAGED_MANIFESTS as u64);
+        let mut numbers = self.newest_after(after).await?;
+        numbers.extend(Some(head.manifest).filter(|number| *number > 0));
+        let highest = numbers.last().copied().unwrap_or(0);
+        for number in numbers.into_iter().rev() {
+            match self.read_manifest(number).await {
+                Ok(mut manifest) => {
+                    if head.manifest == number {
+                        manifest.confirm(head.confirmed);
+                    }
+                    return Ok(Latest { manifest: Some(manifest), head, highest, loss });
+                }
+                Err(error) if error.is_loss() => loss = loss.or(Some(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        match loss {
+            None | Some(BackupError::Missing { .. }) if highest == 0 => {
+                Ok(Latest { manifest: None, head, highest, loss: None })
+            }
+            loss => Err(loss.unwrap_or_else(|| self.empty())),
+        }
+    }
+
+    /// Returns the newest state with its erasures. A running archiver replaces those at any time.
+    pub(crate) async fn latest_with_erasures(
+        &self,
+    ) -> Result<(Latest, Manifest, Arc<Erasures>), BackupError> {
+        let mut tried = String::new();
+        loop {
+            let mut latest = self.latest().await?;
+            let manifest = latest.manifest.take().ok_or_else(|| self.empty())?;
+            match self.read_erasures(&manifest.erasures).await {
+                Ok(erasures) => return Ok((latest, manifest, Arc::new(erasures))),
+                Err(BackupError::Missing { object }) if object != tried => tried = object,
+                Err(error) => return Err(latest.loss.unwrap_or(error)),
+            }
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Restoring a backup into a data directory.
+
+pub(crate) mod apply;
+pub(crate) mod plan;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use duractor::{
+    BoxError, Lineage,
+    restore::{RestorePlan, RestoreTarget, Restorer},
+};
+use duractor_journal::{EntityId, Env, Timestamp};
+use futures_util::future::{BoxFuture, try_join, try_join_all};
+use tokio::time::Instant;
+
+pub use self::plan::Target;
+use self::{
+    apply::{batches, uncovered, write_deletions, write_events},
+    plan::Plan,
+};
+use crate::{
+    error::{BackupError, show},
+    location::Location,
+};
+
+/// The time between two records of a restore's progress.
+const RECORD_PROGRESS_AFTER: Duration = Duration::from_secs(1);
+
+/// The progress of a restore or a verification, in stored bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The bytes that are done.
+    pub done: u64,
+    /// The total.
+    pub total: u64,
+}
+
+pub(crate) type OnProgress = Arc<dyn Fn(Progress) + Send + Sync>;
+
+/// A restore that is ready to run. Created by [`Location::restore`].
+#[derive(Clone)]
+#[must_use = "nothing is restored until `run` is called"]
+pub struct Restore {
+    location: Location,
+    target: Target,
+    paused: bool,
+    on_progress: OnProgress,
+}
+
+/// The result of a restore.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The moment whose state was restored.
+    pub point: Timestamp,
+    /// The name of the full backup that the restore began with.
+    pub backup: String,
+    /// The number of shards.
+    pub shards: u16,
+    /// The lineage that the directory starts.
+    pub lineage: Lineage,
+    /// The entities that will be quarantined, because the backup has no snapshot for their deleted
+    /// events. The source cluster had already lost those snapshots.
+    pub unrecoverable: Vec<EntityId>,
+}
+
+impl Location {
+    /// Prepares a restore from this location.
+    pub fn restore(&self, target: Target) -> Restore {
+        Restore { location: self.clone(), target, paused: false, on_progress: Arc::new(|_| {}) }
+    }
+}
+
+impl Restore {
+    /// Sets whether deliveries, reminders and schedules wait for an operator. Otherwise, those that
+    /// the source ran after the restore point run again as soon as the directory starts.
+    pub fn paused(self, paused: bool) -> Self {
+        Self { paused, ..self }
+    }
+
+    /// Sets a function that is called as the restore progresses.
+    pub fn on_progress(self, on_progress: impl Fn(Progress) + Send + Sync + 'static) -> Self {
+        Self { on_progress: Arc::new(on_progress), ..self }
+    }
+
+    /// Restores into a missing or empty directory, which then starts as a standalone node or as
+    /// node 1 of a new cluster.
+    ///
+    /// If the restore fails or its future is dropped, running it again resumes it. With
+    /// [`Target::Latest`], it then keeps the point that it began with.
+    ///
+    /// # Errors
+    ///
+    /// Nothing is written if the directory has data ([`BackupError::Restore`]), the target does not
+    /// exist, or an object is missing or has the wrong size. Other damage is found while the
+    /// objects are read.
+    pub fn run(self, dir: impl Into<PathBuf>) -> BoxFuture<'static, Result<Restored, BackupError>> {
+        let dir = dir.into();
+        Box::pin(async move {
+            let (plan, target, unrecoverable) = self.write(&dir).await?;
+            let (point, shards) = (plan.point.time, plan.shards());
+            let lineage = target.finish().await?;
+            Ok(Restored { point, backup: plan.full.name, shards, lineage, unrecoverable })
+        })
+    }
+
+    /// Writes everything, and leaves the directory open.
+    pub(crate) async fn write(
+        &self,
+        dir: &Path,
+    ) -> Result<(Plan, RestoreTarget, Vec<EntityId>), BackupError> {
+        let Location { env, keyring, .. } = &self.location;
+        let begun = RestoreTarget::unfinished(dir, env).await?.as_deref().and_then(Plan::time_in);
+        let plan = match (&self.target, begun) {
+            (Target::Latest, Some(time)) => Plan::new(&self.location, &Target::Time(time)).await?,
+            (target, _) => Plan::new(&self.location, target).await?,
+        };
+        let mut wanted = RestorePlan::new(plan.source(), plan.shards(), plan.point.time);
+        let lineages = plan.catalog.ranges.iter().map(|range| range.lineage);
+        wanted.after_lineage = lineages.fold(plan.catalog.writer.lineage, u64::max);
+        (wanted.latest, wanted.paused) = (plan.last_written, self.paused);
+        wanted.keyring = keyring.clone();
+        let target = RestoreTarget::open(dir, env.clone(), wanted).await?;
+        match self.fill(&plan, &target).await {
+            Ok(unrecoverable) => Ok((plan, target, unrecoverable)),
+            Err(error) => {
+                target.abandon().await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn fill(
+        &self,
+        plan: &Plan,
+        target: &RestoreTarget,
+    ) -> Result<Vec<EntityId>, BackupError> {
+        let mut steps = batches(plan.parts.iter().filter(|part| part.object.events > 0));
+        let event_steps = steps.len();
+        steps.extend(batches(plan.parts.iter().filter(|part| part.object.deletions > 0)));
+        let size =
+            |steps: &[Vec<plan::Part>]| steps.iter().flatten().map(|it| it.object.bytes).sum();
+        let first = usize::try_from(target.progress()).unwrap_or(0).min(steps.len());
+        let mut progress = Progress { done: size(&steps[..first]), total: size(&steps) };
+        (self.on_progress)(progress);
+
+        let read =
+            |step: usize| plan.read(&self.location, steps.get(step).map_or(&[], |it| &it[..]));
+        let (mut batch, mut recorded) = (read(first).await?, Instant::now());
+        for step in first..steps.len() {
+            progress.done += batch.bytes;
+            let current = batch;
+            let write = async {
+                match step < event_steps {
+                    true => write_events(target, current).await,
+                    false => write_deletions(target, current).await,
+                }
+            };
+            (batch, ()) = try_join(read(step + 1), write).await?;
+            (self.on_progress)(progress);
+            if recorded.elapsed() >= RECORD_PROGRESS_AFTER {
+                target.set_progress(step as u64 + 1).await?;
+                recorded = Instant::now();
+            }
+        }
+
+        let (journal, now) = (target.journal(), self.location.env.clock.now());
+        let shards = (0..plan.shards()).map(duractor::ShardId).map(|shard| {
+            let journal = &*journal;
+            async move {
+                for erasure in plan.erasures.erased.iter().filter(|it| it.shard == shard) {
+                    duractor::erasure::record(journal, *erasure, target.epoch(shard), now).await?;
+                }
+                Ok::<_, BackupError>(())
+            }
+        });
+        try_join_all(shards.collect::<Vec<_>>()).await?;
+        uncovered(target).await
+    }
+}
+
+/// Lets [`NodeBuilder::restore_if_empty`](duractor::NodeBuilder::restore_if_empty) run the restore.
+impl Restorer for Restore {
+    fn restore(&self, dir: PathBuf, env: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
+        let mut restore = self.clone();
+        restore.location.env = env;
+        Box::pin(async move {
+            let Restored { point, unrecoverable, .. } = match restore.run(dir).await {
+                Err(BackupError::Empty { .. }) => return Ok(false),
+                restored => restored?,
+            };
+            tracing::warn!(
+                point = show(point),
+                unrecoverable = unrecoverable.len(),
+                "restored the backup; deliveries and reminders that ran after this point will run \
+                 again"
+            );
+            Ok(true)
+        })
+    }
+}

@@ -1,0 +1,168 @@
+//! Choosing a restore point, and finding the objects that it needs.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::Timestamp;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use crate::{
+    error::{BackupError, show},
+    format::{
+        erasures::Erasures,
+        manifest::{Full, Manifest, ObjectRef, Point, Range},
+        names,
+    },
+    location::{Location, request},
+};
+
+/// The number of concurrent requests for small objects.
+pub(crate) const CONCURRENCY: usize = 32;
+/// How long after the end of a range a time still counts as part of it. An idle cluster extends its
+/// range only every few seconds.
+const SLACK: Duration = Duration::from_secs(15);
+
+/// The moment to restore.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// The newest restore point.
+    #[default]
+    Latest,
+    /// The last restore point at or before this time.
+    Time(Timestamp),
+    /// The moment at which the full backup with this name was completed.
+    Backup(String),
+}
+
+/// A data object to restore.
+#[derive(Clone)]
+pub(crate) struct Part {
+    pub(crate) object: ObjectRef,
+    /// Whether its snapshots replace events that the backup lacks.
+    pub(crate) compacted: bool,
+}
+
+pub(crate) struct Plan {
+    pub(crate) point: Point,
+    pub(crate) full: Full,
+    pub(crate) parts: Vec<Part>,
+    pub(crate) erasures: Arc<Erasures>,
+    /// The newest manifest.
+    pub(crate) catalog: Manifest,
+    /// The last time at which any cluster wrote to the location.
+    pub(crate) last_written: Timestamp,
+}
+
+impl Plan {
+    /// Plans a restore, and checks that all of its objects exist.
+    pub(crate) async fn new(location: &Location, target: &Target) -> Result<Self, BackupError> {
+        let (latest, catalog, erasures) = location.latest_with_erasures().await?;
+        let time = match (target, latest.loss) {
+            // An older point must not pass for the newest one.
+            (Target::Latest, Some(loss)) => return Err(loss),
+            (Target::Latest, None) => None,
+            (Target::Time(time), _) => Some(*time),
+            (Target::Backup(name), _) => Some(time_of(location, &catalog, name)?),
+        };
+        let newest = catalog.ranges.last().ok_or_else(|| location.empty())?;
+        let time = time.unwrap_or(newest.last.time);
+        let range = range_of(&catalog.ranges, time).ok_or_else(|| location.empty())??;
+        let last = find_manifest(location, range, time).await?;
+        let point = last.points.iter().rfind(|point| point.time <= time);
+        let unlisted = || {
+            let reason = "it does not match the catalog";
+            BackupError::damaged(&names::manifest(last.number), reason)
+        };
+        let point = point.cloned().ok_or_else(unlisted)?;
+        let usable = |full: &&Full| full.chain == last.chain && full.first.manifest <= last.number;
+        let full = catalog.fulls.iter().rfind(usable).cloned().ok_or_else(unlisted)?;
+
+        let objects: Vec<ObjectRef> = location.read_json(&Full::index(&full.dir)).await?;
+        let mut parts: Vec<_> =
+            objects.into_iter().map(|object| Part { object, compacted: true }).collect();
+        let manifests = stream::iter(full.after + 1..=last.number);
+        let mut manifests = manifests.map(|n| location.read_manifest(n)).buffered(CONCURRENCY);
+        while let Some(Manifest { objects, compacted, .. }) = manifests.try_next().await? {
+            parts.extend(objects.into_iter().map(|object| Part { object, compacted }));
+        }
+        let checks = stream::iter(0..parts.len()).map(|n| check_size(location, &parts[n].object));
+        checks.buffered(CONCURRENCY).try_collect::<()>().await?;
+        let last_written = latest.head.written.max(catalog.time());
+        Ok(Self { point, full, parts, erasures, catalog, last_written })
+    }
+
+    /// Returns the text that identifies this restore in an unfinished directory.
+    pub(crate) fn source(&self) -> String {
+        let (time, family) = (show(self.point.time), self.catalog.writer.family);
+        format!("{time} from backup {} of {family:016x}", self.full.name)
+    }
+
+    /// Returns the time in such a text.
+    pub(crate) fn time_in(source: &str) -> Option<Timestamp> {
+        humantime::parse_rfc3339(source.split(' ').next()?).ok().map(Timestamp::from)
+    }
+}
+
+fn time_of(location: &Location, catalog: &Manifest, name: &str) -> Result<Timestamp, BackupError> {
+    if let Some(full) = catalog.fulls.iter().find(|full| full.name == name) {
+        return Ok(full.first.time);
+    }
+    let known: Vec<_> = catalog.fulls.iter().map(|full| full.name.clone()).collect();
+    Err(match known.is_empty() {
+        true => location.empty(),
+        false => BackupError::NoSuchBackup { name: name.to_owned(), known },
+    })
+}
+
+/// Returns the range of a time, or `None` if there are no ranges.
+fn range_of(ranges: &[Range], time: Timestamp) -> Option<Result<&Range, BackupError>> {
+    let range = ranges.iter().rfind(|range| range.first.time <= time).or(ranges.first())?;
+    let (from, to) = (range.first.time, range.last.time);
+    let is_within = (from..=to.plus(SLACK)).contains(&time);
+    Some(is_within.then_some(range).ok_or(BackupError::NotRestorable { time, from, to }))
+}
+
+/// Returns the range's last restorable manifest that has a point at or before `time`.
+async fn find_manifest(
+    location: &Location,
+    range: &Range,
+    time: Timestamp,
+) -> Result<Manifest, BackupError> {
+    let (mut low, mut high) = (range.first.manifest, range.last.manifest);
+    if time >= range.last.time {
+        low = high;
+    }
+    while low < high {
+        let middle = high - (high - low) / 2;
+        match location.read_manifest(middle).await {
+            Ok(manifest) if manifest.points[0].time <= time => low = middle,
+            Ok(_) => high = middle - 1,
+            // Lost objects must not prevent a restore to a point before them. If the wanted point
+            // is not provably earlier, it may be in or after the lost manifest.
+            Err(error) if error.is_loss() => {
+                let before = location.read_manifest(middle - 1).await?;
+                if before.time() < time {
+                    return Err(error);
+                }
+                high = middle - 1;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    loop {
+        let manifest = location.read_manifest(low).await?;
+        if manifest.restorable || low <= range.first.manifest {
+            return Ok(manifest);
+        }
+        low -= 1;
+    }
+}
+
+pub(crate) async fn check_size(location: &Location, object: &ObjectRef) -> Result<(), BackupError> {
+    let ObjectRef { name, bytes, .. } = object;
+    match request(name, location.store.size(name)).await? {
+        None => Err(BackupError::Missing { object: name.clone() }),
+        Some(size) if size == *bytes => Ok(()),
+        Some(size) => Err(BackupError::damaged(name, format!("it has {size} bytes, not {bytes}"))),
+    }
+}

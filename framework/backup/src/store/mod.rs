@@ -1,0 +1,41 @@
+//! The interface to object storage, and its implementations.
+
+mod memory;
+mod url;
+
+use bytes::Bytes;
+use futures_util::{future::BoxFuture, stream::BoxStream};
+
+pub use self::memory::MemoryStore;
+pub(crate) use self::url::open;
+
+/// A failed request to a [`Store`]. A failed write may still take effect.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct StoreError(pub String);
+
+/// The future of a request to a [`Store`].
+pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+
+/// Storage for named objects. Names are relative paths such as `data/17`.
+///
+/// A write must be atomic, and durable and visible to all clients when it returns.
+pub trait Store: Send + Sync + 'static {
+    /// Returns an object's contents, or `None` if it does not exist.
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>>;
+
+    /// Returns an object's size in bytes, or `None` if it does not exist.
+    fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>>;
+
+    /// Creates or replaces an object.
+    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()>;
+
+    /// Creates an object. Returns `false`, and changes nothing, if it exists.
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool>;
+
+    /// Removes objects. Those that do not exist are ignored.
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()>;
+
+    /// Returns the names below a directory that sort after `after`, in any order.
+    fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>>;
+}
