@@ -218,10 +218,16 @@ pub async fn serve_configured(
                                start from another working directory or give an absolute path"
         );
     }
-    let builder = Node::builder(data);
-    let builder = if mode == Mode::Standalone { builder.storage(&config) } else { builder };
+    // A restore at startup happens while the cluster forms, so the builder must start the cluster.
+    let (restores, number) = (config.backup.restore_if_empty, config.node.number);
+    let builder = admin.prepare(match mode {
+        Mode::Standalone => Node::builder(data).storage(&config),
+        _ if restores => Node::clustered(config.clone()).bootstrap(mode == Mode::Bootstrap),
+        _ => Node::builder(data),
+    })?;
     let start = async {
         match mode {
+            _ if restores => Ok(None),
             Mode::Standalone => Ok(None),
             Mode::Member => Cluster::start(config, Env::production()).await.map(Some),
             Mode::Bootstrap => Cluster::bootstrap(config, Env::production()).await.map(Some),
@@ -233,7 +239,7 @@ pub async fn serve_configured(
         // one is linked.
         let start = match &cluster {
             Some(cluster) => outside.add(builder.cluster(cluster), cluster.me().node.0).start(),
-            None => outside.add(builder, 1).start(),
+            None => outside.add(builder, number).start(),
         };
         let Some(node) = unless_stopped(&stop, start).await.transpose()? else { return Ok(()) };
         admin.attach(&node);

@@ -1,7 +1,8 @@
 // Sign-in, navigation and polling.
 
 const PAGES = new Map(Object.entries({
-  overview: overviewPage, shards: shardsPage, entities: entitiesPage, problems: problemsPage, audit: auditPage,
+  overview: overviewPage, shards: shardsPage, entities: entitiesPage, problems: problemsPage,
+  backups: backupsPage, audit: auditPage,
 }));
 const HEALTH_TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const POLL_MS = 1000;

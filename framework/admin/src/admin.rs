@@ -16,6 +16,7 @@ use duractor::{
     Env, Node, NodeBuilder,
     config::{Config, Loader, Reloadable, Watcher},
 };
+use duractor_backup::{Backup, BackupSetup};
 use futures_util::{FutureExt, future::BoxFuture};
 use sd_notify::NotifyState;
 use tokio::{net::TcpListener, sync::oneshot, time::sleep};
@@ -63,7 +64,7 @@ impl WithAdmin for NodeBuilder {
             let builder = if self.config().is_some() { self } else { self.storage(&config) };
             let admin = Admin::new(config)?;
             admin.listen().await?;
-            let node = builder.start().await?;
+            let node = admin.prepare(builder)?.start().await?;
             admin.attach(&node);
             Ok(node)
         };
@@ -104,6 +105,7 @@ struct Inner {
     router: Router,
     queries: Vec<Install>,
     tls: Option<Arc<ServerTls>>,
+    backups: BackupSetup,
     /// Completes when this value is dropped.
     dropped: futures_util::future::Shared<oneshot::Receiver<()>>,
     _alive: oneshot::Sender<()>,
@@ -128,6 +130,7 @@ impl Admin {
     /// Panics outside a Tokio runtime.
     pub fn new(config: Config) -> Result<Self, AdminError> {
         let (users, tls) = (Users::load(&config.admin)?, ServerTls::load(&config.admin)?);
+        let backups = BackupSetup::new(&config)?;
         prometheus::install_recorder();
         Webhook::load(&config.admin)?;
         let data_dir = config.node.data_dir.clone();
@@ -143,7 +146,7 @@ impl Admin {
         let tls = tls.map(Arc::new);
         let (_alive, dropped) = oneshot::channel();
         let dropped = dropped.shared();
-        let inner = Arc::new(Inner { context, router, queries, tls, dropped, _alive });
+        let inner = Arc::new(Inner { context, router, queries, tls, backups, dropped, _alive });
         tokio::spawn(keep_reloading(Arc::downgrade(&inner), watcher));
         Ok(Self(inner))
     }
@@ -198,12 +201,35 @@ impl Admin {
         Ok(Some(bound))
     }
 
-    /// Connects the API to its node. Only the first call has an effect.
+    /// Applies `backup.restore_if_empty` to the node before it starts.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configured encryption key cannot be loaded.
+    pub fn prepare(&self, builder: NodeBuilder) -> Result<NodeBuilder, AdminError> {
+        Ok(self.0.backups.prepare(builder)?)
+    }
+
+    /// Returns the node's backups, if `backup.url` is set and the node is attached.
+    pub fn backup(&self) -> Option<&Backup> {
+        self.0.context.backup.get()
+    }
+
+    /// Connects the API to its node, and starts its backups if `backup.url` is set. Only the first
+    /// call has an effect.
     ///
     /// Under systemd, this also reports when the node has become ready and when it begins to stop.
     pub fn attach(&self, node: &Node) {
         let context = &self.0.context;
-        if context.node.set(node.clone()).is_err() {
+        let mut is_first = false;
+        context.node.get_or_init(|| {
+            if let Some(backup) = self.0.backups.start(node) {
+                context.backup.get_or_init(|| backup);
+            }
+            is_first = true;
+            node.clone()
+        });
+        if !is_first {
             return;
         }
         self.0.queries.iter().for_each(|install| install(context, node));

@@ -64,6 +64,8 @@ pub(crate) struct Context {
     pub(crate) application_ready: AtomicBool,
     /// Set once the node has started.
     pub(crate) node: OnceLock<Node>,
+    /// Set before `node`, if backups are configured.
+    pub(crate) backup: OnceLock<duractor_backup::Backup>,
     policy: RwLock<Arc<Policy>>,
 }
 
@@ -80,6 +82,7 @@ impl Context {
             stopping: OnceLock::new(),
             application_ready: AtomicBool::new(true),
             node: OnceLock::new(),
+            backup: OnceLock::new(),
             policy: RwLock::new(Arc::new(policy)),
         })
     }

@@ -49,6 +49,9 @@ pub enum AdminError {
     /// The node failed to start.
     #[error(transparent)]
     Node(#[from] NodeError),
+    /// The backup settings cannot be used.
+    #[error(transparent)]
+    Backup(#[from] duractor_backup::BackupError),
 }
 
 /// Formats like `Display`, so that an error returned from `main` is readable.

@@ -62,6 +62,7 @@ impl BackupSetup {
             BackupError::Encryption { object: location.name().to_owned(), source }
         })?;
         let restore = location.restore(Target::Latest).paused(settings.restore_paused);
+        let restore = restore.segment_bytes(self.config.log_config().segment_bytes);
         Ok(builder.restore_if_empty(Arc::new(restore)))
     }
 

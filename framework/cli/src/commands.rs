@@ -11,12 +11,14 @@ use crate::{
     doctor,
     failure::{EXIT_CODES, Exit, Result},
     local::{
-        self, certs::CertsCommand, config::CheckConfig, dump::Dump, keys::KeyArgs, token::NewUser,
+        self, backup::RestoreBackup, certs::CertsCommand, config::CheckConfig, dump::Dump,
+        keys::KeyArgs, token::NewUser,
     },
     output::Output,
     remote::{
         Confirmed, Remote, Why,
         audit::AuditCommand,
+        backup::BackupCommand,
         drain::Wait,
         entities::EntitiesCommand,
         events::Follow,
@@ -48,6 +50,14 @@ pub(crate) struct Cli {
 enum Command {
     #[command(flatten)]
     Api(ApiCommand),
+    /// Take, list and verify backups
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Restore a backup into an empty data directory
+    ///
+    /// Restores the newest point, unless you give --time or --backup. If it is interrupted, run it
+    /// again to resume. Stop all nodes of the old cluster before you start the restored one.
+    Restore(RestoreBackup),
     /// List or verify the audit logs
     #[command(subcommand)]
     Audit(AuditCommand),
@@ -280,6 +290,8 @@ impl Cli {
         let remote = || Client::new(&connection).map(|client| Remote { client, out });
         match command {
             Command::Api(command) => command.run(&remote()?).await,
+            Command::Backup(command) => command.run(&connection, out).await,
+            Command::Restore(restore) => restore.run(out).await,
             Command::Audit(command) => command.run(&connection, out).await,
             Command::Config(ConfigCommand::Show { changed }) => remote()?.config(changed).await,
             Command::Config(ConfigCommand::Check(check)) => check.run(out),

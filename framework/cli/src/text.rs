@@ -49,6 +49,12 @@ pub(crate) fn time(ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
+/// Like [`time`], with milliseconds.
+pub(crate) fn exact_time(ms: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(ms.min(MAX_TIME_S * 1000));
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
 /// Formats a duration in one unit.
 pub(crate) fn duration(ms: u64) -> String {
     match ms {

@@ -4,6 +4,7 @@
 //! are in milliseconds since the Unix epoch. Keys, reasons, names and payloads are untrusted text.
 
 mod audit;
+mod backup;
 mod common;
 mod coordination;
 mod diagnostics;
@@ -18,6 +19,7 @@ mod stats;
 mod status;
 
 pub use audit::*;
+pub use backup::*;
 pub use common::*;
 pub use coordination::*;
 pub use diagnostics::*;

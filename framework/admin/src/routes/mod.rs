@@ -1,6 +1,7 @@
 //! The routes. Each module registers its own.
 
 mod audit;
+mod backup;
 mod diagnostics;
 mod entities;
 mod events;
@@ -21,6 +22,7 @@ use crate::registry::Registry;
 
 pub(crate) fn register(registry: &mut Registry) {
     audit::register(registry);
+    backup::register(registry);
     entities::register(registry);
     events::register(registry);
     diagnostics::register(registry);

@@ -24,7 +24,7 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         }
         "get" if ends_with(&["{key}/state", "{key}/events"]) => &["payloads"],
         "get" => &["viewer", "payloads", "operator", "admin"],
-        _ if ends_with(&["/erase"]) => &["admin"],
+        _ if ends_with(&["/erase", "/take-over"]) => &["admin"],
         _ if ends_with(&["/decommission", "/remove", "/skip-absent-voters", "/replication"]) => {
             &["admin"]
         }

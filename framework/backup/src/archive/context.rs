@@ -30,6 +30,8 @@ pub(super) struct Context {
 pub(super) struct State {
     /// Whether this node runs the archiver.
     pub(super) leads: bool,
+    /// Whether it has written a manifest, and no other writer has since.
+    pub(super) writes: bool,
     /// The leader's status, without the problems if this node is the leader.
     pub(super) status: BackupStatus,
     pub(super) problems: Problems,
@@ -68,7 +70,7 @@ impl Context {
     }
 
     /// Waits until `check` returns a value.
-    pub(super) async fn until<T>(&self, check: impl FnMut() -> Option<T>) -> T {
+    pub(super) async fn until<T>(&self, check: impl Fn() -> Option<T>) -> T {
         wait::until(&self.changed, check).await
     }
 

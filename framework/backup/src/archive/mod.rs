@@ -142,7 +142,9 @@ impl Backup {
     ///
     /// The same as [`status`](Self::status).
     pub async fn flush(&self) -> Result<Timestamp, BackupError> {
-        let since = self.request(Request::Cut).await?.now;
+        let since = self.status().await?.now;
+        sleep(Duration::from_millis(2)).await;
+        self.request(Request::Cut).await?;
         loop {
             let status = self.status().await?;
             if let Some(newest) = status.catalog.newest().filter(|newest| *newest >= since) {
@@ -235,11 +237,11 @@ impl Call<BackupStatus> for Request {
             Self::Full { since } => {
                 state.full_wanted = state.full_wanted.max(Some(since.unwrap_or(now).min(now)));
             }
-            Self::TakeOver => state.take_over = true,
+            Self::TakeOver => state.take_over = !state.writes,
         }
         context.changed.notify_waiters();
         let (location, problems) = (context.location.name().to_owned(), state.problems.reported());
-        Ok(BackupStatus { location, now, problems, ..state.status.clone() })
+        Ok(BackupStatus { location, now, active: state.writes, problems, ..state.status.clone() })
     }
 }
 
@@ -249,7 +251,8 @@ async fn lead_when_elected(context: &Arc<Context>) {
         // The work ends only with the leadership.
         let _ = leader.run_if_leader(|leadership| lead(context, Term(leadership.token()))).await;
         context.change(|state| {
-            (state.leads, state.take_over, state.problems) = (false, false, Problems::default());
+            (state.leads, state.writes, state.take_over) = (false, false, false);
+            state.problems = Problems::default();
         });
         sleep(POLL_INTERVAL).await;
     }
@@ -259,8 +262,8 @@ async fn lead(context: &Arc<Context>, epoch: Term) {
     context.change(|state| state.leads = true);
     let identity = context.retry(Activity::Claim, || Identity::begin(&context.node, epoch)).await;
     loop {
-        context.change(|state| state.status.running = None);
         let Err(error) = write_location(context, &identity).await;
+        context.change(|state| (state.writes, state.status.running) = (false, None));
         context.note::<()>(Activity::Claim, Err(error));
         let told = context.until(|| context.state().take_over.then_some(()));
         let _ = timeout(Duration::from_secs(1), told).await;
@@ -286,7 +289,8 @@ async fn write_location(
     let started = async {
         context.until(|| session.work().last.as_ref().map(drop)).await;
         // A permission that was not needed must not apply to a later conflict.
-        context.change(|state| (state.problems, state.take_over) = (Problems::default(), false));
+        context.change(|state| (state.writes, state.take_over) = (true, false));
+        context.state().problems = Problems::default();
         tracing::info!(location = context.location.name(), "continuous backup is running");
     };
     let helpers = async {

@@ -22,6 +22,8 @@ pub struct BackupStatus {
     pub location: String,
     /// The leader's clock.
     pub now: Timestamp,
+    /// Whether this cluster is the location's writer.
+    pub active: bool,
     /// What the location can restore.
     pub catalog: Catalog,
     /// The full backup that is being taken.

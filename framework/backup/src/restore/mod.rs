@@ -49,6 +49,7 @@ pub struct Restore {
     location: Location,
     target: Target,
     paused: bool,
+    segment_bytes: Option<u64>,
     on_progress: OnProgress,
 }
 
@@ -72,7 +73,8 @@ pub struct Restored {
 impl Location {
     /// Prepares a restore from this location.
     pub fn restore(&self, target: Target) -> Restore {
-        Restore { location: self.clone(), target, paused: false, on_progress: Arc::new(|_| {}) }
+        let on_progress = Arc::new(|_| {});
+        Restore { location: self.clone(), target, paused: false, segment_bytes: None, on_progress }
     }
 }
 
@@ -81,6 +83,11 @@ impl Restore {
     /// the source ran after the restore point run again as soon as the directory starts.
     pub fn paused(self, paused: bool) -> Self {
         Self { paused, ..self }
+    }
+
+    /// Sets the size of the log segments that the restore writes. Defaults to 64 MiB.
+    pub fn segment_bytes(self, bytes: u64) -> Self {
+        Self { segment_bytes: Some(bytes), ..self }
     }
 
     /// Sets a function that is called as the restore progresses.
@@ -124,6 +131,7 @@ impl Restore {
         let lineages = plan.catalog.ranges.iter().map(|range| range.lineage);
         wanted.after_lineage = lineages.fold(plan.catalog.writer.lineage, u64::max);
         (wanted.latest, wanted.paused) = (plan.last_written, self.paused);
+        wanted.segment_bytes = self.segment_bytes.unwrap_or(wanted.segment_bytes);
         wanted.keyring = keyring.clone();
         let target = RestoreTarget::open(dir, env.clone(), wanted).await?;
         match self.fill(&plan, &target).await {

@@ -1,5 +1,6 @@
 //! The commands that work on local files, and need no running node.
 
+pub(crate) mod backup;
 pub(crate) mod certs;
 pub(crate) mod config;
 mod data_dir;

@@ -1,6 +1,7 @@
 //! The commands that use the admin API.
 
 pub(crate) mod audit;
+pub(crate) mod backup;
 mod bundle;
 pub(crate) mod drain;
 pub(crate) mod entities;

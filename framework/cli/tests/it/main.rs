@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod api;
+mod backup;
 mod credentials;
 mod exit_codes;
 mod stopped;

@@ -1,0 +1,59 @@
+//! Locations in released formats must keep restoring.
+
+use std::{fs, path::Path};
+
+use duractor::{AskError, EntityId};
+use duractor_backup::Target;
+
+use crate::support::{DELETING, KEPT, Note, Notes, PRIVATE, Site, eventually, note};
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
+
+fn load(site: &Site, root: &Path, dir: &Path) {
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            load(site, root, &path);
+        } else {
+            let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
+            site.store.objects().insert(name, fs::read(&path).unwrap().into());
+        }
+    }
+}
+
+#[tokio::test]
+async fn format_1_restores() {
+    let (site, root) = (Site::new(), Path::new(GOLDEN).join("format-1"));
+    load(&site, &root, &root);
+    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
+    let node = site.restored(Target::Latest, "restored").await;
+    assert_eq!(note::<KEPT>(&node, "a", "").await, ["1", "2", "3"]);
+    assert_eq!(note::<DELETING>(&node, "a", "").await, ["1", "2", "3"]);
+    assert_eq!(note::<PRIVATE>(&node, "a", "").await, ["1", "2", "3"]);
+    let erased = node.entity::<Notes<PRIVATE>>("erased").unwrap().ask(Note(String::new())).await;
+    assert!(matches!(erased, Err(AskError::Erased { .. })), "{erased:?}");
+    node.shutdown().await;
+}
+
+#[tokio::test]
+#[ignore = "writes the fixture for a new format to tests/golden/new"]
+async fn write_fixture() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    for text in ["1", "2", "3"] {
+        note::<KEPT>(&node, "a", text).await;
+        note::<DELETING>(&node, "a", text).await;
+        note::<PRIVATE>(&node, "a", text).await;
+        note::<PRIVATE>(&node, "erased", text).await;
+        backup.flush().await.unwrap();
+    }
+    node.erase(&EntityId::new("private", "erased").unwrap()).await.unwrap();
+    backup.flush().await.unwrap();
+    eventually(async || site.count("erasures") == 1).await;
+    node.shutdown().await;
+    for (name, bytes) in site.store.objects().iter() {
+        let path = Path::new(GOLDEN).join("new").join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+}

@@ -1,0 +1,10 @@
+//! Tests of backups and restores on standalone nodes. The testkit simulates clusters.
+
+#![allow(clippy::unwrap_used, reason = "a failure in a helper fails its test")]
+
+mod damage;
+mod format;
+mod privacy;
+mod restore;
+mod support;
+mod writers;

@@ -1,0 +1,85 @@
+//! Encrypted backups, and erased entities.
+
+use duractor::{
+    AskError, EntityId, Env,
+    encryption::{Keyring, MasterKey},
+};
+use duractor_backup::{BackupError, Target};
+
+use crate::support::{KEPT, Note, Notes, PRIVATE, Site, eventually, note};
+
+const MARKER: &str = "Qz7-marker-Xk2";
+
+fn keyring(byte: u8) -> Option<Keyring> {
+    let key: Vec<u8> = (0..32).map(|n: u8| n.wrapping_mul(37) ^ byte).collect();
+    Some(Keyring::new(MasterKey::from_bytes(&key).unwrap(), &Env::production()).unwrap())
+}
+
+/// Returns whether an object has the marker, as it is or after decompression.
+fn has_marker(site: &Site) -> bool {
+    let contains = |bytes: &[u8]| bytes.windows(MARKER.len()).any(|it| it == MARKER.as_bytes());
+    site.store.objects().values().any(|object| {
+        let body = (object[9] == 0).then(|| &object[10..object.len() - 8]);
+        let body = body.map(|body| lz4_flex::decompress_size_prepended(body).unwrap());
+        contains(object) || body.is_some_and(|body| contains(&body))
+    })
+}
+
+#[tokio::test]
+async fn encrypted_backup_needs_its_key() {
+    let mut site = Site::new();
+    site.keyring = keyring(1);
+    let node = site.node("source").await;
+    note::<KEPT>(&node, MARKER, MARKER).await;
+    site.back_up(&node).flush().await.unwrap();
+    node.shutdown().await;
+    assert!(!has_marker(&site));
+
+    site.keyring = None;
+    let error = site.restore(Target::Latest, "restored").await.unwrap_err();
+    assert!(matches!(error, BackupError::KeyNeeded { .. }), "{error}");
+    site.keyring = keyring(2);
+    let error = site.restore(Target::Latest, "restored").await.unwrap_err();
+    assert!(matches!(error, BackupError::Encryption { .. }), "{error}");
+    site.keyring = keyring(1);
+    let node = site.restored(Target::Latest, "restored").await;
+    assert_eq!(note::<KEPT>(&node, MARKER, "").await, [MARKER]);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn no_restore_brings_back_an_erased_entity() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    for text in [MARKER; 3] {
+        note::<PRIVATE>(&node, MARKER, text).await;
+        note::<PRIVATE>(&node, "other", text).await;
+    }
+    let before = backup.create().await.unwrap();
+    assert!(!has_marker(&site), "entity keys hide their entities");
+    note::<KEPT>(&node, "plain", MARKER).await;
+    backup.flush().await.unwrap();
+    assert!(has_marker(&site));
+
+    let keys =
+        || site.store.objects().keys().filter(|it| it.starts_with("erasures")).cloned().collect();
+    let old: Vec<_> = keys();
+    node.erase(&EntityId::new("private", MARKER).unwrap()).await.unwrap();
+    node.erase(&EntityId::new("kept", "plain").unwrap()).await.unwrap();
+    backup.flush().await.unwrap();
+    eventually(async || keys().len() == 1 && !old.contains(&keys()[0])).await;
+    node.shutdown().await;
+
+    let verified = site.location().verify().deep(site.path("deep")).run().await.unwrap();
+    assert!(verified.problems.is_empty(), "{verified:?}");
+    for (target, name) in [(Target::Backup(before.name), "before"), (Target::Latest, "after")] {
+        let node = site.restored(target, name).await;
+        assert_eq!(note::<PRIVATE>(&node, "other", "").await.len(), 3);
+        let read = node.entity::<Notes<PRIVATE>>(MARKER).unwrap().ask(Note(String::new())).await;
+        assert!(matches!(read, Err(AskError::Erased { .. })), "{read:?}");
+        let read = node.entity::<Notes<KEPT>>("plain").unwrap().ask(Note(String::new())).await;
+        assert!(matches!(read, Err(AskError::Erased { .. })), "{read:?}");
+        node.shutdown().await;
+    }
+}

@@ -1,0 +1,120 @@
+//! Restoring the newest point, a time and a named backup.
+
+use std::sync::Arc;
+
+use duractor::{EntityId, RequestId, Seq, Timestamp};
+use duractor_backup::{BackupError, Target};
+
+use crate::support::{DELETING, KEPT, Note, Notes, Site, eventually, note};
+
+#[tokio::test]
+async fn each_point_restores_exactly_its_prefix() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    let texts: Vec<_> = (0..6).map(|n| format!("{n}{}", "x".repeat(20_000))).collect();
+    let write = async |text: &str| {
+        note::<KEPT>(&node, "a", text).await;
+        note::<DELETING>(&node, "b", text).await;
+    };
+    write(&texts[0]).await;
+    let backup = site.back_up(&node);
+    let mut targets = vec![Target::Time(backup.flush().await.unwrap())];
+    for (n, text) in texts.iter().enumerate().skip(1) {
+        write(text).await;
+        targets.push(match n {
+            3 => Target::Backup(backup.create().await.unwrap().name),
+            5 => Target::Latest,
+            _ => Target::Time(backup.flush().await.unwrap()),
+        });
+    }
+    node.shutdown().await;
+    for (n, target) in targets.into_iter().enumerate() {
+        let node = site.restored(target, &n.to_string()).await;
+        assert!(note::<KEPT>(&node, "a", "").await == texts[..=n], "point {n}");
+        assert!(note::<DELETING>(&node, "b", "").await == texts[..=n], "point {n}");
+        node.shutdown().await;
+    }
+    let verified = site.location().verify().deep(site.path("deep")).run().await.unwrap();
+    assert!(verified.problems.is_empty() && verified.compared >= Some(6), "{verified:?}");
+    for time in [0, u64::MAX] {
+        let error = site.restore(Target::Time(Timestamp(time)), "none").await.unwrap_err();
+        assert!(matches!(error, BackupError::NotRestorable { .. }), "{error}");
+    }
+}
+
+/// The log drops deleted events when it seals a segment, so a lagging archiver cannot read them.
+#[tokio::test]
+async fn archiver_catches_up_on_events_that_were_deleted_meanwhile() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    site.back_up(&node).flush().await.unwrap();
+    node.shutdown().await;
+
+    let (node, id) = (site.node("source").await, EntityId::new("deleting", "a").unwrap());
+    let request = RequestId::new("once").unwrap();
+    let once = async |node: &duractor::Node| {
+        let notes = node.entity::<Notes<KEPT>>("a").unwrap();
+        notes.ask(Note("once".into())).request_id(request.clone()).await.unwrap()
+    };
+    once(&node).await;
+    for _ in 0..4 {
+        note::<DELETING>(&node, "a", "text").await;
+    }
+    eventually(async || node.journal().head(&id).await.unwrap().deleted_to == Seq(4)).await;
+    for n in 0..20 {
+        note::<KEPT>(&node, &n.to_string(), &"x".repeat(40_000)).await;
+    }
+    let is_sealed = |file: std::io::Result<std::fs::DirEntry>| {
+        file.unwrap().file_name().to_string_lossy().ends_with(".sealed")
+    };
+    eventually(async || std::fs::read_dir(site.path("source/log")).unwrap().any(is_sealed)).await;
+    site.back_up(&node).flush().await.unwrap();
+    node.shutdown().await;
+
+    assert_eq!(site.location().catalog().await.unwrap().fulls.len(), 1);
+    let node = site.restored(Target::Latest, "restored").await;
+    assert_eq!(node.journal().head(&id).await.unwrap().deleted_to, Seq(4));
+    assert_eq!(note::<DELETING>(&node, "a", "more").await.len(), 5);
+    assert_eq!(once(&node).await, ["once"]);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn retention_removes_old_backups_and_keeps_the_rest_whole() {
+    let mut site = Site::new();
+    (site.settings.keep_ms, site.settings.keep_count) = (0, 2);
+    let node = site.node("source").await;
+    let (backup, mut names) = (site.back_up(&node), Vec::new());
+    for n in 0..4 {
+        note::<DELETING>(&node, "a", &n.to_string()).await;
+        names.push(backup.create().await.unwrap().name);
+    }
+    let indexes = || site.store.objects().keys().filter(|name| name.ends_with("index")).count();
+    eventually(async || indexes() == 2 && site.count("erasures") == 1).await;
+    node.shutdown().await;
+
+    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
+    let error = site.restore(Target::Backup(names[1].clone()), "none").await.unwrap_err();
+    assert!(matches!(error, BackupError::NoSuchBackup { known, .. } if known == names[2..]));
+    let node = site.restored(Target::Backup(names[2].clone()), "restored").await;
+    assert_eq!(note::<DELETING>(&node, "a", "").await, ["0", "1", "2"]);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn restore_at_startup_applies_only_to_an_empty_directory() {
+    let site = Site::new();
+    let start = async |name: &str| {
+        let restore = site.location().restore(Target::Latest).segment_bytes(64 << 10);
+        site.builder(name).restore_if_empty(Arc::new(restore)).start().await.unwrap()
+    };
+    let node = start("first").await;
+    assert_eq!(note::<KEPT>(&node, "a", "1").await, ["1"]);
+    site.back_up(&node).flush().await.unwrap();
+    node.shutdown().await;
+    for expected in [2, 3] {
+        let node = start("second").await;
+        assert_eq!(note::<KEPT>(&node, "a", "more").await.len(), expected);
+        node.shutdown().await;
+    }
+}

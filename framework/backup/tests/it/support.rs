@@ -1,0 +1,141 @@
+//! Entities, and nodes that back up to memory.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use duractor::{
+    Env,
+    config::{BackupSection, Config},
+    encryption::Keyring,
+    prelude::*,
+};
+use duractor_backup::{Backup, BackupError, Location, Restored, Target, store::MemoryStore};
+use tempfile::TempDir;
+
+pub(crate) const SEGMENT_BYTES: u64 = 64 << 10;
+
+#[derive(Event)]
+#[event(name = "noted")]
+pub(crate) struct Noted {
+    text: String,
+}
+
+/// Adds a text unless it is empty, and replies with all texts.
+#[derive(Command)]
+#[command(reply = Vec<String>, name = "note")]
+pub(crate) struct Note(pub(crate) String);
+
+/// Lists of texts: one kind that keeps its events, one that deletes them, and one with entity keys.
+pub(crate) struct Notes<const KIND: usize>;
+pub(crate) const KEPT: usize = 0;
+pub(crate) const DELETING: usize = 1;
+pub(crate) const PRIVATE: usize = 2;
+
+impl<const KIND: usize> EventSourced for Notes<KIND> {
+    const KIND: &'static str = ["kept", "deleting", "private"][KIND];
+    type State = Vec<String>;
+    type Event = Noted;
+    type Commands = (Note,);
+
+    fn apply(notes: &mut Vec<String>, event: &Noted) {
+        notes.push(event.text.clone());
+    }
+
+    fn settings(&self) -> EntitySettings {
+        let settings = EntitySettings::default().entity_keys(KIND == PRIVATE);
+        match KIND {
+            KEPT => settings,
+            _ => settings.snapshot_every(2).keep_snapshots(1).delete_events(true),
+        }
+    }
+}
+
+impl<const KIND: usize> Handle<Note> for Notes<KIND> {
+    fn handle(
+        &self,
+        all: &Vec<String>,
+        Note(text): Note,
+        _: &Context,
+    ) -> Effect<Self, Vec<String>> {
+        match text.is_empty() {
+            true => Effect::reply(all.clone()),
+            false => Self::persist(Noted { text }).reply(Vec::clone),
+        }
+    }
+}
+
+pub(crate) async fn note<const KIND: usize>(node: &Node, key: &str, text: &str) -> Vec<String> {
+    node.entity::<Notes<KIND>>(key).unwrap().ask(Note(text.into())).await.unwrap()
+}
+
+/// A backup location, and a place for data directories.
+pub(crate) struct Site {
+    pub(crate) store: MemoryStore,
+    pub(crate) keyring: Option<Keyring>,
+    pub(crate) settings: BackupSection,
+    dir: TempDir,
+}
+
+impl Site {
+    pub(crate) fn new() -> Self {
+        let (store, dir) = (MemoryStore::default(), tempfile::tempdir().unwrap());
+        let mut settings = BackupSection::default();
+        settings.interval_ms = 50;
+        Self { store, keyring: None, settings, dir }
+    }
+
+    pub(crate) fn location(&self) -> Location {
+        let store = Arc::new(self.store.clone());
+        Location::new("memory", store, self.keyring.clone(), Env::production())
+    }
+
+    pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(crate) fn builder(&self, name: &str) -> NodeBuilder {
+        let mut config = Config::default();
+        config.log.segment_bytes = SEGMENT_BYTES;
+        let builder = Node::builder(self.path(name)).storage(&config).shards(3);
+        let builder = self.keyring.iter().cloned().fold(builder, NodeBuilder::encryption);
+        builder.register(Notes::<KEPT>).register(Notes::<DELETING>).register(Notes::<PRIVATE>)
+    }
+
+    pub(crate) async fn node(&self, name: &str) -> Node {
+        self.builder(name).start().await.unwrap()
+    }
+
+    pub(crate) fn back_up(&self, node: &Node) -> Backup {
+        Backup::start(node, self.location(), &self.settings)
+    }
+
+    pub(crate) async fn restore(
+        &self,
+        target: Target,
+        name: &str,
+    ) -> Result<Restored, BackupError> {
+        self.location().restore(target).segment_bytes(SEGMENT_BYTES).run(self.path(name)).await
+    }
+
+    /// Restores into a directory, and starts a node on it.
+    pub(crate) async fn restored(&self, target: Target, name: &str) -> Node {
+        assert_eq!(self.restore(target, name).await.unwrap().unrecoverable, []);
+        self.node(name).await
+    }
+
+    pub(crate) fn count(&self, prefix: &str) -> usize {
+        self.store.objects().keys().filter(|name| name.starts_with(prefix)).count()
+    }
+}
+
+/// Polls until a condition holds.
+pub(crate) async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
+    let poll = async {
+        while !holds().await {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), poll).await.expect("in time");
+}

@@ -1,0 +1,237 @@
+//! The commands that read a backup location directly: `backup list`, `backup verify` and `restore`.
+
+use std::{
+    io::{self, IsTerminal},
+    path::PathBuf,
+};
+
+use clap::Args;
+use duractor::{Env, Timestamp, restore::RestoreError};
+use duractor_admin::api::Backups;
+use duractor_backup::{BackupError, Location, Progress, Target};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde_json::json;
+
+use super::keys::KeyArgs;
+use crate::{
+    failure::{Exit, Failure, Result, problems},
+    output::{Output, row},
+    text::{bytes, count, exact_time},
+};
+
+#[derive(Args)]
+pub(crate) struct VerifyBackup {
+    /// The backup location, as in backup.url, or a directory
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// Also restore the newest point into a temporary directory, and compare it with the backup
+    #[arg(long)]
+    deep: bool,
+    /// Create that directory here [default: TMPDIR]
+    #[arg(long, value_name = "DIR", requires = "deep")]
+    scratch: Option<PathBuf>,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreBackup {
+    /// The backup location, as in backup.url, or a directory
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// The directory to create, for a standalone node or for node 1; it must be missing or empty
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Restore the last point at or before this time, such as 2030-01-31T09:30:00Z [default: the
+    /// newest point]
+    #[arg(long, value_name = "RFC3339", value_parser = parse_time)]
+    time: Option<Timestamp>,
+    /// Restore the full backup with this name
+    #[arg(long, value_name = "NAME", conflicts_with = "time")]
+    backup: Option<String>,
+    /// Hold back deliveries, reminders and schedules until `duractor work resume`
+    #[arg(long)]
+    paused: bool,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+fn parse_time(text: &str) -> std::result::Result<Timestamp, String> {
+    let time = chrono::DateTime::parse_from_rfc3339(text.trim()).map_err(|_| {
+        "expected a date and time with its zone, such as 2030-01-31T09:30:00Z or \
+         2030-01-31T10:30:00+01:00"
+    })?;
+    Ok(Timestamp(u64::try_from(time.timestamp_millis()).unwrap_or(0)))
+}
+
+fn open(from: &str, keys: &KeyArgs) -> Result<Location> {
+    let url = match from.contains(':') && !from.starts_with(['/', '.']) {
+        true => from.to_owned(),
+        false => {
+            let path =
+                std::fs::canonicalize(from).map_err(|it| Failure::file(from.as_ref(), it))?;
+            let path = path.display().to_string().replace('%', "%25");
+            format!("file://{}", path.replace('?', "%3F").replace('#', "%23"))
+        }
+    };
+    Location::open(&url, keys.keyring()?, Env::production()).map_err(failure)
+}
+
+fn failure(error: BackupError) -> Failure {
+    use BackupError as E;
+    match &error {
+        E::InvalidUrl { .. } => Exit::Usage.because(error),
+        E::KeyNeeded { .. } => Exit::Failed.because(error).hint("pass the key with --key-file"),
+        E::Missing { .. } | E::Damaged { .. } => Exit::Problems.because(error).hint(
+            "an earlier point may be intact; see `duractor backup list` and `restore --time`",
+        ),
+        E::NotRestorable { .. } | E::NoSuchBackup { .. } => {
+            Exit::Rejected.because(error).hint("`duractor backup list` shows what can be restored")
+        }
+        E::Empty { .. }
+        | E::Restore(
+            RestoreError::NotEmpty { .. }
+            | RestoreError::OtherRestore { .. }
+            | RestoreError::InUse { .. },
+        ) => Exit::Rejected.because(error),
+        _ => Exit::Failed.because(error),
+    }
+}
+
+/// Returns a function that draws progress on a terminal until it is dropped.
+fn progress_bar(out: &Output) -> impl Fn(Progress) + Send + Sync + 'static {
+    let style = ProgressStyle::with_template("[{bar:30}] {bytes} of {total_bytes}, {eta} left");
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
+    let is_shown = io::stderr().is_terminal() && !out.json;
+    let bar = if is_shown { ProgressBar::new(1) } else { ProgressBar::hidden() };
+    let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);
+    move |Progress { done, total, .. }| {
+        bar.set_length(total);
+        bar.set_position(done);
+    }
+}
+
+pub(crate) fn show_catalog(out: &Output, backups: &Backups) {
+    let ranges = backups.ranges.iter();
+    let ranges = ranges.map(|it| row![exact_time(it.from_ms), exact_time(it.to_ms), it.lineage]);
+    out.table(["RESTORABLE FROM", "TO", "LINEAGE"], ranges, "No backup is complete.");
+    if !backups.fulls.is_empty() {
+        out.line("");
+        let fulls = backups.fulls.iter();
+        let fulls =
+            fulls.map(|it| row![it.name, exact_time(it.time_ms), it.events, bytes(it.bytes)]);
+        out.table(["FULL BACKUP", "TIME", "EVENTS", "SIZE"], fulls, "");
+    }
+}
+
+pub(crate) async fn list(out: &Output, from: &str, keys: &KeyArgs) -> Result {
+    let location = open(from, keys)?;
+    let mut backups = Backups::from(location.catalog().await.map_err(failure)?);
+    backups.location = Some(location.name().to_owned());
+    backups.now_ms = Env::production().clock.now().0;
+    out.result(&backups, |backups| show_catalog(out, backups));
+    Ok(())
+}
+
+impl VerifyBackup {
+    pub(crate) async fn run(self, out: &Output) -> Result {
+        let mut verify = open(&self.from, &self.keys)?.verify().on_progress(progress_bar(out));
+        let parent = self.scratch.unwrap_or_else(std::env::temp_dir);
+        let scratch = self.deep.then(|| tempfile::tempdir_in(&parent)).transpose();
+        let scratch = scratch.map_err(|error| Failure::file(&parent, error))?;
+        if let Some(scratch) = &scratch {
+            verify = verify.deep(scratch.path());
+        }
+        let verified = verify.run().await.map_err(failure)?;
+        let found: Vec<_> = verified.problems.iter().map(ToString::to_string).collect();
+        let report = json!({
+            "full_backups": verified.catalog.fulls.len(),
+            "objects": verified.objects,
+            "bytes": verified.bytes,
+            "events_compared": verified.compared,
+            "problems": found,
+        });
+        out.result(&report, |_| {
+            found.iter().for_each(|problem| out.line(problem));
+            out.line(format!(
+                "Checked {} and the changes since: {}, {}.",
+                count(verified.catalog.fulls.len(), "full backup"),
+                count(verified.objects as usize, "data object"),
+                bytes(verified.bytes)
+            ));
+            if let Some(events) = verified.compared {
+                out.line(format!("Restored and compared {}.", count(events as usize, "event")));
+            }
+            if found.is_empty() {
+                out.line("The backups are intact.");
+            }
+        });
+        problems(found.len()).map_err(|failure| match found.first() {
+            Some(first) => {
+                Exit::Problems.because(format!("{}; the first: {first}", failure.message))
+            }
+            None => failure,
+        })
+    }
+}
+
+impl RestoreBackup {
+    pub(crate) async fn run(self, out: &Output) -> Result {
+        let target = match (self.time, self.backup) {
+            (Some(time), _) => Target::Time(time),
+            (None, Some(name)) => Target::Backup(name),
+            (None, None) => Target::Latest,
+        };
+        let restore = open(&self.from, &self.keys)?.restore(target).paused(self.paused);
+        if !self.paused {
+            out.note(
+                "warning: deliveries, reminders and schedules that ran after the restore point will \
+                 run again; restore with --paused to hold them back",
+            );
+        }
+        let restored = restore.on_progress(progress_bar(out)).run(&self.data_dir).await;
+        let restored = restored.map_err(failure)?;
+        let lost: Vec<_> = restored.unrecoverable.iter().map(ToString::to_string).collect();
+        let report = json!({
+            "data_dir": self.data_dir.display().to_string(),
+            "point": exact_time(restored.point.0),
+            "point_ms": restored.point.0,
+            "backup": restored.backup,
+            "shards": restored.shards,
+            "lineage": restored.lineage.number(),
+            "paused": self.paused,
+            "unrecoverable": lost,
+        });
+        out.result(&report, |_| {
+            let work = if self.paused { "paused until `duractor work resume`" } else { "running" };
+            out.fields([
+                ("Restored to", exact_time(restored.point.0)),
+                ("Full backup", restored.backup.clone()),
+                ("Lineage", restored.lineage.number().to_string()),
+                ("Deliveries and reminders", work.to_owned()),
+            ]);
+            out.line(format!(
+                "Start a standalone node or node 1 on {}. Start any other nodes with empty \
+                 directories.",
+                self.data_dir.display()
+            ));
+            for entity in &lost {
+                out.line(format!("{entity} will be quarantined: its snapshot was lost"));
+            }
+        });
+        problems(lost.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_need_a_zone() {
+        for text in ["1970-01-01T00:00:01.5Z", "1970-01-01 02:00:01.500+02:00"] {
+            assert_eq!(parse_time(text), Ok(Timestamp(1500)), "{text}");
+        }
+        assert!(parse_time("1970-01-01T00:00:01").unwrap_err().contains("zone"));
+    }
+}

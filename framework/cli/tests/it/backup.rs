@@ -1,0 +1,46 @@
+//! Backing up, verifying and restoring through the command line.
+
+use std::fs;
+
+use duractor::Node;
+
+use crate::support::{Served, config, run, standalone};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_is_taken_verified_and_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("file://{}/my%20backups", dir.path().display());
+    let served = standalone(&[("backup.url", &url)]).await;
+    served.note("a", "first").await;
+    let full = served.run("backup create --json").await.exits(0).json();
+    let name = full["name"].as_str().unwrap();
+    served.note("a", "second").await;
+    served.run("backup status").await.exits(0).says("archiving");
+    served.run("backup list").await.exits(0).says(name);
+    served.run("metrics").await.says("duractor_backup_problems 0");
+    served.node.shutdown().await;
+
+    let offline = async |command: &str| run(dir.path(), &format!("{command} --from {url}")).await;
+    offline("backup list").await.exits(0).says(name);
+    offline("backup verify --deep").await.exits(0).says("intact");
+    offline("restore --data-dir no --time 2001-01-01T00:00:00+02:00").await.exits(5).says("range");
+    offline("restore --data-dir no --backup other").await.exits(5).says(name);
+    offline("restore --data-dir .").await.exits(5);
+    assert!(!dir.path().join("no").exists());
+
+    for (options, notes) in [(format!("--paused --backup {name}"), 1), (String::new(), 2)] {
+        let restored = tempfile::tempdir().unwrap();
+        let config = config(&restored, &[]);
+        let data = config.node.data_dir.clone();
+        let command = format!("restore --data-dir {} {options}", data.display());
+        let ran = offline(command.trim()).await.exits(0);
+        assert_eq!(ran.stderr.contains("run again"), options.is_empty(), "{}", ran.stderr);
+        let served = Served::start(restored, config, Node::builder(data)).await;
+        assert_eq!(served.note("a", "third").await, notes + 1);
+        served.node.shutdown().await;
+    }
+
+    fs::write(dir.path().join("my backups/head"), "").unwrap();
+    offline("backup verify").await.exits(7).says("object head is damaged");
+    offline("restore --data-dir no").await.exits(7).says("object head is damaged");
+}
