@@ -209,6 +209,7 @@ pub use node::{
 pub use runtime::backup_hooks::{BackupHooks, BackupReadings};
 pub use runtime::{
     command_counters::CommandStats,
+    encryption::EncryptionStatus,
     entity_ref::{Ask, AskStale, EntityRef, Stale},
     error::NodeError,
     history::RecordedEvent,

@@ -233,6 +233,21 @@ impl Admin {
             return;
         }
         self.0.queries.iter().for_each(|install| install(context, node));
+        if let Some(keyring) = node.keyring() {
+            let (node, follow) = (node.clone(), context.audit.follow(keyring));
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = node.stopping() => {}
+                    () = follow => {}
+                }
+            });
+        } else if context.policy().config.encryption.is_enabled() {
+            tracing::error!(
+                "encryption is configured, but the node's data is not encrypted; pass the \
+                 configuration to NodeBuilder::storage"
+            );
+        }
         webhook::start(context.clone(), node.clone());
         let (admin, node) = (self.clone(), node.clone());
         tokio::spawn(async move {

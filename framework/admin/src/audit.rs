@@ -5,6 +5,8 @@
 //! can write the file can also recompute the whole chain, so every new hash is written to the
 //! node's log too, for comparison.
 
+mod encrypted;
+
 use std::{
     io,
     path::{Path, PathBuf},
@@ -12,8 +14,9 @@ use std::{
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
-use duractor::{Env, cluster::ADMIN_AUDIT_FILE};
+use duractor::{Env, cluster::ADMIN_AUDIT_FILE, config::EncryptionSection};
 
+pub use self::encrypted::decrypt;
 use crate::api::{AuditEntry, AuditOutcome, AuditPage};
 
 /// A break in an audit log's chain.
@@ -138,14 +141,20 @@ pub(crate) struct Change {
 pub(crate) struct AuditLog {
     env: Env,
     dir: PathBuf,
+    encryption: Mutex<EncryptionSection>,
     /// The number and hash of the last entry, once the file has been read. The lock also
     /// serializes access to the file.
     head: Mutex<Option<(u64, String)>>,
 }
 
 impl AuditLog {
-    pub(crate) fn new(env: Env, dir: &Path) -> Arc<Self> {
-        Arc::new(Self { env, dir: dir.to_owned(), head: Mutex::default() })
+    pub(crate) fn new(env: Env, dir: &Path, encryption: EncryptionSection) -> Arc<Self> {
+        Arc::new(Self {
+            env,
+            dir: dir.to_owned(),
+            encryption: encryption.into(),
+            head: Mutex::default(),
+        })
     }
 
     pub(crate) fn path(&self) -> PathBuf {
@@ -172,7 +181,7 @@ impl AuditLog {
     ) -> io::Result<AuditPage> {
         self.locked(move |log, (_, hash)| {
             let head = Some(hash.clone()).filter(|hash| !hash.is_empty());
-            Ok(AuditPage { head, ..page(&log.contents()?, from, limit) })
+            Ok(AuditPage { head, ..page(&log.decrypted(&log.contents()?)?, from, limit) })
         })
         .await
     }
@@ -210,14 +219,18 @@ impl AuditLog {
         let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         if complete < bytes.len() {
             let file = self.env.disk.open(&self.path())?;
-            if parse(&bytes[complete..]).entries.is_empty() {
+            if parse(&self.decrypted(&bytes[complete..])?).entries.is_empty() {
                 tracing::warn!("removing an incomplete last line from the audit log");
                 file.set_len(complete as u64)?;
             } else {
                 file.write_at(bytes.len() as u64, b"\n")?;
             }
         }
-        Ok(parse(&bytes).entries.pop().map(|last| (last.seq, last.hash)).unwrap_or_default())
+        Ok(parse(&self.decrypted(&bytes)?)
+            .entries
+            .pop()
+            .map(|last| (last.seq, last.hash))
+            .unwrap_or_default())
     }
 
     fn write(
@@ -241,7 +254,7 @@ impl AuditLog {
             hash,
         };
         entry.hash = hash_of(&entry);
-        let line = serde_json::to_string(&entry)? + "\n";
+        let line = self.stored(serde_json::to_string(&entry)? + "\n")?;
         let disk = &self.env.disk;
         let file = match disk.open(&self.path()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(&self.path())?,

@@ -73,7 +73,7 @@ impl Context {
     pub(crate) fn new(env: Env, data_dir: &Path, policy: Policy) -> Shared {
         Arc::new(Self {
             started_ms: env.clock.now().0,
-            audit: AuditLog::new(env.clone(), data_dir),
+            audit: AuditLog::new(env.clone(), data_dir, policy.config.encryption.clone()),
             disk: DiskMeter::new(env.clone(), data_dir),
             env,
             fsync: FsyncProbe::default(),

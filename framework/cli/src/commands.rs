@@ -20,6 +20,7 @@ use crate::{
         audit::AuditCommand,
         backup::BackupCommand,
         drain::Wait,
+        encryption::EncryptionCommand,
         entities::EntitiesCommand,
         events::Follow,
         nodes::ScrubCommand,
@@ -67,6 +68,11 @@ enum Command {
     /// Create a CA, and issue and show certificates; never overwrites a file
     #[command(subcommand)]
     Certs(CertsCommand),
+    /// Show the state of encryption at rest, and create and rotate keys
+    Encryption {
+        #[command(subcommand)]
+        command: Option<EncryptionCommand>,
+    },
     /// Generate a token for the admin API
     ///
     /// Prints the user's entry for admin.users_file, which contains only the token's hash. The
@@ -296,6 +302,9 @@ impl Cli {
             Command::Config(ConfigCommand::Show { changed }) => remote()?.config(changed).await,
             Command::Config(ConfigCommand::Check(check)) => check.run(out),
             Command::Certs(command) => command.run(out),
+            Command::Encryption { command } => {
+                command.unwrap_or(EncryptionCommand::Status).run(&connection, out).await
+            }
             Command::Token(user) => user.print_token(out),
             Command::Verify { dir, keys } => local::verify::run(out, &dir, keys.keyring()?),
             Command::Dump(_) if connection.has_certificate() => {

@@ -11,6 +11,7 @@ use crate::{
     cluster::{Cluster, model::readiness::NotReady},
     entity::error::AskError,
     runtime::backup_hooks::BackupHooks,
+    runtime::encryption::EncryptionStatus,
     sharding::snapshot_replication::Fetched,
     support::task::until,
 };
@@ -119,6 +120,12 @@ impl Node {
                 );
             }
         });
+    }
+
+    /// Returns the node's encryption keys, and how many of its files need each of them.
+    #[must_use]
+    pub fn encryption_status(&self) -> EncryptionStatus {
+        EncryptionStatus::of(&self.shared)
     }
 
     /// Returns the node's injected dependencies.

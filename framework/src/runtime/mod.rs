@@ -9,6 +9,7 @@ pub(crate) mod backup_hooks;
 pub(crate) mod clock_watch;
 pub(crate) mod command_counters;
 pub(crate) mod dispatch;
+pub(crate) mod encryption;
 pub(crate) mod entity_ref;
 pub(crate) mod erasure_state;
 pub(crate) mod error;

@@ -3,6 +3,7 @@
 
 mod contract_catches;
 mod log_contract;
+mod log_encryption;
 mod log_files;
 mod memory_contract;
 mod memory_hooks;

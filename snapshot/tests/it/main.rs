@@ -4,6 +4,7 @@
 mod contract;
 mod damage;
 mod disk_faults;
+mod encryption;
 mod golden;
 mod integrity;
 mod support;

@@ -3,6 +3,7 @@
 mod audit;
 mod backup;
 mod diagnostics;
+mod encryption;
 mod entities;
 mod events;
 mod lineage;
@@ -23,6 +24,7 @@ use crate::registry::Registry;
 pub(crate) fn register(registry: &mut Registry) {
     audit::register(registry);
     backup::register(registry);
+    encryption::register(registry);
     entities::register(registry);
     events::register(registry);
     diagnostics::register(registry);

@@ -143,6 +143,7 @@ impl Answer for GetView {
                 all.map(alone).collect()
             }
         };
+        problems.extend(super::encryption::problems(&context, &node));
         problems.extend(context.policy().problems.iter().cloned());
         problems.extend(quarantine_problem(&node));
         if let overdue @ 1.. = node.local_overdue_erasures() {

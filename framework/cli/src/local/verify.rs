@@ -55,8 +55,8 @@ pub(crate) fn run(out: &Output, path: &Path, keyring: Option<Keyring>) -> Result
         State::Intact.of(&identity, None, format!("node {} of {}", it.member.node, it.cluster))
     }));
     files.extend(check_log(out, dir.log(), owner.and_then(|owner| owner.log_id), keyring.clone())?);
-    files.extend(check_snapshots(&path.join("snapshots.redb"), keyring));
-    files.extend(check_audit(&path.join(ADMIN_AUDIT_FILE)));
+    files.extend(check_snapshots(&path.join("snapshots.redb"), keyring.clone()));
+    files.extend(check_audit(&path.join(ADMIN_AUDIT_FILE), keyring.as_ref()));
     out.result(&files, |files| {
         let rows = files.iter();
         let rows = rows.map(|it| row![it.file, name(it.state), optional(it.offset), it.detail]);
@@ -116,13 +116,16 @@ fn check_snapshots(file: &Path, keyring: Option<Keyring>) -> Option<Checked> {
     })
 }
 
-fn check_audit(file: &Path) -> Option<Checked> {
+fn check_audit(file: &Path, keyring: Option<&Keyring>) -> Option<Checked> {
     file.exists().then(|| {
         let bytes = match std::fs::read(file) {
             Ok(bytes) => bytes,
             Err(error) => return State::Unchecked.of(file, None, error),
         };
-        let pages = [audit::parse(&bytes)];
+        let pages = match audit::decrypt(&bytes, keyring) {
+            Ok(bytes) => [audit::parse(&bytes)],
+            Err(error) => return State::Unchecked.of(file, None, error),
+        };
         match audit::verify(&pages) {
             Ok(_) => State::Intact.of(file, None, count(pages[0].entries.len(), "line")),
             Err(error) => State::Damaged.of(file, None, error),

@@ -15,6 +15,7 @@ use crate::{
     client::{Client, Route},
     connection::Connection,
     failure::{Exit, Failure, Result, problems},
+    local::keys::KeyArgs,
     output::{Output, row},
     text::{name, optional, time},
 };
@@ -35,6 +36,8 @@ pub(crate) enum AuditCommand {
         /// The maximum number of entries for each node [default: 100]
         #[arg(long)]
         limit: Option<usize>,
+        #[command(flatten)]
+        keys: KeyArgs,
     },
     /// Check that no entry was changed, inserted or removed
     Verify {
@@ -47,6 +50,8 @@ pub(crate) enum AuditCommand {
         /// Also require an entry with this hash, from an earlier check or from the node's log
         #[arg(long, value_name = "HASH")]
         head: Option<String>,
+        #[command(flatten)]
+        keys: KeyArgs,
     },
 }
 
@@ -63,22 +68,22 @@ struct Verdict {
 impl AuditCommand {
     pub(crate) async fn run(self, connection: &Connection, out: &Output) -> Result {
         match self {
-            Self::List { path: Some(path), .. } => {
-                out.result(&read(&path)?, |page| show(out, std::slice::from_ref(page)));
+            Self::List { path: Some(path), keys, .. } => {
+                out.result(&read(&path, &keys)?, |page| show(out, std::slice::from_ref(page)));
                 Ok(())
             }
-            Self::List { path: None, node, from, limit } => {
+            Self::List { path: None, node, from, limit, .. } => {
                 let route = Route::api("audit").query("node", node).query("from", from);
                 let remote = Remote { client: Client::new(connection)?, out };
                 remote.show_nodes(route.query("limit", limit), show).await
             }
-            Self::Verify { path: None, node: None, head: Some(_) } => {
+            Self::Verify { path: None, node: None, head: Some(_), .. } => {
                 Err(Exit::Usage.because("--head needs --node or a path: each node has its own log"))
             }
-            Self::Verify { path: Some(path), head, .. } => {
-                report(out, vec![verify(vec![read(&path)?], head)])
+            Self::Verify { path: Some(path), head, keys, .. } => {
+                report(out, vec![verify(vec![read(&path, &keys)?], head)])
             }
-            Self::Verify { path: None, node, head } => {
+            Self::Verify { path: None, node, head, .. } => {
                 report(out, verify_nodes(&Client::new(connection)?, node, head).await?)
             }
         }
@@ -86,12 +91,14 @@ impl AuditCommand {
 }
 
 /// Reads an audit file, or that of a data directory, which has none before its first change.
-fn read(path: &Path) -> Result<AuditPage> {
+fn read(path: &Path, keys: &KeyArgs) -> Result<AuditPage> {
     let file = if path.is_dir() { path.join(ADMIN_AUDIT_FILE) } else { path.to_owned() };
     if path.join("log/META").exists() && file.try_exists().is_ok_and(|exists| !exists) {
         return Ok(audit::parse(b""));
     }
-    Ok(audit::parse(&std::fs::read(&file).map_err(|error| Failure::file(&file, error))?))
+    let bytes = std::fs::read(&file).map_err(|error| Failure::file(&file, error))?;
+    let bytes = audit::decrypt(&bytes, keys.keyring()?.as_ref());
+    Ok(audit::parse(&bytes.map_err(|error| Failure::file(&file, error))?))
 }
 
 async fn verify_nodes(

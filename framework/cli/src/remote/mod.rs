@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 mod bundle;
 pub(crate) mod drain;
+pub(crate) mod encryption;
 pub(crate) mod entities;
 mod erasure;
 pub(crate) mod events;

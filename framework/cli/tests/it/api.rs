@@ -63,6 +63,8 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("log-level debug", 5, "node 1"),
     ("scrub start", 0, "node 3"),
     ("scrub", 0, "PASSES"),
+    ("encryption", 0, "(unencrypted)"),
+    ("encryption reload", 5, "encryption is off"),
     ("ready", 0, "ok"),
     ("rebalance pause", 0, "paused"),
     ("rebalance plan", 0, "suspended"),

@@ -5,6 +5,7 @@
 mod api;
 mod backup;
 mod credentials;
+mod encryption;
 mod exit_codes;
 mod stopped;
 mod support;

@@ -11,7 +11,9 @@ use super::{
 use crate::{
     cluster::{Cluster, ClusterStatus},
     net::link::{LinkTraffic, TrafficPeer},
-    runtime::{node_context::NodeContext, ownership_watcher::AllKinds},
+    runtime::{
+        encryption::EncryptionStatus, node_context::NodeContext, ownership_watcher::AllKinds,
+    },
 };
 
 const ROLES: [(Role, &str); 4] = [
@@ -93,6 +95,7 @@ pub(super) fn all(
         links(&mut out, cluster);
     }
     journal(&mut out, shared, status.as_ref());
+    encryption(&mut out, &EncryptionStatus::of(shared));
     if let Some(status) = shared.journal.scrub_status() {
         scrub(&mut out, &status);
     }
@@ -202,6 +205,12 @@ fn replica(out: &mut Collected, stats: &ReplicaStats, cluster: Option<&ClusterSt
             }
         });
     }
+}
+
+fn encryption(out: &mut Collected, status: &EncryptionStatus) {
+    out.gauge(names::ENCRYPTION_ENABLED, status.current().is_some());
+    out.gauge(names::ENCRYPTION_PENDING, status.pending().map(|it| it.bytes).sum::<u64>());
+    out.gauge(names::ENCRYPTION_PROBLEMS, status.problems.len() as u64);
 }
 
 fn scrub(out: &mut Collected, scrub: &ScrubStatus) {

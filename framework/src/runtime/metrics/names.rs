@@ -79,6 +79,11 @@ names! {
     FSYNC_DURATION = "duractor_fsync_duration_seconds": "Duration of an fsync of the log.";
     LOG_BYTES = "duractor_log_bytes": "Size of the log's segments and sealed files.";
     DISK_FULL = "duractor_disk_full": "1 if the log cannot get more disk space.";
+    ENCRYPTION_ENABLED = "duractor_encryption_enabled": "1 if the node encrypts new data.";
+    ENCRYPTION_PENDING = "duractor_encryption_pending_bytes":
+        "Size of the files that are not yet encrypted under the current key.";
+    ENCRYPTION_PROBLEMS = "duractor_encryption_key_problems":
+        "Problems with the encryption keys that could prevent a restart.";
     SCRUB_VERIFIED = "duractor_scrub_verified_bytes_total":
         "Bytes whose checksums the scrub has verified.";
     SCRUB_COMPARED = "duractor_scrub_shards_compared_total":

@@ -55,8 +55,11 @@ pub(crate) async fn open_with(
     disk: &CrashDisk,
     options: SnapshotOptions,
 ) -> Result<Arc<RedbSnapshots>, SnapshotError> {
-    let env = Env { disk: Arc::new(disk.clone()), offload: Arc::new(Inline), ..Env::production() };
-    RedbSnapshots::open(path(), options, env).await
+    RedbSnapshots::open(path(), options, env(disk)).await
+}
+
+pub(crate) fn env(disk: &CrashDisk) -> Env {
+    Env { disk: Arc::new(disk.clone()), offload: Arc::new(Inline), ..Env::production() }
 }
 
 pub(crate) fn id(key: &str) -> EntityId {

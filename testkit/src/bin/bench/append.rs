@@ -2,8 +2,12 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use duractor::{EntityRef, EntitySettings};
-use duractor_journal::{EntityId, Journal, JournalError, Seq};
+use duractor::{
+    EntityRef, EntitySettings, Node,
+    config::{Config, LogCompression},
+    encryption::{Keyring, MasterKey},
+};
+use duractor_journal::{EntityId, Env, Journal, JournalError, LogJournal, Seq};
 use duractor_testkit::Rng;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -119,9 +123,21 @@ pub(crate) async fn join(
     Ok(Measured { calls: latency.total(), cpu })
 }
 
+/// Returns the default settings for a node in `dir`, with the chosen encryption and compression.
+fn storage(dir: &Path, args: &Append) -> Result<Config, Failure> {
+    let (mut config, env) = (Config::default(), Env::production());
+    config.node.data_dir = dir.to_owned();
+    config.log_compression = if args.compress { LogCompression::Lz4 } else { LogCompression::None };
+    if args.encrypt {
+        config.encryption.set_keyring(Keyring::new(MasterKey::generate(&env)?, &env)?);
+    }
+    Ok(config)
+}
+
 async fn journal(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Measured), Failure> {
     let load = Load::new(args, writers)?;
-    let log = Log::open(dir).await?;
+    let config = storage(dir, args)?.log_config();
+    let log = Log::claim(LogJournal::open(config, Env::production()).await?).await?;
     let measured = load.run(&log).await?;
     log.journal.shutdown().await;
     Ok((load.entities, measured))
@@ -197,7 +213,8 @@ pub(crate) async fn write(
 async fn entities(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Measured), Failure> {
     let count = args.entities.unwrap_or(DEFAULT_ENTITIES);
     let settings = EntitySettings::default().mailbox(writers.max(1024));
-    let node = entity::start(dir, settings).await?;
+    let node = Node::builder(dir).storage(&storage(dir, args)?).register(Notes { settings });
+    let node = node.start().await?;
     let entities = entity::references(&node, count)?;
     entity::ask_each(entities.iter().cloned(), 256, 0, || {}).await?;
     let data = load::payload(args.event_bytes);

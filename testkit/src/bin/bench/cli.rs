@@ -116,6 +116,13 @@ pub(crate) struct Append {
     /// `--target entity`, where 1 means a single hot entity.
     #[arg(long, value_parser = count)]
     pub entities: Option<usize>,
+    /// Encrypt the data with a random key. Only for one node.
+    #[arg(long)]
+    pub encrypt: bool,
+    /// Compress sealed files. All events have the same payload, so they compress very well. Only
+    /// for one node.
+    #[arg(long)]
+    pub compress: bool,
 }
 
 /// Options for benchmarks that run on one node or several.

@@ -104,6 +104,9 @@ async fn until_stopped(cli: &Cli, dir: PathBuf) -> Result<ExitCode, Failure> {
 
 pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Failure> {
     match benchmark {
+        Benchmark::Append(args) if args.cluster.nodes > 1 && (args.encrypt || args.compress) => {
+            Err("--encrypt and --compress work only with one node".into())
+        }
         Benchmark::Append(args) if args.cluster.nodes > 1 => cluster::append::run(run, args).await,
         Benchmark::Append(args) => append::run(run, args).await,
         Benchmark::Ask(args) if args.cluster.nodes > 1 => cluster::ask::run(run, args).await,

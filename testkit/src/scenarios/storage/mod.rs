@@ -13,6 +13,7 @@
 //! | `report` | a seed's result: counts, faults and any violation |
 //! | `planted` | bugs that the tests must find, in a disk wrapper or inside the crates |
 //! | `plan` | one lifetime's faults, crash point and ending |
+//! | `keys` | the encryption keys, which a third of the seeds enable and rotate |
 //! | `content` | random batches with self-describing records |
 //! | `model` | the log's allowed contents, derived from its responses |
 //! | `read` | reads everything and checks it against the model |
@@ -26,6 +27,7 @@
 mod checkpoint;
 mod content;
 pub mod flips;
+mod keys;
 pub mod log;
 mod model;
 mod plan;

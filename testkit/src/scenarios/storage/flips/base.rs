@@ -4,13 +4,14 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 use duractor_journal::{
     EntityId, Env, EventRecord, Journal, LogConfig, LogJournal, Position, ReplayRange, Seq,
-    ShardId, Term,
+    ShardId, Term, encryption::Keyring,
 };
 use duractor_snapshot::{RedbSnapshots, Retention, Snapshot, SnapshotOptions, SnapshotStore};
 
 use crate::{
     scenarios::storage::{
         Planted, Violation, content,
+        keys::Keys,
         model::{Model, Seen},
         read::{self, Reads},
         snapshot,
@@ -25,7 +26,9 @@ pub(super) const ENTITIES: u64 = 6;
 /// The intact files and their expected contents.
 pub(super) struct Base {
     pub(super) disk: Arc<SimDisk>,
+    /// Each trial adds its own keyring.
     pub(super) config: LogConfig,
+    pub(super) keys: Keys,
     pub(super) entities: Vec<(EntityId, Seen)>,
     pub(super) tails: Vec<Vec<EventRecord>>,
     pub(super) snapshots: BTreeMap<(EntityId, Seq), Snapshot>,
@@ -47,11 +50,13 @@ pub(super) fn base(number: u64, planted: Option<Planted>) -> Checked<Rc<Base>> {
     }
     let built = Rc::new(run_sim(number, async |sim| {
         let mut rng = Rng::new(number);
-        let config = config(&mut rng);
+        let (mut config, mut keys) = (config(&mut rng), Keys::new(number, planted));
+        keys.advance();
+        (config.keyring, config.compress) = (keys.keyring(&sim.env()), keys.compress());
         let (entities, tails) = build_log(&mut rng, &config, &sim.env()).await?;
-        let snapshots = build_snapshots(&mut rng, &sim.env()).await?;
+        let snapshots = build_snapshots(&mut rng, config.keyring.take(), &sim.env()).await?;
         let disk = sim.disk().clone();
-        Ok::<_, Violation>(Base { disk, config, entities, tails, snapshots })
+        Ok::<_, Violation>(Base { disk, config, keys, entities, tails, snapshots })
     })?);
     BASE.set(Some((number, planted, built.clone())));
     Ok(built)
@@ -111,8 +116,13 @@ async fn build_log(rng: &mut Rng, config: &LogConfig, env: &Env) -> Checked<Cont
     Ok((entities, tails))
 }
 
-async fn build_snapshots(rng: &mut Rng, env: &Env) -> Checked<BTreeMap<(EntityId, Seq), Snapshot>> {
-    let store = RedbSnapshots::open(SNAPSHOTS, options(), env.clone()).await.map_err(unexpected)?;
+async fn build_snapshots(
+    rng: &mut Rng,
+    keyring: Option<Keyring>,
+    env: &Env,
+) -> Checked<BTreeMap<(EntityId, Seq), Snapshot>> {
+    let store = RedbSnapshots::open_with_keyring(SNAPSHOTS, options(), keyring, env.clone());
+    let store = store.await.map_err(unexpected)?;
     let mut saved = BTreeMap::new();
     for number in 0..60 {
         let entity = snapshot::id(rng.below(ENTITIES));

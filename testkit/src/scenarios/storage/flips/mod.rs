@@ -72,7 +72,9 @@ impl Trial<'_> {
         let early = self.rng.chance(0.75);
         let tail = self.tail();
         let mut corrupted = if early { self.corrupt_files(LOG) } else { Vec::new() };
-        let opened = LogJournal::open(self.base.config.clone(), self.env.clone()).await;
+        let mut config = self.base.config.clone();
+        config.keyring = self.base.keys.keyring(&self.env);
+        let opened = LogJournal::open(config, self.env.clone()).await;
         let journal = match opened {
             Ok(journal) => journal,
             Err(error) => return self.expect_corruption(&error),
@@ -147,7 +149,9 @@ impl Trial<'_> {
         // With the planted bug, skip verification on open too, or it would detect the damage first.
         let verify_on_open = self.planted != Some(Planted::UncheckedSnapshot);
         let options = SnapshotOptions { verify_on_open, ..options() };
-        let opened = RedbSnapshots::open(SNAPSHOTS, options, self.env.clone()).await;
+        let keyring = self.base.keys.keyring(&self.env);
+        let opened =
+            RedbSnapshots::open_with_keyring(SNAPSHOTS, options, keyring, self.env.clone()).await;
         let store = match opened {
             Ok(store) => store,
             Err(error) => {

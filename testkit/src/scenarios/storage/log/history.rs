@@ -5,7 +5,7 @@ use std::time::Duration;
 use duractor_journal::{EntityId, Env, JournalError, LogConfig, Seq};
 
 use crate::{
-    scenarios::storage::{Planted, model::Model, plan::Plan, planted::wrap},
+    scenarios::storage::{Planted, keys::Keys, model::Model, plan::Plan, planted::wrap},
     simulator::{
         env::SimEnv,
         report::{Checked, Trace, violated},
@@ -48,6 +48,7 @@ pub(super) struct Lives<'a> {
     pub(super) count: u64,
     pub(super) crashes: u64,
     pub(super) kills: u64,
+    pub(super) keys: Keys,
 }
 
 impl<'a> Lives<'a> {
@@ -55,6 +56,7 @@ impl<'a> Lives<'a> {
         sim: &'a SimEnv,
         mut rng: Rng,
         planted: Option<Planted>,
+        keys: Keys,
         trace: bool,
     ) -> Self {
         let mut config = LogConfig::new("/data/log");
@@ -82,6 +84,7 @@ impl<'a> Lives<'a> {
             count: 0,
             crashes: 0,
             kills: 0,
+            keys,
             sim,
             rng,
             planted,

@@ -27,6 +27,7 @@ use self::{
 };
 use super::{
     Planted, Report,
+    keys::Keys,
     plan::{End, Plan, finish},
     planted::checked,
 };
@@ -44,7 +45,7 @@ pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
         let mut rng = Rng::new(seed);
         let faults = DiskFaults::draw_kind(&mut rng);
         run_sim_with(seed, faults, async |sim| {
-            let mut lives = Lives::new(&sim, rng, planted, trace);
+            let mut lives = Lives::new(&sim, rng, planted, Keys::new(seed, planted), trace);
             let result = lives.all().await;
             report.acked = lives.model.acked;
             report.checked = lives.model.checked;
@@ -105,6 +106,9 @@ impl Lives<'_> {
     async fn life(&mut self, plan: &Plan) -> Checked {
         self.count += 1;
         self.trace.line(|| format!("lifetime {}: {plan:?}", self.count));
+        self.keys.advance();
+        self.config.keyring = self.keys.keyring(&self.env());
+        self.config.compress = self.keys.compress();
         plan.begin(self.sim.disk());
         self.uses.fill(EntityUsage::default());
         let ended = match self.open(plan).await {

@@ -5,7 +5,7 @@ use duractor_snapshot::SnapshotError;
 
 use super::model::Model;
 use crate::{
-    scenarios::storage::{Planted, Report, plan::Plan, planted::wrap},
+    scenarios::storage::{Planted, Report, keys::Keys, plan::Plan, planted::wrap},
     simulator::{
         env::SimEnv,
         report::{Checked, Trace, violated},
@@ -26,6 +26,7 @@ pub(super) struct Lives<'a> {
     pub(super) disk_failed: bool,
     /// Number of files set aside.
     pub(super) aside: usize,
+    pub(super) keys: Keys,
 }
 
 impl Lives<'_> {

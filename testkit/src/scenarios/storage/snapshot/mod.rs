@@ -26,6 +26,7 @@ pub(super) use self::states::{content, id};
 use self::{history::Lives, load::InFlightCall, model::Model};
 use super::{
     Planted, Report,
+    keys::Keys,
     plan::{End, Plan, finish},
     planted::checked,
 };
@@ -58,6 +59,7 @@ pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
                 lost_power: false,
                 disk_failed: false,
                 aside: 0,
+                keys: Keys::new(seed, planted),
             };
             let result = lives.all().await;
             let hash = lives.trace.hash;
@@ -83,7 +85,10 @@ impl Lives<'_> {
         self.trace.line(|| format!("lifetime {}: {plan:?}", self.report.lives));
         plan.begin(self.sim.disk());
         let options = self.options();
-        let open = timeout(CALL_TIMEOUT, RedbSnapshots::open(PATH, options, self.env())).await;
+        self.keys.advance();
+        let keyring = self.keys.keyring(&self.env());
+        let open = RedbSnapshots::open_with_keyring(PATH, options, keyring, self.env());
+        let open = timeout(CALL_TIMEOUT, open).await;
         let end = match open {
             Err(_) => return violated("opening the snapshot store timed out"),
             Ok(Err(error)) => {
