@@ -32,6 +32,7 @@ pages! {
     Clusters: "clusters.md",
     Clients: "clients.md",
     Operations: "operations.md",
+    Encryption: "encryption.md",
     AdminApi: "admin-api.md",
     ClusterEvents: "cluster-events.md",
     Tracing: "tracing.md",

@@ -122,6 +122,31 @@ tests:
           - {labels: '{alertname="DuractorDamageUnrepaired", instance="a"}', value: 1}
           - {labels: '{alertname="DuractorNodeNotReady", instance="a"}', value: 1}
 
+  - name: Encryption
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x400
+      - series: 'duractor_encryption_key_problems{job="duractor", instance="a"}'
+        values: 1+0x400
+      - series: 'duractor_encryption_pending_bytes{job="duractor", instance="a"}'
+        values: 0+0x400
+      - series: 'duractor_encryption_pending_bytes{job="duractor", instance="c"}'
+        values: 4096+0x400
+      - series: 'duractor_encryption_enabled{job="duractor", instance="a"}'
+        values: 1+0x400
+      - series: 'duractor_encryption_enabled{job="duractor", instance="b"}'
+        values: 0+0x400
+      - series: 'duractor_encryption_enabled{job="other", instance="d"}'
+        values: 0+0x400
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 361m
+        exp_samples:
+          - {labels: '{alertname="DuractorEncryptionKeyProblem", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorEncryptionIncomplete", instance="b"}', value: 1}
+          - {labels: '{alertname="DuractorEncryptionIncomplete", instance="c"}', value: 1}
+
   - name: Unstable replication
     interval: 1m
     input_series:

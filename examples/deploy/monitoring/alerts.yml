@@ -122,6 +122,24 @@ groups:
           summary: "The scrub found damage at {{ $labels.instance }} that is not repaired."
           runbook_url: docs/runbooks.md#duractordamageunrepaired
 
+      - alert: DuractorEncryptionKeyProblem
+        expr: duractor_encryption_key_problems > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} could not restart with its configured encryption keys."
+          runbook_url: docs/runbooks.md#duractorencryptionkeyproblem
+
+      - alert: DuractorEncryptionIncomplete
+        expr: |
+          duractor_encryption_pending_bytes > 0
+            or (duractor_encryption_enabled == 0 and on (job) duractor_encryption_enabled == 1)
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has files that are unencrypted or need an old key."
+          runbook_url: docs/runbooks.md#duractorencryptionincomplete
+
       - alert: DuractorCommandsFailing
         expr: |
           sum by (job) (rate(duractor_rejections_total{reason!="revision_mismatch"}[5m]))

@@ -33,7 +33,8 @@
 //!
 //! Each on-disk format is documented only in the module that reads and writes it: file names and
 //! headers in `layout.rs`, frames in `frame.rs`, payloads in `codec.rs`, sealed files in
-//! `sealed.rs`, and the rule for the end of the log in `scan.rs`.
+//! `sealed.rs`, and the rule for the end of the log in `scan.rs`. Encrypted frames are in
+//! `framing.rs`, and compressed or encrypted sealed files in `packed.rs`.
 
 pub(crate) mod format;
 pub(crate) mod read;

@@ -1,4 +1,4 @@
-//! Encryption of the audit log, whose entries can name entities.
+//! Encryption of the audit log, whose entries hold free text that can name entities.
 //!
 //! An encrypted line is `enc:` followed by the base64 of an envelope that holds the original line.
 

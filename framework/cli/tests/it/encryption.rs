@@ -31,7 +31,7 @@ fn with_plaintext(data: &Path) -> Vec<String> {
 async fn existing_node_is_encrypted_and_rotated() {
     let served = start(tempfile::tempdir().unwrap(), &[]).await;
     served.note(KEY, PAYLOAD).await;
-    served.run("quarantine clear notes KEY --reason KEY").await.exits(0);
+    served.run("quarantine clear notes KEY --reason planted-reason").await.exits(0);
     served.run("encryption").await.exits(0).says("off");
     served.run("encryption wait").await.exits(5).says("encryption is off");
     let (data, dir) = (served.data(), stop(served).await);
@@ -45,7 +45,7 @@ async fn existing_node_is_encrypted_and_rotated() {
     let served = start(dir, &settings).await;
     served.run("encryption wait").await.exits(0).says(first);
     assert_eq!(served.note(KEY, PAYLOAD).await, 2);
-    served.run("quarantine clear notes KEY --reason KEY").await.exits(0);
+    served.run("quarantine clear notes KEY --reason planted-reason").await.exits(0);
     fs::copy(&key_file, served.dir.path().join("old")).unwrap();
     served.run("encryption add-key key").await.exits(0);
     served.run("encryption wait").await.exits(0).says(&format!("No node needs key {first}"));
