@@ -44,6 +44,9 @@ pub mod stage;
 // The code that `sim_test` generates refers to this crate by name.
 extern crate self as duractor_testkit;
 
+#[cfg(feature = "tools")]
+#[doc(hidden)]
+pub use scenarios::backup;
 #[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 #[doc(hidden)]
 pub use scenarios::{

@@ -2,6 +2,8 @@
 //! need them.
 
 pub mod app;
+#[cfg(feature = "tools")]
+pub mod backup;
 #[doc(hidden)]
 pub mod bank;
 pub mod bootstrap;

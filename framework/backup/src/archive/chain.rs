@@ -49,7 +49,7 @@ impl<'a> Chain<'a> {
             Some(kept) => location.read_erasures(&kept.erasures).await?,
             None => {
                 let mut root = [0; 32];
-                aws_lc_rs::rand::fill(&mut root).map_err(BackupError::unavailable)?;
+                location.env.entropy.fill_secret(&mut root).map_err(BackupError::unavailable)?;
                 Erasures::new(root)
             }
         };
@@ -109,6 +109,7 @@ impl<'a> Chain<'a> {
         next.compacted = upload.tasks.iter().any(|task| task.compacted);
         next.objects = upload.objects;
         if next.compacted {
+            duractor::sometimes!(true, "backup_compacted_catch_ups");
             self.compacted_at = Some(Instant::now());
             session.work().cuts.clear();
             session.context.change(|state| state.cut_wanted = true);
@@ -137,6 +138,7 @@ impl<'a> Chain<'a> {
             }
         });
         if let Some(Full { name, bytes, events, .. }) = completed {
+            duractor::sometimes!(true, "backup_fulls");
             tracing::info!(name, bytes, events, "the full backup is complete");
         }
         session.write_head().await;

@@ -1,7 +1,7 @@
 //! The scenarios, and the bugs that can be planted in them.
 
 use duractor_testkit::{
-    bootstrap, cluster,
+    backup, bootstrap, cluster,
     consistency::{self, Report, Scenario, flips::scrub},
     nodes, sim,
 };
@@ -19,6 +19,8 @@ pub(crate) enum What {
     App,
     /// Complete nodes that form a cluster.
     Bootstrap,
+    /// Complete nodes that back up to a failing store, and restores from it.
+    Backup,
 }
 
 /// A bug that can be planted in a scenario.
@@ -31,6 +33,7 @@ pub(crate) enum Bug {
     Cluster(nodes::Planted),
     ClusterDefect(nodes::Defect),
     Bootstrap(bootstrap::Defect),
+    Backup(backup::Defect),
 }
 
 impl What {
@@ -40,6 +43,7 @@ impl What {
             What::Cluster,
             What::App,
             What::Bootstrap,
+            What::Backup,
         ])
     }
 
@@ -51,6 +55,7 @@ impl What {
             What::Cluster => "cluster",
             What::App => "app",
             What::Bootstrap => "bootstrap",
+            What::Backup => "backup",
         }
     }
 
@@ -75,6 +80,8 @@ impl What {
             (What::App, _) => sim::app::run(seed, trace),
             (What::Bootstrap, Some(Bug::Bootstrap(bug))) => bootstrap::run(seed, Some(bug), trace),
             (What::Bootstrap, _) => bootstrap::run(seed, None, trace),
+            (What::Backup, Some(Bug::Backup(bug))) => backup::run(seed, Some(bug), trace),
+            (What::Backup, _) => backup::run(seed, None, trace),
         }
     }
 
@@ -98,6 +105,7 @@ impl What {
             // This scenario's bugs are planted in the application; see `testkit/tests/it/sim`.
             What::App => Vec::new(),
             What::Bootstrap => bootstrap::Defect::ALL.iter().copied().map(Bug::Bootstrap).collect(),
+            What::Backup => backup::Defect::ALL.iter().copied().map(Bug::Backup).collect(),
         }
     }
 }
@@ -113,6 +121,7 @@ impl Bug {
             Bug::Cluster(bug) => bug.name(),
             Bug::ClusterDefect(bug) => bug.name(),
             Bug::Bootstrap(bug) => bug.name(),
+            Bug::Backup(bug) => bug.name(),
         }
     }
 
@@ -122,7 +131,7 @@ impl Bug {
             Bug::Scrub(_) => cfg!(feature = "planted"),
             Bug::Journal(bug) => bug.available(),
             Bug::Cluster(bug) => bug.available(),
-            Bug::JournalDefect(_) | Bug::ClusterDefect(_) | Bug::Bootstrap(_) => {
+            Bug::JournalDefect(_) | Bug::ClusterDefect(_) | Bug::Bootstrap(_) | Bug::Backup(_) => {
                 cfg!(feature = "planted")
             }
         }

@@ -12,7 +12,7 @@ use std::{
 use duractor::{
     Env, Node, NodeBuilder,
     cluster::{Cluster, ClusterComponents, ClusterError, balance::Rules, discovery::Fixed},
-    config::Loader,
+    config::{Config, Loader},
 };
 use duractor_journal::{NodeId, ShardId};
 use tokio::{
@@ -63,6 +63,17 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
 
     /// Returns a node's configuration.
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)>;
+
+    /// Makes the changes to a configuration that have no key.
+    fn adjust(&self, _: &mut Config, _: &Env) {}
+
+    /// Returns whether the nodes run without a cluster.
+    fn is_standalone(&self) -> bool {
+        false
+    }
+
+    /// Called once a process can accept commands.
+    fn started(&self, _: &Process) {}
 
     /// Registers the application with a node.
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder;
@@ -325,8 +336,15 @@ async fn try_start<S: Site>(
     form: bool,
 ) -> Result<(), ClusterError> {
     let values = site.config(process.node).into_iter();
-    let config =
+    let mut config =
         values.fold(Loader::new(), |loader, (key, value)| loader.set(key, value)).load()?;
+    site.adjust(&mut config, env);
+    let builder = Node::builder("/data").env(env.clone());
+    if site.is_standalone() {
+        let builder = builder.storage(&config).shards(config.cluster.shards);
+        host(site, process, builder).await;
+        return Ok(());
+    }
     let mut parts = ClusterComponents::new(config, env.clone(), process.wires.clone());
     parts.discovery = vec![Arc::new(Fixed(parts.config.discovery.seeds.clone()))];
     parts.rules = site.rules();
@@ -335,11 +353,20 @@ async fn try_start<S: Site>(
         false => Cluster::start_with(parts).await?,
     };
     process.lock().cluster = Some(cluster.clone());
-    let builder = Node::builder("/data").env(env.clone()).cluster(&cluster);
+    host(site, process, builder.cluster(&cluster)).await;
+    Ok(())
+}
+
+/// Starts the entity runtime.
+async fn host<S: Site>(site: &Arc<S>, process: &Process, builder: NodeBuilder) {
     match site.host(builder, process).start().await {
         Ok(host) => {
-            site.log_step(4, || format!("node {} is up as {}", process.node, cluster.me()));
+            site.log_step(4, || match host.cluster() {
+                Some(cluster) => format!("node {} is up as {}", process.node, cluster.me()),
+                None => format!("node {} is up", process.node),
+            });
             process.lock().host = Some(Arc::new(host));
+            site.started(process);
         }
         Err(error) => {
             site.disk_unusable(
@@ -348,5 +375,4 @@ async fn try_start<S: Site>(
             );
         }
     }
-    Ok(())
 }

@@ -1,0 +1,200 @@
+//! The workload's entities besides the purses. Their states list what happened to them, so that two
+//! histories can be compared although events are deleted.
+
+use std::time::Duration;
+
+use duractor::{
+    AskError, Command, Context, DurableState, Effect, EntitySettings, Event, EventSourced, Handle,
+    Node, NodeBuilder, Persist, Replace, RequestId,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::scenarios::bank::Purse;
+
+pub(super) const PURSES: usize = 5;
+/// The number of diaries. Their kinds are, in turn: one that keeps its events, one that deletes
+/// them, and one with durable state.
+pub(super) const DIARIES: usize = 9;
+/// A further diary, which some seeds erase.
+pub(super) const ERASED: usize = 10;
+/// Every write to the draft whose number is a multiple of this deletes it.
+const DISCARD_EVERY: u64 = 4;
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) fn register(builder: NodeBuilder, settings: EntitySettings) -> NodeBuilder {
+    builder
+        .register(Purse { settings: settings.clone() })
+        .register(Diary::<false>(settings.clone().delete_events(false)))
+        .register(Diary::<true>(settings.clone()))
+        .register(Card(settings.clone()))
+        .register(Draft(settings))
+}
+
+/// An entry in a diary. Each write has its own number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Entry {
+    Wrote(u64),
+    /// Also delivers `Took` to the diary with the second number.
+    Sent(u64, u32),
+    Took(u64),
+}
+
+#[derive(Event)]
+#[event(name = "added")]
+pub(super) struct Added {
+    entry: Entry,
+}
+
+#[derive(Command)]
+#[command(reply = ())]
+pub(super) struct Add(Entry);
+
+#[derive(Command)]
+#[command(reply = Vec<Entry>)]
+pub(super) struct Read;
+
+pub(super) struct Diary<const DELETES: bool>(EntitySettings);
+
+impl<const DELETES: bool> EventSourced for Diary<DELETES> {
+    const KIND: &'static str = if DELETES { "trimmed" } else { "kept" };
+    type State = Vec<Entry>;
+    type Event = Added;
+    type Commands = (Add, Read);
+
+    fn apply(entries: &mut Vec<Entry>, event: &Added) {
+        entries.push(event.entry);
+    }
+
+    fn settings(&self) -> EntitySettings {
+        self.0.clone()
+    }
+}
+
+impl<const DELETES: bool> Handle<Add> for Diary<DELETES> {
+    fn handle(&self, _: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
+        let effect = Self::persist(Added { entry });
+        let Entry::Sent(write, to) = entry else { return effect.no_reply() };
+        let (key, took) = (to.to_string(), Add(Entry::Took(write)));
+        match to % 3 {
+            0 => effect.deliver::<Diary<false>, Add>(key, took).into(),
+            1 => effect.deliver::<Diary<true>, Add>(key, took).into(),
+            _ => effect.deliver::<Card, Add>(key, took).into(),
+        }
+    }
+}
+
+impl<const DELETES: bool> Handle<Read> for Diary<DELETES> {
+    fn handle(&self, entries: &Vec<Entry>, _: Read, _: &Context) -> Effect<Self, Vec<Entry>> {
+        Effect::reply(entries.clone())
+    }
+}
+
+/// A diary with durable state. It sends nothing.
+struct Card(EntitySettings);
+
+impl DurableState for Card {
+    const KIND: &'static str = "card";
+    type State = Vec<Entry>;
+    type Commands = (Add, Read);
+
+    fn settings(&self) -> EntitySettings {
+        self.0.clone()
+    }
+}
+
+impl Handle<Add> for Card {
+    fn handle(&self, entries: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
+        Self::replace([&entries[..], &[entry]].concat()).no_reply()
+    }
+}
+
+impl Handle<Read> for Card {
+    fn handle(&self, entries: &Vec<Entry>, _: Read, _: &Context) -> Effect<Self, Vec<Entry>> {
+        Effect::reply(entries.clone())
+    }
+}
+
+/// An entity that deletes itself every few writes, and is then used again.
+struct Draft(EntitySettings);
+
+impl EventSourced for Draft {
+    const KIND: &'static str = "draft";
+    type State = Vec<Entry>;
+    type Event = Added;
+    type Commands = (Add, Read);
+
+    fn apply(entries: &mut Vec<Entry>, event: &Added) {
+        entries.push(event.entry);
+        if entries.len() as u64 == DISCARD_EVERY {
+            entries.clear()
+        } // PLACEHOLDER
+    }
+
+    fn settings(&self) -> EntitySettings {
+        self.0.clone()
+    }
+}
+
+impl Handle<Add> for Draft {
+    fn handle(&self, entries: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
+        let effect = Self::persist(Added { entry });
+        match entries.len() as u64 + 1 {
+            DISCARD_EVERY => effect.no_reply(), // PLACEHOLDER
+            _ => effect.no_reply(),
+        }
+    }
+}
+
+impl Handle<Read> for Draft {
+    fn handle(&self, entries: &Vec<Entry>, _: Read, _: &Context) -> Effect<Self, Vec<Entry>> {
+        Effect::reply(entries.clone())
+    }
+}
+
+/// Returns the draft's state after its writes from 1 to `last`.
+pub(super) fn draft_after(last: u64) -> Vec<Entry> {
+    (last - last % DISCARD_EVERY + 1..=last).map(Entry::Wrote).collect()
+}
+
+pub(super) async fn write_draft(node: &Node, number: u64) -> Result<(), AskError> {
+    let draft = node.entity::<Draft>("draft")?;
+    let id = RequestId::new(&number.to_string()).expect("a number is a valid id");
+    draft.ask(Add(Entry::Wrote(number))).request_id(id).timeout(ASK_TIMEOUT).await
+}
+
+pub(super) async fn read_draft(node: &Node) -> Result<Vec<Entry>, AskError> {
+    node.entity::<Draft>("draft")?.ask(Read).timeout(ASK_TIMEOUT).await
+}
+
+macro_rules! ask_diary {
+    ($node:ident, $diary:ident, $command:expr) => {{
+        let key = $diary.to_string();
+        match $diary % 3 {
+            0 => $node.entity::<Diary<false>>(&key)?.ask($command).timeout(ASK_TIMEOUT).await,
+            1 => $node.entity::<Diary<true>>(&key)?.ask($command).timeout(ASK_TIMEOUT).await,
+            _ => $node.entity::<Card>(&key)?.ask($command).timeout(ASK_TIMEOUT).await,
+        }
+    }};
+}
+
+pub(super) fn can_send(diary: usize) -> bool {
+    diary % 3 != 2
+}
+
+pub(super) async fn add(node: &Node, diary: usize, entry: Entry) -> Result<(), AskError> {
+    ask_diary!(node, diary, Add(entry))
+}
+
+pub(super) async fn read(node: &Node, diary: usize) -> Result<Vec<Entry>, AskError> {
+    ask_diary!(node, diary, Read)
+}
+
+pub(super) async fn erase(node: &Node) -> Result<(), String> {
+    let diary = node.entity::<Diary<true>>(&ERASED.to_string()).map_err(|it| it.to_string())?;
+    node.erase(diary.id()).await.map(drop).map_err(|error| error.to_string())
+}
+
+/// Writes to an entity that no check reads.
+pub(super) async fn touch(node: &Node) -> Result<(), AskError> {
+    add(node, DIARIES, Entry::Wrote(0)).await
+}

@@ -1,0 +1,156 @@
+//! Deterministic simulation of continuous backup and restore.
+//!
+//! A standalone node or a cluster backs up to a failing store, under load and faults. The store's
+//! objects are copied twice: amid the faults, which is what the loss of all nodes would leave, and
+//! after healing. Both copies must pass verification. Random points in them are then restored onto
+//! new machines, on which:
+//!
+//! - No money is lost or created, and each delivery that a sender recorded is applied exactly once.
+//! - Each entity's history is a prefix of the original's. It has every write that was acknowledged
+//!   before the restore point, and none that was requested after it.
+//! - Request ids are remembered, and an erased entity stays erased.
+//!
+//! **V**: after healing, a new restore point appears.
+
+mod check;
+mod entities;
+mod faults;
+mod load;
+mod planted;
+mod restore;
+mod run;
+mod store;
+mod world;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use duractor::{Timestamp, testing::replace_marks};
+use duractor_journal::NodeId;
+use tokio::time::{sleep, timeout};
+
+use self::{
+    check::{Bounds, Contents},
+    load::Load,
+    restore::Backups,
+    run::Run,
+    store::Bucket,
+    world::{RECOVERY, World},
+};
+use crate::simulator::{
+    env::paused_runtime,
+    machines::Site,
+    network::Stop,
+    report::{Checked, Report, Violation, violated, watched},
+    rng::Rng,
+    watchdog::watch_seed,
+};
+
+pub use planted::Defect;
+
+/// The interval at which faults are drawn.
+const STEP: Duration = Duration::from_millis(25);
+/// The number of random points that are restored from each copy of the store.
+const POINTS: usize = 2;
+
+/// Runs one seed. If `trace` is set, prints a trace to standard error.
+#[must_use]
+pub fn run(seed: u64, defect: Option<Defect>, trace: bool) -> Report {
+    let _watched = watch_seed("backup", seed, defect.map(Defect::name), trace);
+    planted::plant(defect);
+    replace_marks(Some(BTreeMap::new()));
+    let mut report = watched(|report| {
+        paused_runtime()?.block_on(async {
+            let mut rng = Rng::new(seed);
+            let run = Run::new(&mut rng, trace);
+            run.log_step(90, || format!("{:?}", run.plan));
+            let checked = back_up_and_restore(&run, &mut rng).await;
+            let mut notes = run.notes();
+            *report = Report { trace: notes.trace.hash, ..std::mem::take(&mut notes.report) };
+            report.violation.take().map_or(checked, Err)
+        })
+    });
+    report.counts.extend(replace_marks(None).unwrap_or_default());
+    planted::plant(None);
+    report
+}
+
+async fn back_up_and_restore(run: &Arc<Run>, rng: &mut Rng) -> Checked {
+    let (bucket, load) = (Bucket::new(run, rng), Arc::new(Load::default()));
+    let world = World::new(run, run.plan.nodes, Some(bucket.clone()), rng);
+    let lived = live(&world, &bucket, &load, rng).await;
+    world.finish().await;
+    let (wreck, original) = lived?;
+
+    for (bucket, is_healed) in [(wreck, false), (bucket.copy(rng), true)] {
+        let catalog = restore::verify(&bucket).await?;
+        let has_erasure = is_healed && run.plan.erases;
+        let backups = Backups { run, bucket, load: &load, original: &original, has_erasure };
+        let mut targets: Vec<_> =
+            (0..POINTS).filter_map(|_| restore::draw(&catalog, rng)).collect();
+        if is_healed == rng.chance(0.5) {
+            targets.extend(restore::latest(&catalog));
+        }
+        for target in targets {
+            backups.check(target, rng).await?;
+            if !is_healed {
+                run.count("restores_without_healing");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs the original nodes. Returns the store as it was amid the faults, and the final states.
+async fn live(
+    world: &Arc<World>,
+    bucket: &Arc<Bucket>,
+    load: &Arc<Load>,
+    rng: &mut Rng,
+) -> Checked<(Arc<Bucket>, Contents)> {
+    let (run, first) = (&world.run, NodeId(1));
+    let founders = world.ids().into_iter().take(3);
+    founders.clone().for_each(|id| world.start(id, id == first));
+    let are_up = async || {
+        let down = founders.clone().find(|id| world.process(*id).is_none());
+        down.map_or(Ok(()), |id| Err(format!("node {id} is down")))
+    };
+    world.eventually("the nodes to start", are_up).await?;
+    match world.ids().get(3) {
+        Some(late) => world.restart_after(*late, rng.below(run.plan.load_ms)),
+        None => world.until_whole().await?,
+    }
+
+    let clients = load.start(world, rng);
+    faults::impair(world, bucket, rng);
+    let mut leader = world.leader().map(|process| process.boot);
+    for _ in 0..run.plan.load_ms / STEP.as_millis() as u64 {
+        sleep(STEP).await;
+        if rng.chance(run.plan.fault_rate) {
+            faults::inject(world, bucket, rng);
+        }
+        if let Some(now) = world.leader().filter(|process| Some(process.boot) != leader) {
+            leader = Some(now.boot);
+            run.count("archiver_failovers");
+        }
+    }
+    let wreck = bucket.copy(rng);
+    if rng.chance(0.15) {
+        world.ids().into_iter().for_each(|id| world.stop(id, Stop::Crashed));
+        run.fault("all_nodes_crash");
+    }
+
+    load.end();
+    world.heal();
+    bucket.behave(2, 0.0);
+    if timeout(RECOVERY, clients.join_all()).await.is_err() {
+        return violated("V: the clients do not finish");
+    }
+    world.until_whole().await?;
+    restore::archived(world, bucket).await?;
+    let original = Contents::settled(world, first).await?;
+    load.book.check(&original.purses).map_err(Violation)?;
+    let all = Bounds { acked_before: Timestamp(u64::MAX), begun_by: Timestamp(u64::MAX) };
+    original.check_writes(&load.writes(), all)?;
+    run.notes().report.lives = run.plan.nodes.into();
+    Ok((wreck, original))
+}

@@ -1,0 +1,168 @@
+//! An object store that is slow and fails. A failed write may take effect, also much later.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor::Env;
+use duractor_backup::{
+    Location,
+    store::{MemoryStore, Store, StoreError, StoreFuture},
+};
+use futures_util::{
+    FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::BoxFuture, stream, stream::BoxStream,
+};
+use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::run::Run;
+use crate::simulator::{machines::Process, rng::Rng};
+
+/// The longest delay of a write that takes effect after it has failed.
+const LATEST_MS: u64 = 1_500;
+
+pub(super) struct Bucket {
+    run: Arc<Run>,
+    objects: MemoryStore,
+    state: Mutex<State>,
+}
+
+struct State {
+    rng: Rng,
+    latency_ms: u64,
+    failure_rate: f64,
+    down_until: Instant,
+}
+
+impl Bucket {
+    /// Creates an empty bucket that answers quickly.
+    pub(super) fn new(run: &Arc<Run>, rng: &mut Rng) -> Arc<Self> {
+        let down_until = Instant::now();
+        let state = State { rng: rng.fork(), latency_ms: 2, failure_rate: 0.0, down_until };
+        let objects = MemoryStore::default();
+        Arc::new(Self { run: run.clone(), objects, state: Mutex::new(state) })
+    }
+
+    /// Returns a new bucket with the objects that this one has now.
+    pub(super) fn copy(&self, rng: &mut Rng) -> Arc<Self> {
+        let copy = Self::new(&self.run, rng);
+        copy.objects.objects().clone_from(&self.objects.objects());
+        copy
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the longest time that a request takes, and the fraction that fails. Ends an outage.
+    pub(super) fn behave(&self, latency_ms: u64, failure_rate: f64) {
+        let mut state = self.state();
+        (state.latency_ms, state.failure_rate) = (latency_ms, failure_rate);
+        state.down_until = Instant::now();
+    }
+
+    pub(super) fn fail_for(&self, time: Duration) {
+        self.state().down_until = Instant::now() + time;
+    }
+
+    /// Returns a location in this bucket. It sends no more requests once `process` has ended.
+    pub(super) fn location(self: &Arc<Self>, env: Env, process: Option<Arc<Process>>) -> Location {
+        let client = Arc::new(Client { bucket: self.clone(), process });
+        Location::new("simulated", client, self.run.keyring(&env), env)
+    }
+}
+
+struct Client {
+    bucket: Arc<Bucket>,
+    process: Option<Arc<Process>>,
+}
+
+impl Client {
+    /// Sends a request, which proceeds even if the caller stops waiting for it.
+    fn send<T: Send + 'static>(
+        &self,
+        (verb, name): (&'static str, &str),
+        serve: impl FnOnce(MemoryStore, String) -> BoxFuture<'static, Result<T, StoreError>>
+        + Send
+        + 'static,
+    ) -> StoreFuture<'static, T> {
+        let (bucket, process, name) = (self.bucket.clone(), self.process.clone(), name.to_owned());
+        Box::pin(async move {
+            let failed = || StoreError("an injected failure".into());
+            if process.is_some_and(|process| process.is_dead()) {
+                return std::future::pending().await;
+            }
+            let (mut rng, latency_ms, failure_rate, is_down) = {
+                let mut state = bucket.state();
+                let is_down = Instant::now() < state.down_until;
+                (state.rng.fork(), state.latency_ms, state.failure_rate, is_down)
+            };
+            let (fails, run) = (is_down || rng.chance(failure_rate), bucket.run.clone());
+            let (arrives, is_late) = (!fails || (!is_down && rng.chance(0.6)), rng.chance(0.5));
+            let taken_ms = 1 + rng.below(latency_ms);
+            let applied_ms = rng.below(if fails && is_late { LATEST_MS } else { taken_ms });
+            let served = arrives.then(|| {
+                tokio::spawn(async move {
+                    sleep(Duration::from_millis(applied_ms)).await;
+                    let outcome = if fails { ", which the sender sees fail" } else { "" };
+                    let text = || format!("store: {verb} {name}{outcome}");
+                    bucket.run.log_step(xxh3_64(name.as_bytes()), text);
+                    serve(bucket.objects.clone(), name).await
+                })
+            });
+            sleep(Duration::from_millis(taken_ms)).await;
+            if fails {
+                run.fault(match (arrives && WRITES.contains(&verb), is_late) {
+                    (false, _) => "store_error",
+                    (true, false) => "store_reply_lost",
+                    (true, true) => "store_write_late",
+                });
+            }
+            served.filter(|_| !fails).ok_or_else(failed)?.await.map_err(|_| failed())?
+        })
+    }
+}
+
+const WRITES: [&str; 3] = ["put", "create", "delete"];
+
+impl Store for Client {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+        self.send(("get", name), |store, name| async move { store.get(&name).await }.boxed())
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
+        self.send(("size", name), |store, name| async move { store.size(&name).await }.boxed())
+    }
+
+    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
+        self.send(("put", name), |store, name| {
+            async move { store.put(&name, contents).await }.boxed()
+        })
+    }
+
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
+        self.send(("create", name), |store, name| {
+            async move { store.create(&name, contents).await }.boxed()
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
+        self.send(("delete", names.join(" ").as_str()), |store, _| {
+            async move { store.delete(names).await }.boxed()
+        })
+    }
+
+    fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
+        let after = after.to_owned();
+        let listed = self.send(("list", dir), move |store, dir| {
+            store.list(&dir, &after).try_collect::<Vec<_>>().boxed()
+        });
+        // The order of a listing is unspecified.
+        listed
+            .map_ok(|names| stream::iter(names.into_iter().rev()).map(Ok))
+            .try_flatten_stream()
+            .boxed()
+    }
+}
