@@ -168,6 +168,7 @@ pub use cluster::model::load;
 #[doc(inline)]
 pub use codec::{command, event, json};
 pub use net::link;
+pub use services::export;
 pub use services::{erasure, inspect, restore};
 #[cfg(feature = "planted")]
 #[doc(hidden)]

@@ -17,6 +17,7 @@ pages! {
     StoredSchemas: "stored-schemas.md",
     Inspecting: "inspecting.md",
     Erasure: "erasure.md",
+    Export: "export.md",
     Quarantine: "quarantine.md",
     Messages: "messages.md",
     Sagas: "sagas.md",

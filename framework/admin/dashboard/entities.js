@@ -26,6 +26,22 @@ const erasureTable = (erasures, ifEmpty) => table(["Erasure", "Stage", "Requeste
     it.waiting_for ?? it.pending_nodes.map(({ node, message }) => h("div", null, `Node ${node}: ${message}`)),
   ]), ifEmpty);
 
+/** Returns a button that downloads the events of a kind. */
+function exportButton(kind) {
+  const download = async () => {
+    const file = await (await send(`/export?${new URLSearchParams({ kind })}`)).blob();
+    if (!(await file.slice(-64).text()).includes('{"export":"end"')) throw new Error("it is incomplete");
+    const href = URL.createObjectURL(file);
+    h("a", { href, download: `${kind}.jsonl` }).click();
+    setTimeout(() => URL.revokeObjectURL(href), 60_000);
+  };
+  const onclick = () => {
+    toast(`Exporting ${kind}…`);
+    download().catch((error) => toast(`The export failed: ${error.message}`));
+  };
+  return h("button", { onclick, title: `Download all events of ${kind} as JSON lines` }, "Export");
+}
+
 function keyList({ kinds, kind, keys }, parameters) {
   const open = (target) => { location.hash = link("entities", target); };
   const onsubmit = (event) => {
@@ -40,6 +56,7 @@ function keyList({ kinds, kind, keys }, parameters) {
   const paging = [
     parameters.after && h("a", { href: link("entities", { kind }) }, "First"),
     keys.next != null && h("a", { href: link("entities", { kind, after: keys.next }) }, "Next"),
+    kind != null && state.user.payloads && exportButton(kind),
   ];
   return card("Keys", paging,
     h("form.body", { onsubmit },

@@ -8,7 +8,7 @@ use std::{
 };
 
 use axum::{
-    body::Body,
+    body::{Body, Bytes},
     http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header},
 };
 use duractor_admin::http;
@@ -29,6 +29,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// How often a rate-limited request is repeated, a second apart.
 const RATE_LIMIT_RETRIES: usize = 5;
+const JSON: &str = "application/json";
+const JSON_LINES: &str = "application/x-ndjson";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const ADDRESS_HINT: &str = "check that the node is running, and that --at has the address of its \
                             admin API (admin.listen), with http or https as configured";
@@ -122,6 +124,31 @@ impl Client {
         parse(check(response, &Method::POST)?, &Method::POST)
     }
 
+    /// Posts JSON lines.
+    pub(crate) async fn upload<T: DeserializeOwned>(
+        &self,
+        route: &Route,
+        lines: Bytes,
+    ) -> Result<Reply<T>> {
+        let response = self.exchange_as(&Method::POST, route, (JSON_LINES, lines)).await?;
+        parse(check(response, &Method::POST)?, &Method::POST)
+    }
+
+    /// Opens a stream of JSON lines.
+    pub(crate) async fn download(&self, route: Route) -> Result<Body> {
+        self.stream(route, JSON_LINES, None).await
+    }
+
+    /// Waits for more of a stream, or returns why there is no more.
+    pub(crate) async fn next_bytes(&self, body: &mut Body) -> std::result::Result<Bytes, String> {
+        match timeout(self.timeout.unwrap_or(READ_TIMEOUT), body.frame()).await {
+            Ok(Some(Ok(frame))) => Ok(frame.into_data().unwrap_or_default()),
+            Ok(Some(Err(error))) => Err(root_cause(&error)),
+            Ok(None) => Err("the response ended early".to_owned()),
+            Err(_) => Err("the node has stopped responding (--timeout)".to_owned()),
+        }
+    }
+
     /// Returns the body of a successful `GET`, whatever its format.
     pub(crate) async fn text(&self, route: Route) -> Result<String> {
         check(self.exchange(&Method::GET, &route, "").await?, &Method::GET)
@@ -137,17 +164,21 @@ impl Client {
 
     /// Opens a stream of server-sent events.
     pub(crate) async fn events(&self, route: Route, after: Option<HeaderValue>) -> Result<Body> {
+        self.stream(route, "text/event-stream", after).await
+    }
+
+    async fn stream(&self, route: Route, media: &str, after: Option<HeaderValue>) -> Result<Body> {
         let get = &Method::GET;
         let open = async {
-            let mut request = self.request(get, &route, "")?;
+            let mut request = self.request(get, &route, (JSON, Bytes::new()))?;
             request.headers_mut().extend(after.map(|id| (LAST_EVENT_ID, id)));
             let response = self.send(request).await?;
             let content_type = response.headers().get(header::CONTENT_TYPE);
-            if content_type.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream")) {
+            if content_type.is_some_and(|it| it.as_bytes().starts_with(media.as_bytes())) {
                 return Ok(response.into_body());
             }
             check(self.read(get, response).await?, get)?;
-            Err(Exit::Failed.because("the response is not an event stream").hint(ADDRESS_HINT))
+            Err(Exit::Failed.because(format!("the response is not {media}")).hint(ADDRESS_HINT))
         };
         self.in_time(get, open).await
     }
@@ -158,9 +189,18 @@ impl Client {
         route: &Route,
         body: &str,
     ) -> Result<(StatusCode, String)> {
+        self.exchange_as(method, route, (JSON, body.to_owned().into())).await
+    }
+
+    async fn exchange_as(
+        &self,
+        method: &Method,
+        route: &Route,
+        body: (&str, Bytes),
+    ) -> Result<(StatusCode, String)> {
         let mut retries = 0..RATE_LIMIT_RETRIES;
         loop {
-            let request = self.request(method, route, body)?;
+            let request = self.request(method, route, body.clone())?;
             let once = async { self.read(method, self.send(request).await?).await };
             match self.in_time(method, once).await? {
                 (StatusCode::TOO_MANY_REQUESTS, _) if retries.next().is_some() => {
@@ -171,15 +211,20 @@ impl Client {
         }
     }
 
-    fn request(&self, method: &Method, route: &Route, body: &str) -> Result<Request<Body>> {
+    fn request(
+        &self,
+        method: &Method,
+        route: &Route,
+        (media, body): (&str, Bytes),
+    ) -> Result<Request<Body>> {
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{}", self.base_url, route.0))
-            .header(header::CONTENT_TYPE, "application/json");
+            .header(header::CONTENT_TYPE, media);
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        request.body(Body::from(body.to_owned())).map_err(|error| Exit::Usage.because(error))
+        request.body(Body::from(body)).map_err(|error| Exit::Usage.because(error))
     }
 
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>> {

@@ -23,6 +23,8 @@ use crate::{
         encryption::EncryptionCommand,
         entities::EntitiesCommand,
         events::Follow,
+        export::Export,
+        import::ImportFile,
         nodes::ScrubCommand,
         operations::RebalanceCommand,
         paging::Paging,
@@ -62,6 +64,11 @@ enum Command {
     /// List or verify the audit logs
     #[command(subcommand)]
     Audit(AuditCommand),
+    /// Write events as JSON lines, to standard output or a file
+    ///
+    /// Needs the payloads permission. Each entity is read at one revision, but different entities
+    /// at different times; use a backup for a consistent copy.
+    Export(Export),
     /// Show the nodes' configuration, or check a file
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -266,6 +273,12 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<WorkCommand>,
     },
+    /// Import events from an export, or from JSON lines written by hand
+    ///
+    /// Every line is checked before any is written, and may have up to 32 MiB. Events that are
+    /// already stored are skipped, so it is safe to repeat. The shortest line is
+    /// {"kind": "account", "key": "ada", "name": "deposited", "payload": {"cents": 500}}
+    Import(ImportFile),
     /// List the locks and semaphores that are in use
     Locks(Paging),
     /// List the singletons, and where they run
@@ -299,6 +312,7 @@ impl Cli {
             Command::Backup(command) => command.run(&connection, out).await,
             Command::Restore(restore) => restore.run(out).await,
             Command::Audit(command) => command.run(&connection, out).await,
+            Command::Export(export) => export.run(connection, out).await,
             Command::Config(ConfigCommand::Show { changed }) => remote()?.config(changed).await,
             Command::Config(ConfigCommand::Check(check)) => check.run(out),
             Command::Certs(command) => command.run(out),
@@ -357,6 +371,7 @@ impl ApiCommand {
             Self::Quarantine { command } => remote.quarantine(command).await,
             Self::Deliveries { command } => remote.deliveries(command).await,
             Self::Work { command } => remote.work(command).await,
+            Self::Import(file) => remote.import(file).await,
             Self::Locks(paging) => remote.locks(paging).await,
             Self::Singletons => remote.singletons().await,
             Self::Schedules => remote.schedules().await,

@@ -61,6 +61,11 @@ impl Connection {
         self.cert.is_some()
     }
 
+    /// Takes `--key` for a command in which it names an entity, unless it belongs to `--cert`.
+    pub(crate) fn take_entity_key(&mut self) -> Option<String> {
+        if self.has_certificate() { None } else { self.key.take() }
+    }
+
     /// Returns the token. An explicit certificate takes precedence over the environment.
     pub(crate) fn token(&self) -> Result<Option<String>> {
         let (text, source) = match (&self.token_file, &self.cert) {

@@ -41,6 +41,7 @@ use crate::{
     services::{
         coordination::SessionOptions,
         erasure::{self, service::Erasures, wire::AskErasure},
+        export,
         inspect::{self, InspectShard},
         leader::Leader,
         query::keys::{self, Keys},
@@ -263,6 +264,9 @@ impl Host for CommandDispatcher {
         {
             return erasure::request::inbound(erasures, inbound);
         }
+        if inbound.command == export::Transfer::NAME {
+            return export::inbound(shared, inbound);
+        }
         if inbound.command == Keys::NAME {
             return keys::arrived(shared, inbound);
         }
@@ -288,7 +292,8 @@ async fn follow(
     let mut shards = Vec::new();
     for shard in 0..shared.journal.shards() {
         let hold = ShardOwnership::new(ShardId(shard));
-        shards.push(Shard { actor: start_shard(root).await?, hold, runs: Arc::default() });
+        let (runs, importing) = Default::default();
+        shards.push(Shard { actor: start_shard(root).await?, hold, runs, importing });
     }
     // These are set only here.
     let _ = shared.shards.set(shards);

@@ -13,6 +13,7 @@ mod builder;
 pub(crate) mod client;
 mod erasure;
 pub(crate) mod events;
+mod export;
 mod lineage;
 mod parts;
 mod storage;

@@ -190,6 +190,8 @@ pub(crate) struct Shard {
     pub(crate) actor: ActorRef<ShardMessage>,
     pub(crate) hold: ShardOwnership,
     pub(crate) runs: Arc<SingletonTracker>,
+    /// Held while an import writes to the shard.
+    pub(crate) importing: tokio::sync::Mutex<()>,
 }
 
 /// A message to the node's ownership watcher.

@@ -22,6 +22,10 @@ pub(crate) struct Observed {
     pub(crate) prepared: Arc<Listing<EntityId, (TxId, Timestamp)>>,
     /// All registered singletons by name, wherever they run.
     pub(crate) singletons: Arc<Listing<Arc<str>, SingletonRuns>>,
+    /// The number of events and snapshots in the exports that this node served.
+    pub(crate) exported: AtomicU64,
+    /// The number of events that imports wrote to this node's shards.
+    pub(crate) imported: AtomicU64,
     /// The number of times that an entity was quarantined.
     pub(crate) quarantines: AtomicU64,
     /// The number of deliveries that were abandoned.

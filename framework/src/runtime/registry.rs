@@ -65,7 +65,7 @@ impl EntityRegistry {
         self.shared.shard(shard).and_then(|shard| shard.hold.known_leader())
     }
 
-    fn mailbox(self: &Arc<Self>, id: &EntityId) -> Arc<Mailbox> {
+    pub(super) fn mailbox(self: &Arc<Self>, id: &EntityId) -> Arc<Mailbox> {
         // Clone it out immediately: a mailbox must never be locked while a directory lock is held.
         if let Some(mailbox) = self.mailboxes.get(id) {
             return mailbox.clone();

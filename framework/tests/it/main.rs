@@ -25,6 +25,7 @@ mod derive_golden;
 mod durable_state;
 mod entities;
 mod exactly_once;
+mod export;
 mod golden_names;
 mod leader;
 mod lifecycle;

@@ -23,6 +23,8 @@ pub(crate) enum Access {
     Payloads,
     Operator,
     Admin,
+    /// The admin role, for a change whose body is a file. The audit log records only its size.
+    Upload,
 }
 
 impl Access {
@@ -33,7 +35,7 @@ impl Access {
             Self::Metrics | Self::Viewer => "viewer",
             Self::Payloads => "payloads",
             Self::Operator => "operator",
-            Self::Admin => "admin",
+            Self::Admin | Self::Upload => "admin",
         }
     }
 
@@ -44,7 +46,7 @@ impl Access {
             }
             Self::Open | Self::Metrics | Self::Viewer | Self::Payloads => Role::Viewer,
             Self::Operator => Role::Operator,
-            Self::Admin => Role::Admin,
+            Self::Admin | Self::Upload => Role::Admin,
         };
         match *role >= needed {
             true => Ok(()),

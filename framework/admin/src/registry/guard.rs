@@ -1,16 +1,17 @@
 //! The checks in front of every route: authentication, authorization, limits and auditing.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::{
     body::{Body, Bytes},
-    extract::{DefaultBodyLimit, Request, State},
+    extract::{DefaultBodyLimit, Query, Request, State},
     http::{HeaderValue, Method, StatusCode, header, request::Parts},
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use duractor::export::MAX_BATCH_BYTES;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use super::conceal::conceal_key;
@@ -24,6 +25,7 @@ use crate::{
 };
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_REASON_CHARS: usize = 1000;
 
 pub(super) async fn guard(
@@ -56,7 +58,7 @@ async fn handle(
     let request = Request::from_parts(parts, body);
     match *request.method() {
         Method::GET | Method::HEAD => Ok(next.run(request).await),
-        _ => audited(context, name, request, next).await,
+        _ => audited(context, (name, access), request, next).await,
     }
 }
 
@@ -77,7 +79,7 @@ pub(crate) fn admit(context: &Context, request: &Parts) -> Result<User, ApiError
 /// Runs a change between its two audit entries. A change that cannot be recorded does not start.
 async fn audited(
     context: Shared,
-    user: String,
+    (user, access): (String, Access),
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -86,8 +88,15 @@ async fn audited(
     if parts.headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
         return Err(ErrorCode::Forbidden.because("changes from other web sites are not allowed"));
     }
-    let body = read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
-    let mut change = describe(&context, user, &parts, split_reason(&body)?);
+    let (body, summary) = match access {
+        Access::Upload => read_upload(&parts, body).await?,
+        _ => {
+            let body =
+                read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
+            (body.clone(), body)
+        }
+    };
+    let mut change = describe(&context, user, &parts, split_reason(&summary)?);
     conceal_key(&mut change, &mut parts).await;
     context.node()?;
     let mut request = Request::from_parts(parts, body.into());
@@ -157,16 +166,34 @@ async fn record(context: &Context, change: Change, outcome: AuditOutcome) {
     }
 }
 
+/// Reads a file. Also returns what the audit log records of it, as the JSON body of a change.
+async fn read_upload(request: &Parts, body: Body) -> Result<(Bytes, Bytes), ApiError> {
+    let limits = (MAX_BATCH_BYTES, "use `duractor import` for a larger file", UPLOAD_TIMEOUT);
+    let body = read_within(request, body, limits).await?;
+    let query = Query::<BTreeMap<String, String>>::try_from_uri(&request.uri);
+    let reason = query.ok().and_then(|mut query| query.remove("reason")).unwrap_or_default();
+    let summary = json!({ "reason": reason, "bytes": body.len() });
+    Ok((body, summary.to_string().into()))
+}
+
 async fn read_body(request: &Parts, body: Body, max: usize) -> Result<Bytes, ApiError> {
+    read_within(request, body, (max, "admin.max_body_bytes", BODY_TIMEOUT)).await
+}
+
+async fn read_within(
+    request: &Parts,
+    body: Body,
+    (max, remedy, timeout): (usize, &str, Duration),
+) -> Result<Bytes, ApiError> {
     let too_large = || {
-        let why = format!("the body is larger than {max} bytes (admin.max_body_bytes)");
+        let why = format!("the body is larger than {max} bytes ({remedy})");
         ErrorCode::BodyTooLarge.because(why)
     };
     let length = request.headers.get(header::CONTENT_LENGTH);
     if length.and_then(|it| it.to_str().ok()?.parse::<u64>().ok()) > Some(max as u64) {
         return Err(too_large());
     }
-    match Limited::new(within(BODY_TIMEOUT, body), max).collect().await {
+    match Limited::new(within(timeout, body), max).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(too_large()),
         Err(error) => {

@@ -6,6 +6,7 @@ mod diagnostics;
 mod encryption;
 mod entities;
 mod events;
+mod export;
 mod lineage;
 mod meta;
 mod metrics;
@@ -29,6 +30,7 @@ pub(crate) fn register(registry: &mut Registry) {
     events::register(registry);
     diagnostics::register(registry);
     lineage::register(registry);
+    export::register(registry);
     meta::register(registry);
     metrics::register(registry);
     nodes::register(registry);

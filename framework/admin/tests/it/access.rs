@@ -23,6 +23,8 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
             &["none", "wrong", "viewer", "payloads", "operator", "admin"]
         }
         "get" if ends_with(&["{key}/state", "{key}/events"]) => &["payloads"],
+        "get" if ends_with(&["/export"]) => &["payloads"],
+        "post" if ends_with(&["/import"]) => &["admin"],
         "get" => &["viewer", "payloads", "operator", "admin"],
         _ if ends_with(&["/erase", "/take-over"]) => &["admin"],
         _ if ends_with(&["/decommission", "/remove", "/skip-absent-voters", "/replication"]) => {

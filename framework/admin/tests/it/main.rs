@@ -8,6 +8,7 @@ mod cluster;
 mod entities;
 mod erasure;
 mod events;
+mod export;
 mod growing;
 mod metrics;
 mod reload;

@@ -8,6 +8,8 @@ pub(crate) mod encryption;
 pub(crate) mod entities;
 mod erasure;
 pub(crate) mod events;
+pub(crate) mod export;
+pub(crate) mod import;
 pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod paging;

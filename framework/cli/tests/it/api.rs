@@ -40,6 +40,8 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("entities state notes KEY", 0, r"planted-payload\u001b[2J\u009b"),
     ("entities events notes KEY", 0, "planted-payload"),
     ("entities timeline notes KEY --newest", 0, "Noted"),
+    ("export --kind notes --key KEY -o notes.jsonl", 0, "1 record"),
+    ("import notes.jsonl", 0, "skipped 1 line"),
     ("quarantine", 0, "No entity is quarantined"),
     ("quarantine clear notes KEY --reason KEY", 0, "quarantined"),
     ("deliveries", 0, "No abandoned deliveries"),

@@ -7,6 +7,7 @@ mod backup;
 mod credentials;
 mod encryption;
 mod exit_codes;
+mod export;
 mod stopped;
 mod support;
 mod work;

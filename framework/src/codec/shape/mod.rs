@@ -3,6 +3,7 @@
 pub(crate) mod compare;
 pub(crate) mod layout;
 mod model;
+pub(crate) mod parse;
 mod probe;
 pub(crate) mod render;
 mod samples;

@@ -58,6 +58,12 @@ pub(crate) fn generation(bytes: &[u8]) -> (Generation, &[u8]) {
     }
 }
 
+/// Returns a snapshot with another generation.
+pub(crate) fn with_generation(new: Generation, bytes: &[u8]) -> Bytes {
+    let prefix = new.map(|new| [&[WITH_GENERATION][..], &new.to_le_bytes()].concat());
+    [&prefix.unwrap_or_default()[..], generation(bytes).1].concat().into()
+}
+
 /// The parts of an image.
 pub(crate) struct Parts<'a> {
     pub(crate) requests: Vec<CompletedRequest>,

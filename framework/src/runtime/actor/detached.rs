@@ -73,6 +73,14 @@ pub(crate) async fn complete(
     }
 }
 
+/// Checks that an entity of the kind could recover from a snapshot.
+pub(crate) fn check(
+    kind: &Arc<EntityRegistry>,
+    image: &duractor_snapshot::Snapshot,
+) -> Result<(), String> {
+    snapshot::decode(&Mailbox::new(&image.entity, kind), image).map(drop)
+}
+
 /// Runs a read-only command against the recovered state.
 pub(crate) async fn read<C: Command>(
     kind: &Arc<EntityRegistry>,

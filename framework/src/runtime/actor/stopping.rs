@@ -48,6 +48,13 @@ impl Incarnation {
             };
         }
         match mem::replace(&mut self.end, End::No) {
+            End::No if self.mailbox.is_suspending() && !core.is_held() => {
+                self.mailbox.put_back(core.take_stash().into_iter());
+                self.wake_if_work_pending();
+                self.leave(myself);
+                self.mailbox.vacate();
+                Ok(())
+            }
             End::No => {
                 if let Some(error) = self.mailbox.kind.shared.closed_error() {
                     self.close(&error, myself);

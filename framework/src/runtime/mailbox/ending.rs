@@ -133,7 +133,10 @@ impl Mailbox {
         }
     }
 
-    fn unregister(self: &Arc<Self>, inner: &mut Inner) {
+    pub(super) fn unregister(self: &Arc<Self>, inner: &mut Inner) {
+        if inner.suspend_if_requested() {
+            return;
+        }
         inner.phase = Phase::Gone;
         self.kind.remove(self);
         self.deactivated();

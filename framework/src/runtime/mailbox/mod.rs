@@ -14,6 +14,7 @@
 //! in flight.
 
 mod ending;
+mod suspension;
 #[cfg(test)]
 mod tests;
 
@@ -29,7 +30,9 @@ use std::{
 use dashmap::DashMap;
 use duractor_journal::{EntityId, JournalError, Seq, ShardId};
 use ractor::ActorRef;
+use tokio::sync::Notify;
 
+pub(crate) use self::suspension::Suspension;
 use crate::{
     entity::{
         erased::BoxEntity,
@@ -154,6 +157,8 @@ pub(crate) struct Mailbox {
     /// The number of background work items that are in a long backoff. They do not keep the entity
     /// in memory.
     pub(crate) backing_off: AtomicUsize,
+    /// Whether `Inner::suspension` is set, which the actor reads without the lock.
+    suspending: AtomicBool,
 }
 
 struct Inner {
@@ -166,6 +171,8 @@ struct Inner {
     notices: Vec<Notice>,
     /// The senders and numbers of the deliveries that arrived while the mailbox was crowded.
     crowding: BTreeSet<(EntityId, u64)>,
+    /// Set while a [`Suspension`] exists, and notified once it is in effect.
+    suspension: Option<Arc<Notify>>,
 }
 
 enum Phase {
@@ -173,6 +180,8 @@ enum Phase {
     Starting,
     Active(ActorRef<Signal>),
     Restarting,
+    /// No incarnation may start. See [`Suspension`].
+    Suspended,
     Quarantined(Box<QuarantineGuard>),
     Gone,
 }
@@ -221,6 +230,7 @@ impl Mailbox {
                 queue: VecDeque::new(),
                 notices: Vec::new(),
                 crowding: BTreeSet::new(),
+                suspension: None,
             }),
             load: AtomicU32::new(0),
             accepted_work: AtomicU32::new(0),
@@ -228,6 +238,7 @@ impl Mailbox {
             usage: Usage::default(),
             failures: AtomicU32::new(0),
             backing_off: AtomicUsize::new(0),
+            suspending: AtomicBool::new(false),
         })
     }
 
@@ -335,6 +346,9 @@ impl Mailbox {
 
     /// Starts the next incarnation.
     fn start(self: &Arc<Self>, inner: &mut Inner) {
+        if inner.suspend_if_requested() {
+            return;
+        }
         inner.phase = Phase::Starting;
         inner.generation += 1;
         inner.awake = false;
@@ -369,7 +383,7 @@ impl Mailbox {
         let fits = |next: &mut BoxEnvelope| match admission {
             Admission::Nothing => false,
             Admission::Steps => next.is_step(),
-            Admission::All => true,
+            Admission::All => !self.is_suspending() || next.is_decision(),
         };
         if let Some(envelope) = inner.queue.pop_front_if(fits) {
             return Work::Command(envelope);

@@ -77,6 +77,8 @@ pub(super) fn all(
     out.labels.extend(shared.router.as_ref().map(|router| ("node", router.me().to_string())));
     commands(&mut out, traffic(shared, kinds));
     entities(&mut out, shared, kinds);
+    out.counter(names::EXPORTED, shared.observed.exported.load(Relaxed));
+    out.counter(names::IMPORTED, shared.observed.imported.load(Relaxed));
     out.gauge(names::QUARANTINED, shared.observed.quarantined.count() as u64);
     out.counter(names::QUARANTINES, shared.observed.quarantines.load(Relaxed));
     out.counter(names::ABANDONED, shared.observed.abandoned.load(Relaxed));

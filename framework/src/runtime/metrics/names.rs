@@ -24,6 +24,10 @@ names! {
     SHARD_RATE = "duractor_shard_commands_per_second": "Command rate of a shard on this node.";
     HOTTEST_RATE = "duractor_hottest_entity_commands_per_second":
         "Approximate command rate of the busiest entity.";
+    EXPORTED = "duractor_exported_records_total":
+        "Events and snapshots in the exports that this node served.";
+    IMPORTED = "duractor_imported_events_total":
+        "Events that imports wrote to the shards that this node owns.";
     ACTIVE = "duractor_entities_active": "Entities in memory.";
     QUARANTINED = "duractor_entities_quarantined": "Entities that are quarantined.";
     QUARANTINES = "duractor_quarantines_total": "Times that an entity was quarantined.";

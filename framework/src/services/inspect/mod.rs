@@ -13,6 +13,7 @@ mod scan;
 mod stored;
 mod wire;
 
+pub(crate) use self::stored::{registry, snapshot as newest_snapshot, system_state};
 pub use self::{
     cursor::{Cursor, InvalidCursor},
     inspector::Inspector,

@@ -34,7 +34,7 @@ const PAGE_BYTES: usize = 1 << 20;
 const MAX_STATE_BYTES: usize = 8 << 20;
 
 /// Returns the registry of a kind, if this node has registered it.
-pub(super) fn registry(shared: &NodeContext, kind: &str) -> Option<Arc<EntityRegistry>> {
+pub(crate) fn registry(shared: &NodeContext, kind: &str) -> Option<Arc<EntityRegistry>> {
     let kinds = shared.kinds.get()?.upgrade()?;
     let mut all = kinds.values().filter_map(|it| it.clone().downcast::<EntityRegistry>().ok());
     all.find(|registry| registry.rules.entity.kind() == kind)
@@ -158,7 +158,11 @@ fn without_extras(snapshot: Snapshot) -> Image {
 
 /// Returns the newest snapshot. If `least` is not zero and this node has none that recent, asks the
 /// other nodes.
-async fn snapshot(shared: &NodeContext, entity: &EntityId, least: Seq) -> Option<Snapshot> {
+pub(crate) async fn snapshot(
+    shared: &NodeContext,
+    entity: &EntityId,
+    least: Seq,
+) -> Option<Snapshot> {
     let local = shared.snapshots.load(entity, Criteria::ALL).await.ok().flatten();
     if local.as_ref().map_or(Seq::ZERO, |snapshot| snapshot.seq) >= least {
         return local;
@@ -173,7 +177,7 @@ async fn snapshot(shared: &NodeContext, entity: &EntityId, least: Seq) -> Option
 
 /// Rebuilds the system state. This runs none of the application's code, so it also works for a
 /// quarantined entity and for a kind that is not registered.
-pub(super) async fn system_state(
+pub(crate) async fn system_state(
     shared: &NodeContext,
     entity: &EntityId,
 ) -> Result<SystemState, String> {

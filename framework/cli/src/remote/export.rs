@@ -1,0 +1,270 @@
+//! `export`: the cluster's events as JSON lines.
+
+use std::{
+    fs::File,
+    io::{self, BufWriter, IsTerminal, Write},
+    path::{Path, PathBuf},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use axum::body::Body;
+use clap::Args;
+use duractor::{
+    EntityId,
+    export::{MAX_LINE_BYTES, Marker},
+};
+use flate2::{Compression, write::GzEncoder};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Remote;
+use crate::{
+    client::{Client, Route},
+    connection::Connection,
+    failure::{Exit, Failure, Result},
+    output::Output,
+    text::{count, escape_json},
+};
+
+/// The steps of the progress bar for each shard.
+const STEPS: u64 = 256;
+
+#[derive(Args)]
+pub(crate) struct Export {
+    /// Only entities of this kind; can be repeated
+    #[arg(long)]
+    kind: Vec<String>,
+    /// Only entities with this key; with --cert, this is the private key instead
+    // This hides the global flag of the same name, and must have its type.
+    #[arg(long)]
+    key: Option<String>,
+    /// Like --key, and also works with --cert
+    #[arg(long, value_name = "KEY")]
+    entity_key: Option<String>,
+    /// Only events at or after this time, such as 2025-03-01T12:00:00Z or 2025-03-01
+    #[arg(long, value_name = "TIME", alias = "from", value_parser = parse_time)]
+    since: Option<u64>,
+    /// Only events before this time
+    #[arg(long, value_name = "TIME", alias = "to", value_parser = parse_time)]
+    until: Option<u64>,
+    /// Create this file once the export is complete, instead of printing
+    #[arg(long, short, value_name = "FILE", alias = "out")]
+    output: Option<PathBuf>,
+    /// Replace the file if it exists
+    #[arg(long, requires = "output")]
+    force: bool,
+    /// Compress with gzip; the default if the file's name ends with .gz
+    #[arg(long)]
+    gzip: bool,
+}
+
+/// Parses a time in RFC 3339, or a date, which starts at midnight in UTC.
+fn parse_time(text: &str) -> std::result::Result<u64, String> {
+    let parse = || {
+        let text = text.trim().to_ascii_uppercase().replacen(' ', "T", 1);
+        let (utc, offset_ms) = match text.split_at_checked(text.len().checked_sub(6)?)? {
+            _ if text.len() == "2025-03-01".len() => (format!("{text}T00:00:00Z"), 0),
+            (local, offset) if offset.starts_with(['+', '-']) => {
+                let (hours, minutes) = offset[1..].split_once(':')?;
+                let hours = hours.parse::<u8>().ok().filter(|hours| *hours < 24)?;
+                let minutes = minutes.parse::<u8>().ok().filter(|minutes| *minutes < 60)?;
+                let ms = (i64::from(hours) * 60 + i64::from(minutes)) * 60_000;
+                (format!("{local}Z"), if offset.starts_with('+') { ms } else { -ms })
+            }
+            _ => (text.clone(), 0),
+        };
+        let since = humantime::parse_rfc3339(&utc).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        (since.as_millis() as u64).checked_add_signed(-offset_ms)
+    };
+    let expected = "expected a date such as 2025-03-01, or a time with an offset such as \
+                    2025-03-01T12:00:00Z or 2025-03-01T13:00:00+01:00";
+    parse().ok_or_else(|| expected.to_owned())
+}
+
+/// Returns a progress bar, which is hidden unless a person is watching.
+pub(super) fn progress_bar(is_wanted: bool) -> ProgressBar {
+    if !is_wanted || !io::stderr().is_terminal() {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("[{bar:30}] {percent:>3}% {elapsed:>3} {wide_msg}");
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
+    let bar = ProgressBar::new(1).with_style(style).with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(200));
+    bar
+}
+
+impl Export {
+    pub(crate) async fn run(mut self, mut connection: Connection, out: &Output) -> Result {
+        let key = connection.take_entity_key().and(self.key.take());
+        let key = self.entity_key.take().or(key);
+        let remote = Remote { client: Client::new(&connection)?, out };
+        if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
+            return Err(Exit::Usage.because("--since must be earlier than --until"));
+        }
+        let route =
+            self.kind.iter().fold(Route::api("export"), |it, kind| it.query("kind", Some(kind)));
+        let route = route.query("key", key);
+        let route = route.query("since_ms", self.since).query("until_ms", self.until);
+        match self.output.as_deref().filter(|path| *path != Path::new("-")) {
+            Some(path) => self.save(&remote, route, path).await,
+            None => self.print(&remote, route).await,
+        }
+    }
+
+    async fn print(&self, remote: &Remote<'_>, route: Route) -> Result {
+        let is_terminal = io::stdout().is_terminal();
+        if self.gzip && is_terminal {
+            return Err(Exit::Usage.because("--gzip needs --output, or a redirection"));
+        }
+        let bar = progress_bar(!remote.out.json && !is_terminal);
+        match download(&remote.client, route, (io::stdout(), self.gzip), bar).await {
+            Ok(0) => remote.out.note("no matching events"),
+            Ok(_) => {}
+            // The reader chose to stop reading.
+            Err(Stop::Write(error)) if error.kind() == io::ErrorKind::BrokenPipe => {}
+            Err(Stop::Write(error)) => return Err(Failure::file(Path::new("the output"), error)),
+            Err(Stop::Failed(failure)) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    /// Writes to a temporary file, so that the name never belongs to an incomplete export.
+    async fn save(&self, remote: &Remote<'_>, route: Route, path: &Path) -> Result {
+        let failed = |error: io::Error| Failure::file(path, error);
+        match path.symlink_metadata() {
+            Ok(found) if !found.is_file() => {
+                return Err(Failure::file(path, "not a regular file; redirect the output instead"));
+            }
+            Ok(_) if !self.force => {
+                return Err(Failure::file(path, "the file exists; --force replaces it"));
+            }
+            _ => {}
+        }
+        let dir = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+        let file = tempfile::Builder::new().prefix("export-").suffix(".partial").tempfile_in(dir);
+        let file = file.map_err(failed)?;
+        let gzip = self.gzip || path.extension().is_some_and(|it| it == "gz");
+        let bar = progress_bar(!remote.out.json);
+        let lines = match download(&remote.client, route, (file.as_file(), gzip), bar).await {
+            Ok(lines) => lines,
+            Err(Stop::Write(error)) => return Err(failed(error)),
+            Err(Stop::Failed(failure)) => return Err(failure),
+        };
+        file.as_file().sync_all().map_err(failed)?;
+        let kept = if self.force { file.persist(path) } else { file.persist_noclobber(path) };
+        kept.map_err(|error| failed(error.error))?;
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+        let name = path.display().to_string();
+        remote.out.result(&json!({ "file": name, "lines": lines }), |_| {
+            remote.out.line(format!("Exported {} to {name}.", count(lines as usize, "record")));
+        });
+        Ok(())
+    }
+}
+
+/// The reason why a download ended early.
+enum Stop {
+    Write(io::Error),
+    Failed(Failure),
+}
+
+fn incomplete(cause: &str) -> Stop {
+    Stop::Failed(Exit::Unreachable.because(format!("the export is incomplete: {cause}")))
+}
+
+/// Writes an export, compressed if asked, and returns its number of events and snapshots.
+async fn download(
+    client: &Client,
+    route: Route,
+    (file, gzip): (impl Write, bool),
+    bar: ProgressBar,
+) -> std::result::Result<u64, Stop> {
+    let body = client.download(route).await.map_err(Stop::Failed)?;
+    let mut file = BufWriter::new(file);
+    let lines = if gzip {
+        let mut packed = GzEncoder::new(&mut file, Compression::default());
+        let lines = copy(client, body, &mut packed, &bar).await?;
+        packed.finish().map_err(Stop::Write)?;
+        lines
+    } else {
+        copy(client, body, &mut file, &bar).await?
+    };
+    file.flush().map_err(Stop::Write)?;
+    Ok(lines)
+}
+
+/// Copies whole lines up to the end marker.
+async fn copy(
+    client: &Client,
+    mut body: Body,
+    file: &mut dyn Write,
+    bar: &ProgressBar,
+) -> std::result::Result<u64, Stop> {
+    let (mut line, mut shards, mut lines) = (Vec::new(), 0, 0_u64);
+    loop {
+        let bytes = client.next_bytes(&mut body).await.map_err(|cause| incomplete(&cause))?;
+        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+            line.extend_from_slice(if line.is_empty() { piece.trim_ascii_start() } else { piece });
+            if line.len() > MAX_LINE_BYTES + 1 {
+                return Err(incomplete("the response has a line that is too long"));
+            }
+            if !line.ends_with(b"\n") {
+                continue;
+            }
+            let is_marker = line.starts_with(b"{\"export\"");
+            let marker = is_marker.then(|| serde_json::from_slice::<Marker>(&line).ok()).flatten();
+            write_line(file, &line).map_err(Stop::Write)?;
+            match marker {
+                Some(Marker::Start { shards: count, .. }) => shards = count,
+                Some(Marker::End { .. }) => return Ok(lines),
+                Some(Marker::Failed { error }) => return Err(incomplete(&error)),
+                _ => lines += 1,
+            }
+            if lines % 256 == 1 && !bar.is_hidden() {
+                bar.set_length(u64::from(shards) * STEPS);
+                bar.set_position(position(&line, shards).unwrap_or_default());
+                bar.set_message(format!("exported {lines} records"));
+            }
+            line.clear();
+        }
+    }
+}
+
+/// Writes a line without characters that could control a terminal.
+fn write_line(file: &mut dyn Write, line: &[u8]) -> io::Result<()> {
+    match line.trim_ascii_end().iter().all(|byte| matches!(byte, b' '..=b'~')) {
+        true => file.write_all(line),
+        false => writeln!(file, "{}", escape_json(&String::from_utf8_lossy(line))),
+    }
+}
+
+/// Returns how far an export has come at a line. It reads the shards in turn, each in the order of
+/// its entities' hashes.
+fn position(line: &[u8], shards: u16) -> Option<u64> {
+    #[derive(Deserialize)]
+    struct Named {
+        kind: String,
+        key: String,
+    }
+    let Named { kind, key } = serde_json::from_slice(line).ok()?;
+    let entity = EntityId::new(&kind, &key).ok()?;
+    Some(u64::from(entity.shard(shards).0) * STEPS + entity.hash64() / (u64::MAX / STEPS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_need_an_offset() {
+        for text in ["1970-01-02", "1970-01-02t00:00:00z", "1970-01-02 01:30:00+01:30"] {
+            assert_eq!(parse_time(text), Ok(86_400_000), "{text}");
+        }
+        assert_eq!(parse_time("1970-01-01T23:00:00.25-01:00"), Ok(86_400_250));
+        for text in ["", "1970-01-02T00:00:00", "1970-13-01", "1740830400", "ééééééé", "now"]
+        {
+            assert!(parse_time(text).is_err(), "{text}");
+        }
+    }
+}

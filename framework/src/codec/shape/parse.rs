@@ -1,0 +1,291 @@
+//! Encoding of JSON as a payload, using only its shape. This is the inverse of
+//! [`render`](super::render).
+//!
+//! Values stay text until their type is known, so no number passes through a float.
+
+use std::{collections::BTreeSet, fmt, str::FromStr};
+
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{MapAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+use super::model::{Member, Shape, Type};
+
+/// The deepest nesting that is encoded. Each level reads its text once more.
+const MAX_DEPTH: usize = 256;
+/// The most characters of a value that an error quotes.
+const MAX_QUOTED: usize = 40;
+
+/// The reason why JSON does not fit a shape.
+#[derive(Debug)]
+pub(crate) struct Mismatch {
+    /// The path to the value, such as `.lines[2].sku`.
+    path: String,
+    reason: String,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "payload{}: {}", self.path, self.reason)
+    }
+}
+
+impl Mismatch {
+    fn new(reason: impl ToString) -> Self {
+        Self { path: String::new(), reason: reason.to_string() }
+    }
+
+    fn expected(what: impl fmt::Display, json: &str) -> Self {
+        Self::new(format!("expected {what}, but found {}", shorten(json)))
+    }
+
+    fn within(mut self, step: fmt::Arguments<'_>) -> Self {
+        self.path.insert_str(0, &shorten(&step.to_string()));
+        self
+    }
+}
+
+/// Shortens text that an error quotes.
+pub(crate) fn shorten(text: &str) -> String {
+    match text.char_indices().nth(MAX_QUOTED) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+type Written = Result<(), Mismatch>;
+
+impl Shape {
+    /// Encodes the fields of an event from valid JSON without surrounding whitespace.
+    pub(crate) fn fields_from_json(&self, json: &str) -> Result<Vec<u8>, Mismatch> {
+        let mut writer = Writer { shape: self, out: Vec::new(), depth: 0 };
+        let has_no_fields = match &self.root {
+            Type::Tuple(items) => items.is_empty(),
+            Type::Struct(fields) => fields.is_empty(),
+            _ => false,
+        };
+        match &self.root {
+            _ if has_no_fields && ["{}", "[]"].contains(&json) => {}
+            // A single unnamed field needs no array around it.
+            Type::Tuple(items) if items.len() == 1 && !json.starts_with('[') => {
+                writer.value(&items[0], json)?;
+            }
+            root => writer.value(root, json)?,
+        }
+        Ok(writer.out)
+    }
+}
+
+/// The members of a JSON object in their order, including duplicates.
+struct Members<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for Members<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Members(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members<'de> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}
+
+fn read<'a, T: Deserialize<'a>>(json: &'a str, what: &str) -> Result<T, Mismatch> {
+    serde_json::from_str(json).map_err(|_| Mismatch::expected(what, json))
+}
+
+/// Returns the text of a number, which may be in quotes.
+fn digits(json: &str) -> &str {
+    json.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(json)
+}
+
+/// Parses an integer, which may be in quotes or end with `.0`.
+pub(crate) fn integer<T: FromStr>(json: &str) -> Option<T> {
+    let text = digits(json);
+    text.strip_suffix(".0").unwrap_or(text).parse().ok()
+}
+
+fn names(members: &[Member]) -> String {
+    members.iter().map(|member| format!("{:?}", member.name)).collect::<Vec<_>>().join(", ")
+}
+
+struct Writer<'a> {
+    shape: &'a Shape,
+    out: Vec<u8>,
+    depth: usize,
+}
+
+impl<'a> Writer<'a> {
+    fn put(&mut self, value: impl Serialize) -> Written {
+        let out = std::mem::take(&mut self.out);
+        self.out = postcard::to_extend(&value, out).map_err(Mismatch::new)?;
+        Ok(())
+    }
+
+    fn value(&mut self, ty: &'a Type, json: &str) -> Written {
+        if self.depth == MAX_DEPTH {
+            return Err(Mismatch::new("nested too deeply"));
+        }
+        self.depth += 1;
+        match self.shape.resolve(ty) {
+            Type::Option(_) if json == "null" => self.put(false),
+            Type::Option(inner) => self.put(true).and_then(|()| self.value(inner, json)),
+            Type::Seq(item) => self.sequence(item, json),
+            Type::Tuple(items) => self.tuple(items, json),
+            Type::Map(key, value) => self.map(key, value, json),
+            Type::Struct(fields) => self.fields(fields, json),
+            Type::Enum(variants) => self.variant(variants, json),
+            ty => self.primitive(ty, json),
+        }?;
+        self.depth -= 1;
+        Ok(())
+    }
+
+    fn item(&mut self, ty: &'a Type, at: usize, json: &str) -> Written {
+        self.value(ty, json).map_err(|error| error.within(format_args!("[{at}]")))
+    }
+
+    fn member(&mut self, ty: &'a Type, name: &str, json: &str) -> Written {
+        self.value(ty, json).map_err(|error| error.within(format_args!(".{name}")))
+    }
+
+    fn sequence(&mut self, item: &'a Type, json: &str) -> Written {
+        let values: Vec<&RawValue> = read(json, "an array")?;
+        self.put(values.len())?;
+        values.iter().enumerate().try_for_each(|(at, value)| self.item(item, at, value.get()))
+    }
+
+    fn tuple(&mut self, items: &'a [Type], json: &str) -> Written {
+        let values = serde_json::from_str::<Vec<&RawValue>>(json).ok();
+        let Some(values) = values.filter(|values| values.len() == items.len()) else {
+            return Err(Mismatch::expected(format!("an array of {} values", items.len()), json));
+        };
+        let mut pairs = items.iter().zip(values).enumerate();
+        pairs.try_for_each(|(at, (ty, value))| self.item(ty, at, value.get()))
+    }
+
+    fn fields(&mut self, fields: &'a [Member], json: &str) -> Written {
+        let Members(given) = read(json, "an object")?;
+        let mut values = vec![None; fields.len()];
+        for (name, value) in &given {
+            let Some(at) = fields.iter().position(|field| field.is_named(name)) else {
+                let (name, known) = (shorten(name), names(fields));
+                return Err(Mismatch::new(format!("unknown field {name:?}; expected [{known}]")));
+            };
+            if values[at].replace(value.get()).is_some() {
+                return Err(Mismatch::new(format!("the field {name:?} is given twice")));
+            }
+        }
+        for (Member { name, ty, .. }, value) in fields.iter().zip(values) {
+            let is_optional = matches!(self.shape.resolve(ty), Type::Option(_));
+            let value = value.or(is_optional.then_some("null"));
+            let missing = || Mismatch::new(format!("the field {name:?} is missing"));
+            self.member(ty, name, value.ok_or_else(missing)?)?;
+        }
+        Ok(())
+    }
+
+    fn variant(&mut self, variants: &'a [Member], json: &str) -> Written {
+        let unknown = || Mismatch::expected(format!("one of [{}]", names(variants)), json);
+        let (name, contents) = match serde_json::from_str(json) {
+            Ok(Members(mut members)) if members.len() == 1 => {
+                let (name, contents) = members.remove(0);
+                (name, contents.get())
+            }
+            _ => (serde_json::from_str(json).map_err(|_| unknown())?, "null"),
+        };
+        let at = variants.iter().position(|variant| variant.is_named(&name)).ok_or_else(unknown)?;
+        self.put(at)?;
+        self.member(&variants[at].ty, &name, contents)
+    }
+
+    fn map(&mut self, key: &'a Type, value: &'a Type, json: &str) -> Written {
+        let entries: Vec<(String, &RawValue)> = if json.starts_with('[') {
+            let pairs: Vec<(&RawValue, &RawValue)> = read(json, "an object or an array of pairs")?;
+            pairs.into_iter().map(|(key, value)| (key.get().to_owned(), value)).collect()
+        } else {
+            let Members(members) = read(json, "an object")?;
+            members.into_iter().map(|(name, value)| (self.key_json(key, name), value)).collect()
+        };
+        self.put(entries.len())?;
+        let mut seen = BTreeSet::new();
+        for (name, json) in entries {
+            let start = self.out.len();
+            self.member(key, digits(&name), &name)?;
+            if !seen.insert(self.out[start..].to_vec()) {
+                return Err(Mismatch::new(format!("the key {} is given twice", shorten(&name))));
+            }
+            self.member(value, digits(&name), json.get())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the JSON value that the name of an object's member stands for.
+    fn key_json(&self, ty: &Type, name: String) -> String {
+        match (self.shape.resolve(ty), name.as_str()) {
+            (Type::Bool, "true" | "false") | (Type::Option(_) | Type::Unit, "null") => name,
+            _ => serde_json::Value::String(name).to_string(),
+        }
+    }
+
+    fn whole<T: FromStr + Serialize>(&mut self, ty: &Type, json: &str) -> Written {
+        let expected = || format!("an integer that fits {}", self.shape.text(ty));
+        let number: T = integer(json).ok_or_else(|| Mismatch::expected(expected(), json))?;
+        self.put(number)
+    }
+
+    fn float<T>(&mut self, ty: &Type, json: &str) -> Written
+    where
+        T: FromStr + Serialize + Copy + Into<f64>,
+    {
+        let text = digits(json);
+        // A number that is too large is parsed as infinity.
+        let is_named = !text.contains(|c: char| c.is_ascii_digit());
+        let number = text.parse::<T>().ok().filter(|it| is_named || (*it).into().is_finite());
+        let expected = || format!("a number that fits {}", self.shape.text(ty));
+        let number = number.ok_or_else(|| Mismatch::expected(expected(), json))?;
+        self.put(number)
+    }
+
+    fn primitive(&mut self, ty: &Type, json: &str) -> Written {
+        match ty {
+            Type::Unit | Type::Empty => read::<()>(json, "null"),
+            Type::Bool => self.put(read::<bool>(json, "true or false")?),
+            Type::U8 => self.whole::<u8>(ty, json),
+            Type::U16 => self.whole::<u16>(ty, json),
+            Type::U32 => self.whole::<u32>(ty, json),
+            Type::U64 => self.whole::<u64>(ty, json),
+            Type::U128 => self.whole::<u128>(ty, json),
+            Type::I8 => self.whole::<i8>(ty, json),
+            Type::I16 => self.whole::<i16>(ty, json),
+            Type::I32 => self.whole::<i32>(ty, json),
+            Type::I64 => self.whole::<i64>(ty, json),
+            Type::I128 => self.whole::<i128>(ty, json),
+            Type::F32 => self.float::<f32>(ty, json),
+            Type::F64 => self.float::<f64>(ty, json),
+            Type::Char => self.put(read::<char>(json, "a string of one character")?),
+            Type::String => self.put(read::<String>(json, "a string")?),
+            Type::Bytes => self.put(read::<Vec<u8>>(json, "an array of bytes")?),
+            Type::Uuid => {
+                let hex = read::<String>(json, "a UUID")?.replace('-', "");
+                let is_valid = hex.len() == 32 && hex.bytes().all(|it| it.is_ascii_hexdigit());
+                let id = u128::from_str_radix(&hex, 16).ok().filter(|_| is_valid);
+                self.put(&id.ok_or_else(|| Mismatch::expected("a UUID", json))?.to_be_bytes()[..])
+            }
+            Type::Json => self.put(json),
+            _ => Err(Mismatch::new("the stored schema does not describe this value")),
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The caller's side of an export.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor_journal::{EntityId, ShardId, Timestamp, id::check_kind};
+use futures_util::{StreamExt, stream, stream::BoxStream};
+
+use super::{
+    input::MAX_LINE_BYTES,
+    line::{Exported, FORMAT, Marker, to_hex},
+    read::WHOLE,
+    wire::{Filter, Item, Piece, Query, ask, decode, malformed},
+};
+use crate::{
+    codec::CodecError,
+    entity::{error::AskError, system_state::is_reserved},
+    runtime::node_context::NodeContext,
+    services::{inspect::registry, schemas::StoredSchemas},
+};
+
+/// How long a shard has to reply, which includes time for an election.
+const TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The events to export. The default is all events of the application's kinds.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct Selection(Filter);
+
+impl Selection {
+    /// Selects the entities of this kind, in addition to other selected kinds.
+    pub fn kind(mut self, kind: impl Into<String>) -> Self {
+        self.0.kinds.push(kind.into());
+        self
+    }
+
+    /// Selects only the entities with this key.
+    pub fn key(mut self, key: impl Into<String>) -> Self {
+        self.0.key = Some(key.into());
+        self
+    }
+
+    /// Selects only the events at or after this time.
+    pub fn since(mut self, time: Timestamp) -> Self {
+        self.0.since = Some(time);
+        self
+    }
+
+    /// Selects only the events before this time.
+    pub fn until(mut self, time: Timestamp) -> Self {
+        self.0.until = Some(time);
+        self
+    }
+}
+
+struct Exporter {
+    shared: Arc<NodeContext>,
+    schemas: Arc<StoredSchemas>,
+    filter: Filter,
+    /// The shard to scan next, and the entity after which to continue.
+    scan: Option<(ShardId, Option<EntityId>)>,
+    /// The pieces that have been read but not yet returned.
+    pieces: VecDeque<Piece>,
+    /// The number of lines so far, or `None` after the end marker.
+    lines: Option<u64>,
+}
+
+/// Starts an export. See [`Node::export`](crate::Node::export).
+pub(crate) async fn export(
+    shared: Arc<NodeContext>,
+    Selection(mut filter): Selection,
+) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
+    let schemas = Arc::new(StoredSchemas::read(&*shared.journal).await?);
+    filter.kinds.sort();
+    filter.kinds.dedup();
+    let mut pieces = VecDeque::new();
+    for kind in &filter.kinds {
+        check_kind(kind)?;
+        let is_known = registry(&shared, kind).is_some() || schemas.kinds().contains(&&**kind);
+        if is_reserved(kind) || !is_known {
+            let (kind, command) = (kind.clone(), "(export)".to_owned());
+            return Err(AskError::UnknownCommand { kind, command });
+        }
+        if let Some(key) = &filter.key {
+            let entity = EntityId::new(kind, key)?;
+            pieces.push_back(Piece { entity, items: Vec::new(), rest: Some(WHOLE) });
+        }
+    }
+    let (at_ms, shards) = (shared.env.clock.now().0, shared.journal.shards());
+    let start = Bytes::from(Marker::Start { format: FORMAT, at_ms, shards }.to_line());
+    let scan = pieces.is_empty().then_some((ShardId(0), None));
+    let exporter = Exporter { shared, schemas, filter, scan, pieces, lines: Some(0) };
+    let rest = stream::try_unfold(exporter, |mut exporter| async move {
+        Ok::<_, AskError>(exporter.next().await?.map(|chunk| (chunk, exporter)))
+    });
+    Ok(stream::iter([Ok(start)]).chain(rest).boxed())
+}
+
+impl Exporter {
+    /// Makes at most one query, and returns the lines that are ready after it.
+    async fn next(&mut self) -> Result<Option<Bytes>, AskError> {
+        let Some(lines) = self.lines else { return Ok(None) };
+        let (filter, shards) = (self.filter.clone(), self.shared.journal.shards());
+        match (self.pieces.front_mut(), self.scan.clone()) {
+            (Some(piece), _) => {
+                if let (true, Some(range)) = (piece.items.is_empty(), piece.rest) {
+                    let (entity, shard) = (piece.entity.clone(), piece.entity.shard(shards));
+                    let query = Query::Read { filter, entity, range };
+                    *piece = decode(&ask(&self.shared, shard, query, TIMEOUT).await?)?;
+                }
+            }
+            (None, Some((shard, after))) => {
+                let query = Query::Scan { filter, after };
+                let reply = ask(&self.shared, shard, query, TIMEOUT).await?;
+                let (pieces, after): (Vec<Piece>, Option<EntityId>) = decode(&reply)?;
+                let shard = ShardId(shard.0 + u16::from(after.is_none()));
+                self.scan = (shard.0 < shards).then_some((shard, after));
+                self.pieces = pieces.into();
+            }
+            (None, None) => {
+                self.lines = None;
+                return Ok(Some(Marker::End { lines }.to_line().into()));
+            }
+        }
+        let ready = self.take_ready();
+        let count: u64 = ready.iter().map(|(_, items)| items.len() as u64).sum();
+        self.lines = Some(lines + count);
+        self.shared.observed.exported.fetch_add(count, Relaxed);
+        let schemas = self.schemas.clone();
+        let text = self.shared.env.offload(move || {
+            let mut text = Vec::new();
+            for (entity, items) in &ready {
+                items.iter().try_for_each(|item| format(&schemas, entity, item, &mut text))?;
+            }
+            Ok(Some(Bytes::from(text)))
+        });
+        text.await.unwrap_or(Err(AskError::ShuttingDown))
+    }
+
+    /// Takes the items up to the first entity that has more to read, to keep its lines together.
+    fn take_ready(&mut self) -> Vec<(EntityId, Vec<Item>)> {
+        let mut ready = Vec::new();
+        while let Some(piece) = self.pieces.front_mut() {
+            ready.push((piece.entity.clone(), std::mem::take(&mut piece.items)));
+            if piece.rest.is_some() {
+                break;
+            }
+            self.pieces.pop_front();
+        }
+        ready
+    }
+}
+
+/// Appends the line of an item. The readable form is left out if no stored schema fits, or if it
+/// would make the line too long to import.
+fn format(
+    schemas: &StoredSchemas,
+    entity: &EntityId,
+    item: &Item,
+    out: &mut Vec<u8>,
+) -> Result<(), AskError> {
+    let (kind, key, version) = (entity.kind(), entity.key(), item.version);
+    let mut line =
+        Exported { kind, key, seq: item.seq.0, at_ms: item.at.0, version, ..Exported::default() };
+    if let Some(event) = &item.event {
+        let shape = schemas.event_shape(kind, &event.name, version);
+        line.name = Some(&event.name);
+        line.payload = shape.and_then(|shape| shape.fields_to_json(&item.bytes)).ok();
+        line.payload_hex = Some(to_hex(&item.bytes));
+        (line.tags, line.metadata) = (Some(&event.tags[..]), Some(&event.metadata));
+        line.request_id = event.request.as_ref().map(|(id, _)| id.as_str());
+        line.reply_hex = event.request.as_ref().map(|(_, reply)| to_hex(reply));
+    } else {
+        (line.seq, line.deleted_to) = (item.seq.plus(item.ahead).0, Some(item.seq.0));
+        line.state = schemas.state_json(&item.to_snapshot(entity)).ok();
+        line.snapshot_hex = Some(to_hex(&item.bytes));
+    }
+    let start = out.len();
+    for _ in 0..2 {
+        serde_json::to_writer(&mut *out, &line).map_err(malformed)?;
+        if out.len() - start <= MAX_LINE_BYTES {
+            out.push(b'\n');
+            return Ok(());
+        }
+        out.truncate(start);
+        (line.payload, line.state) = (None, None);
+    }
+    let reason = format!("its line would be longer than {} MiB", MAX_LINE_BYTES >> 20);
+    Err(AskError::Codec(CodecError::Encode { name: format!("{entity} at {}", item.seq), reason }))
+}

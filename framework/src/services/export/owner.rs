@@ -1,0 +1,55 @@
+//! Answering a query on the owner of its shard.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duractor_journal::ShardId;
+use futures_util::FutureExt;
+
+use super::{
+    plan, read,
+    wire::{Query, Transfer, decode, encode, malformed},
+    write,
+};
+use crate::{
+    codec::command::{Command, encode_reply},
+    entity::error::AskError,
+    runtime::node_context::NodeContext,
+    sharding::router::InboundCommand,
+    support::task::spawn,
+};
+
+/// The bytes of one entity's events after which a read ends.
+const READ_BYTES: usize = 2 << 20;
+
+/// Handles a query for a shard that this node owns. It runs to its end even if the caller has
+/// stopped waiting, because entities must stay suspended while a write is in flight.
+pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
+    let InboundCommand { entity, version, payload, reply, .. } = inbound;
+    let answer = async move {
+        let query = decode(&Transfer::decode(version, &payload).map_err(AskError::Codec)?.query)?;
+        let answer = answer(&shared, entity.shard(shared.journal.shards()), query).await?;
+        encode_reply::<Transfer>(&answer).map_err(AskError::Codec)
+    };
+    spawn(async move { reply.send(answer.await) }.boxed());
+}
+
+async fn answer(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    query: Query,
+) -> Result<Bytes, AskError> {
+    shared.confirm(shard).await?;
+    let report = match query {
+        Query::Scan { filter, after } => {
+            return encode(&read::scan(shared, shard, &filter, after).await?);
+        }
+        Query::Read { filter, entity, range } => {
+            return encode(&read::piece(shared, &filter, entity, range, READ_BYTES).await?);
+        }
+        Query::Check(streams) => plan::all(shared, streams, true).await?.report,
+        Query::Write(streams) => write::write(shared, shard, streams).await?,
+        Query::Wake(entities) => write::wake(shared, shard, entities).await?,
+    };
+    serde_json::to_vec(&report).map(Bytes::from).map_err(malformed)
+}

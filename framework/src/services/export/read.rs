@@ -1,0 +1,133 @@
+//! Reading the entities of an export on their shard's owner.
+
+use duractor_journal::{EntityId, Head, ReplayRange, Seq, ShardId, Timestamp};
+use duractor_snapshot::{Criteria, Snapshot};
+use futures_util::{FutureExt, StreamExt, stream};
+
+use super::wire::{Filter, Item, Piece};
+use crate::{
+    entity::{error::AskError, system_state::is_reserved},
+    runtime::{actor::detached, node_context::NodeContext},
+    services::inspect::{newest_snapshot, registry},
+};
+
+/// The number of entities that one scan lists.
+const SCAN_ENTITIES: usize = 512;
+/// The bytes after which a scan ends, and those after which it leaves an entity's rest to a read.
+const SCAN_BYTES: usize = 2 << 20;
+const FIRST_PIECE_BYTES: usize = 64 << 10;
+/// The number of entities that are read concurrently.
+const CONCURRENCY: usize = 8;
+
+/// The range of all sequence numbers.
+pub(super) const WHOLE: (Seq, Seq) = (Seq(1), Seq::MAX);
+
+impl Filter {
+    fn has_entity(&self, entity: &EntityId) -> bool {
+        !is_reserved(entity.kind())
+            && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == entity.kind()))
+            && self.key.as_ref().is_none_or(|key| key == entity.key())
+    }
+
+    fn has_time(&self, at: Timestamp) -> bool {
+        self.since.is_none_or(|since| since <= at) && self.until.is_none_or(|until| at < until)
+    }
+}
+
+/// Reads the first piece of each of the next entities. Also returns the entity after which to
+/// continue, unless the shard has no more.
+pub(super) async fn scan(
+    shared: &NodeContext,
+    shard: ShardId,
+    filter: &Filter,
+    after: Option<EntityId>,
+) -> Result<(Vec<Piece>, Option<EntityId>), AskError> {
+    let listed = shared.journal.entities(shard, after.as_ref(), SCAN_ENTITIES).await;
+    let listed = listed.map_err(AskError::journal)?;
+    let last = listed.last().filter(|_| listed.len() == SCAN_ENTITIES).cloned();
+    let mut reads = Vec::new();
+    for entity in listed {
+        if filter.has_entity(&entity) {
+            reads.push(piece(shared, filter, entity, WHOLE, FIRST_PIECE_BYTES).boxed());
+        }
+    }
+    let mut reads = stream::iter(reads).buffered(CONCURRENCY).boxed();
+    let (mut pieces, mut bytes) = (Vec::new(), 0);
+    while let Some(piece) = reads.next().await {
+        let piece = piece?;
+        let entity = piece.entity.clone();
+        bytes += piece.items.iter().map(Item::size).sum::<usize>();
+        pieces.push(piece);
+        if bytes >= SCAN_BYTES {
+            return Ok((pieces, Some(entity)));
+        }
+    }
+    Ok((pieces, last))
+}
+
+/// Reads about `max_bytes` from the start of a range. A snapshot stands in for deleted events.
+///
+/// The rest of the range ends at the entity's current head, so an export of a busy entity ends, and
+/// has all events of each command or none.
+pub(super) async fn piece(
+    shared: &NodeContext,
+    filter: &Filter,
+    entity: EntityId,
+    (mut from, to): (Seq, Seq),
+    max_bytes: usize,
+) -> Result<Piece, AskError> {
+    let journal = &*shared.journal;
+    let mut items = Vec::new();
+    let head = journal.head(&entity).await.map_err(AskError::journal)?;
+    if head == Head::ERASED {
+        return Ok(Piece { entity, items, rest: None });
+    }
+    let mut to = to.min(head.last_seq);
+    if from <= head.deleted_to {
+        let snapshot = covering_snapshot(shared, &entity, head.deleted_to).await?;
+        from = head.deleted_to.next();
+        to = to.max(snapshot.seq);
+        let item = Item::of_snapshot(snapshot, head.deleted_to);
+        items.extend(filter.has_time(item.at).then_some(item));
+    }
+    if from > to {
+        return Ok(Piece { entity, items, rest: None });
+    }
+    let mut bytes = items.iter().map(Item::size).sum::<usize>();
+    let mut chunks = journal.replay(&entity, ReplayRange { to, ..ReplayRange::from(from) });
+    'read: while let Some(chunk) = chunks.next().await {
+        for record in chunk.map_err(AskError::journal)? {
+            // If events have just been deleted, the next read finds their snapshot.
+            if record.seq != from || bytes >= max_bytes {
+                break 'read;
+            }
+            from = from.next();
+            let item = Item::of_record(record);
+            bytes += item.size();
+            items.extend(filter.has_time(item.at).then_some(item));
+        }
+    }
+    Ok(Piece { entity, items, rest: (from <= to).then_some((from, to)) })
+}
+
+/// Prefers the snapshot at the deletion point, which needs no event to be imported with it.
+async fn covering_snapshot(
+    shared: &NodeContext,
+    entity: &EntityId,
+    deleted_to: Seq,
+) -> Result<Snapshot, AskError> {
+    let kind = registry(shared, entity.kind());
+    let is_usable =
+        |it: &Snapshot| kind.as_ref().is_none_or(|kind| detached::check(kind, it).is_ok());
+    let exact = shared.snapshots.load(entity, Criteria::at(deleted_to)).await.ok().flatten();
+    if let Some(exact) = exact.filter(is_usable) {
+        return Ok(exact);
+    }
+    newest_snapshot(shared, entity, deleted_to).await.ok_or_else(|| AskError::Unavailable {
+        shard: entity.shard(shared.journal.shards()),
+        reason: format!(
+            "the events of {entity} up to {deleted_to} are deleted, and no snapshot that covers \
+             them can be read"
+        ),
+    })
+}

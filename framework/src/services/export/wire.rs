@@ -1,0 +1,247 @@
+//! The command that carries a part of an export or import to a shard's owner.
+//!
+//! Its name is reserved, so clients cannot send it. A release that does not know it rejects it
+//! without effect. Releases exchange these types in postcard, so their fields must not change.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use duractor_journal::{
+    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, ShardId, Term, Timestamp,
+};
+use duractor_snapshot::Snapshot;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    Command,
+    codec::CodecError,
+    entity::error::AskError,
+    runtime::{dispatch, node_context::NodeContext, wakeups::wakeup_index_of},
+    support::task::deadline,
+};
+
+/// The memory that an item takes besides its bytes and strings, roughly.
+const ITEM_OVERHEAD: usize = 128;
+
+/// An encoded [`Query`], addressed to the shard's wakeup index. Its own encoding avoids the checks
+/// that the fields of a command get, which would decode every event once more.
+#[derive(Command)]
+#[command(reply = Bytes, name = "duractor.transfer")]
+pub(crate) struct Transfer {
+    pub(super) query: Bytes,
+}
+
+/// The queries, each with the type of its reply.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Query {
+    /// The first [`Piece`]s of the next entities, and the entity after which to continue.
+    Scan { filter: Filter, after: Option<EntityId> },
+    /// A [`Piece`] of the entity's stream within this range of sequence numbers.
+    Read { filter: Filter, entity: EntityId, range: (Seq, Seq) },
+    /// An `ImportReport` as JSON.
+    Check(Vec<Stream>),
+    /// An `ImportReport` as JSON.
+    Write(Vec<Stream>),
+    /// An `ImportReport` as JSON.
+    Wake(Vec<EntityId>),
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Filter {
+    pub(super) kinds: Vec<String>,
+    pub(super) key: Option<String>,
+    pub(super) since: Option<Timestamp>,
+    pub(super) until: Option<Timestamp>,
+}
+
+/// Consecutive exported items of one entity.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Piece {
+    pub(super) entity: EntityId,
+    pub(super) items: Vec<Item>,
+    /// The range of sequence numbers that has not been read yet.
+    pub(super) rest: Option<(Seq, Seq)>,
+}
+
+/// An event or snapshot.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Item {
+    /// The event's sequence number, or that of the last deleted event that the snapshot replaces.
+    pub(super) seq: Seq,
+    /// The number of further events that the snapshot includes.
+    pub(super) ahead: u64,
+    pub(super) at: Timestamp,
+    pub(super) version: u16,
+    pub(super) bytes: Bytes,
+    /// `None` for a snapshot.
+    pub(super) event: Option<Details>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Details {
+    pub(super) name: Arc<str>,
+    pub(super) tags: Vec<String>,
+    pub(super) metadata: BTreeMap<String, String>,
+    pub(super) request: Option<(RequestId, Bytes)>,
+}
+
+/// Imported items of one entity, in order.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Stream {
+    pub(super) entity: EntityId,
+    /// The sequence number of the entity's previous line, or 0.
+    pub(super) after: Seq,
+    pub(super) entries: Vec<Entry>,
+}
+
+/// An imported item.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) line: u64,
+    pub(super) item: Item,
+    pub(super) given: Given,
+}
+
+/// Which of the optional fields a line had. Only those are compared with a stored event.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Given {
+    pub(super) seq: bool,
+    pub(super) at: bool,
+    pub(super) tags: bool,
+    pub(super) metadata: bool,
+}
+
+impl Item {
+    pub(super) fn of_record(record: EventRecord) -> Self {
+        let EventRecord { seq, timestamp, request, event, .. } = record;
+        let NewEvent { name, schema_version, tags, metadata, payload } = event;
+        let request = request.map(|request| (request.id, request.reply));
+        let event = Some(Details { name, tags, metadata, request });
+        Self { seq, ahead: 0, at: timestamp, version: schema_version, bytes: payload, event }
+    }
+
+    pub(super) fn of_snapshot(snapshot: Snapshot, deleted_to: Seq) -> Self {
+        let Snapshot { seq, timestamp, schema_version, state, .. } = snapshot;
+        let (seq, ahead) = (deleted_to, seq.0.saturating_sub(deleted_to.0));
+        Self { seq, ahead, at: timestamp, version: schema_version, bytes: state, event: None }
+    }
+
+    /// Returns the event, or `None` for a snapshot.
+    pub(super) fn into_record(self, entity: &EntityId) -> Option<EventRecord> {
+        let Self { seq, at, version, bytes, event, .. } = self;
+        let Details { name, tags, metadata, request } = event?;
+        Some(EventRecord {
+            entity: entity.clone(),
+            seq,
+            position: Position::ZERO,
+            epoch: Term(0),
+            timestamp: at,
+            request: request.map(|(id, reply)| Request { id, reply }),
+            event: NewEvent { name, schema_version: version, tags, metadata, payload: bytes },
+        })
+    }
+
+    pub(super) fn to_snapshot(&self, entity: &EntityId) -> Snapshot {
+        Snapshot {
+            entity: entity.clone(),
+            seq: self.seq.plus(self.ahead),
+            timestamp: self.at,
+            schema_version: self.version,
+            state: self.bytes.clone(),
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        let details =
+            self.event.as_ref().map_or(0, |Details { tags, metadata, request, .. }| {
+                let texts = tags.iter().chain(metadata.keys()).chain(metadata.values());
+                texts.map(|text| text.len() + 1).sum::<usize>()
+                    + request.as_ref().map_or(0, |(_, reply)| reply.len())
+            });
+        ITEM_OVERHEAD + self.bytes.len() + details
+    }
+}
+
+pub(super) fn malformed(reason: impl ToString) -> AskError {
+    let (name, reason) = (Transfer::NAME.to_owned(), reason.to_string());
+    AskError::Codec(CodecError::Malformed { name, version: Transfer::VERSION, reason })
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Result<Bytes, AskError> {
+    postcard::to_allocvec(value).map(Bytes::from).map_err(malformed)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, AskError> {
+    postcard::from_bytes(bytes).map_err(malformed)
+}
+
+/// Sends a query to a shard's owner, and repeats it if the owner changes.
+pub(super) async fn ask(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    query: Query,
+    timeout: Duration,
+) -> Result<Bytes, AskError> {
+    let index = wakeup_index_of(shard, shared.journal.shards())?;
+    let command = Transfer { query: encode(&query)? };
+    drop(query);
+    let reason = match dispatch::ask(shared, &index, &command, (true, deadline(timeout))).await {
+        Err(AskError::UnknownCommand { .. }) => {
+            "its owner runs a release without export and import; finish the upgrade".to_owned()
+        }
+        Err(AskError::Timeout { .. } | AskError::Lost { .. }) => {
+            format!("its owner did not reply within {timeout:?}")
+        }
+        Err(AskError::NotOwner { .. }) => "it has no leader that this node can reach".to_owned(),
+        Err(AskError::OutcomeUnknown { reason, .. }) => reason,
+        reply => return reply,
+    };
+    // The caller knows whether the query writes.
+    Err(AskError::Unavailable { shard, reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_command;
+
+    /// Nodes of different releases exchange these bytes, so they must never change.
+    #[test]
+    fn wire_format_is_stable() {
+        let command = Transfer { query: Bytes::from_static(b"q") };
+        golden_command(&[(&command, 1, "duractor.transfer:0171")]);
+        let entity = || EntityId::new("k", "1").unwrap();
+        let event = Some(Details {
+            name: "e".into(),
+            tags: vec!["t".into()],
+            metadata: [("m".into(), "v".into())].into(),
+            request: Some((RequestId::new("r").unwrap(), Bytes::from_static(b"y"))),
+        });
+        let bytes = Bytes::from_static(b"p");
+        let item = Item { seq: Seq(7), ahead: 1, at: Timestamp(8), version: 9, bytes, event };
+        let of_item = &b"\x07\x01\x08\x09\x01p\x01\x01e\x01\x01t\x01\x01m\x01v\x01\x01r\x01y"[..];
+        let piece =
+            Piece { entity: entity(), items: vec![item.clone()], rest: Some((Seq(2), Seq(3))) };
+        assert_eq!(encode(&piece).unwrap(), [b"\x01k\x011\x01", of_item, b"\x01\x02\x03"].concat());
+        let entries = vec![Entry { line: 5, item, given: Given { at: true, ..Given::default() } }];
+        let filter =
+            Filter { kinds: vec!["k".into()], until: Some(Timestamp(4)), ..Filter::default() };
+        let queries = [
+            Query::Scan { filter: filter.clone(), after: None },
+            Query::Read { filter, entity: entity(), range: (Seq(2), Seq(3)) },
+            Query::Check(Vec::new()),
+            Query::Wake(vec![entity()]),
+            Query::Write(vec![Stream { entity: entity(), after: Seq(6), entries }]),
+        ];
+        let expected = [
+            &b"\0\x01\x01k\0\0\x01\x04\0"[..],
+            b"\x01\x01\x01k\0\0\x01\x04\x01k\x011\x02\x03",
+            b"\x02\0",
+            b"\x04\x01\x01k\x011",
+            b"\x03\x01\x01k\x011\x06\x01\x05",
+            of_item,
+            b"\0\x01\0\0",
+        ];
+        assert_eq!(encode(&queries).unwrap(), expected.concat());
+    }
+}

@@ -1,0 +1,167 @@
+//! Writing imported lines on their shard's owner, and scheduling the work that they leave pending.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use duractor_journal::{EntityId, JournalError, Seq, ShardId, Term};
+use duractor_snapshot::{Retention, Saved, Snapshot};
+use futures_util::{FutureExt, StreamExt, future::join_all, stream};
+use tokio::{sync::oneshot, time::timeout};
+
+use super::{
+    plan::{self, Plan},
+    report::ImportReport,
+    wire::Stream,
+};
+use crate::{
+    entity::error::AskError,
+    runtime::{
+        mailbox::Suspension,
+        node_context::{NodeContext, OwnershipGuard},
+    },
+    services::inspect::{registry, system_state},
+};
+
+/// How long an entity has to finish the commands in flight.
+const SUSPEND_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of a shard's snapshots that are replicated concurrently. A node drops snapshots that
+/// do not fit its queue, which all shards share.
+const SNAPSHOTS_AT_ONCE: usize = 4;
+/// The number of entities whose pending work is scheduled concurrently.
+const WAKEUPS_AT_ONCE: usize = 64;
+
+fn unavailable(shard: ShardId, reason: impl ToString) -> AskError {
+    AskError::Unavailable { shard, reason: reason.to_string() }
+}
+
+fn failed(shared: &NodeContext, shard: ShardId, error: JournalError) -> AskError {
+    shared.on_journal_error(&error);
+    match error {
+        // Make the caller retry.
+        JournalError::StaleEpoch { .. } | JournalError::Busy { .. } => unavailable(shard, error),
+        error => AskError::journal(error),
+    }
+}
+
+/// Writes the lines that are new, unless any line conflicts.
+///
+/// The entities are suspended from the comparison until the commit, so no command can write in
+/// between. The epoch keeps other owners out.
+pub(super) async fn write(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    streams: Vec<Stream>,
+) -> Result<ImportReport, AskError> {
+    let owned = shared.shard(shard).ok_or(AskError::ShuttingDown)?;
+    // Two imports could each suspend an entity that the other waits for.
+    let _turn = owned.importing.lock().await;
+    let epoch = owned.hold.epoch().ok_or(AskError::NotOwner { shard, leader: None })?;
+    let mut suspending = Vec::new();
+    for stream in &streams {
+        suspending.push(suspend(shared, shard, stream).boxed());
+    }
+    let _suspended = join_all(suspending).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let Plan { snapshots, records, report } = plan::all(shared, streams, false).await?;
+    if !report.bad_lines.is_empty() {
+        return Ok(ImportReport { bad_lines: report.bad_lines, ..ImportReport::default() });
+    }
+    let _handoff_waits = OwnershipGuard::enter(shared, shard);
+    if !owned.hold.is_held(epoch) {
+        return Err(AskError::NotOwner { shard, leader: None });
+    }
+    install(shared, (shard, epoch), snapshots).await?;
+    if !records.is_empty() {
+        shared.journal.import(records, epoch).await.map_err(|it| failed(shared, shard, it))?;
+    }
+    shared.observed.imported.fetch_add(report.events, Relaxed);
+    Ok(report)
+}
+
+/// Suspends a stream's entity, unless it has all of the stream's sequence numbers.
+async fn suspend(
+    shared: &NodeContext,
+    shard: ShardId,
+    Stream { entity, entries, .. }: &Stream,
+) -> Result<Option<Suspension>, AskError> {
+    // Nothing runs an entity whose kind is not registered here.
+    let Some(kind) = registry(shared, entity.kind()) else { return Ok(None) };
+    if kind.find(entity).is_some() {
+        let head = shared.journal.head(entity).await.map_err(AskError::journal)?;
+        if entries.last().is_none_or(|last| last.item.seq <= head.last_seq) {
+            return Ok(None);
+        }
+    }
+    let suspended = timeout(SUSPEND_TIMEOUT, kind.suspend(entity)).await;
+    suspended.map(Some).map_err(|_| unavailable(shard, format!("{entity} is busy or locked")))
+}
+
+/// Saves snapshots on a quorum, and then moves their entities' streams past the deleted events.
+async fn install(
+    shared: &NodeContext,
+    owner: (ShardId, Term),
+    snapshots: Vec<(Snapshot, Seq)>,
+) -> Result<(), AskError> {
+    if snapshots.is_empty() {
+        return Ok(());
+    }
+    let images = snapshots.iter().map(|(snapshot, _)| snapshot.clone()).collect();
+    // Older snapshots stay until the entity's next one, because they are needed if this fails.
+    let saved = shared.snapshots.save(images, Retention::All).await;
+    saved.map_err(|error| unavailable(owner.0, format!("cannot save a snapshot: {error}")))?;
+    let mut skips = Vec::new();
+    for snapshot in snapshots {
+        skips.push(skip_to(shared, owner, snapshot).boxed());
+    }
+    let at_once = if shared.replicator.is_some() { SNAPSHOTS_AT_ONCE } else { skips.len() };
+    let results: Vec<_> = stream::iter(skips).buffered(at_once).boxed().collect().await;
+    results.into_iter().collect()
+}
+
+async fn skip_to(
+    shared: &NodeContext,
+    (shard, epoch): (ShardId, Term),
+    (snapshot, to): (Snapshot, Seq),
+) -> Result<(), AskError> {
+    let (entity, seq) = (snapshot.entity.clone(), snapshot.seq);
+    if !shared.shard(shard).is_some_and(|owned| owned.hold.is_held(epoch)) {
+        return Err(AskError::NotOwner { shard, leader: None });
+    }
+    let _replicated = match &shared.replicator {
+        None => None,
+        Some(replicator) => {
+            let replicated = replicator.share(shard, snapshot, 0, Saved { oldest: seq }).await;
+            let reason = || format!("the snapshot of {entity} did not reach a quorum");
+            Some(replicated.ok_or_else(|| unavailable(shard, reason()))?)
+        }
+    };
+    let skipped = shared.journal.skip_to(&entity, to, epoch).await;
+    skipped.map_err(|error| failed(shared, shard, error))
+}
+
+/// Adds the entities that have pending deliveries, reminders or transactions to the wakeup index.
+pub(super) async fn wake(
+    shared: &NodeContext,
+    shard: ShardId,
+    entities: Vec<EntityId>,
+) -> Result<ImportReport, AskError> {
+    let mut entries = Vec::new();
+    for entity in entities {
+        entries.push(enter(shared, shard, entity).boxed());
+    }
+    let mut entries = stream::iter(entries).buffered(WAKEUPS_AT_ONCE).boxed();
+    while let Some(entered) = entries.next().await {
+        entered?;
+    }
+    Ok(ImportReport::default())
+}
+
+async fn enter(shared: &NodeContext, shard: ShardId, entity: EntityId) -> Result<(), AskError> {
+    let due = system_state(shared, &entity).await.map(|state| state.due());
+    let due = due.map_err(|reason| unavailable(shard, format!("{entity}: {reason}")))?;
+    let (Some(due), Some(wakeups)) = (due, shared.wakeups.get()) else { return Ok(()) };
+    let (sender, entered) = oneshot::channel();
+    wakeups.enter(&entity, shard, Some(due), false, Box::new(|result| drop(sender.send(result))));
+    entered.await.unwrap_or(Err(AskError::ShuttingDown))
+}
