@@ -145,7 +145,7 @@ mod tests {
         let (at, restore_point) = (Timestamp(2), Some(Timestamp(1)));
         let began = LineageEvent::Began { number: 300, at, restore_point, paused: true };
         golden::<LineageEvent>(&[
-            (&[began], "began", 1, "ac0202010101"),
+            (&[began], "began", 1, "02ac02010101"),
             (&[LineageEvent::Resumed], "resumed", 1, ""),
         ]);
         assert_eq!(lineage_entity(1).unwrap().to_string(), "duractor.lineage/0-0");

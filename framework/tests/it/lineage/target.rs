@@ -139,7 +139,8 @@ async fn restore_can_be_repeated_after_a_crash_at_any_step() {
 async fn directory_is_encrypted_from_the_first_write() {
     let home = tempfile::tempdir().unwrap();
     let (key_file, mut backup) = (home.path().join("key"), Backup::of_counters().await);
-    fs::write(&key_file, "5a".repeat(32)).unwrap();
+    fs::write(&key_file, (1..=32).map(|n| format!("{:02x}", n * n * 7 % 251)).collect::<String>())
+        .unwrap();
     let keyring = Keyring::new(FileKeys::new(key_file), &Env::production()).unwrap();
     for (name, keyring) in [("plain", None), ("encrypted", Some(keyring.clone()))] {
         let dir = home.path().join(name);
