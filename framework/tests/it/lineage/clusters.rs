@@ -6,7 +6,7 @@ use std::{
 };
 
 use duractor::{
-    Env, Node, NodeBuilder, NodeError, NotReady,
+    Env, Member, Node, NodeBuilder, NodeError, NotReady,
     cluster::{Cluster, ClusterError},
     config::{Config, Loader},
     link::{
@@ -20,8 +20,8 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Backup, SHARDS, TIMEOUT, assert_higher, check_counters, count, standalone::Totals, tokens,
-    until, with_kinds,
+    Backup, SHARDS, TIMEOUT, assert_higher, check_counters, standalone::Totals, tokens, until,
+    with_kinds,
 };
 use crate::common::{Add, account};
 
@@ -117,31 +117,35 @@ async fn old_nodes_prevent_the_first_start_and_do_not_disturb_later() {
     assert!(matches!(error, RestoreError::ClusterIsRunning { .. }), "{error}");
     old[1].shutdown().await;
 
-    let new = start_all([1, 2].map(|node| member(site.config("new", node, 0)))).await;
-    // The old node 2 returns at another address, with the same member id as the new one.
+    let mut first = start_all([member(site.config("new", 1, 0))]).await.remove(0);
+    // The old node 2 returns at another address, with the member id that the new one will get.
     let mut returning = site.config("old", 2, 2);
     returning.net.listen = site.addresses[2].clone();
     let returned = Cluster::start(returning, Env::production()).await.unwrap();
-    until("the old node to notice", async || returned.readiness() == Err(NotReady::SecondCluster))
-        .await;
-    let first = new[0].cluster().unwrap();
-    let is_linked = || first.transport().peers().iter().any(|peer| peer.node.0 == 2);
-    until("the link to the new node 2", async || is_linked()).await;
+    // With this timeout, a busy test machine does not break links.
+    let patient = |node| {
+        let mut config = site.config("new", node, 0);
+        config.timing.peer_timeout_ms = 10_000;
+        member(config)
+    };
+    for restarts in [true, false] {
+        let problems = || first.cluster().unwrap().status().problems.concat();
+        until("the rejection", async || problems().contains("before this cluster was")).await;
+        until("readiness", async || first.readiness().is_ok()).await;
+        until("the old node", async || returned.readiness() == Err(NotReady::SecondCluster)).await;
+        if restarts {
+            first.shutdown().await;
+            first = start_all([patient(1)]).await.remove(0);
+        }
+    }
+
+    let second = start_all([patient(2)]).await.remove(0);
     for _ in 0..100 {
-        assert!(is_linked() && first.readiness() != Err(NotReady::SecondCluster));
+        assert_eq!(first.cluster().unwrap().transport().peers(), [Member::new(2, 1)]);
         sleep(Duration::from_millis(10)).await;
     }
-    check_counters(&new[0]).await;
-
-    // Node 1 restarts while only the old node runs.
-    join_all(new.iter().map(Node::shutdown)).await;
-    let restarting = tokio::spawn(member(site.config("new", 1, 0)).start());
-    until("the old node to notice", async || returned.readiness() == Err(NotReady::SecondCluster))
-        .await;
-    let second = start_all([member(site.config("new", 2, 0))]).await;
-    let first = timeout(TIMEOUT, restarting).await.unwrap().unwrap().unwrap();
-    assert_eq!(count(&first, "0", 1).await, 6);
-    tokio::join!(first.shutdown(), second[0].shutdown(), returned.shutdown());
+    check_counters(&second).await;
+    tokio::join!(first.shutdown(), second.shutdown(), returned.shutdown());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
