@@ -52,7 +52,7 @@ const shardsPage = {
       const worst = others.toSorted((a, b) => (b.lag_entries ?? 1e15) - (a.lag_entries ?? 1e15))[0];
       const lag = worst ? describeLag(worst) : "–";
       return [
-        h("b", null, shard), leader == null ? pill("bad", "none") : `Node ${leader}`, term, count(applied),
+        h("b", null, shard), leader == null ? pill("bad", "none") : `Node ${leader}`, term, applied ?? "–",
         count(sum(loads.filter((load) => load.shard === shard), (load) => load.commands_per_s)),
         isLagging(worst) ? pill("warn", `node ${worst.node}: ${lag}`) : h("span.muted", null, lag),
       ];
