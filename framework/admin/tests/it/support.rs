@@ -148,9 +148,10 @@ pub(crate) async fn cluster(
     nodes[0]
         .until("/api/v1/cluster/status", |status| {
             let shards = status["shards"].as_array().unwrap();
+            let replicas = count.min(status["replication"].as_u64().unwrap() as usize);
             status["health"] == "healthy"
-                && status["failures_survived"] == (count.min(3) - 1) / 2
-                && shards.iter().all(|shard| voters(shard) == count.min(3))
+                && status["failures_survived"] == (replicas - 1) / 2
+                && shards.iter().all(|shard| voters(shard) == replicas)
                 && status["rebalance"]["moves"] == Value::Array(Vec::new())
         })
         .await;
