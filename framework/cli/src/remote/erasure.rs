@@ -21,6 +21,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Args)]
+#[group(skip)]
 pub(crate) struct Erase {
     /// Discard the entity's pending deliveries, instead of failing if it has any
     #[arg(long)]
