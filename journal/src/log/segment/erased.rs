@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use bytes::Bytes;
+use bytes::{Buf, BytesMut};
 
 use super::{
     index::Run,
@@ -22,7 +22,8 @@ use crate::{
     id::{EntityId, Seq, ShardId},
     log::format::{
         codec::Decoder,
-        frame::{Kind, verify},
+        frame::{HEADER_BYTES, Kind},
+        framing::Framing,
     },
 };
 
@@ -33,7 +34,7 @@ const MAX_CACHED_RUNS: usize = 64;
 pub(super) struct RegisterRuns<'a> {
     pub path: &'a std::path::Path,
     pub file: &'a dyn DiskFile,
-    pub salt: u64,
+    pub framing: Framing<'a>,
     pub runs: Vec<Run>,
 }
 
@@ -100,26 +101,25 @@ impl Erased {
         access: ReadMode,
     ) -> Result<(), ReadMiss> {
         let (mut decoder, mut records) = (Decoder::new(None), Vec::new());
-        for RegisterRuns { path, file, salt, runs } in files {
+        for RegisterRuns { path, file, framing, runs } in files {
             if access == ReadMode::Cached && runs.len() > MAX_CACHED_RUNS {
                 return Err(ReadMiss::WouldBlock);
             }
             for run in runs {
-                let mut bytes = vec![0; run.len as usize];
+                let mut bytes = BytesMut::zeroed(run.len as usize);
                 access.read(path, file, run.offset, &mut bytes)?;
-                let (bytes, mut at) = (Bytes::from(bytes), 0);
-                while at < bytes.len() {
-                    let offset = run.offset + at as u64;
+                while !bytes.is_empty() {
+                    let offset = run.offset + (run.len as usize - bytes.len()) as u64;
                     let corrupt = || JournalError::corrupt(path, offset, "an erasure is damaged");
-                    let (header, payload) =
-                        verify(&bytes[at..], salt, offset).ok_or_else(corrupt)?;
+                    let (header, stored) = framing.open(&mut bytes, offset).ok_or_else(corrupt)?;
+                    let mut frame = bytes.split_to(stored);
                     if header.kind == Kind::Batch {
-                        let payload = bytes.slice_ref(payload);
+                        frame.advance(HEADER_BYTES);
+                        let payload = frame.split_to(header.len as usize).freeze();
                         decoder
                             .batch(&header, &payload, |_| true, &mut records)
                             .ok_or_else(corrupt)?;
                     }
-                    at += header.frame_bytes();
                 }
                 let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
                 for record in records.drain(..) {

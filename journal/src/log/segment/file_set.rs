@@ -23,6 +23,7 @@ use crate::{
     error::JournalError,
     id::{EntityId, Seq, ShardId},
     journal::Head,
+    log::format::framing::Framing,
 };
 
 /// A file to read from.
@@ -360,14 +361,14 @@ impl FileSet {
         let files = sources.iter().map(|(source, runs)| match source {
             Source::Live(live) => {
                 let runs = live.runs(&erased.register, from, usize::MAX);
-                RegisterRuns { path: &live.path, file: &*live.file, salt: live.salt, runs }
+                RegisterRuns { path: &live.path, file: &*live.file, framing: live.framing(), runs }
             }
             Source::Sealed(sealed) => {
                 let runs = runs.iter().filter(|run| run.last_seq >= from.0).copied().collect();
                 RegisterRuns {
                     path: &sealed.path,
                     file: &*sealed.file,
-                    salt: sealed.header.salt,
+                    framing: Framing::plain(sealed.header.salt),
                     runs,
                 }
             }

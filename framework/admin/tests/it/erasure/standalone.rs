@@ -78,6 +78,25 @@ async fn node_completes_an_erasure_that_was_recorded_while_it_was_stopped() {
 }
 
 #[tokio::test]
+async fn encrypted_node_erases() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("key");
+    std::fs::write(&key, "0123456789abcdef".repeat(4)).unwrap();
+    let settings = [("encryption.key_file", key.to_str().unwrap())];
+    let served = start(dir, &settings, |it| it).await;
+    plant(&served.node).await;
+    assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+    served.node.erase(&id(KEY)).await.unwrap();
+    check(&served.node).await;
+    timeout(PATIENCE, served.node.wait_erased(&id(KEY))).await.unwrap().unwrap().unwrap();
+    served.node.shutdown().await;
+
+    let served = start(served.dir, &settings, |it| it).await;
+    check(&served.node).await;
+    served.node.shutdown().await;
+}
+
+#[tokio::test]
 async fn pending_deliveries_need_force_and_later_ones_are_abandoned() {
     let dir = tempfile::tempdir().unwrap();
     // An unknown event quarantines the receiver, so deliveries to it stay pending.
