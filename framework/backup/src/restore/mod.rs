@@ -181,9 +181,10 @@ impl Restore {
         let shards = (0..plan.shards()).map(duractor::ShardId).map(|shard| {
             let journal = &*journal;
             async move {
-                for erasure in plan.erasures.erased.iter().filter(|it| it.shard == shard) {
-                    duractor::erasure::record(journal, *erasure, target.epoch(shard), now).await?;
-                }
+                let erased = plan.erasures.erased.iter().filter(|it| it.shard == shard).copied();
+                let erased: Vec<_> = erased.collect();
+                duractor::erasure::record_all(journal, shard, erased, target.epoch(shard), now)
+                    .await?;
                 Ok::<_, BackupError>(())
             }
         });
