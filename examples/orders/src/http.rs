@@ -208,9 +208,14 @@ async fn place(
 /// other, include the client's name too.
 fn new_id(key: &Key) -> String {
     match &key.id {
-        Some(key) => format!("{:032x}", xxh3_128(key.as_str().as_bytes())),
+        Some(key) => id_for_key(key.as_str()),
         None => random_id(),
     }
+}
+
+/// Returns the ID of the order that a request with this idempotency key places.
+pub(crate) fn id_for_key(key: &str) -> String {
+    format!("{:032x}", xxh3_128(key.as_bytes()))
 }
 
 /// Handles any request whose body is the command.

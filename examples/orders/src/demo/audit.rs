@@ -134,7 +134,7 @@ impl Facts {
                 .keys()
                 .map(|order| format!("the receiver got a notice for unknown order {order}")),
         );
-        if !self.notices.iter().map(|notice| (notice.number, notice.token)).is_sorted() {
+        if !self.notices.iter().map(|notice| (notice.token, notice.number)).is_sorted() {
             faults.push("the receiver got notices out of order".to_owned());
         }
     }

@@ -41,8 +41,18 @@ const STOCKED: u64 = 1_000_000_000;
 const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Opens the accounts, stocks the depot, and runs the checkouts. Returns the purchases.
-pub(super) async fn buy_all(options: &Options, client: &Client) -> Result<Vec<Purchase>, String> {
+/// Returns the number of checkouts that accompany the other clients' orders.
+pub(super) fn checkouts(options: &Options) -> u32 {
+    options.orders.div_ceil(ONE_IN).max(2 * BUYERS)
+}
+
+/// Opens the accounts, stocks the depot, and runs `all` checkouts, which it counts in `next`.
+/// Returns the purchases.
+pub(super) async fn buy_all(
+    client: &Client,
+    all: u32,
+    next: Arc<AtomicU32>,
+) -> Result<Vec<Purchase>, String> {
     let stock = json!({ "sku": "tea", "pieces": STOCKED });
     send(client, "/depot/stock", Some("stock"), &stock).await?;
     for buyer in 0..BUYERS - 1 {
@@ -50,8 +60,7 @@ pub(super) async fn buy_all(options: &Options, client: &Client) -> Result<Vec<Pu
         send(client, &path, Some(&format!("deposit-{buyer}")), &json!({ "cents": DEPOSIT }))
             .await?;
     }
-    let (next, mut buying) = (Arc::new(AtomicU32::new(0)), JoinSet::new());
-    let all = options.orders.div_ceil(ONE_IN).max(2 * BUYERS);
+    let mut buying = JoinSet::new();
     for _ in 0..CONCURRENCY {
         let (client, next) = (client.clone(), next.clone());
         buying.spawn(async move {

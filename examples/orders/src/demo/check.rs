@@ -130,7 +130,7 @@ fn difference(expected: &Expected, found: &[Value], actual: &Actual) -> Option<S
 }
 
 /// Returns the event without the fields that vary between runs.
-fn bare(event: &Value) -> Value {
+pub(super) fn bare(event: &Value) -> Value {
     let mut event = event.clone();
     if let Some(fields) = event.as_object_mut() {
         fields.retain(|field, _| !["seq", "time_ms", "idempotency_key"].contains(&field.as_str()));

@@ -14,6 +14,7 @@ use super::{
     buyers,
     check::Found,
     client::Client,
+    disaster::Drill,
     load::{Outcome, Work, check_all, never_placed, place_all, requests},
     nodes::{Nodes, OLD},
     receiver::Receiver,
@@ -28,8 +29,21 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
         format!("--notify=http://{}/notices", receiver.address),
         format!("--invoices={}", book.display()),
     ];
-    let mut nodes = Nodes::start(dir.path(), options, &outside, &[]).await?;
+    let drill = match options.disaster {
+        true => Some(Drill::new(options, dir.path()).await?),
+        false => None,
+    };
+    let variables = drill.as_ref().map(Drill::variables).unwrap_or_default();
+    let mut nodes = Nodes::start(dir.path(), options, &outside, &variables).await?;
     println!("  {} servers started, data in {}", options.nodes, dir.path().display());
+
+    let mut found = Found::default();
+    let (mut options, mut checkouts) = (options.clone(), buyers::checkouts(options));
+    if let Some(drill) = &drill {
+        (options.orders, checkouts) = drill.run(&options, &mut nodes, &mut found).await?;
+        options.kills = 0;
+    }
+    let options = &options;
 
     let client = match options.rolling {
         true => Client::with_transparent_resend(nodes.addresses.clone()),
@@ -44,7 +58,7 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
             false => kill_meanwhile(options, &work, &mut nodes, &mut back).await,
         }
     };
-    let buyers = buyers::buy_all(options, &client);
+    let buyers = buyers::buy_all(&client, checkouts, Arc::default());
     let ((), mut orders, bought) = tokio::try_join!(disturb, place_all(options, &work), buyers)?;
     let took = start.elapsed();
     let facts = buyers::collect_facts(&client, bought, &receiver, &book).await?;
@@ -55,7 +69,6 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
         orders.push(never_placed(options.orders));
     }
     let orders = Arc::new(orders);
-    let mut found = Found::default();
     if options.rolling {
         rolling::check_retry_stats(&client, &mut found);
     }
@@ -67,6 +80,9 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     facts.faults().into_iter().for_each(|fault| found.wrong(fault));
     print_checkouts(&facts, &receiver);
     nodes.one_leader(&mut found).await?;
+    if let Some(drill) = &drill {
+        drill.check_backups_continue().await?;
+    }
     nodes.stop().await?;
     Ok(Outcome { sent, acknowledged, took, back, found })
 }

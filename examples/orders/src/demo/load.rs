@@ -23,6 +23,7 @@ use super::{
     client::Client,
     plan::{Step, steps},
     server::Server,
+    timeline::Timeline,
 };
 
 /// Each client's pause after an order, so that the load lasts until all nodes are restarted.
@@ -89,6 +90,7 @@ pub(crate) struct Work {
     next: AtomicU32,
     /// Gains one permit per completed request.
     completed: Semaphore,
+    timeline: Option<Arc<Timeline>>,
 }
 
 impl Work {
@@ -97,7 +99,14 @@ impl Work {
         // In a rolling restart, the clients continue until all nodes are restarted.
         let (orders, rest) = if rolling { (u32::MAX, REST) } else { (orders, Duration::ZERO) };
         let (orders, next) = (AtomicU32::new(orders), AtomicU32::new(0));
-        Self { client, orders, rest, plant, next, completed: Semaphore::new(0) }
+        Self { client, orders, rest, plant, next, completed: Semaphore::new(0), timeline: None }
+    }
+
+    /// Creates work that does not end by itself, and records the times of its requests.
+    pub(super) fn endless(client: Client, timeline: Arc<Timeline>) -> Self {
+        let (orders, next) = (AtomicU32::new(u32::MAX), AtomicU32::new(0));
+        let (completed, timeline) = (Semaphore::new(0), Some(timeline));
+        Self { client, orders, rest: Duration::ZERO, plant: None, next, completed, timeline }
     }
 
     /// Stops the clients from starting new orders.
@@ -139,6 +148,7 @@ impl Work {
                 self.client.request(&step.method, &path, Some("another"), &step.body).await?;
             }
             let key = key(number, count);
+            self.timeline.iter().for_each(|timeline| timeline.send(number));
             let response = self.client.request(&step.method, &path, Some(&key), &step.body).await?;
             let (StatusCode::OK | StatusCode::CREATED, order) = response else {
                 done.rejection =
@@ -148,6 +158,7 @@ impl Work {
                 self.completed.add_permits(left - count as usize);
                 return Ok(done);
             };
+            self.timeline.iter().for_each(|timeline| timeline.acknowledge(number));
             done.acknowledge(step, order);
             self.completed.add_permits(1);
         }
@@ -174,7 +185,7 @@ fn path(id: &str, rest: &str) -> String {
 }
 
 /// Returns a request's idempotency key, which its retries share.
-fn key(number: u32, step: u32) -> String {
+pub(super) fn key(number: u32, step: u32) -> String {
     format!("order-{number}-step-{step}")
 }
 
@@ -287,7 +298,11 @@ async fn fetch_order(client: &Client, done: &Done, local: bool) -> Result<Actual
     Ok(actual)
 }
 
-async fn history(client: &Client, order: &str, local: bool) -> Result<Vec<Value>, String> {
+pub(super) async fn history(
+    client: &Client,
+    order: &str,
+    local: bool,
+) -> Result<Vec<Value>, String> {
     let page = get(client, &format!("{order}/history?local={local}")).await?;
     Ok(page.and_then(|page| page["events"].as_array().cloned()).unwrap_or_default())
 }

@@ -12,6 +12,8 @@
 //! | `buyers` | the checkout workload that runs against the cluster meanwhile |
 //! | `keep` | servers that stay up under light load, for trying the dashboard |
 //! | `rolling` | a rolling restart that clients must not notice |
+//! | `disaster` | the loss of all disks, and a restore from the backups |
+//! | [`timeline`] | which requests a restore must contain |
 //! | [`receiver`] | the external service that receives the mailer's notices |
 //! | [`audit`] | consistency checks of money, stock, notices and invoices |
 
@@ -20,6 +22,7 @@ mod buyers;
 pub mod check;
 mod client;
 mod cluster;
+mod disaster;
 mod keep;
 mod load;
 mod nodes;
@@ -27,6 +30,7 @@ pub mod plan;
 pub mod receiver;
 mod rolling;
 mod server;
+pub mod timeline;
 
 use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -67,6 +71,18 @@ pub struct Options {
     /// print the address of the dashboard.
     #[arg(long, conflicts_with_all = ["rolling", "plant"])]
     keep: bool,
+    /// Instead of killing a leader, kill all nodes under load, delete their data, and restore the
+    /// cluster from its backups. The load lasts a few seconds, regardless of --orders. Requires
+    /// three or more nodes.
+    #[arg(long, conflicts_with_all = ["kills", "rolling", "keep", "plant"])]
+    disaster: bool,
+    /// With --disaster: an empty backup location, such as s3://bucket/prefix. The backups stay
+    /// there. Defaults to a temporary directory.
+    #[arg(long, value_name = "URL", requires = "disaster")]
+    backup_url: Option<String>,
+    /// With --disaster: encrypt the data and the backups with the key in this file.
+    #[arg(long, value_name = "FILE", requires = "disaster")]
+    key_file: Option<PathBuf>,
     /// Inject a fault, to show that the check detects it.
     #[arg(long, value_name = "FAULT", hide = true)]
     plant: Option<Plant>,
@@ -92,11 +108,16 @@ pub async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
     if options.keep {
         return keep::run(options).await;
     }
-    let fate = if options.rolling { "Each server is restarted" } else { "The server is killed" };
+    let fate = match (options.rolling, options.disaster) {
+        (true, _) => "Each server is restarted",
+        (_, true) => "All servers are destroyed",
+        _ => "The server is killed",
+    };
     println!("An HTTP order service with durable entities. {fate} under load.\n");
     let work = async {
         match options.nodes {
             1 | 2 if options.rolling => Err("a rolling restart needs --nodes 3 or more".to_owned()),
+            1 | 2 if options.disaster => Err("the drill needs --nodes 3 or more".to_owned()),
             1 => load::run(options).await,
             2 => Err("two nodes are less available than one, because a quorum needs both; use 1, \
                       or 3 or more"
@@ -120,7 +141,11 @@ fn report(outcome: &Outcome, options: &Options) {
     let row = |what: &str, text: String| println!("  {what:<24} {text}");
     println!();
     row("requests sent", format!("{sent}, by {} concurrent clients", options.clients));
-    let what = if options.rolling { "restarts and pauses" } else { "kills" };
+    let what = match (options.rolling, options.disaster) {
+        (true, _) => "restarts and pauses",
+        (_, true) => "duplicates",
+        _ => "kills",
+    };
     row("acknowledged", format!("{acknowledged}, at {rate:.0} per second (including {what})"));
     if !back.is_empty() {
         row("recovery after a kill", format!("{} ms", list(back)));
@@ -135,7 +160,9 @@ fn report(outcome: &Outcome, options: &Options) {
     for example in &found.examples {
         println!("  {example}");
     }
-    if found.is_clean() {
+    if found.is_clean() && options.disaster {
+        println!("Both restores are exact, and after the resending every write is present once.");
+    } else if found.is_clean() {
         println!("Every acknowledged write is present exactly once.");
     } else {
         println!("FAILED: the stored data does not match what was acknowledged.");

@@ -8,6 +8,7 @@ use std::{
 
 use axum::http::{Method, StatusCode};
 use duractor::link::dev::free_addresses;
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -133,6 +134,15 @@ impl Nodes {
         );
         back.push(took);
         Ok(number)
+    }
+
+    /// Kills all nodes at once, and deletes their data from the directory of [`start`](Self::start).
+    pub(super) async fn destroy(&mut self, dir: &Path) -> Result<(), String> {
+        let kills = self.servers.iter_mut().filter_map(Option::take).map(Server::kill);
+        try_join_all(kills).await.map_err(|error| format!("cannot kill a server: {error}"))?;
+        (1..=self.count())
+            .try_for_each(|number| std::fs::remove_dir_all(dir.join(format!("node{number}"))))
+            .map_err(|error| format!("cannot delete a node's directory: {error}"))
     }
 
     pub(super) fn count(&self) -> u16 {

@@ -15,7 +15,7 @@ use axum::{
 use tokio::{net::TcpListener, task::JoinHandle};
 
 use super::audit::Taken;
-use crate::outbox::{NUMBER, Notice, TOKEN};
+use crate::outbox::{LINEAGE, NUMBER, Notice, TOKEN};
 
 /// The receiver's state. A real receiver that must survive restarts would persist it atomically
 /// with its own work.
@@ -28,20 +28,39 @@ pub struct Inbox {
     /// Number of notices rejected for a stale token.
     pub stale: u64,
     highest: u64,
+    /// The lineage of the last notice, and the highest number in it.
+    last: (u64, u64),
+    /// How many of the accepted notices are from earlier lineages.
+    before_restore: usize,
 }
 
 impl Inbox {
     /// Accepts a notice unless it is a duplicate. Returns `false` if its mailer was superseded.
     pub fn take(&mut self, notice: Taken) -> bool {
+        self.take_in(0, notice)
+    }
+
+    /// Like [`take`](Self::take), for a cluster that may have been restored.
+    pub fn take_in(&mut self, lineage: u64, notice: Taken) -> bool {
         if notice.token < self.highest {
             self.stale += 1;
             return false;
         }
         self.highest = notice.token;
         // Notices arrive in numerical order, so one whose number is not higher is a duplicate.
-        match self.taken.last() {
-            Some(last) if last.number >= notice.number => self.repeats += 1,
-            _ => self.taken.push(notice),
+        if (lineage, notice.number) <= self.last {
+            self.repeats += 1;
+            return true;
+        }
+        if lineage != self.last.0 {
+            self.before_restore = self.taken.len();
+        }
+        self.last = (lineage, notice.number);
+        // A restored cluster repeats work under other numbers, so only the contents identify it.
+        let is_same = |old: &Taken| old.order == notice.order && old.text == notice.text;
+        match self.taken[..self.before_restore].iter().any(is_same) {
+            true => self.repeats += 1,
+            false => self.taken.push(notice),
         }
         true
     }
@@ -91,12 +110,12 @@ async fn handle_notice(
     headers: HeaderMap,
     Json(Notice { order, text }): Json<Notice>,
 ) -> StatusCode {
-    let number = |name: HeaderName| headers.get(name)?.to_str().ok()?.parse().ok();
-    let (Some(number), Some(token)) = (number(NUMBER), number(TOKEN)) else {
+    let number_of = |name: HeaderName| headers.get(name)?.to_str().ok()?.parse().ok();
+    let (Some(number), Some(token)) = (number_of(NUMBER), number_of(TOKEN)) else {
         return StatusCode::BAD_REQUEST;
     };
     let mut inbox = inbox.lock().unwrap_or_else(PoisonError::into_inner);
-    match inbox.take(Taken { number, token, order, text }) {
+    match inbox.take_in(number_of(LINEAGE).unwrap_or(0), Taken { number, token, order, text }) {
         true => StatusCode::NO_CONTENT,
         false => StatusCode::CONFLICT,
     }

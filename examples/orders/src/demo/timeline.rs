@@ -1,0 +1,83 @@
+//! When each request was sent and acknowledged, and what a restore must therefore contain.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use duractor::{Env, Timestamp};
+use serde_json::Value;
+
+use super::{check::bare, plan::steps};
+
+/// The times of one request.
+#[derive(Debug, Clone, Copy)]
+pub struct Request {
+    /// When its first attempt began.
+    pub sent: Timestamp,
+    /// When its response arrived, if it did.
+    pub acknowledged: Option<Timestamp>,
+}
+
+/// The requests of all orders.
+pub(crate) struct Timeline {
+    env: Env,
+    orders: Mutex<BTreeMap<u32, Vec<Request>>>,
+}
+
+impl Timeline {
+    pub(super) fn new() -> Self {
+        Self { env: Env::production(), orders: Mutex::default() }
+    }
+
+    /// Locks and returns the requests, by order number.
+    pub(super) fn orders(&self) -> MutexGuard<'_, BTreeMap<u32, Vec<Request>>> {
+        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that an order's next request is about to be sent.
+    pub(super) fn send(&self, order: u32) {
+        let request = Request { sent: self.env.clock.now(), acknowledged: None };
+        self.orders().entry(order).or_default().push(request);
+    }
+
+    /// Records the response to an order's last request.
+    pub(super) fn acknowledge(&self, order: u32) {
+        if let Some(request) = self.orders().entry(order).or_default().last_mut() {
+            request.acknowledged = Some(self.env.clock.now());
+        }
+    }
+}
+
+/// Returns how many of an order's requests a history that was restored to `point` contains.
+///
+/// # Errors
+///
+/// Describes the fault unless the history is exactly the events of the order's first requests,
+/// including all that were acknowledged before `point` and none that was sent after it.
+pub fn restored_requests(
+    order: u32,
+    requests: &[Request],
+    history: &[Value],
+    point: Timestamp,
+) -> Result<usize, String> {
+    let (steps, found): (_, Vec<_>) = (steps(order), history.iter().map(bare).collect());
+    let is_prefix = |count: &usize| steps.iter().take(*count).flat_map(|it| &it.events).eq(&found);
+    let Some(count) = (0..=requests.len()).find(is_prefix) else {
+        return Err(format!(
+            "order {order} has events that its requests do not explain: {found:?}"
+        ));
+    };
+    let (restored, missing) = requests.split_at(count);
+    if let Some(late) = restored.iter().find(|request| request.sent > point) {
+        let time = late.sent.since(point);
+        return Err(format!("order {order} has a write that was sent {time:?} after the point"));
+    }
+    match missing.iter().filter_map(|request| request.acknowledged).find(|time| *time < point) {
+        Some(early) => Err(format!(
+            "order {order} lacks a write that was acknowledged {:?} before the point",
+            point.since(early)
+        )),
+        None => Ok(count),
+    }
+}
