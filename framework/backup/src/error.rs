@@ -91,6 +91,9 @@ pub enum BackupError {
         /// How the clusters differ, and the remedy.
         reason: String,
     },
+    /// A restored cluster does not write to the location until its predecessor has been silent.
+    #[error("waiting a few seconds to see whether the location's previous cluster still runs")]
+    Waiting,
     /// The cluster cannot do this at the moment.
     #[error("{reason}")]
     Unavailable {

@@ -35,6 +35,13 @@ impl Node {
         self.shared.lineage.state().lineage
     }
 
+    /// Returns whether this node has received the current [`lineage`](Self::lineage), and the state
+    /// of its cluster.
+    #[must_use]
+    pub fn knows_lineage(&self) -> bool {
+        self.shared.lineage.is_known()
+    }
+
     /// Returns whether deliveries, reminders and schedules wait for
     /// [`resume_work`](Self::resume_work), because a restore has paused them.
     #[must_use]

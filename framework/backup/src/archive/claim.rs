@@ -48,6 +48,11 @@ pub(super) enum Claim {
 impl Identity {
     /// Records a new session. `epoch` is the writer epoch of shard 0.
     pub(super) async fn begin(node: &Node, epoch: Term) -> Result<Self, BackupError> {
+        // The first node leads before its cluster has an id. Later leaders would not recognize a
+        // session without it.
+        if !node.knows_lineage() {
+            return Err(BackupError::unavailable("the cluster is still forming"));
+        }
         let journal = node.journal();
         let mut ids = (0u32..).map_while(|n| EntityId::new(KIND, &n.to_string()).ok());
         let entity = ids.find(|id| id.shard(journal.shards()) == ShardId(0));
@@ -107,11 +112,7 @@ impl Identity {
             theirs.lineage <= self.writer.lineage && written <= self.since.plus(HEARTBEAT / 2);
         match (take_over, is_successor, is_silent) {
             (true, ..) | (_, true, true) => Ok(Claim::NewChain),
-            (_, true, false) if now.since(self.since) < 2 * SILENCE => {
-                Err(BackupError::unavailable(
-                    "waiting a few seconds to see whether the location's previous cluster still runs",
-                ))
-            }
+            (_, true, false) if now.since(self.since) < 2 * SILENCE => Err(BackupError::Waiting),
             _ => Err(displaced(&format!(
                 "a cluster with the same origin wrote to it at {}",
                 show(written)

@@ -88,7 +88,10 @@ impl Problems {
         let is_lasting =
             failure.since.elapsed() >= REPORT_AFTER || matches!(error, BackupError::InUse { .. });
         if is_lasting && failure.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            tracing::error!(problem = failure.message, "backups are failing; will retry");
+            match error {
+                BackupError::Waiting => tracing::info!("backups have not started: {error}"),
+                _ => tracing::error!(problem = failure.message, "backups are failing; will retry"),
+            }
             failure.logged = Some(Instant::now());
         } else {
             tracing::debug!(problem = failure.message, "a backup step failed; will retry");
