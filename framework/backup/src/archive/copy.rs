@@ -16,7 +16,7 @@ use duractor::{
 };
 use duractor_journal::{EntityId, Position, Seq, ShardId, check::bytes_of};
 use duractor_snapshot::{Criteria, Snapshot};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::try_join_all, stream};
 use serde::{Deserialize, Serialize};
 
 use super::context::{Call, Context};
@@ -106,6 +106,10 @@ impl Call<Copied> for CopyStep {
     async fn answer(self, context: Arc<Context>) -> Result<Copied, BackupError> {
         let Self { prefix, erasures, mut tasks, max_bytes } = self;
         let keys = load_erasures(&context, erasures).await?;
+        // This node must know every deletion that the node of an earlier step had applied.
+        let journal = context.node.journal();
+        let barriers: Vec<_> = tasks.iter().map(|task| journal.barrier(task.shard)).collect();
+        try_join_all(barriers).await?;
         let mut reader = Reader { node: &context.node, data: Data::default(), bytes: 0, max_bytes };
         for task in &mut tasks {
             while !task.is_done() && reader.bytes < max_bytes {
@@ -113,7 +117,7 @@ impl Call<Copied> for CopyStep {
             }
         }
         let Reader { data, bytes, .. } = reader;
-        let shards = context.node.journal().shards();
+        let shards = journal.shards();
         let erased = data.events.iter().filter_map(|it| Erasure::recorded_by(it, shards)).collect();
         let (events, deletions) = (data.events.len() as u64, data.deletions.len() as u64);
         if events + deletions == 0 {
@@ -166,8 +170,6 @@ struct Reader<'a> {
 impl Reader<'_> {
     async fn advance(&mut self, task: &mut Task) -> Result<(), BackupError> {
         let journal = self.node.journal();
-        // This node must know every deletion that the node of an earlier step had applied.
-        journal.barrier(task.shard).await?;
         task.stage = match task.stage.clone() {
             Stage::Events { after, mut list } => {
                 let room = self.max_bytes - self.bytes;

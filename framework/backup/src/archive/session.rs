@@ -34,6 +34,8 @@ const MAX_WAITING_CUTS: usize = 8192;
 /// The bounds of an object's uncompressed size, unless one snapshot is larger.
 const MIN_STEP_BYTES: u64 = 16 << 10;
 const MAX_STEP_BYTES: u64 = 4 << 20;
+/// How often a failed cut is retried before the next interval. Each attempt may hold writes.
+const CUT_RETRIES: u32 = 2;
 const STEP_TIMEOUT: Duration = Duration::from_secs(150);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -111,7 +113,7 @@ impl Session {
     /// Takes a cut in each interval, whether or not the store is available.
     pub(super) async fn keep_cutting(&self) {
         let (context, interval) = (&self.context, self.context.settings.interval_ms.max(1));
-        let mut cutter = Cutter::new(context.clone());
+        let (mut cutter, mut retries) = (Cutter::new(context.clone()), CUT_RETRIES);
         loop {
             context.state().cut_wanted = false;
             let began = Instant::now();
@@ -122,9 +124,13 @@ impl Session {
                 Err(error) => (false, Err(error)),
             };
             match context.note(Activity::Cut, cut) {
-                Some(point) => self.change(|work| work.push(Cut { point, began })),
-                None if was_probed => {}
+                Some(point) => {
+                    retries = CUT_RETRIES;
+                    self.change(|work| work.push(Cut { point, began }));
+                }
+                None if was_probed && retries == 0 => {}
                 None => {
+                    retries -= u32::from(was_probed);
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
