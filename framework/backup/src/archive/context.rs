@@ -5,7 +5,11 @@ use std::{
     time::Duration,
 };
 
-use duractor::{Node, cluster::NodeQuery, config::BackupSection};
+use duractor::{
+    Node,
+    cluster::{ClusterError, NodeQuery, RejectReason},
+    config::BackupSection,
+};
 use duractor_journal::{Hold, Member, ShardId, Timestamp, wait};
 use futures_util::FutureExt;
 use tokio::sync::Notify;
@@ -135,7 +139,12 @@ impl Context {
     ) -> Result<T, BackupError> {
         let Some(cluster) = self.node.cluster() else { return call.answer(self.clone()).await };
         let reply = cluster.query(member, &call, timeout).await;
-        let reply = reply.unwrap_or_else(|error| Err(error.to_string()));
+        let reply = reply.unwrap_or_else(|error| match error {
+            ClusterError::Refused(RejectReason::NotNow { .. }) => {
+                Err("it is unreachable or starting, or it has no backup.url".to_owned())
+            }
+            error => Err(error.to_string()),
+        });
         reply.map_err(|reason| BackupError::unavailable(format!("node {}: {reason}", member.node)))
     }
 }

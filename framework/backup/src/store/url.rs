@@ -88,8 +88,23 @@ fn s3(url: &Url) -> Result<impl ObjectStore + use<>, BackupError> {
 
 struct Objects(PrefixStore<Box<dyn ObjectStore>>);
 
+/// Describes an error. Of a server's XML response, which can repeat the request's headers, only the
+/// code and the message are kept.
 fn failed(error: Error) -> StoreError {
-    StoreError(error.to_string())
+    let text = error.to_string();
+    let element = |name: &str| {
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once('<')?.0)
+    };
+    if let (Some(code), Some(message)) = (element("Code"), element("Message")) {
+        return StoreError(format!("{code}: {message}"));
+    }
+    // The library's message omits causes such as a refused connection.
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |&it| it.source());
+    match causes.last().map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+        Some(cause) => StoreError(format!("{text}: {cause}")),
+        None => StoreError(text),
+    }
 }
 
 fn found<T>(result: Result<T, Error>) -> Result<Option<T>, StoreError> {
@@ -141,6 +156,13 @@ impl Store for Objects {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn xml_response_is_shortened() {
+        let body = "404: <Error><Code>NoSuchBucket</Code><Message>No bucket</Message><Id>7</Id>";
+        let error = Error::Generic { store: "S3", source: body.into() };
+        assert_eq!(failed(error).0, "NoSuchBucket: No bucket");
+    }
 
     #[test]
     fn unusable_urls_are_explained() {
