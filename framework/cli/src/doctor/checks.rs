@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duractor_admin::api::{CertificateValidity, DiskSpace, NodeDiagnostics, PerNode, Status};
+use duractor_admin::api::{
+    Backups, CertificateValidity, DiskSpace, NodeDiagnostics, PerNode, Status,
+};
 use serde::Serialize;
 
 use self::Severity::{Error, Warning};
@@ -18,6 +20,7 @@ const RENEWAL_MAX_MS: u64 = 30 * 86_400_000;
 const MIN_FREE_SEGMENTS: u64 = 4;
 const FSYNC_WARNING_US: u64 = 25_000;
 const FSYNC_ERROR_US: u64 = 250_000;
+const BACKUP_AGE_WARNING_MS: u64 = 300_000;
 const MIN_FILE_LIMIT: u64 = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -32,6 +35,7 @@ pub(super) enum Check {
     Timings,
     FailureTolerance,
     PausedWork,
+    Backups,
     Health,
 }
 
@@ -53,7 +57,7 @@ pub(crate) struct Finding {
 }
 
 impl Check {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Reachability,
         Self::ClockSkew,
         Self::Certificates,
@@ -63,6 +67,7 @@ impl Check {
         Self::Timings,
         Self::FailureTolerance,
         Self::PausedWork,
+        Self::Backups,
         Self::Health,
     ];
 
@@ -267,6 +272,27 @@ fn paused_work(status: &Status) -> Option<Finding> {
         let remedy = "check what they would repeat, then run `duractor work resume`";
         Check::PausedWork.found(Warning, None, message, remedy)
     })
+}
+
+/// Examines the state of the backups, or the reason why the cluster cannot report it.
+pub(super) fn backups(backups: Result<Backups, String>) -> Vec<Finding> {
+    let messages = match backups {
+        Err(reason) => vec![format!("the state of the backups is unknown: {reason}")],
+        Ok(Backups { problems, .. }) if !problems.is_empty() => problems,
+        Ok(Backups { now_ms, ranges, .. }) => {
+            let age = ranges.last().map(|range| now_ms.saturating_sub(range.to_ms));
+            let stale = age.filter(|age| *age >= BACKUP_AGE_WARNING_MS);
+            Vec::from_iter(
+                stale.map(|age| format!("the newest restore point is {} old", duration(age))),
+            )
+        }
+    };
+    let remedy =
+        "see `duractor backup status`; every node needs the same backup.url and credentials";
+    messages
+        .into_iter()
+        .map(|message| Check::Backups.found(Warning, None, message, remedy))
+        .collect()
 }
 
 /// Reports leaderless shards, failed measurements, and the problems that the nodes know of.

@@ -4,14 +4,14 @@ mod checks;
 #[cfg(test)]
 mod tests;
 
-use duractor_admin::api::{NodeDiagnostics, PerNode, Status};
+use duractor_admin::api::{Backups, NodeDiagnostics, PerNode, Status};
 use futures_util::future::try_join;
 
 use self::checks::{Check, Finding};
 pub(crate) use self::checks::{examine, expiry};
 use crate::{
     client::{Client, Route},
-    failure::{Result, problems},
+    failure::{Exit, Result, problems},
     output::{Output, row},
     text::{bytes, duration, name, optional},
 };
@@ -21,7 +21,13 @@ pub(crate) async fn run(client: &Client, out: &Output) -> Result {
     let measured = client.get::<PerNode<NodeDiagnostics>>(Route::api("cluster/diagnostics"));
     let (status, measured) = try_join(status, measured).await?;
     let (status, measured) = (status.value, measured.value);
-    let findings = examine(&status, &measured);
+    let mut findings = examine(&status, &measured);
+    findings.extend(match client.get::<Backups>(Route::api("backup")).await {
+        Ok(reply) => checks::backups(Ok(reply.value)),
+        Err(failure) if failure.exit == Exit::Unreachable => checks::backups(Err(failure.message)),
+        // An older release does not have the route.
+        Err(_) => Vec::new(),
+    });
     out.result(&serde_json::json!({ "findings": findings, "diagnostics": measured }), |_| {
         show_measurements(out, &measured.nodes);
         out.line("");

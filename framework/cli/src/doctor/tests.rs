@@ -145,3 +145,18 @@ fn known_problems_are_not_hidden() {
     let failed = [("/nodes/1/errors", json!(["read-only"]))];
     assert_finds(&failed, (Check::Health, Warning, Some(2)), "read-only");
 }
+
+#[test]
+fn failing_or_stale_backups_are_reported() {
+    let found = |age: u64, problems: &[&str]| {
+        let ranges = [json!({ "from_ms": 0, "to_ms": NOW - age, "lineage": 0 })];
+        let state = json!({
+            "active": true, "now_ms": NOW, "fulls": [], "ranges": ranges, "problems": problems,
+        });
+        let findings = super::checks::backups(Ok(serde_json::from_value(state).expect("backups")));
+        findings.into_iter().map(|finding| finding.message).collect::<String>()
+    };
+    assert_eq!(found(1000, &[]), "");
+    assert_eq!(found(1000, &["no bucket"]), "no bucket");
+    assert!(found(HOUR, &[]).contains("newest restore point"));
+}
