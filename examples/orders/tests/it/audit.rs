@@ -100,3 +100,14 @@ fn receiver_deduplicates_and_rejects_stale_mailers() {
     assert!(inbox.take(notice(3, 5, "c", "shipped")));
     assert_eq!((inbox.taken.len(), inbox.repeats, inbox.stale), (3, 1, 1));
 }
+
+#[test]
+fn receiver_recognizes_repeated_work_after_a_restore() {
+    let mut inbox = Inbox::default();
+    assert!(inbox.take(notice(1, 3, "a", "shipped")) && inbox.take(notice(2, 3, "b", "shipped")));
+    for (number, order) in [(2, "c"), (3, "b"), (4, "c")] {
+        assert!(inbox.take_in(7, notice(number, 9, order, "shipped")));
+    }
+    let orders: Vec<_> = inbox.taken.iter().map(|notice| &notice.order).collect();
+    assert_eq!(orders, ["a", "b", "c", "c"], "a notice doubled within a lineage is for the audit");
+}

@@ -16,3 +16,4 @@ mod operator;
 mod otlp;
 mod schemas;
 mod servers;
+mod timeline;

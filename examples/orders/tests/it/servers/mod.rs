@@ -5,6 +5,7 @@
 
 mod dashboard;
 mod prometheus;
+mod s3;
 mod schemathesis;
 
 use std::{net::SocketAddr, path::PathBuf, process::Stdio, time::Duration};

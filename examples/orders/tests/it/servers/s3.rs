@@ -1,0 +1,128 @@
+//! The disaster drill against MinIO, with encryption and an outage of the store.
+
+use std::{fs, net::SocketAddr, path::Path, process::Stdio};
+
+use axum::http::Method;
+use duractor::link::dev::free_addresses;
+use serde_json::Value;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
+    process::{Child, Command},
+    time::timeout,
+};
+
+use super::{PATIENCE, eventually};
+
+const USER: &str = "test-user";
+const PASSWORD: &str = "test-password";
+/// Text in the drill's payloads, request ids and entity keys.
+const MARKERS: [&str; 3] = ["customer-", "-step-", "buyer-"];
+
+async fn start_minio(dir: &Path, address: SocketAddr) -> Child {
+    let minio = Command::new("minio")
+        .args(["server", "--quiet", "--address", &address.to_string(), "--certs-dir"])
+        .args([dir.join("certs"), dir.join("store")])
+        .envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", PASSWORD)])
+        .envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")])
+        .stdout(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("minio must be on PATH");
+    let url = format!("http://{address}/minio/health/cluster");
+    let is_ready = async || {
+        let (status, _) = super::request(Method::GET, &url, &Value::Null).await?;
+        status.is_success().then_some(())
+    };
+    eventually("MinIO is ready", is_ready).await;
+    minio
+}
+
+/// Returns the lines up to the first one that contains `text`.
+async fn read_until(output: &mut BufReader<impl AsyncRead + Unpin>, text: &str) -> String {
+    let mut lines = String::new();
+    let read =
+        async { while !lines.contains(text) && output.read_line(&mut lines).await.unwrap() > 0 {} };
+    let _ = timeout(PATIENCE, read).await;
+    assert!(lines.contains(text), "the drill did not print {text:?}: {lines}");
+    lines
+}
+
+/// Counts the files below `dir` that contain `text`.
+fn files_with(dir: &Path, text: &str) -> usize {
+    let count = |path: &Path| match path.is_dir() {
+        true => files_with(path, text),
+        false => String::from_utf8_lossy(&fs::read(path).unwrap()).contains(text).into(),
+    };
+    dir.read_dir().unwrap().map(|entry| count(&entry.unwrap().path())).sum()
+}
+
+#[tokio::test]
+#[ignore = "needs minio; .ci/run installs it"]
+async fn destroyed_cluster_is_restored_from_s3() {
+    let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).unwrap()[0]);
+    let (bucket, key) = (dir.path().join("store/backups"), dir.path().join("key"));
+    // MinIO takes a directory for a bucket.
+    fs::create_dir_all(&bucket).unwrap();
+    fs::write(&key, "0123456789abcdef".repeat(4)).unwrap();
+    let mut minio = start_minio(dir.path(), address).await;
+
+    let mut drill = Command::new(env!("CARGO_BIN_EXE_orders"))
+        .args(["demo", "--nodes", "3", "--clients", "4", "--disaster", "--key-file"])
+        .arg(&key)
+        .arg(format!("--backup-url=s3://backups/orders?endpoint=http://{address}"))
+        // No other AWS settings may apply.
+        .env_clear()
+        .envs([("AWS_ACCESS_KEY_ID", USER), ("AWS_SECRET_ACCESS_KEY", PASSWORD)])
+        .env("DURACTOR_CLUSTER_SHARDS", "6")
+        // No leadership may move during the load, even on a busy machine.
+        .env("DURACTOR_TIMING_SETTLE_MS", "200")
+        .env("DURACTOR_TIMING_HEARTBEAT_MS", "200")
+        .env("DURACTOR_TIMING_ELECTION_MIN_MS", "800")
+        .env("DURACTOR_TIMING_ELECTION_MAX_MS", "1600")
+        .env("DURACTOR_TIMING_PEER_TIMEOUT_MS", "2500")
+        .env("RUST_LOG", "error,openraft=off,ractor_cluster=off,duractor_backup=info")
+        .env("TMPDIR", dir.path())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let _stop = Terminate(drill.id().unwrap());
+    let mut report = BufReader::new(drill.stdout.take().unwrap());
+    let mut log = BufReader::new(drill.stderr.take().unwrap());
+
+    // The drill goes on only once the backups have caught up. Its earlier restore point is a moment
+    // during this outage.
+    read_until(&mut report, "backups are running").await;
+    minio.kill().await.unwrap();
+    let early = read_until(&mut log, "backups are failing").await;
+    // A new cluster's second leader must recognize the first one's backups as its own.
+    assert!(!early.contains("previous cluster"), "{early}");
+    minio = start_minio(dir.path(), address).await;
+
+    let (mut text, mut errors) = (String::new(), String::new());
+    let ended = async {
+        let (text, errors) = (report.read_to_string(&mut text), log.read_to_string(&mut errors));
+        tokio::try_join!(drill.wait(), text, errors).unwrap().0
+    };
+    let status = timeout(3 * PATIENCE, ended).await;
+    println!("{text}{errors}");
+    assert!(status.expect("the drill did not end").success());
+    assert!(text.contains("the restored cluster continues the backups"));
+
+    minio.kill().await.unwrap();
+    assert!(files_with(&bucket, "DURABAK") > 10, "the search must see the objects' contents");
+    for marker in MARKERS {
+        assert_eq!(files_with(&bucket, marker), 0, "{marker}");
+    }
+}
+
+/// Sends SIGTERM to the drill if the test fails, so that the drill stops its servers.
+struct Terminate(u32);
+
+impl Drop for Terminate {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let _ = std::process::Command::new("kill").arg(self.0.to_string()).status();
+        }
+    }
+}
