@@ -423,7 +423,6 @@ async fn erased_entity_is_neither_imported_nor_exported() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "the test journal cannot skip events"]
 async fn snapshot_reaches_a_quorum_before_its_events_are_skipped() {
     let stores = world(2);
     let source = start(&stores, deleting()).await;

@@ -332,6 +332,15 @@ impl Journal for View {
         self.group.memory.delete_to(entity, to, epoch)
     }
 
+    fn skip_to(
+        &self,
+        entity: &EntityId,
+        to: Seq,
+        epoch: Term,
+    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        self.group.memory.skip_to(entity, to, epoch)
+    }
+
     fn deletions(&self, shard: ShardId) -> Deletions {
         self.group.memory.deletions(shard)
     }
