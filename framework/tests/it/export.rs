@@ -206,7 +206,7 @@ async fn lines_have_a_stable_format_and_are_selected() {
         r#""payload":{"by":-2},"payload_hex":"03","tags":["t"],"metadata":{"m":"v"},"#,
         r#""request_id":"r","reply_hex":"00"}"#
     );
-    let later = r#"{"kind":"sample","key":"a","time":"1970-01-01T01:00:02+01:00","name":"Single","payload":"x"}"#;
+    let later = r#"{"kind":"sample","key":"a","time":"1970-01-01T01:00:02+0100","name":"Single","payload":"x"}"#;
     import(&node, format!("{line}\n{later}\n{}", added("b", 1))).await.unwrap();
     let all = Selection::default;
     assert_eq!(records(&export(&node, all().kind("account").key("a")).await), [line]);
@@ -416,8 +416,10 @@ async fn erased_entity_is_neither_imported_nor_exported() {
         .await
         .unwrap();
     let node = start(&world, EntitySettings::default()).await;
-    let report = import(&node, added("a", 1) + &added("b", 1)).await.unwrap();
-    assert_eq!((report.events, report.erased), (1, 1));
+    let system =
+        r#"{"kind":"account","key":"a","name":"duractor.delivered","payload":{"number":1}}"#;
+    let report = import(&node, added("a", 1) + &added("b", 1) + system).await.unwrap();
+    assert_eq!((report.events, report.erased), (1, 2));
     let text = export(&node, Selection::default().kind("account").key("a")).await;
     assert_eq!(records(&text), [""; 0]);
 }

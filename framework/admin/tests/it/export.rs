@@ -13,7 +13,8 @@ async fn whole_file_is_imported_and_a_failed_export_breaks_the_response() {
         send(served.client(), request.body(body.into()).unwrap()).await
     };
     let line = |key: &str| {
-        format!(r#"{{"kind":"notes","key":"{key}","name":"Noted","payload":{{"text":"t"}}}}"#) + "\n"
+        format!(r#"{{"kind":"notes","key":"{key}","name":"Noted","payload":{{"text":"t"}}}}"#)
+            + "\n"
     };
     let file = line("b") + &line("a") + &line("b");
     let rejected = import("", file.clone() + "{}").await;

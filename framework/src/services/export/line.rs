@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chrono::DateTime;
+use chrono::{DateTime, FixedOffset};
 use duractor_journal::{EntityId, RequestId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, value::RawValue};
@@ -250,7 +250,7 @@ impl Fields<'_> {
             return Err("give only one of `at_ms` and `time`".to_owned());
         }
         let text: String = typed(self.time, "time", WHAT)?.unwrap_or_default();
-        let at = DateTime::parse_from_rfc3339(&text).ok();
+        let at = text.parse::<DateTime<FixedOffset>>().ok();
         let at_ms = at.and_then(|at| u64::try_from(at.timestamp_millis()).ok());
         at_ms.map(Some).ok_or_else(|| wrong("time", WHAT, time))
     }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, JournalError, Seq, ShardId, Term};
+use duractor_journal::{EntityId, JournalError, Seq, ShardId, Term, erasure::is_erased};
 use duractor_snapshot::{Retention, Saved, Snapshot};
 use futures_util::{FutureExt, StreamExt, future::join_all, stream};
 use tokio::{sync::oneshot, time::timeout};
@@ -158,6 +158,9 @@ pub(super) async fn wake(
 }
 
 async fn enter(shared: &NodeContext, shard: ShardId, entity: EntityId) -> Result<(), AskError> {
+    if is_erased(&*shared.journal, &entity).await.map_err(AskError::journal)? {
+        return Ok(());
+    }
     let due = system_state(shared, &entity).await.map(|state| state.due());
     let due = due.map_err(|reason| unavailable(shard, format!("{entity}: {reason}")))?;
     let (Some(due), Some(wakeups)) = (due, shared.wakeups.get()) else { return Ok(()) };
