@@ -126,6 +126,33 @@ async fn pending_deliveries_need_force_and_later_ones_are_abandoned() {
     served.node.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn erasure_splits_no_transaction() {
+    let served = start(tempfile::tempdir().unwrap(), &[], |it| it).await;
+    let [person, far] = [KEY.into(), neighbor(false)]
+        .map(|key: String| served.node.entity::<People>(&key).unwrap());
+    let transact = async {
+        for committed in 0.. {
+            let mut transaction = served.node.transaction();
+            transaction.ask(&person, Say(MARKER.into()));
+            transaction.ask(&far, Say("hello".into()));
+            if transaction.run().await.is_err() {
+                return committed;
+            }
+        }
+        unreachable!()
+    };
+    let erase = async {
+        until(async || far.ask(Count {}).await.unwrap() > 3).await;
+        person.erase().await.unwrap();
+        served.node.wait_erased(&id(KEY)).await.unwrap();
+    };
+    let (committed, ()) = timeout(PATIENCE, async { tokio::join!(transact, erase) }).await.unwrap();
+    assert_eq!(far.ask(Count {}).await.unwrap(), committed);
+    assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+    served.node.shutdown().await;
+}
+
 struct Failing;
 
 impl Projection for Failing {
