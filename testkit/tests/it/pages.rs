@@ -240,6 +240,8 @@ fn bugs() -> BTreeSet<(String, String)> {
     bugs.extend(nodes::Defect::ALL.iter().map(|bug| (bug.name().into(), "cluster".into())));
     let in_bootstrap = duractor_testkit::bootstrap::Defect::ALL.iter();
     bugs.extend(in_bootstrap.map(|bug| (bug.name().into(), "bootstrap".into())));
+    let in_backup = duractor_testkit::backup::Defect::ALL.iter();
+    bugs.extend(in_backup.map(|bug| (bug.name().into(), "backup".into())));
     bugs
 }
 
@@ -292,10 +294,13 @@ fn fault_table_lists_exposed_bugs() {
             named.insert(bug.to_owned());
         }
     }
-    for row in table("docs/tested-faults.md", "## Faults in the `bootstrap` scenario") {
-        for bug in code(&row[1]) {
-            assert!(known.contains(&(bug.to_owned(), "bootstrap".to_owned())), "{bug}");
-            named.insert(bug.to_owned());
+    for scenario in ["bootstrap", "backup"] {
+        let heading = format!("## Faults in the `{scenario}` scenario");
+        for row in table("docs/tested-faults.md", &heading) {
+            for bug in code(&row[1]) {
+                assert!(known.contains(&(bug.to_owned(), scenario.to_owned())), "{bug}");
+                named.insert(bug.to_owned());
+            }
         }
     }
     let all: BTreeSet<_> = known.into_iter().map(|(name, _)| name).collect();
