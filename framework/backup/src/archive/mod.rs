@@ -283,7 +283,7 @@ async fn write_location(
         tracing::error!(%loss, "the backup location has lost an object");
     }
     let catalog = latest.manifest.as_ref().map(Catalog::of).unwrap_or_default();
-    let session = Session::new(context.clone());
+    let (session, opened) = (Session::new(context.clone()), latest.highest);
     let chain = Chain::open(&session, identity.writer, claim, latest).await?;
     context.change(|state| state.status.catalog = catalog);
     let started = async {
@@ -300,7 +300,7 @@ async fn write_location(
     tokio::select! {
         biased;
         ended = chain.run() => ended,
-        error = session.keep_beating() => Err(error),
+        error = session.keep_beating(identity.writer, opened) => Err(error),
         never = helpers => never,
     }
 }

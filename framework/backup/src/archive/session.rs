@@ -24,7 +24,7 @@ use crate::{
     catalog::Catalog,
     error::BackupError,
     format::{
-        manifest::{Full, Head, Manifest, ObjectRef, Point},
+        manifest::{Full, Head, Manifest, ObjectRef, Point, Writer},
         names,
     },
 };
@@ -223,16 +223,21 @@ impl Session {
         self.context.note(Activity::Heartbeat, put.await);
     }
 
-    /// Shows that this cluster is running, and returns once another one has taken over.
-    pub(super) async fn keep_beating(&self) -> BackupError {
-        let number = || self.work().last.as_ref().map(|last| last.number);
+    /// Shows that this cluster is running, and returns once another one has taken over. `opened`
+    /// is the number of the newest manifest when the session began.
+    ///
+    /// An upload cannot be relied on to notice: it retries for ever if the other writer has removed
+    /// the erasures that it names.
+    pub(super) async fn keep_beating(&self, writer: Writer, opened: u64) -> BackupError {
+        let number = || self.work().last.as_ref().map_or(opened, |last| last.number);
         loop {
             let before = number();
             sleep(HEARTBEAT).await;
-            let Some(idle_at) = number().filter(|now| Some(*now) == before) else { continue };
-            let next = self.context.location.read_manifest(idle_at + 1).await;
-            let writer = self.work().last.as_ref().map(|last| last.writer);
-            if next.is_ok_and(|next| Some(next.writer) != writer) {
+            if number() != before {
+                continue;
+            }
+            let next = self.context.location.read_manifest(before + 1).await;
+            if next.is_ok_and(|next| next.writer != writer) {
                 return BackupError::unavailable("another writer has continued the backups");
             }
             self.write_head().await;
