@@ -74,11 +74,14 @@ pub(super) async fn verify(bucket: &Arc<Bucket>) -> Checked<Catalog> {
 /// Draws a target. Also returns the times that its restore point must reach and must not exceed.
 pub(super) fn draw(catalog: &Catalog, rng: &mut Rng) -> Option<(Target, Timestamp, Timestamp)> {
     let (range, full) = (rng.pick(&catalog.ranges)?, rng.pick(&catalog.fulls)?);
-    let time = Timestamp(range.from.0 + rng.below(range.to.0 - range.from.0 + 1));
+    // Later times have more data.
+    let span = range.to.0 - range.from.0 + 1;
+    let time = Timestamp(range.from.0 + rng.below(span).max(rng.below(span)));
+    let known_points = catalog.fulls.iter().map(|full| full.time).filter(|full| *full <= time);
     Some(match rng.below(10) {
         0 => latest(catalog)?,
-        1 | 2 => (Target::Backup(full.name.clone()), full.time, full.time),
-        _ => (Target::Time(time), range.from, time),
+        1 => (Target::Backup(full.name.clone()), full.time, full.time),
+        _ => (Target::Time(time), known_points.fold(range.from, Timestamp::max), time),
     })
 }
 

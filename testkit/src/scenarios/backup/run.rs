@@ -41,7 +41,7 @@ impl Plan {
     fn draw(rng: &mut Rng) -> Self {
         let mut backup = BackupSection::default();
         backup.interval_ms = [100, 200, 400][rng.index(3)];
-        backup.full_interval_ms = [0, 300, 1_000, 1_000][rng.index(4)];
+        backup.full_interval_ms = [0, 200, 500, 1_000][rng.index(4)];
         backup.keep_ms = [0, 2_000, 60_000, 60_000][rng.index(4)];
         backup.keep_count = 1 + rng.index(2);
         // The low limit splits copies into several steps.
