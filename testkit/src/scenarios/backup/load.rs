@@ -24,6 +24,9 @@ use crate::{
 const CLIENTS: usize = 3;
 /// The longest pause between two writes of a client.
 const PAUSE_MS: u64 = 50;
+/// The diaries that stay in use. Later full backups have the only snapshots of the others.
+const HOT_DIARIES: usize = 4;
+const COLD_AFTER: Duration = Duration::from_millis(800);
 
 /// A write, by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,6 +105,7 @@ impl Client {
     }
 
     async fn write_anything(mut self) {
+        let began = self.world.run.elapsed();
         while self.pause(PAUSE_MS).await {
             if self.rng.chance(0.3) {
                 let (number, parts) = self.load.book.begin(PURSES, &mut self.rng);
@@ -112,9 +116,11 @@ impl Client {
                 }
                 continue;
             }
-            let (number, diary) = (self.load.writes().len() as u64, self.rng.index(DIARIES));
+            let is_early = self.world.run.elapsed() - began < COLD_AFTER;
+            let diaries = if is_early { DIARIES } else { HOT_DIARIES };
+            let (number, diary) = (self.load.writes().len() as u64, self.rng.index(diaries));
             let entry = match entities::can_send(diary) {
-                true => Entry::Sent(number, self.rng.index(DIARIES) as u32),
+                true => Entry::Sent(number, self.rng.index(diaries) as u32),
                 false => Entry::Wrote(number),
             };
             let call =

@@ -1,8 +1,8 @@
 //! Deterministic simulation of continuous backup and restore.
 //!
 //! A standalone node or a cluster backs up to a failing store, under load and faults. The store's
-//! objects are copied twice: amid the faults, which is what the loss of all nodes would leave, and
-//! after healing. Both copies must pass verification. Random points in them are then restored onto
+//! objects are copied amid the faults, which is what the loss of all nodes would leave, and after
+//! healing. All copies must pass verification. Random points in the last two are then restored onto
 //! new machines, on which:
 //!
 //! - No money is lost or created, and each delivery that a sender recorded is applied exactly once.
@@ -49,7 +49,9 @@ pub use planted::Defect;
 
 /// The interval at which faults are drawn.
 const STEP: Duration = Duration::from_millis(25);
-/// The number of random points that are restored from each copy of the store.
+/// How often the store is copied for verification.
+const STEPS_PER_COPY: u64 = 30;
+/// The number of random points that are restored from each of the last two copies.
 const POINTS: usize = 2;
 
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
@@ -79,9 +81,15 @@ async fn back_up_and_restore(run: &Arc<Run>, rng: &mut Rng) -> Checked {
     let world = World::new(run, run.plan.nodes, Some(bucket.clone()), rng);
     let lived = live(&world, &bucket, &load, rng).await;
     world.finish().await;
-    let (wreck, original) = lived?;
+    let (mut copies, original) = lived?;
+    let wreck = copies.pop();
+    for copy in copies {
+        restore::verify(&copy).await?;
+    }
 
-    for (bucket, is_healed) in [(wreck, false), (bucket.copy(rng), true)] {
+    for (bucket, is_healed) in
+        wreck.map(|it| (it, false)).into_iter().chain([(bucket.copy(rng), true)])
+    {
         let catalog = restore::verify(&bucket).await?;
         let has_erasure = is_healed && run.plan.erases;
         let backups = Backups { run, bucket, load: &load, original: &original, has_erasure };
@@ -100,13 +108,13 @@ async fn back_up_and_restore(run: &Arc<Run>, rng: &mut Rng) -> Checked {
     Ok(())
 }
 
-/// Runs the original nodes. Returns the store as it was amid the faults, and the final states.
+/// Runs the original nodes. Returns copies of the store from amid the faults, and the final states.
 async fn live(
     world: &Arc<World>,
     bucket: &Arc<Bucket>,
     load: &Arc<Load>,
     rng: &mut Rng,
-) -> Checked<(Arc<Bucket>, Contents)> {
+) -> Checked<(Vec<Arc<Bucket>>, Contents)> {
     let (run, first) = (&world.run, NodeId(1));
     let founders = world.ids().into_iter().take(3);
     founders.clone().for_each(|id| world.start(id, id == first));
@@ -123,8 +131,12 @@ async fn live(
     let clients = load.start(world, rng);
     faults::impair(world, bucket, rng);
     let mut leader = world.leader().map(|process| process.boot);
-    for _ in 0..run.plan.load_ms / STEP.as_millis() as u64 {
+    let mut copies = Vec::new();
+    for step in 1..run.plan.load_ms / STEP.as_millis() as u64 {
         sleep(STEP).await;
+        if step.is_multiple_of(STEPS_PER_COPY) {
+            copies.push(bucket.copy(rng));
+        }
         if rng.chance(run.plan.fault_rate) {
             faults::inject(world, bucket, rng);
         }
@@ -133,7 +145,7 @@ async fn live(
             run.count("archiver_failovers");
         }
     }
-    let wreck = bucket.copy(rng);
+    copies.push(bucket.copy(rng));
     if rng.chance(0.15) {
         world.ids().into_iter().for_each(|id| world.stop(id, Stop::Crashed));
         run.fault("all_nodes_crash");
@@ -152,5 +164,5 @@ async fn live(
     let all = Bounds { acked_before: Timestamp(u64::MAX), begun_by: Timestamp(u64::MAX) };
     original.check_writes(&load.writes(), all)?;
     run.notes().report.lives = run.plan.nodes.into();
-    Ok((wreck, original))
+    Ok((copies, original))
 }

@@ -42,7 +42,7 @@ impl Plan {
         let mut backup = BackupSection::default();
         backup.interval_ms = [100, 200, 400][rng.index(3)];
         backup.full_interval_ms = [0, 200, 500, 1_000][rng.index(4)];
-        backup.keep_ms = [0, 2_000, 60_000, 60_000][rng.index(4)];
+        backup.keep_ms = [0, 1_000, 2_000, 60_000][rng.index(4)];
         backup.keep_count = 1 + rng.index(2);
         // The low limit splits copies into several steps.
         backup.bytes_per_s = [0, 128 << 10][rng.index(2)];
@@ -53,7 +53,7 @@ impl Plan {
             encrypted: rng.chance(0.3),
             entity_keys: rng.chance(0.3),
             erases: rng.chance(0.2),
-            snapshot_every: 2 + rng.below(8),
+            snapshot_every: 2 + rng.below(5),
             skew_ms: [0, 0, 0, 20, 300][rng.index(5)],
             load_ms: 2_000 + rng.below(2_500),
             fault_rate: [0.02, 0.05, 0.1][rng.index(3)],
