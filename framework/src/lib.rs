@@ -221,7 +221,7 @@ pub use services::{
         Session, SessionId, SessionOptions,
     },
     leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership},
-    projection::{Chunk, Committed, Projection, Resume},
+    projection::{Chunk, Committed, Deletion, Projection, Resume},
     schedule::{Occurrence, Schedule},
     schemas::{SchemaFile, SchemaFileError, StoredSchemas},
     singleton::Singleton,

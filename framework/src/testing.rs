@@ -13,7 +13,7 @@ pub use crate::{
     entity::{
         context::{note_seen, seen},
         golden::{from_hex, to_hex},
-        system_state::is_reserved,
+        system_state::{deletion::is_deletion, is_reserved},
     },
     support::coverage::{Marks, mark, replace_marks},
 };
@@ -64,6 +64,9 @@ pub fn quiet(builder: NodeBuilder) -> NodeBuilder {
 pub fn is_kept(record: &EventRecord) -> bool {
     is_reserved(&record.event.name)
 }
+
+/// The name of the event that deletes an entity.
+pub const DELETED: &str = crate::entity::system_state::deletion::DELETED;
 
 /// A stored command: its name, version and payload.
 pub type Kept = (String, u16, Bytes);
@@ -120,7 +123,8 @@ pub struct Decided<E: EventSourced> {
     pub events: Vec<E::Event>,
     /// The reply as the journal stores it, or `None` if the command is stashed.
     pub reply: Option<Bytes>,
-    /// Whether the effect changes deliveries or reminders, which are written as framework events.
+    /// Whether the effect changes deliveries or reminders or deletes the entity, which is written
+    /// as framework events.
     pub follow_ups: bool,
     /// Whether the effect is certain to write. Cancelling a reminder that does not exist writes
     /// nothing.
@@ -140,7 +144,7 @@ pub fn decide<E: Handle<C>, C: Command>(
     context: &Context,
 ) -> Result<Decided<E>, CodecError> {
     let Effect { effect, reply: reply_result } = entity.handle(state, command, context);
-    let follow_ups = !effect.requests.is_empty();
+    let follow_ups = !effect.requests.is_empty() || effect.delete;
     let writes = |request: &SystemRequest| !matches!(request, SystemRequest::CancelReminder { .. });
     let writes = !effect.events.is_empty() || effect.requests.iter().any(writes);
     let events = effect.events.into_typed::<E::Event>();

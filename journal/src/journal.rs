@@ -120,6 +120,9 @@ pub type RecordChunks = BoxStream<'static, Result<Vec<EventRecord>, JournalError
 /// non-empty chunks of bounded size. An error ends the stream.
 pub type Deletions = BoxStream<'static, Result<Vec<(EntityId, Seq)>, JournalError>>;
 
+/// An entity and the name of its newest event. See [`Journal::entities_with_last_event`].
+pub type ListedEntity = (EntityId, Option<std::sync::Arc<str>>);
+
 /// Metadata of an entity's stream that is available without reading its events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Head {
@@ -353,6 +356,32 @@ pub trait Journal: Send + Sync + 'static {
         after: Option<&EntityId>,
         max: usize,
     ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>>;
+
+    /// Lists entities like [`entities`](Journal::entities). Those of `kind` come with the name of
+    /// their newest event, which may be missing if that event is deleted or damaged.
+    fn entities_with_last_event<'a>(
+        &'a self,
+        shard: ShardId,
+        kind: &'a str,
+        after: Option<&'a EntityId>,
+        max: usize,
+    ) -> BoxFuture<'a, Result<Vec<ListedEntity>, JournalError>> {
+        Box::pin(async move {
+            let mut listed = Vec::new();
+            for entity in self.entities(shard, after, max).await? {
+                let mut name = None;
+                if entity.kind() == kind {
+                    let last = ReplayRange::from(self.head(&entity).await?.last_seq);
+                    name = match self.replay(&entity, last).next().await {
+                        None | Some(Err(JournalError::Corrupt(_))) => None,
+                        Some(records) => records?.pop().map(|record| record.event.name),
+                    };
+                }
+                listed.push((entity, name));
+            }
+            Ok(listed)
+        })
+    }
 
     /// Streams a shard's records after position `after`, once each and in commit order. The stream
     /// waits for new records and ends when the journal shuts down.

@@ -71,7 +71,7 @@ pub use histogram::Histogram;
 pub use id::{EntityId, InvalidId, Position, Seq, ShardId, Term, Timestamp};
 pub use journal::{
     Ack, AppendDone, Appended, AtomicAppendCallback, Backpressure, Deletions, Head, Imported,
-    Journal, Ownership, Ownerships, RecordChunks, ReplayRange,
+    Journal, ListedEntity, Ownership, Ownerships, RecordChunks, ReplayRange,
 };
 #[cfg(feature = "contract")]
 #[doc(hidden)]

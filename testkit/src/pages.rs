@@ -16,6 +16,7 @@ pages! {
     Evolution: "evolution.md",
     StoredSchemas: "stored-schemas.md",
     Inspecting: "inspecting.md",
+    Deleting: "deleting.md",
     Erasure: "erasure.md",
     Export: "export.md",
     Quarantine: "quarantine.md",

@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use bytes::Bytes;
 use duractor::{
     AskError, EntityRef, Event, EventSourced,
-    testing::{from_hex, is_reserved, records, to_hex},
+    testing::{DELETED, from_hex, is_reserved, records, to_hex},
 };
 use duractor_journal::NewEvent;
 use serde::{Deserialize, Serialize};
@@ -79,7 +79,13 @@ pub fn replay<E: EventSourced>(text: &str) -> BTreeMap<String, E::State> {
     let (mut states, mut unread) = (BTreeMap::new(), String::new());
     for (key, events) in entities {
         let mut state = E::State::default();
-        for (event, seq) in events.iter().zip(1..).filter(|(event, _)| !is_reserved(&event.name)) {
+        for (event, seq) in events.iter().zip(1..) {
+            if &*event.name == DELETED {
+                state = E::State::default();
+            }
+            if is_reserved(&event.name) {
+                continue;
+            }
             match E::Event::decode(&event.name, event.schema_version, &event.payload) {
                 Ok(events) => events.iter().for_each(|event| E::apply(&mut state, event)),
                 Err(error) => {
@@ -97,6 +103,7 @@ pub fn replay<E: EventSourced>(text: &str) -> BTreeMap<String, E::State> {
 #[track_caller]
 pub(crate) fn entities(kind: &str, text: &str) -> BTreeMap<String, Vec<NewEvent>> {
     let mut entities: BTreeMap<String, Vec<NewEvent>> = BTreeMap::new();
+    let mut newest = BTreeMap::new();
     for (text, number) in text.lines().zip(1..).filter(|(text, _)| !text.trim().is_empty()) {
         let line = match serde_json::from_str::<Line>(text) {
             Ok(line) => line,
@@ -105,13 +112,14 @@ pub(crate) fn entities(kind: &str, text: &str) -> BTreeMap<String, Vec<NewEvent>
         if line.kind != kind {
             continue;
         }
+        let last = newest.insert(line.key.clone(), line.seq).unwrap_or(0);
         let events = entities.entry(line.key).or_default();
         assert!(
-            line.seq == events.len() as u64 + 1,
+            line.seq == last + 1 || (last == 0 && line.event == DELETED),
             "line {number}: event {} follows event {}; the events in between were not recorded \
              or were deleted after a snapshot, and the state cannot be rebuilt without them",
             line.seq,
-            events.len()
+            last
         );
         match from_hex(&line.payload) {
             Ok(payload) => {

@@ -9,6 +9,12 @@ const releaseButton = ({ kind, key }) =>
     async (reason) =>
       (await post(`${entityPath(kind)}/release?${new URLSearchParams({ key })}`, { reason })).message);
 
+const deleteButton = ({ kind, key }) =>
+  action("Delete", `Delete ${kind}/${key}`,
+    "The entity loses its state and reminders, and leaves the list of keys. This cannot be undone.",
+    async (reason) =>
+      (await post(`${entityPath(kind)}/delete?${new URLSearchParams({ key })}`, { reason })).message);
+
 const eraseButton = ({ kind, key }) => action("Erase", `Erase ${kind}/${key}`,
   "This destroys the entity's data on every node, and its key can never be used again. It cannot be undone.",
   async (reason) => {
@@ -99,7 +105,8 @@ function entityDetail({ entity, current, events }, parameters) {
   return h("div.stack", null,
     card(h("code", null, `${entity.kind}/${entity.key}`),
       [facts.map((fact) => pill("", fact)), entity.active && pill("good", "in memory"),
-        entity.quarantine && releaseButton(entity), eraseButton(entity)],
+        entity.quarantine && releaseButton(entity),
+        entity.deleted ? pill("warn", "deleted") : entity.registered && deleteButton(entity), eraseButton(entity)],
       h("div.body.stack", null,
         entity.quarantine && notice("bad", `Quarantined: ${entity.quarantine.reason}`),
         [entity.error, current?.error].filter(Boolean).map((error) => notice("warn", error)),

@@ -246,7 +246,7 @@ enum ApiCommand {
         #[command(flatten)]
         why: Why,
     },
-    /// Inspect entities: kinds, schemas, keys, states and events
+    /// Inspect entities (kinds, schemas, keys, states and events), or delete one
     #[command(alias = "entity")]
     Entities {
         #[command(subcommand)]

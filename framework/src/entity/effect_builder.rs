@@ -260,6 +260,26 @@ macro_rules! parts {
             self
         }
 
+        /// Deletes the entity, atomically with this effect's events, deliveries and reply. The
+        /// reply is computed before the deletion, from the state after the events.
+        ///
+        /// The entity returns to its default state and leaves the [key
+        /// listing](crate::Node::keys). Its reminders and timers are cancelled, including those of
+        /// this effect, and [projections](crate::Projection::deleted) are notified. Its deliveries
+        /// are still sent, but their outcomes are dropped. Duplicate requests and deliveries are
+        /// still recognized.
+        ///
+        /// A later event or reminder creates the entity again, with continuing sequence numbers.
+        /// Deleting an entity that does not exist writes nothing. A transaction may delete
+        /// entities.
+        ///
+        /// While a member of the cluster runs a release that cannot delete entities, the command
+        /// fails with [`AskError::Unavailable`](crate::AskError::Unavailable).
+        pub fn delete(mut self) -> Self {
+            self.effect.delete = true;
+            self
+        }
+
         /// Passivates the entity once this command completes. Any queued commands are handled by
         /// the next incarnation, which recovers immediately.
         pub fn passivate(mut self) -> Self {

@@ -190,12 +190,20 @@ pub(crate) struct ErasedEffect {
     pub(crate) unstash: bool,
     /// Whether to passivate the entity once this command completes.
     pub(crate) passivate: bool,
+    /// Whether to delete the entity after the events.
+    pub(crate) delete: bool,
     pub(crate) after: PostCommit,
 }
 
 impl Default for ErasedEffect {
     fn default() -> Self {
-        let after = PostCommit { side_effects: Vec::new(), timers: Vec::new(), kept: None };
+        let after = PostCommit {
+            side_effects: Vec::new(),
+            timers: Vec::new(),
+            kept: None,
+            deleted: false,
+            retire: false,
+        };
         let (events, requests) = (Events::default(), Vec::new());
         Self {
             events,
@@ -204,6 +212,7 @@ impl Default for ErasedEffect {
             stash: false,
             unstash: false,
             passivate: false,
+            delete: false,
             after,
         }
     }
@@ -212,8 +221,8 @@ impl Default for ErasedEffect {
 impl ErasedEffect {
     /// Returns whether the handler requested no actions.
     pub(crate) fn changes_nothing(&self) -> bool {
-        let Self { events, requests, veto: _, stash, unstash, passivate, after } = self;
-        let asked = *stash || *unstash || *passivate;
+        let Self { events, requests, veto: _, stash, unstash, passivate, delete, after } = self;
+        let asked = *stash || *unstash || *passivate || *delete;
         events.is_empty() && requests.is_empty() && !asked && after.is_empty()
     }
 }
@@ -225,12 +234,16 @@ pub(crate) struct PostCommit {
     pub(crate) timers: Vec<TimerChange>,
     /// Set if system state was persisted: deliveries and reminders up to these numbers are decided.
     pub(crate) kept: Option<AssignedNumbers>,
+    /// Whether the command deleted the entity.
+    pub(crate) deleted: bool,
+    /// Whether to passivate the entity if it is deleted and has no work left.
+    pub(crate) retire: bool,
 }
 
 impl PostCommit {
     /// Returns whether there are no side effects or timer changes.
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { side_effects, timers, kept: _ } = self;
+        let Self { side_effects, timers, kept: _, deleted: _, retire: _ } = self;
         side_effects.is_empty() && timers.is_empty()
     }
 

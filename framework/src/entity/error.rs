@@ -192,7 +192,7 @@ pub enum AskError {
         may_pass: bool,
     },
     /// The effect contains something that a transaction does not allow. In a transaction, an effect
-    /// can only have events and a reply.
+    /// can only have events, a deletion and a reply.
     #[error("{entity} returned an effect with {what}, which a transaction does not allow")]
     NotInTransaction {
         /// The entity.

@@ -452,6 +452,7 @@ impl NodeBuilder {
         if let Some(tracer) = self.tracer {
             shared.tracer.get_or_init(|| tracer);
         }
+        shared.projected.get_or_init(|| self.projected.iter().map(|(_, kind)| *kind).collect());
         lease_manager.attach(&shared);
         let erasure =
             self.erasure.or_else(|| Some(self.cluster.as_ref()?.config().erasure.clone()));

@@ -112,9 +112,9 @@ impl Node {
     /// The order is arbitrary but stable, so passing the last key of each page to the next call
     /// yields every key exactly once.
     ///
-    /// An entity exists permanently once anything has been stored for it, whether an event, a
-    /// delivery or a reminder, even if its events were later deleted. An entity that has only
-    /// replied to commands does not exist. One created during the listing may be missed.
+    /// An entity exists once anything has been stored for it, whether an event, a delivery or a
+    /// reminder, and until it is [deleted](crate::Effect::delete). An entity that has only replied
+    /// to commands does not exist. One created during the listing may be missed.
     ///
     /// Any node can serve the listing. It scans the entities of all kinds, so listing a small kind
     /// among millions of entities takes as long as listing all of them.

@@ -276,6 +276,8 @@ pub(crate) struct NodeContext {
     pub(crate) kinds: OnceLock<Weak<Kinds>>,
     /// The shapes that were recorded when the node started, including its own.
     pub(crate) shapes: OnceLock<Catalog>,
+    /// The kinds that this node's projections follow.
+    pub(crate) projected: OnceLock<Vec<&'static str>>,
     /// The receiver of encoded commands.
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// The wakeup scheduler.
@@ -338,6 +340,7 @@ impl NodeContext {
             watcher: OnceLock::new(),
             kinds: OnceLock::new(),
             shapes: OnceLock::new(),
+            projected: OnceLock::new(),
             host: OnceLock::new(),
             wakeups: OnceLock::new(),
             handoff_hooks: OnceLock::new(),

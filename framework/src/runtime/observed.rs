@@ -31,6 +31,10 @@ pub(crate) struct Observed {
     /// The number of deliveries that were abandoned.
     pub(crate) abandoned: AtomicU64,
     pub(crate) erasure: ErasureState,
+    /// The number of deletions of entities that were committed.
+    pub(crate) deletions: AtomicU64,
+    /// The number of times that a shard's data was removed because the shard had moved away.
+    pub(crate) reclaimed: AtomicU64,
 }
 
 /// The quarantine of one entity, which is listed until this is dropped.

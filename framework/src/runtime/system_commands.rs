@@ -1,5 +1,5 @@
-//! System commands, which inspect an entity, wake it, record that work is complete, or retry a
-//! delivery.
+//! System commands, which inspect an entity, wake it, record that work is complete, retry a
+//! delivery, or delete the entity.
 
 use std::sync::Arc;
 
@@ -77,6 +77,18 @@ pub(crate) fn retry_delivery(
         offered?;
         receiver.await.unwrap_or(Err(AskError::Lost { entity }))
     })
+}
+
+/// Deletes the entity. Returns `false` if it did not exist.
+pub(crate) async fn delete(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    deadline: Option<Instant>,
+) -> Result<bool, AskError> {
+    let (tell, receiver) = oneshot::channel();
+    let options = Options { deadline, ..Options::default() };
+    kind.offer(id, Box::new(Delete { marked: Seq::ZERO, result: None, options, tell }))?;
+    receiver.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
 }
 
 pub(crate) fn not_stored(name: &'static str) -> CodecError {
@@ -277,6 +289,51 @@ impl Envelope for RetryDelivery {
 
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
         Err(not_stored("(retry)"))
+    }
+
+    fn recall(&mut self, _: &[u8]) {}
+
+    fn repeat(&mut self, _: Option<Bytes>) {}
+
+    fn reject(&mut self, error: AskError) {
+        self.result = Some(Err(error));
+    }
+
+    fn send(self: Box<Self>) -> Option<Sent> {
+        Some(tell(self.tell, self.result?))
+    }
+}
+
+struct Delete {
+    /// The last revision at which the entity did not exist.
+    marked: Seq,
+    result: Option<Result<bool, AskError>>,
+    options: Options,
+    tell: oneshot::Sender<Result<bool, AskError>>,
+}
+
+impl Envelope for Delete {
+    fn name(&self) -> &'static str {
+        "(delete)"
+    }
+
+    fn options(&self) -> &Options {
+        &self.options
+    }
+
+    fn inspect(&mut self, meta: &SystemState) {
+        self.marked = meta.last_deletion().map_or(Seq::ZERO, |deletion| deletion.marked);
+    }
+
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, context: &Context) -> ErasedEffect {
+        self.result = Some(Ok(context.revision() > self.marked));
+        ErasedEffect { delete: true, ..ErasedEffect::default() }
+    }
+
+    fn settle(&mut self, _: &dyn DynState) {}
+
+    fn encode_reply(&self) -> Result<Bytes, CodecError> {
+        Err(not_stored("(delete)"))
     }
 
     fn recall(&mut self, _: &[u8]) {}

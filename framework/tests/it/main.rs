@@ -20,6 +20,7 @@ mod cluster_world;
 mod common;
 mod config_paths;
 mod config_values;
+mod deleting;
 mod derive;
 mod derive_golden;
 mod durable_state;

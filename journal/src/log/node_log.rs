@@ -12,7 +12,7 @@ use super::{
     group_log::GroupLog,
     purge::LogPurger,
     read::{
-        listing::entities_after,
+        listing::{entities_after, list},
         replay::{Replay, Tail},
         verify::verify,
     },
@@ -38,7 +38,7 @@ use crate::{
     error::JournalError,
     histogram::Histogram,
     id::{EntityId, Position, ShardId},
-    journal::{Head, RecordChunks, ReplayRange},
+    journal::{Head, ListedEntity, RecordChunks, ReplayRange},
     wait::until,
 };
 
@@ -317,6 +317,20 @@ impl NodeLog {
             let job = move || entities_after(&files.now(), shard, after.as_ref(), max);
             shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
         }
+    }
+
+    /// Like [`entities`](Self::entities), with the last event of those of `kind`; see [`list`].
+    pub(crate) async fn entities_with_last_event(
+        &self,
+        shard: ShardId,
+        kind: &str,
+        after: Option<&EntityId>,
+        max: usize,
+    ) -> Result<Vec<ListedEntity>, JournalError> {
+        self.check_shard(shard)?;
+        let (files, kind, after) = (self.shared.files.clone(), kind.to_owned(), after.cloned());
+        let job = move || list(&files.now(), shard, Some(&kind), after.as_ref(), max);
+        self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
     /// Returns an error if the shard does not exist or the log was shut down.

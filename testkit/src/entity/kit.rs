@@ -91,6 +91,23 @@ impl<E: EventSourced> EntityTestKit<E> {
         step!(self, self.bench.run::<F, C>(Some(key), command, |ask| ask))
     }
 
+    /// Deletes the entity as an operator would, with
+    /// [`EntityRef::delete`](duractor::EntityRef::delete).
+    ///
+    /// # Panics
+    ///
+    /// Panics if the deletion or a check fails.
+    #[track_caller]
+    pub fn delete(&mut self) -> StepResult<E> {
+        let bench = &mut self.bench;
+        step!(self, async {
+            let entity = bench.node.entity::<E>(bench.observer.id.key());
+            let deleted = async { entity?.delete().await }.await;
+            deleted.map_err(|error| format!("failed to delete the entity: {error}"))?;
+            bench.step().await
+        })
+    }
+
     /// Advances virtual time by at least 1 ms, without waiting in real time. Timers fire and idle
     /// entities are passivated.
     ///

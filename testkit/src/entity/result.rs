@@ -7,7 +7,7 @@ use std::{
 
 use duractor::{
     AskError, Command, EventSourced, Handle, Seq, Timestamp,
-    testing::{Kept, delivery, reminder},
+    testing::{Kept, delivery, is_deletion, reminder},
 };
 use duractor_journal::EventRecord;
 use tokio::sync::oneshot;
@@ -63,6 +63,12 @@ impl<E: EventSourced> StepResult<E> {
         let all = self.records.iter().filter_map(reminder);
         let of = all.filter(|(_, _, (command, _, _))| command == C::NAME);
         of.map(|(name, due, kept)| (name, due, decoded(&kept))).collect()
+    }
+
+    /// Returns whether the entity was [deleted](duractor::Effect::delete) during the step.
+    #[must_use]
+    pub fn deleted(&self) -> bool {
+        self.records.iter().any(is_deletion)
     }
 
     /// Returns the journal records of these events and of the framework's own events, with name,

@@ -11,8 +11,8 @@ use std::{
 };
 
 use duractor::{
-    BoxError, Chunk, Committed, Event, EventSourced, Position, Projection, Resume, ShardId,
-    Singleton,
+    BoxError, Chunk, Committed, Deletion, Event, EventSourced, Position, Projection, Resume,
+    ShardId, Singleton,
 };
 use tokio::time::sleep;
 
@@ -125,6 +125,10 @@ impl InjectorState {
     /// Records the delivery of a chunk and draws the worker's fate.
     fn give<V>(&mut self, chunk: &Chunk<V>) -> Fate {
         self.record_chunk("given", chunk);
+        self.fate()
+    }
+
+    fn fate(&mut self) -> Fate {
         if self.crashes == CRASHES || !self.chance(0.3) {
             return Fate::Survives;
         }
@@ -160,6 +164,19 @@ impl<P: Projection> Projection for FaultInjector<P> {
             // Rejecting the chunk is correct, and would end only the deposed worker.
             let _ = self.projection.project(chunk, worker).await;
         }
+        self.notes().at.insert(shard, through);
+        Ok(())
+    }
+
+    async fn deleted(&self, deletion: Deletion, worker: &Singleton) -> Result<(), BoxError> {
+        let (shard, through) = (deletion.shard, deletion.through);
+        let fate = {
+            let mut notes = self.notes();
+            notes.trace.push(format!("shard {shard}: deleted {} {}", deletion.key, deletion.seq));
+            notes.fate()
+        };
+        let met = run_with_fate(fate, self.projection.deleted(deletion, worker)).await;
+        met.map_err(|reason| self.ends(shard, reason))?;
         self.notes().at.insert(shard, through);
         Ok(())
     }

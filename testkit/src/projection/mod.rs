@@ -140,6 +140,12 @@ impl<P: Projection> ProjectionTestKit<P> {
         self
     }
 
+    /// Adds the [deletion](Projection::deleted) of the entity with this key, after the events given
+    /// earlier.
+    pub fn given_deleted(self, key: &str) -> Self {
+        self.given_stored(key, duractor::testing::DELETED, 1, &[1][..])
+    }
+
     /// Sets the number of runs with faults that follow the fault-free run. Defaults to 20.
     pub fn seeds(self, seeds: u64) -> Self {
         Self { seeds, ..self }

@@ -147,7 +147,9 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
     ) -> Result<Self, CodecError> {
         let mut state = E::State::default();
         let whole = match journal.first() {
-            Some(first) if first.seq.0 > 1 => journal.iter().position(|it| !testing::is_kept(it)),
+            Some(first) if first.seq.0 > 1 => {
+                journal.iter().position(|it| !testing::is_kept(it) || testing::is_deletion(it))
+            }
             _ => None,
         };
         let (first, journal) = journal.split_at(whole.map_or(0, |at| at + 1));
@@ -159,6 +161,9 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
         for record in journal {
             for event in events_of::<E>(record)? {
                 E::apply(&mut state, &event);
+            }
+            if testing::is_deletion(record) {
+                state = E::State::default();
             }
             states.push(testing::encode_state::<E>(&state)?);
         }

@@ -135,6 +135,7 @@ impl<E: EventSourced> Subject for TypedSubject<E> {
             None => last == Seq::ZERO,
             Some(first) => {
                 first.seq.0 == 1
+                    || testing::is_deletion(first)
                     || E::Event::is_whole_state() && journal.iter().any(|it| !testing::is_kept(it))
             }
         }

@@ -11,6 +11,7 @@
 //! | `GET /entities/{kind}/{key}/timeline` | as for `events` | [`EntityEvents`] |
 //! | `POST /entities/{kind}/{key}/release` | [`Reason`](super::Reason) | [`Released`] |
 //! | `POST /entities/{kind}/{key}/deliveries/retry` | [`RetryRequest`] | [`Retries`] |
+//! | `POST /entities/{kind}/{key}/delete` | [`Reason`](super::Reason) | [`Deleted`] |
 //! | `GET /quarantine` | `after`, `limit` | [`QuarantinePage`] |
 //! | `GET /deliveries/abandoned` | `after`, `limit` | [`AbandonedPage`] |
 //!
@@ -164,6 +165,9 @@ pub struct EntitySummary {
     pub transaction: Option<String>,
     /// Why the deliveries and reminders cannot be read, in which case none are listed.
     pub error: Option<String>,
+    /// Whether the entity is deleted.
+    #[serde(default)]
+    pub deleted: bool,
 }
 
 /// A quarantined entity.
@@ -206,6 +210,16 @@ pub struct QuarantinePage {
 pub struct Released {
     /// Whether the entity was quarantined.
     pub released: bool,
+    /// What was done.
+    pub message: String,
+}
+
+/// The result of deleting an entity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Deleted {
+    /// Whether this request deleted the entity. It is false if the entity was already deleted.
+    pub deleted: bool,
     /// What was done.
     pub message: String,
 }

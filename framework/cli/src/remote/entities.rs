@@ -1,12 +1,14 @@
-//! Inspecting entities: their kinds, keys, states and events.
+//! Entities: inspecting their kinds, keys, states and events, and deleting them.
+
+use std::io::{IsTerminal, stdin};
 
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use duractor_admin::api::{
-    EntityEvents, EntityName, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
+    Deleted, EntityEvents, EntityName, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
 };
 
 use super::{
-    Remote,
+    Confirmed, Remote,
     erasure::{Erase, UntilGone},
     note_unreachable,
     paging::{Page, PageSize, Paging},
@@ -39,6 +41,13 @@ pub(crate) enum EntitiesCommand {
     Events(Range),
     /// List an entity's events without their payloads
     Timeline(Range),
+    /// Delete an entity: reset its state, stop its reminders and remove it from the keys
+    Delete {
+        #[command(flatten)]
+        entity: Entity,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
     /// Erase an entity's data from every node; this cannot be undone
     ///
     /// Commands to the entity fail from now on, and its key can never be used again. Asks for
@@ -138,6 +147,15 @@ impl Remote<'_> {
             EntitiesCommand::State(entity) => self.show(entity.route(&["state"]), show_state).await,
             EntitiesCommand::Events(range) => self.entity_events(range, true).await,
             EntitiesCommand::Timeline(range) => self.entity_events(range, false).await,
+            EntitiesCommand::Delete { entity, flags } => {
+                let name = format!("{}/{}", entity.kind.kind, entity.entity_key);
+                let warning = format!("Deleting {name} cannot be undone.");
+                // Scripts are not asked.
+                self.out.confirm(flags.yes || !stdin().is_terminal(), &warning, "yes")?;
+                let reply = self.client.post(entity.route(&["delete"]), flags.why.body()).await?;
+                reply.print(self.out, |out, it: &Deleted| out.line(&it.message));
+                Ok(())
+            }
             EntitiesCommand::Erase { entity, erase } => {
                 self.erase(|below| entity.route(below), erase).await
             }
@@ -194,6 +212,7 @@ fn show_summary(out: &Output, it: &EntitySummary) {
     out.fields([
         ("Entity", format!("{}/{}", it.kind, it.key)),
         ("Shard", format!("{}, on node {}", it.shard, it.owner)),
+        ("Deleted", yes_no(it.deleted).to_owned()),
         ("In memory", yes_no(it.active).to_owned()),
         ("Newest event", it.revision.to_string()),
         ("Deleted up to", optional(Some(it.deleted_to).filter(|seq| *seq > 0))),

@@ -117,9 +117,14 @@ pub(crate) fn decode(
         let upgraded = entity.upgrade_state(version, state);
         upgraded.ok_or_else(|| format!("`upgrade_state` does not support version {version}"))?
     };
+    Ok((state, window(replied, settings), meta))
+}
+
+/// Restores the deduplication window from an image's requests.
+pub(crate) fn window(requests: Vec<CompletedRequest>, settings: &EntitySettings) -> DedupWindow {
     let mut window = DedupWindow::default();
-    replied.into_iter().for_each(|replied| window.restore(replied, settings));
-    Ok((state, window, meta))
+    requests.into_iter().for_each(|replied| window.restore(replied, settings));
+    window
 }
 
 #[cfg(test)]

@@ -155,6 +155,7 @@ impl StateMachine {
         encoded: &mut Vec<NewEvent>,
     ) -> usize {
         let bytes = written.payload.len();
+        self.apply_marker(rules, &event, self.seq().next());
         self.meta.inherit(&event, &written.metadata);
         encoded.push(written);
         self.meta.apply(event, now, &rules.settings);

@@ -6,6 +6,7 @@
 //! [`Pipeline`] until the events that it may depend on are committed.
 
 mod capacity;
+mod deletion;
 pub(crate) mod image;
 mod kept;
 pub(crate) mod pipeline;
@@ -59,6 +60,8 @@ pub(crate) struct Rules {
     pub(crate) generations: BTreeMap<u16, u64>,
     /// The node's backlogs, which all kinds share.
     pub(crate) backlogs: Arc<Backlogs>,
+    /// Fails while a member of the cluster could not replay a deletion.
+    pub(crate) check_deletion: Box<dyn Fn() -> Result<(), AskError> + Send + Sync>,
     warnings: Warnings,
     /// The event names, interned once.
     names: Vec<(&'static str, Arc<str>)>,
@@ -69,7 +72,8 @@ impl Rules {
         let settings = entity.settings().checked();
         let names = entity.event_schemas().iter().map(|s| (s.name, s.name.into())).collect();
         let (backlogs, warnings) = Default::default();
-        Self { entity, settings, limits, generations: BTreeMap::new(), backlogs, warnings, names }
+        let (generations, check_deletion) = (BTreeMap::new(), Box::new(|| Ok(())));
+        Self { entity, settings, limits, generations, backlogs, check_deletion, warnings, names }
     }
 
     fn name(&self, name: &'static str) -> Arc<str> {
@@ -188,11 +192,12 @@ impl StateMachine {
         (events, stored): (Vec<Reserved>, &NewEvent),
         seq: Seq,
         at: Timestamp,
-        settings: &EntitySettings,
+        rules: &Rules,
     ) {
         for event in events {
+            self.apply_marker(rules, &event, seq);
             self.meta.inherit(&event, &stored.metadata);
-            self.meta.apply(event, at, settings);
+            self.meta.apply(event, at, &rules.settings);
         }
         self.context.revision = seq;
     }
@@ -424,7 +429,14 @@ impl StateMachine {
         self.context.request_id.clone_from(&envelope.options().request_id);
         self.context.origin.clone_from(&envelope.options().origin);
         envelope.inspect(&self.meta);
-        let mut effect = envelope.handle(&*rules.entity, &*self.state, &self.context);
+        let mut effect = if self.is_outcome_dropped(self.context.origin.as_deref()) {
+            envelope.repeat(None);
+            ErasedEffect::default()
+        } else {
+            envelope.handle(&*rules.entity, &*self.state, &self.context)
+        };
+        let marker = self.plan_deletion(rules, &mut effect)?;
+        let (is_marked, deletes) = (marker.is_some(), deletion::deletes(marker.as_ref()));
         let is_accepted = envelope.is_accepted_work();
         if effect.stash && !is_accepted {
             self.check_stash(rules)?;
@@ -435,7 +447,7 @@ impl StateMachine {
         let kept = self.grant(rules, now, mem::take(&mut effect.requests), is_accepted)?;
         let kept = kept.into_iter().map(|event| self.encode_system_event(rules, event));
         let kept = kept.collect::<Result<Vec<_>, _>>()?;
-        if effect.events.is_empty() && kept.is_empty() && origin.is_none() {
+        if effect.events.is_empty() && kept.is_empty() && origin.is_none() && !deletes {
             envelope.settle(&*self.state);
             if !effect.stash && !effect.changes_nothing() {
                 envelope.prepare_reply().map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
@@ -455,21 +467,21 @@ impl StateMachine {
             .map(|origin| self.encode_system_event(rules, origin.completion_event(None)));
         let done = done.transpose()?;
         let mut events = mem::take(&mut effect.events);
-        let system_events = kept.len() + usize::from(done.is_some());
+        let system_events = kept.len() + usize::from(done.is_some()) + usize::from(is_marked);
         let (mut encoded, mut bytes) = self.encode(rules, &mut events, system_events)?;
-        let reserved = kept.iter().chain(&done).map(|(_, event)| event);
+        let reserved = kept.iter().chain(&done).chain(&marker).map(|(_, event)| event);
         let size = self.check_capacity(rules, encoded.iter().chain(reserved))?;
         let expected = self.seq();
         let wanted =
             self.apply(rules, &events) || self.wants_snapshot(&rules.settings, system_events);
         // The reply must come from the state that the snapshot preserves.
-        let stored = if wanted { self.store_state(rules) } else { None };
+        let stored = if wanted && !deletes { self.store_state(rules) } else { None };
         envelope.settle(&*self.state);
         envelope.prepare_reply().map_err(crash)?;
         if system_events > 0 {
             let done = done.zip(origin);
             let done = done.map(|(done, of)| self.add_reply(rules, envelope, &of, done, size));
-            for event in kept.into_iter().chain(done.transpose()?) {
+            for event in kept.into_iter().chain(done.transpose()?).chain(marker) {
                 bytes += self.apply_system_event(rules, now, event, &mut encoded);
             }
             self.note_overflow(rules, now);
@@ -479,7 +491,10 @@ impl StateMachine {
         // A stashed command has no reply yet.
         let request =
             if effect.stash { None } else { self.remember(rules, now, envelope, &encoded)? };
-        let snapshot = stored.and_then(|state| self.image(rules, &state));
+        let mut snapshot = stored.and_then(|state| self.image(rules, &state));
+        if is_marked {
+            snapshot = self.snapshot_after_marker(rules, &mut effect).or(snapshot);
+        }
         self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
         let due = self.meta.due();
         let draft = PendingBatch { expected, last, timestamp: now, request, events: encoded, due };

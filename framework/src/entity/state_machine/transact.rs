@@ -21,6 +21,8 @@ use duractor_journal::{AppendBatch, NewEvent, Request, Term, Timestamp, check::c
 
 use super::{
     Decision, Halt, PendingBatch, Rules, StateMachine, crash,
+    deletion::deletes,
+    kept::Written,
     pipeline::ReplyKind,
     reject,
     window::{CompletedRequest, Remembered},
@@ -31,7 +33,7 @@ use crate::{
         erased::{BoxState, Events},
         erased_effect::{BoxEnvelope, ErasedEffect, Step, panic_text},
         error::AskError,
-        system_state::{Reserved, StoredEvent},
+        system_state::{Reserved, StoredEvent, deletion::DELETED},
         txn::{Decide, Prepare, Promise, ReadySender, Settled, Stopped, TxId},
         txn_envelope::set_reply,
     },
@@ -40,6 +42,7 @@ use crate::{
 /// A command evaluated for a single-shard transaction, awaiting the transaction's outcome.
 pub(super) struct TentativeCommand {
     events: Events,
+    deletion: Option<Written>,
     request: Option<Request>,
     at: Timestamp,
     reply: Bytes,
@@ -49,7 +52,13 @@ pub(super) struct TentativeCommand {
 
 /// The result of evaluating a transaction's command.
 enum Proposal {
-    Events { events: Events, encoded: Vec<NewEvent>, reply: Bytes },
+    /// `encoded` ends with the deletion, if there is one.
+    Events {
+        events: Events,
+        deletion: Option<Written>,
+        encoded: Vec<NewEvent>,
+        reply: Bytes,
+    },
     Veto(Bytes),
 }
 
@@ -135,10 +144,12 @@ impl StateMachine {
             return self.stop(envelope, if same { Stopped::UnderWay } else { Stopped::Conflict });
         }
         let proposed = self.propose(rules, now, &mut command);
-        let (events, encoded, reply) = match proposed {
+        let (events, deletion, encoded, reply) = match proposed {
             Err(halt) => return self.halt(envelope, halt),
             Ok(Proposal::Veto(reply)) => return self.stop(envelope, Stopped::Vetoed(reply)),
-            Ok(Proposal::Events { events, encoded, reply }) => (events, encoded, reply),
+            Ok(Proposal::Events { events, deletion, encoded, reply }) => {
+                (events, deletion, encoded, reply)
+            }
         };
         let request_id = envelope.options().request_id.clone();
         if request_id.is_some()
@@ -159,7 +170,8 @@ impl StateMachine {
             events: encoded,
             due,
         });
-        let held = TentativeCommand { events, request, at: now, reply: reply.clone(), envelope };
+        let held =
+            TentativeCommand { events, deletion, request, at: now, reply: reply.clone(), envelope };
         self.considering = Some(held);
         Decision::Considered(Offer { draft, reply, ready })
     }
@@ -168,11 +180,16 @@ impl StateMachine {
     /// in which case this incarnation must end.
     pub(crate) fn settle(&mut self, rules: &Rules, settled: Settled) -> bool {
         let Some(considering) = self.considering.take() else { return false };
-        let TentativeCommand { events, request, at, reply, mut envelope } = considering;
+        let TentativeCommand { events, deletion, request, at, reply, mut envelope } = considering;
         match settled {
             Settled::Committed { last } => {
                 let wrote = last.is_some();
-                let wanted = wrote && self.apply(rules, &events);
+                let mut wanted = wrote && self.apply(rules, &events);
+                let effect = self.transaction_effect(deletion.is_some());
+                if let Some(deletion) = deletion {
+                    self.apply_system_event(rules, at, deletion, &mut Vec::new());
+                    wanted |= self.takes_snapshot(false, &rules.settings);
+                }
                 debug_assert!(
                     last.is_none_or(|last| last == self.seq()),
                     "the batch was committed at the expected sequence number"
@@ -185,7 +202,7 @@ impl StateMachine {
                 set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
                 // A read-only participant waits for confirmation that no other node has written.
                 let what = if wrote { ReplyKind::Repeat } else { ReplyKind::Read };
-                self.hold(what, Some(envelope), ErasedEffect::default(), snapshot);
+                self.hold(what, Some(envelope), effect, snapshot);
                 false
             }
             Settled::Aborted => {
@@ -273,15 +290,20 @@ impl StateMachine {
         self.write(rules, now, envelope, (events, Reserved::Decided { number, committed: commit }))
     }
 
-    /// Writes the stored user events, if any, followed by one system event.
+    /// Writes the stored user events, if any, followed by one system event and any marker.
     fn write(
         &mut self,
         rules: &Rules,
         now: Timestamp,
         envelope: BoxEnvelope,
-        (stored, event): (Vec<StoredEvent>, Reserved),
+        (mut stored, event): (Vec<StoredEvent>, Reserved),
     ) -> Decision {
         let expected = self.seq();
+        let deleted = stored.pop_if(|last| last.name == DELETED).is_some();
+        let mut marker = match self.marker(rules, (deleted, !stored.is_empty()), false) {
+            Ok(marker) => marker,
+            Err(halt) => return self.halt(envelope, halt),
+        };
         let decode = |stored: &StoredEvent| {
             rules.entity.decode_event(&stored.name, stored.schema_version, &stored.payload)
         };
@@ -296,11 +318,14 @@ impl StateMachine {
             ..NewEvent::from(stored)
         };
         let mut encoded: Vec<_> = stored.into_iter().map(restore).collect();
+        if let Some((_, deletion)) = marker.as_mut().filter(|_| deleted) {
+            deletion.metadata.clone_from(metadata.entries());
+        }
         // The batch that unlocks the entity may use the last free space, because the entity cannot
         // be read until then.
         let unlocks = matches!(event, Reserved::Decided { .. });
         let event = self.encode_system_event(rules, event).and_then(|event| {
-            let all = encoded.iter().chain([&event.1]);
+            let all = encoded.iter().chain([&event.1]).chain(marker.iter().map(|it| &it.1));
             let checked = match unlocks {
                 true => self.check_size(rules, None, all),
                 false => self.check_capacity(rules, all),
@@ -324,6 +349,9 @@ impl StateMachine {
                 });
             }
             let system_bytes = self.apply_system_event(rules, now, event, &mut encoded);
+            if let Some(marker) = marker {
+                self.apply_system_event(rules, now, marker, &mut encoded);
+            }
             let bytes =
                 system_bytes + encoded.iter().map(|event| event.payload.len()).sum::<usize>();
             (bytes, self.takes_snapshot(wanted, &rules.settings))
@@ -334,7 +362,8 @@ impl StateMachine {
         };
         let snapshot = if wanted { self.snapshot(rules) } else { None };
         let (last, due) = (self.seq(), self.meta.due());
-        self.hold(ReplyKind::Write(bytes), Some(envelope), ErasedEffect::default(), snapshot);
+        let effect = self.transaction_effect(deleted);
+        self.hold(ReplyKind::Write(bytes), Some(envelope), effect, snapshot);
         Decision::Submit(PendingBatch {
             expected,
             last,
@@ -358,14 +387,17 @@ impl StateMachine {
         self.context.request_id = None;
         self.context.origin = None;
         let proposed = catch_unwind(AssertUnwindSafe(|| {
-            let effect = command.handle(&*rules.entity, &*self.state, &self.context);
+            let mut effect = command.handle(&*rules.entity, &*self.state, &self.context);
             if effect.veto {
                 command.settle(&*self.state);
                 return Ok(Proposal::Veto(command.encode_reply().map_err(codec)?));
             }
             self.check_allowed_in_transaction(&effect)?;
+            let deletion = self.plan_deletion(rules, &mut effect)?.filter(|it| deletes(Some(it)));
             let mut events = effect.events;
-            let (encoded, _) = self.encode(rules, &mut events, 1)?;
+            let (mut encoded, _) =
+                self.encode(rules, &mut events, 1 + usize::from(deletion.is_some()))?;
+            encoded.extend(deletion.iter().map(|(_, event)| event.clone()));
             if events.is_empty() {
                 command.settle(&*self.state);
             } else {
@@ -374,12 +406,12 @@ impl StateMachine {
                 command.settle(&*copy);
             }
             let reply = command.encode_reply().map_err(codec)?;
-            Ok(Proposal::Events { events, encoded, reply })
+            Ok(Proposal::Events { events, deletion, encoded, reply })
         }));
         proposed.unwrap_or_else(|panic| Err(crash(panic_text(panic.as_ref()))))
     }
 
-    /// Rejects an effect with anything other than events and a reply. The rest is allowed only
+    /// Rejects an effect with anything other than events, a deletion and a reply. The rest is allowed only
     /// outside transactions.
     fn check_allowed_in_transaction(&self, effect: &ErasedEffect) -> Result<(), Halt> {
         let parts = [

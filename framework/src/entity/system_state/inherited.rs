@@ -17,7 +17,7 @@ pub(super) struct Inherited {
 impl Reserved {
     /// Returns whether the event is stored with its command's metadata.
     pub(crate) fn inherits(&self) -> bool {
-        matches!(self, Self::Deliver { .. } | Self::Prepared { .. })
+        matches!(self, Self::Deliver { .. } | Self::Prepared { .. } | Self::Deleted { .. })
     }
 }
 

@@ -13,6 +13,7 @@
 //! | `inbox` | the deliveries from other entities that have been executed |
 //! | `retry` | retrying an abandoned delivery |
 //! | `reminders` | commands that the entity sends itself later |
+//! | `deletion` | whether the entity is deleted |
 //! | `held` | the preparation of an undecided transaction |
 //! | `inherited` | the metadata of deliveries and of that preparation |
 //!
@@ -20,6 +21,7 @@
 //! [`SystemRequest`] through which a command requests it.
 
 mod call;
+pub(crate) mod deletion;
 mod held;
 pub(crate) mod inbox;
 mod inherited;
@@ -29,7 +31,7 @@ mod requests;
 pub(crate) mod retry;
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Timestamp};
+use duractor_journal::{EntityId, Seq, Timestamp};
 
 pub(crate) use self::{
     call::{Call, Then},
@@ -38,6 +40,7 @@ pub(crate) use self::{
     requests::{Denied, Origin, SystemRequest, When, WorkItem},
 };
 use self::{
+    deletion::LastDeletion,
     held::Preparations,
     inbox::{Inbox, LastDelivery},
     inherited::Inherited,
@@ -92,6 +95,12 @@ pub(crate) enum Reserved {
     /// The transaction was decided. If it committed, its events precede this one in the batch.
     #[event(name = "duractor.decided")]
     Decided { number: u64, committed: bool },
+    /// The entity was deleted. If it is `settled`, no earlier delivery remains to be sent.
+    #[event(name = "duractor.deleted")]
+    Deleted { settled: bool },
+    /// The entity remains deleted after this batch.
+    #[event(name = "duractor.still-deleted")]
+    StillDeleted {},
 }
 
 /// One component of the system state, as stored in a snapshot.
@@ -105,6 +114,8 @@ enum Section {
     Reminders { last: u64, reminders: Vec<(String, Reminder)> },
     #[event(name = "prepared")]
     Prepared { last: u64, held: Option<Preparation> },
+    #[event(name = "deletion")]
+    Deletion { at: Seq, marked: Seq },
 }
 
 /// An encoded section: its name, version and fields.
@@ -131,6 +142,7 @@ struct Parts {
     reminders: Reminders,
     prepared: Preparations,
     inherited: Inherited,
+    deletion: Option<LastDeletion>,
 }
 
 impl SystemState {
@@ -212,6 +224,11 @@ impl SystemState {
                 prepared.prepared(Preparation { number, id, attempt, patience_ms, events, reply });
             }
             Reserved::Decided { number, .. } => prepared.decided(number),
+            Reserved::Deleted { .. } => {
+                *reminders = Reminders::new(reminders.last(), Vec::new());
+                outbox.drop_outcomes();
+            }
+            Reserved::StillDeleted {} => {}
         }
     }
 
@@ -223,6 +240,8 @@ impl SystemState {
         if prepared.last() > 0 {
             sections.push(prepared.section());
         }
+        let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
+        sections.extend(parts.deletion.map(deletion));
         let packed = sections.iter().map(|section| {
             let schema = section.schema();
             Ok((schema.name.to_owned(), schema.version, section.encode()?))
@@ -248,6 +267,9 @@ impl SystemState {
                     }
                     Section::Prepared { last, held } => {
                         parts.prepared = Preparations::new(last, held);
+                    }
+                    Section::Deletion { at, marked } => {
+                        parts.deletion = Some(LastDeletion { at, marked });
                     }
                 }
             }

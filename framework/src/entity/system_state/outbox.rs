@@ -119,6 +119,11 @@ impl Outbox {
         self.pending.insert(number, pending);
     }
 
+    /// Makes the pending deliveries complete without returning their outcomes to the entity.
+    pub(super) fn drop_outcomes(&mut self) {
+        self.pending.values_mut().for_each(|pending| pending.then = None);
+    }
+
     pub(super) fn done(&mut self, number: u64) {
         self.remove(number);
     }

@@ -9,7 +9,7 @@ use duractor_journal::{EntityId, ReplayRange, Seq};
 use futures_util::StreamExt;
 use tokio::sync::oneshot;
 
-use super::{Halt, load, permit, replay, replica_state::rejection, snapshot};
+use super::{Halt, deletion, load, permit, replay, replica_state::rejection, snapshot};
 use crate::{
     codec::command::{Command, decode_reply},
     entity::{
@@ -46,6 +46,12 @@ pub(crate) async fn recover(
             Some(core) => replay::replay(&mailbox, core, true).await,
             None => Err(missing),
         },
+        loaded => loaded,
+    };
+    let loaded = match loaded {
+        Err(halt @ (Halt::Quarantine(_) | Halt::Missing { .. })) => {
+            deletion::restart(&mailbox, true).await.ok_or(halt)
+        }
         loaded => loaded,
     };
     match loaded {

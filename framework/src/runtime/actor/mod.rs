@@ -13,6 +13,7 @@
 mod await_ownership;
 mod background;
 mod command_span;
+mod deletion;
 pub(crate) mod detached;
 mod fetch;
 mod permit;
@@ -180,7 +181,18 @@ impl Incarnation {
     /// Runs the recovery phases.
     async fn read(&mut self) -> Result<Box<StateMachine>, Halt> {
         self.ownership_epoch = await_ownership::begin(&self.mailbox).await?;
-        let core = recover_state(&self.mailbox).await?;
+        let mut core = match recover_state(&self.mailbox).await {
+            Err(halt @ (Halt::Quarantine(_) | Halt::Missing { .. })) => {
+                let core = deletion::restart(&self.mailbox, false).await.ok_or(halt)?;
+                tracing::warn!(entity = %self.mailbox.id, "no usable snapshot; recovered from the \
+                    entity's deletion, without the requests and deliveries received before it");
+                core
+            }
+            recovered => recovered?,
+        };
+        if deletion::reclaimable(&self.mailbox, core.meta().obsolete_to()).await.is_some() {
+            core.request_snapshot();
+        }
         if self.mailbox.kind.settings().remember {
             background::remember(&self.mailbox).await?;
         }

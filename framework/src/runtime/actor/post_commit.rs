@@ -3,7 +3,13 @@
 //! Called from [`persisting`](super::persisting). Tasks started here count as the entity's work, so
 //! the entity is not passivated and node shutdown waits for them.
 
-use std::{future::poll_fn, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use duractor_journal::{Seq, Term};
@@ -11,7 +17,7 @@ use duractor_snapshot::{Retention, Saved, Snapshot, SnapshotError};
 use futures_util::FutureExt;
 use tracing::Instrument;
 
-use super::{End, Incarnation};
+use super::{End, Incarnation, deletion::Cleanup};
 use crate::{
     entity::{
         context::SideEffectContext,
@@ -24,6 +30,9 @@ use crate::{
     sharding::obsolete::is_obsolete,
     support::task::{AbortOnDrop, spawn},
 };
+
+/// How often the snapshot of a deleted entity is sent. No later snapshot would make up for a loss.
+const DELETED_SHARE_ATTEMPTS: usize = 3;
 
 /// A running timer.
 pub(super) struct Timer {
@@ -69,6 +78,13 @@ impl Incarnation {
                 TimerChange::Cancel { name } => self.cancel_timer(&name),
                 TimerChange::Set { name, after, command } => self.set_timer(name, after, command),
             }
+        }
+        if after.deleted {
+            self.mailbox.kind.shared.observed.deletions.fetch_add(1, Relaxed);
+        }
+        let may_retire = || self.core.as_ref().is_some_and(|core| core.may_retire());
+        if after.retire && matches!(self.end, End::No) && may_retire() {
+            self.end = End::Passivate;
         }
     }
 
@@ -147,6 +163,7 @@ impl Incarnation {
     pub(super) fn save(&mut self, state: Bytes, seq: Seq) {
         let Some(core) = &mut self.core else { return };
         core.snapshot_saved(true);
+        let was_deleted = core.meta().last_deletion().is_some();
         let shared = self.mailbox.kind.shared.clone();
         let settings = self.mailbox.kind.settings();
         let snapshot = Snapshot {
@@ -156,16 +173,20 @@ impl Incarnation {
             schema_version: settings.state_version,
             state,
         };
-        let retention = Retention::newest(settings.keep_snapshots);
         let (task_guard, generation) = (Task::begin(&self.mailbox), self.generation);
         let epoch = self.ownership_epoch.epoch;
         spawn(Box::pin(async move {
             let mailbox = &task_guard.0;
+            let cleanup = match was_deleted {
+                true => Cleanup::of(mailbox, &snapshot).await,
+                false => Cleanup::default(),
+            };
+            let retention = Retention::newest(keep(mailbox, &cleanup));
             match shared.snapshots.save(vec![snapshot.clone()], retention).await {
                 Ok(saved) => {
                     tracing::debug!(entity = %mailbox.id, %seq, "snapshot saved");
                     if let Some(saved) = saved.first() {
-                        replicate_snapshot(mailbox, snapshot, *saved, epoch).await;
+                        replicate_snapshot(mailbox, (snapshot, *saved), &cleanup, epoch).await;
                     }
                 }
                 // Later snapshots will fail too, unless the state shrinks.
@@ -215,22 +236,35 @@ impl Incarnation {
     }
 }
 
+/// Returns the number of snapshots to keep.
+fn keep(mailbox: &Mailbox, cleanup: &Cleanup) -> usize {
+    if cleanup.replaces_others() { 1 } else { mailbox.kind.settings().keep_snapshots }
+}
+
 /// Sends a saved snapshot to the other replicas, and deletes the events that no snapshot needs.
-async fn replicate_snapshot(mailbox: &Mailbox, snapshot: Snapshot, saved: Saved, epoch: Term) {
-    let settings = mailbox.kind.settings();
-    let (to, sharing) = match &mailbox.kind.shared.replicator {
-        None => (saved.oldest, None),
-        Some(replicas) => {
-            let shared =
-                replicas.share(mailbox.shard, snapshot, settings.keep_snapshots, saved).await;
-            let Some((to, sharing)) = shared else {
-                tracing::debug!(entity = %mailbox.id, "the snapshot has not reached a quorum yet");
-                return;
-            };
-            (to, Some(sharing))
+async fn replicate_snapshot(
+    mailbox: &Mailbox,
+    (snapshot, saved): (Snapshot, Saved),
+    cleanup: &Cleanup,
+    epoch: Term,
+) {
+    let (node, keep) = (&mailbox.kind.shared, keep(mailbox, cleanup));
+    let mut attempts = if cleanup.replaces_others() { DELETED_SHARE_ATTEMPTS } else { 1 };
+    let (covered, sharing) = loop {
+        let Some(replicas) = &node.replicator else { break (saved.oldest, None) };
+        if let Some((to, guard)) =
+            replicas.share(mailbox.shard, snapshot.clone(), keep, saved).await
+        {
+            break (to, Some(guard));
+        }
+        attempts -= 1;
+        let is_owner = mailbox.hold().is_some_and(|hold| hold.is_held(epoch));
+        if attempts == 0 || !is_owner || node.closed_error().is_some() {
+            return tracing::debug!(entity = %mailbox.id, "the snapshot has not reached a quorum yet");
         }
     };
-    if settings.delete_events {
+    let all = mailbox.kind.settings().delete_events;
+    if let Some(to) = cleanup.delete_to((snapshot.seq, covered), all) {
         delete_events(mailbox, to, epoch).await;
     }
     drop(sharing);

@@ -1,7 +1,8 @@
 //! Replay of the events after the snapshot, through the same `apply` as new events.
 //!
 //! Previous phase: [`snapshot`](super::snapshot). Next phase: [`running`](super::running), or
-//! quarantine, because unreadable or missing events are never skipped.
+//! quarantine, because unreadable or missing events are never skipped unless a
+//! [`deletion`] follows them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -9,12 +10,13 @@ use bytes::Bytes;
 use duractor_journal::{EventRecord, Head, JournalError, ReplayRange, Seq};
 use futures_util::StreamExt;
 
-use super::Halt;
+use super::{Halt, deletion};
 use crate::{
     codec::event::Event,
     entity::{
         erased_effect::panic_text,
         error::{AskError, has_stopped},
+        settings::EntitySettings,
         state_machine::{Rules, StateMachine, window::CompletedRequest},
         system_state::{Reserved, is_reserved},
     },
@@ -32,6 +34,7 @@ pub(super) async fn replay(
     let journal = &mailbox.kind.shared.journal;
     let base = core.seq();
     let mut chunks = journal.replay(&mailbox.id, ReplayRange::from(base.next()));
+    let mut failed = None;
     while let Some(chunk) = chunks.next().await {
         let _watched = mailbox.watched(Activity::Recovery);
         for record in chunk.map_err(halt)? {
@@ -40,8 +43,11 @@ pub(super) async fn replay(
                     format!("event {} is missing: the next one is {}", base.next(), record.seq);
                 return Err(Halt::Missing { least: Seq(record.seq.0 - 1), reason, unread: false });
             }
-            take(&mut core, record, &mailbox.kind.rules)?;
+            deletion::take(&mut core, record, &mailbox.kind.rules, &mut failed);
         }
+    }
+    if let Some(halt) = failed {
+        return Err(halt);
     }
     if core.seq() == base {
         // No events follow the snapshot. Check whether the stream ends here or later events were
@@ -79,26 +85,34 @@ pub(super) fn take(
     let taken = catch_unwind(AssertUnwindSafe(|| {
         if is_reserved(&event.name) {
             let events = Reserved::decode(&event.name, event.schema_version, &event.payload)?;
-            core.replay_reserved((events, event), seq, record.timestamp, settings);
+            core.replay_reserved((events, event), seq, record.timestamp, rules);
             return Ok(());
         }
         core.replay(rules, event, seq)
     }));
     let reason = match taken {
         Ok(Ok(())) => {
-            if let Some(request) = record.request {
-                let (id, at) = (request.id, record.timestamp);
-                // Copy the reply, because it is a slice of the whole read buffer and would keep
-                // that buffer in memory.
-                let reply = Bytes::copy_from_slice(&request.reply);
-                core.replay_request(CompletedRequest { id, seq, at, reply }, settings);
-            }
+            take_request(core, record, settings);
             return Ok(());
         }
         Ok(Err::<(), crate::CodecError>(error)) => error.to_string(),
         Err(panic) => format!("`apply` panicked: {}", panic_text(panic.as_ref())),
     };
     Err(Halt::Quarantine(format!("event {seq}: {reason}")))
+}
+
+/// Restores a record's request, if it has one, to the deduplication window.
+pub(super) fn take_request(
+    core: &mut StateMachine,
+    record: EventRecord,
+    settings: &EntitySettings,
+) {
+    let Some(request) = record.request else { return };
+    let (id, seq, at) = (request.id, record.seq, record.timestamp);
+    // Copy the reply, because it is a slice of the whole read buffer and would keep that buffer in
+    // memory.
+    let reply = Bytes::copy_from_slice(&request.reply);
+    core.replay_request(CompletedRequest { id, seq, at, reply }, settings);
 }
 
 /// Classifies a read error.

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use duractor_journal::Seq;
 use duractor_snapshot::{Criteria, Snapshot, SnapshotError};
 
+use super::deletion;
 use crate::{
     entity::{
         erased_effect::panic_text,
@@ -45,6 +46,13 @@ pub(super) async fn load(mailbox: &Mailbox) -> (Box<StateMachine>, bool) {
 
 /// Decodes a snapshot, or returns why it is unusable.
 pub(super) fn decode(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
+    match decode_state(mailbox, snapshot) {
+        Ok(core) if !core.is_deleted() => Ok(core),
+        decoded => deletion::decode(mailbox, snapshot).map_or(decoded, Ok),
+    }
+}
+
+fn decode_state(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
     let rules = &mailbox.kind.rules;
     let _watched = mailbox.watched(Activity::Recovery);
     let (version, (generation, image)) =

@@ -40,6 +40,7 @@ use crate::{
         error::AskError,
         settings::EntitySettings,
         state_machine::Rules,
+        system_state::deletion::DELETION_LEVEL,
         system_state::{Origin, WorkItem, is_reserved},
         txn::Settled,
     },
@@ -190,6 +191,8 @@ impl EntityRegistry {
     pub(crate) fn new(entity: BoxEntity, shared: Arc<NodeContext>) -> Arc<Self> {
         let mut rules = Rules::new(entity, shared.limits);
         rules.backlogs = shared.backlogs.clone();
+        let node = shared.clone();
+        rules.check_deletion = Box::new(move || node.check_level(DELETION_LEVEL));
         if let Some(shapes) = shared.shapes.get() {
             rules.generations = shapes.state_generations(rules.entity.kind());
         }

@@ -85,6 +85,8 @@ pub(super) fn all(
     out.gauge(names::ERASURES_PENDING, shared.observed.erasure.pending.load(Relaxed));
     out.gauge(names::ERASURES_OVERDUE, shared.observed.erasure.overdue.load(Relaxed));
     out.counter(names::PURGES, shared.observed.erasure.purges.load(Relaxed));
+    out.counter(names::DELETIONS, shared.observed.deletions.load(Relaxed));
+    out.counter(names::RECLAIMED, shared.observed.reclaimed.load(Relaxed));
     out.gauge(names::NODE_FAILED, shared.has_failed());
     let lineage = shared.lineage.state();
     out.gauge(names::LINEAGE, lineage.lineage.number());

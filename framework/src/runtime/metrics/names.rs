@@ -32,6 +32,9 @@ names! {
     QUARANTINED = "duractor_entities_quarantined": "Entities that are quarantined.";
     QUARANTINES = "duractor_quarantines_total": "Times that an entity was quarantined.";
     ABANDONED = "duractor_deliveries_abandoned_total": "Deliveries that were abandoned.";
+    DELETIONS = "duractor_entities_deleted_total": "Entities that were deleted.";
+    RECLAIMED = "duractor_shards_reclaimed_total":
+        "Times that the node removed the data of a shard that had moved away.";
     RECOVERY_DURATION = "duractor_recovery_duration_seconds":
         "Time to load an entity into memory.";
 

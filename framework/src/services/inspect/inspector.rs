@@ -7,6 +7,7 @@ use duractor_snapshot::Snapshot;
 use tokio::time::timeout;
 
 use super::{
+    delete,
     model::{
         EntityInfo, EventContents, EventInfo, EventPage, EventRange, KindInfo, Listed, Quarantine,
         StateInfo,
@@ -205,6 +206,17 @@ impl Inspector {
             Err(AskError::UnknownCommand { .. }) => Ok(false),
             released => released,
         }
+    }
+
+    /// Deletes an entity, like [`EntityRef::delete`](crate::EntityRef::delete). Returns `false` if
+    /// it did not exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a command to the entity, and with [`AskError::UnknownCommand`] if the shard's
+    /// owner has not registered the kind or it is one of the framework's own.
+    pub async fn delete(&self, entity: &EntityId) -> Result<bool, AskError> {
+        delete::request(&self.shared, entity, TIMEOUT).await
     }
 
     /// Delivers an entity's abandoned delivery with this number again, or all of them. Returns the

@@ -4,6 +4,7 @@
 //! Start with [`Node::inspect`](crate::Node::inspect). The admin API is built on this module.
 
 mod cursor;
+mod delete;
 mod inspector;
 mod lists;
 mod model;

@@ -84,6 +84,9 @@ pub struct EntityInfo {
     pub quarantine: Option<Quarantine>,
     /// The entity's deliveries and reminders, or why they cannot be read.
     pub work: Result<WorkInfo, String>,
+    /// Whether the entity is [deleted](crate::Effect::delete).
+    #[serde(default)]
+    pub is_deleted: bool,
 }
 
 /// An entity's deliveries and reminders.

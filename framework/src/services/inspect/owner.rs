@@ -9,6 +9,7 @@ use futures_util::{FutureExt, StreamExt, future::join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
+    delete,
     model::{
         Abandoned, EntityInfo, Quarantine, ScheduleInfo, SingletonInfo, TransactionInfo, WorkInfo,
     },
@@ -104,6 +105,9 @@ pub(super) async fn answer(
             let visit = |entity| holding(shared, entity);
             Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
         }
+        Query::Delete { entity } => {
+            Reply::of(&delete::execute(shared, shard, &entity, until).await?)
+        }
         Query::Singletons => Reply::of(&singletons(shared, shard, me(shared))),
         Query::Schedules => Reply::of(&schedules(shared, shard).await?),
         Query::Prepared => Reply::of(&prepared(shared, shard).await?),
@@ -164,6 +168,7 @@ async fn describe(
         deleted_to: head.deleted_to,
         quarantine: quarantined(shared, |other| other == entity).pop(),
         work,
+        is_deleted: stored::is_deleted(shared, entity, head.last_seq).await,
     }))
 }
 

@@ -18,7 +18,7 @@ use crate::{
         pending_work::PendingDelivery,
         settings::EntitySettings,
         state_machine::{StateMachine, image, window::DedupWindow},
-        system_state::{Reserved, SystemState, is_reserved},
+        system_state::{Reserved, SystemState, deletion::is_marker, is_reserved},
     },
     runtime::{
         actor::detached::{self, Recovered},
@@ -38,6 +38,13 @@ pub(crate) fn registry(shared: &NodeContext, kind: &str) -> Option<Arc<EntityReg
     let kinds = shared.kinds.get()?.upgrade()?;
     let mut all = kinds.values().filter_map(|it| it.clone().downcast::<EntityRegistry>().ok());
     all.find(|registry| registry.rules.entity.kind() == kind)
+}
+
+/// Returns whether the entity is deleted, given its newest event.
+pub(super) async fn is_deleted(shared: &NodeContext, entity: &EntityId, last: Seq) -> bool {
+    let range = ReplayRange { from: last, to: last, max: 1 };
+    let records = shared.journal.replay(entity, range).next().await.and_then(Result::ok);
+    records.is_some_and(|records| records.iter().any(|record| is_marker(&record.event.name)))
 }
 
 /// Reads one page of events.
@@ -112,6 +119,9 @@ pub(super) async fn state(shared: &NodeContext, entity: &EntityId) -> Result<Rep
         None => (None, Some(format!("the kind {:?} is not registered", entity.kind()))),
         Some(kind) => {
             let (core, error) = match detached::recover(&kind, entity).await? {
+                Recovered::Complete(core) if core.is_deleted() => {
+                    (Some(core), Some("the entity is deleted; this is the default state".into()))
+                }
                 Recovered::Complete(core) => (Some(core), None),
                 Recovered::Failed { reason, last } => (last, Some(reason)),
             };

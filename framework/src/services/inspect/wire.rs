@@ -48,6 +48,8 @@ pub(super) enum Query {
     Schedules,
     /// `TransactionInfo`s, each with one participant.
     Prepared,
+    /// Whether the entity existed. Needs cluster level 4.
+    Delete { entity: EntityId },
 }
 
 /// The reply to a query. Exchanged between releases, so its fields must not change.
@@ -145,6 +147,8 @@ mod tests {
             r#""singletons","schedules"]"#,
         );
         assert_eq!(serde_json::to_string(&queries).unwrap(), json);
+        let delete = serde_json::to_string(&Query::Delete { entity: entity() });
+        assert_eq!(delete.unwrap(), r#"{"delete":{"entity":["k","1"]}}"#);
     }
 
     #[test]

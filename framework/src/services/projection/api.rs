@@ -88,6 +88,26 @@ pub trait Projection: Send + Sync + 'static {
         worker: &Singleton,
     ) -> impl Future<Output = Result<(), BoxError>> + Send;
 
+    /// Removes a [deleted](crate::Effect::delete) entity from the read model. It is called between
+    /// chunks, after the entity's earlier events and before any later ones, and like them at least
+    /// once.
+    ///
+    /// A deletion advances the position as a chunk does. For exactly-once processing, check
+    /// [`Deletion::after`] and store [`Deletion::through`] in the transaction that applies it. The
+    /// default passes an empty chunk to [`project`](Self::project), which does just that.
+    ///
+    /// # Errors
+    ///
+    /// Errors are handled as for [`project`](Self::project).
+    fn deleted(
+        &self,
+        deletion: Deletion,
+        worker: &Singleton,
+    ) -> impl Future<Output = Result<(), BoxError>> + Send {
+        let Deletion { shard, after, through, .. } = deletion;
+        self.project(Chunk { shard, after, through, events: Vec::new() }, worker)
+    }
+
     /// Returns where to resume in the [worker's shard](Singleton::shard). Defaults to
     /// [`Resume::Recorded`]. It is called whenever the worker starts and, after [`Resume::After`],
     /// also after every 10 s without a chunk.
@@ -160,8 +180,8 @@ pub struct Chunk<V> {
     pub after: Position,
     /// The projection's position after this chunk.
     pub through: Position,
-    /// The events in commit order. Empty if the chunk only skips many events of other kinds, so
-    /// that they need not be read again after a restart.
+    /// The events in commit order. Empty if the chunk only skips a deletion, or many events of
+    /// other kinds so that they need not be read again after a restart.
     pub events: Vec<Committed<V>>,
 }
 
@@ -184,4 +204,24 @@ pub struct Committed<V> {
     pub tags: Vec<String>,
     /// The event, upcast to the newest version of its schema.
     pub event: V,
+}
+
+/// The deletion of an entity, as delivered to [`Projection::deleted`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Deletion {
+    /// The entity's shard.
+    pub shard: ShardId,
+    /// The `through` of the previous chunk or deletion, or the position at which the projection
+    /// resumed.
+    pub after: Position,
+    /// The projection's position after this deletion.
+    pub through: Position,
+    /// The key of the deleted entity.
+    pub key: String,
+    /// The deletion's sequence number. The entity's events have lower numbers before it, and
+    /// higher ones if the key is used again.
+    pub seq: Seq,
+    /// When the entity was deleted, by the clock of the node that deleted it.
+    pub timestamp: Timestamp,
 }

@@ -7,6 +7,8 @@
 use duractor_journal::{EntityId, Journal, JournalError, Position, ReplayRange, Seq, ShardId};
 use futures_util::TryStreamExt;
 
+use crate::entity::system_state::deletion::is_deletion;
+
 /// Logs a warning if a projection that resumes after `at` may have missed events of its kind.
 pub(super) async fn warn_if_missed(
     journal: &dyn Journal,
@@ -56,7 +58,8 @@ async fn missed(
         for example in chunk.into_iter().filter(|(entity, _)| entity.kind() == kind) {
             let oldest = ReplayRange { max: 1, ..ReplayRange::ALL };
             let oldest = journal.replay(&example.0, oldest).try_concat().await?;
-            if oldest.first().is_none_or(|record| record.position > at) {
+            // The projection is notified of a deletion, which supersedes the events before it.
+            if oldest.first().is_none_or(|record| record.position > at && !is_deletion(record)) {
                 found.get_or_insert(Missed { entities: 0, example }).entities += 1;
             }
         }

@@ -17,7 +17,7 @@ mod lineage;
 mod missed;
 mod worker;
 
-pub use api::{Chunk, Committed, Projection, Resume};
+pub use api::{Chunk, Committed, Deletion, Projection, Resume};
 
 pub(crate) use cursor::Cursors;
 pub(crate) use worker::plan;

@@ -1,7 +1,7 @@
 //! A projection's worker in one shard, which reads the shard's tail and records its position.
 
 use std::{
-    collections::BTreeMap, future::pending, panic::AssertUnwindSafe, sync::Arc, time::Duration,
+    collections::BTreeMap, future::pending, mem, panic::AssertUnwindSafe, sync::Arc, time::Duration,
 };
 
 use duractor_journal::{EventRecord, Position, ShardId, id::MAX_SHARDS};
@@ -9,7 +9,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    api::{Chunk, Committed, Projection, Resume},
+    api::{Chunk, Committed, Deletion, Projection, Resume},
     cursor::{Cursors, Reach, cursor_of},
     lineage,
     missed::warn_if_missed,
@@ -21,7 +21,7 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         metadata::Metadata,
-        system_state::is_reserved,
+        system_state::{deletion::is_deletion, is_reserved},
     },
     runtime::{entity_ref::EntityRef, error::NodeError},
     services::{
@@ -78,8 +78,7 @@ async fn follow<P: Projection>(
     worker: &Singleton,
     progress: &mut Progress,
 ) -> Result<(), BoxError> {
-    let shard = worker.shard();
-    let mut tail = worker.journal()?.tail(shard, progress.at);
+    let mut tail = worker.journal()?.tail(worker.shard(), progress.at);
     let mut skipped = 0;
     worker.passed(P::NAME, progress.at);
     loop {
@@ -99,24 +98,63 @@ async fn follow<P: Projection>(
             records = tail.next() => records.ok_or(AskError::ShuttingDown)??,
         };
         let Some(through) = records.last().map(|last| last.position) else { continue };
-        skipped += records.len();
         for entity in notice::entities(&records, P::Entity::KIND) {
             projection.erased(entity.key(), worker).await?;
             records.retain(|record| record.entity != entity);
         }
         worker.passed(P::NAME, through);
-        let mut metadata = BTreeMap::new();
-        let events = events_of::<P::Entity>(records, &mut metadata)?;
-        worker.set_event_metadata(metadata);
-        if !events.is_empty() || skipped >= MAX_SKIPPED_RECORDS {
-            let chunk = Chunk { shard, after: progress.at, through, events };
-            projection.project(chunk, worker).await?;
-            progress.reach(through);
-            skipped = 0;
+        let mut before = Vec::with_capacity(records.len());
+        for record in records {
+            if is_deletion(&record) && record.entity.kind() == P::Entity::KIND {
+                project(projection, worker, progress, (mem::take(&mut before), &mut skipped))
+                    .await?;
+                delete(projection, worker, progress, record).await?;
+                skipped = 0;
+            } else {
+                before.push(record);
+            }
         }
+        project(projection, worker, progress, (before, &mut skipped)).await?;
         // An in-memory log or read model never yields, and catching up may take a long time.
         tokio::task::yield_now().await;
     }
+}
+
+/// Passes the events among `records` to the projection. `skipped` counts the records since the last
+/// chunk.
+async fn project<P: Projection>(
+    projection: &P,
+    worker: &Singleton,
+    progress: &mut Progress,
+    (records, skipped): (Vec<EventRecord>, &mut usize),
+) -> Result<(), BoxError> {
+    let Some(through) = records.last().map(|last| last.position) else { return Ok(()) };
+    *skipped += records.len();
+    let mut metadata = BTreeMap::new();
+    let events = events_of::<P::Entity>(records, &mut metadata)?;
+    worker.set_event_metadata(metadata);
+    if !events.is_empty() || *skipped >= MAX_SKIPPED_RECORDS {
+        let chunk = Chunk { shard: worker.shard(), after: progress.at, through, events };
+        projection.project(chunk, worker).await?;
+        progress.reach(through);
+        *skipped = 0;
+    }
+    Ok(())
+}
+
+/// Notifies the projection that `record` deletes its entity.
+async fn delete<P: Projection>(
+    projection: &P,
+    worker: &Singleton,
+    progress: &mut Progress,
+    record: EventRecord,
+) -> Result<(), BoxError> {
+    let EventRecord { entity, seq, position: through, timestamp, event, .. } = record;
+    worker.set_event_metadata([(through, Metadata::stored(event.metadata))].into());
+    let (shard, after, key) = (worker.shard(), progress.at, entity.key().to_owned());
+    projection.deleted(Deletion { shard, after, through, key, seq, timestamp }, worker).await?;
+    progress.reach(through);
+    Ok(())
 }
 
 /// Decodes the events of one kind from records, skipping system events, and collects their metadata.

@@ -6,13 +6,16 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, ShardId};
+use duractor_journal::{EntityId, ListedEntity, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Command,
     codec::command::encode_reply,
-    entity::{error::AskError, system_state::is_reserved},
+    entity::{
+        error::AskError,
+        system_state::{deletion::is_marker, is_reserved},
+    },
     runtime::{node_context::NodeContext, wakeups::wakeup_index_of},
     sharding::router::InboundCommand,
 };
@@ -95,16 +98,16 @@ impl Search {
 }
 
 impl Found {
-    /// Selects the entities of a kind from a scan of [`SCAN_LIMIT`] entities. A shorter scan marks
-    /// the end of the shard.
-    fn among(entities: Vec<EntityId>, kind: &str, max: u64) -> Self {
+    /// Selects the undeleted entities of a kind from a scan of [`SCAN_LIMIT`] entities. A shorter
+    /// scan marks the end of the shard.
+    fn among(entities: Vec<ListedEntity>, kind: &str, max: u64) -> Self {
         let is_end = entities.len() < SCAN_LIMIT;
         let mut found = Self::default();
-        for entity in entities {
+        for (entity, last_event) in entities {
             if found.keys.len() as u64 >= max {
                 return found;
             }
-            if entity.kind() == kind {
+            if entity.kind() == kind && !last_event.is_some_and(|name| is_marker(&name)) {
                 found.keys.push(entity.key().to_owned());
             }
             found.next = Some(entity);
@@ -137,7 +140,8 @@ async fn execute(
         return Err(AskError::UnknownCommand { kind, command: Keys::NAME.to_owned() });
     }
     shared.confirm(shard).await?;
-    let entities = shared.journal.entities(shard, after.as_ref(), SCAN_LIMIT).await;
+    let entities =
+        shared.journal.entities_with_last_event(shard, &kind, after.as_ref(), SCAN_LIMIT).await;
     let found = Found::among(entities.map_err(AskError::Journal)?, &kind, max);
     encode_reply::<Keys>(&found).map_err(AskError::Codec)
 }
@@ -167,6 +171,7 @@ mod tests {
         let mut scanned = vec![id("other", "1"); SCAN_LIMIT];
         (scanned[3], scanned[5]) = (id("k", "a"), id("k", "b"));
         let last = scanned[SCAN_LIMIT - 1].clone();
+        let scanned: Vec<_> = scanned.into_iter().map(|entity| (entity, None)).collect();
         let found = |max| Found::among(scanned.clone(), "k", max);
         assert_eq!(found(1), Found { keys: vec!["a".into()], next: Some(id("k", "a")) });
         assert_eq!(found(9), Found { keys: vec!["a".into(), "b".into()], next: Some(last) });

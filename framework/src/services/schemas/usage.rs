@@ -8,7 +8,10 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
 use crate::{
     codec::catalog::{Key, Subject},
-    entity::{state_machine::image, system_state::is_reserved},
+    entity::{
+        state_machine::image,
+        system_state::{deletion::is_deletion, is_reserved},
+    },
     runtime::node_context::NodeContext,
 };
 
@@ -73,12 +76,16 @@ pub(super) async fn is_stored(shared: &NodeContext, key: &Key) -> bool {
 }
 
 /// Returns whether an entity of the kind needs a snapshot, because some of its events are deleted.
+/// One whose remaining events begin with its deletion does not.
 async fn has_deletions(journal: &dyn Journal, kind: &str) -> Result<bool, JournalError> {
     for shard in local_shards(journal) {
         let mut deletions = journal.deletions(shard);
         while let Some(page) = deletions.try_next().await? {
-            if page.iter().any(|(entity, _)| entity.kind() == kind) {
-                return Ok(true);
+            for (entity, _) in page.iter().filter(|(entity, _)| entity.kind() == kind) {
+                let oldest = ReplayRange { max: 1, ..ReplayRange::ALL };
+                if !journal.replay(entity, oldest).try_concat().await?.iter().any(is_deletion) {
+                    return Ok(true);
+                }
             }
         }
     }

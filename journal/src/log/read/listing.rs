@@ -1,13 +1,17 @@
-//! Listing of a shard's entities from the file indexes, without reading any events.
+//! Listing of a shard's entities from the file indexes.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
+use super::replay::read_frames;
 use crate::{
     error::JournalError,
-    id::{EntityId, ShardId},
+    id::{EntityId, Seq, ShardId},
+    journal::ListedEntity,
+    log::format::{codec::Decoder, frame::Kind},
     log::segment::{
         cursor::Cursor,
         file_set::{FileSet, Source},
+        index::{EntityIndex, Run},
         read_mode::{ReadMiss, ReadMode},
     },
 };
@@ -24,6 +28,19 @@ pub(crate) fn entities_after(
     after: Option<&EntityId>,
     max: usize,
 ) -> Result<Vec<EntityId>, JournalError> {
+    let listed = list(files, shard, None, after, max)?;
+    Ok(listed.into_iter().map(|(entity, _)| entity).collect())
+}
+
+/// Like [`entities_after`], with the name of the newest event of each entity of `kind`. That takes
+/// one more read per entity.
+pub(crate) fn list(
+    files: &FileSet,
+    shard: ShardId,
+    kind: Option<&str>,
+    after: Option<&EntityId>,
+    max: usize,
+) -> Result<Vec<ListedEntity>, JournalError> {
     let shards = u64::from(files.shards().max(1));
     let is_here = move |hash: u64| hash % shards == u64::from(shard.0);
     let after = after.map(|after| (after.hash64(), after));
@@ -52,15 +69,70 @@ pub(crate) fn entities_after(
         let unsealed = fresh.first().map(|(hash, entity)| (*hash, entity));
         let next = unsealed.into_iter().chain(cursors.iter().filter_map(Cursor::front)).min();
         let Some(next) = next.map(|(hash, entity)| (hash, entity.clone())) else { break };
-        fresh.remove(&next);
+        let (is_fresh, mut newest) = (fresh.remove(&next), Newest::default());
         for cursor in &mut cursors {
-            cursor.take(&next.1)?;
+            if let Some(index) = cursor.take(&next.1)? {
+                newest.note(Source::Sealed(cursor.sealed().clone()), &index);
+            }
         }
         // The entity exists even if only a deletion was found: the deletion took effect, so it had
         // events.
         if erased.entry(&next.1).is_none() {
-            entities.push(next.1);
+            let is_wanted = Some(next.1.kind()) == kind;
+            if is_wanted && is_fresh {
+                newest.note_segments(files.of(shard), &next.1);
+            }
+            let name = if is_wanted { newest.name(&next.1)? } else { None };
+            entities.push((next.1, name));
         }
     }
     Ok(entities)
+}
+
+/// The search for the run that ends with an entity's newest event.
+#[derive(Default)]
+struct Newest {
+    last_seq: Seq,
+    run: Option<(Source, Run)>,
+}
+
+impl Newest {
+    fn note(&mut self, source: Source, index: &EntityIndex) {
+        if index.last_seq > self.last_seq {
+            let run = index.runs.last().filter(|run| run.last_seq == index.last_seq.0);
+            (self.last_seq, self.run) = (index.last_seq, run.map(|run| (source, *run)));
+        }
+    }
+
+    fn note_segments(&mut self, sources: &[Source], entity: &EntityId) {
+        for source in sources {
+            if let Source::Live(live) = source
+                && let Some((_, head)) = live.head(entity)
+            {
+                let runs = live.runs(entity, head.last_seq, 1);
+                self.note(source.clone(), &EntityIndex { runs, ..head });
+            }
+        }
+    }
+
+    fn name(self, entity: &EntityId) -> Result<Option<Arc<str>>, JournalError> {
+        let Some((source, run)) = self.run else { return Ok(None) };
+        let mut last = None;
+        let read = read_frames(&source, &[run.into()], ReadMode::Blocking, |header, frame| {
+            if header.kind == Kind::Batch {
+                last = Some((*header, frame.clone()));
+            }
+            Some(())
+        });
+        match read.map_err(ReadMiss::into_error) {
+            // One damaged entity must not prevent the listing of the others.
+            Err(JournalError::Corrupt(_)) => return Ok(None),
+            read => read?,
+        }
+        Ok(last.and_then(|(header, frame)| {
+            let (mut decoder, mut records) = (Decoder::new(Some(entity.clone())), Vec::new());
+            decoder.batch(&header, &frame, |seq| seq == self.last_seq, &mut records)?;
+            Some(records.pop()?.event.name)
+        }))
+    }
 }

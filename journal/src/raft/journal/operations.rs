@@ -12,8 +12,8 @@ use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{
-        Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal, Ownership,
-        Ownerships, RecordChunks, ReplayRange,
+        Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
+        ListedEntity, Ownership, Ownerships, RecordChunks, ReplayRange,
     },
     log::{
         format::{
@@ -232,6 +232,19 @@ impl Journal for LogJournal {
         Box::pin(
             async move { found.await.inspect_err(|error| damage_reporter.report(shard, error)) },
         )
+    }
+
+    fn entities_with_last_event<'a>(
+        &'a self,
+        shard: ShardId,
+        kind: &'a str,
+        after: Option<&'a EntityId>,
+        max: usize,
+    ) -> BoxFuture<'a, Result<Vec<ListedEntity>, JournalError>> {
+        Box::pin(async move {
+            let found = self.log.entities_with_last_event(shard, kind, after, max).await;
+            found.inspect_err(|error| self.damage_reporter.report(shard, error))
+        })
     }
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {

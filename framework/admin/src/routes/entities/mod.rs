@@ -2,6 +2,7 @@
 
 mod contents;
 mod coordination;
+mod delete;
 mod erasure;
 mod kinds;
 mod repair;
@@ -31,6 +32,7 @@ pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(entity));
     contents::register(registry);
     coordination::register(registry);
+    delete::register(registry);
     erasure::register(registry);
     kinds::register(registry);
     repair::register(registry);
@@ -140,6 +142,7 @@ async fn entity(
             .collect(),
         transaction: work.transaction,
         error,
+        deleted: info.is_deleted,
     }))
 }
 

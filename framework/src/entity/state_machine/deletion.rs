@@ -1,0 +1,143 @@
+//! Deciding and applying the [deletion](crate::entity::system_state::deletion) of an entity.
+
+use std::mem;
+
+use bytes::Bytes;
+use duractor_journal::Seq;
+
+use super::{Halt, Rules, StateMachine, kept::Written};
+use crate::entity::{
+    erased_effect::{ErasedEffect, TimerChange},
+    system_state::{Origin, Reserved, SystemRequest},
+};
+
+/// Returns whether a batch with this marker deletes the entity.
+pub(super) fn deletes(marker: Option<&Written>) -> bool {
+    matches!(marker, Some((Reserved::Deleted { .. }, _)))
+}
+
+impl StateMachine {
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.meta.is_deleted(self.seq())
+    }
+
+    /// Returns whether the entity has events and is not deleted.
+    fn exists(&self) -> bool {
+        self.seq() > Seq::ZERO && !self.is_deleted()
+    }
+
+    /// Returns whether the entity does not exist and has no work left.
+    pub(crate) fn may_retire(&self) -> bool {
+        !self.exists() && self.meta.due().is_none() && !self.is_held()
+    }
+
+    /// Returns whether this is the outcome of a delivery that has no handler to go to, because the
+    /// entity was deleted while the delivery was in flight or because it never had one.
+    pub(super) fn is_outcome_dropped(&self, origin: Option<&Origin>) -> bool {
+        let Some(Origin::Outcome { number, .. }) = origin else { return false };
+        let pending = self.meta.outbox().and_then(|outbox| outbox.pending().get(number));
+        pending.is_some_and(|pending| pending.then.is_none())
+    }
+
+    /// Completes an effect that deletes the entity, and returns the marker with which the effect's
+    /// batch must end, if any.
+    pub(super) fn plan_deletion(
+        &self,
+        rules: &Rules,
+        effect: &mut ErasedEffect,
+    ) -> Result<Option<Written>, Halt> {
+        if !effect.delete && !self.is_deleted() {
+            return Ok(None);
+        }
+        let is_reminder = |it: &SystemRequest| matches!(it, SystemRequest::Remind { .. });
+        if effect.delete {
+            effect.requests.retain(|request| !is_reminder(request));
+            self.stop_for_deletion(effect);
+        }
+        let creates = !effect.events.is_empty() || effect.requests.iter().any(is_reminder);
+        let delivers = effect.requests.iter().any(|it| matches!(it, SystemRequest::Deliver { .. }));
+        // Any batch makes a new entity exist, even one that only delivers or receives a command.
+        let is_first = self.seq() == Seq::ZERO && (delivers || self.context.origin.is_some());
+        let marker = self.marker(rules, (effect.delete, creates || is_first), delivers)?;
+        if deletes(marker.as_ref()) {
+            (rules.check_deletion)().map_err(Halt::Refuse)?;
+            effect.after.deleted = true;
+        }
+        Ok(marker)
+    }
+
+    /// Returns the marker for a batch that may delete the entity, create it, or deliver commands.
+    pub(super) fn marker(
+        &self,
+        rules: &Rules,
+        (deletes, creates): (bool, bool),
+        delivers: bool,
+    ) -> Result<Option<Written>, Halt> {
+        let marker = if deletes && (creates || self.exists()) {
+            Reserved::Deleted { settled: !delivers && self.meta.pending_deliveries() == 0 }
+        } else if !creates && self.is_deleted() {
+            Reserved::StillDeleted {}
+        } else {
+            return Ok(None);
+        };
+        self.encode_system_event(rules, marker).map(Some)
+    }
+
+    /// Makes an effect end what a deletion ends in memory.
+    fn stop_for_deletion(&self, effect: &mut ErasedEffect) {
+        let cancel = |name: &String| TimerChange::Cancel { name: name.clone() };
+        effect.after.timers = self.timers.iter().map(cancel).collect();
+        // A command that stashes itself would otherwise be handled again and again.
+        effect.unstash |= !effect.stash;
+        effect.after.retire = !effect.stash;
+    }
+
+    /// Returns the effect of a committed transaction, which may have deleted the entity.
+    pub(super) fn transaction_effect(&mut self, deleted: bool) -> ErasedEffect {
+        let mut effect = ErasedEffect::default();
+        if deleted {
+            self.stop_for_deletion(&mut effect);
+            self.timers.clear();
+            effect.after.deleted = true;
+        }
+        effect
+    }
+
+    /// Applies a system event to the rest of the entity, if it is a marker.
+    pub(super) fn apply_marker(&mut self, rules: &Rules, event: &Reserved, seq: Seq) {
+        match event {
+            Reserved::Deleted { .. } => {
+                self.state = rules.entity.default_state();
+                self.meta.mark_deleted(seq, true);
+                self.request_snapshot();
+            }
+            Reserved::StillDeleted {} => self.meta.mark_deleted(seq, false),
+            _ => {}
+        }
+    }
+
+    /// Takes the snapshot that replaces a deleted entity's data, after a batch with a marker. One
+    /// is due after the deletion, and another after the last delivery.
+    pub(super) fn snapshot_after_marker(
+        &mut self,
+        rules: &Rules,
+        effect: &mut ErasedEffect,
+    ) -> Option<Bytes> {
+        let completes = matches!(self.context.origin.as_deref(), Some(Origin::Outcome { .. }));
+        if completes && self.meta.pending_deliveries() == 0 {
+            (self.snapshot_deferred, effect.after.retire) = (true, true);
+        }
+        let is_due = !self.saving && mem::take(&mut self.snapshot_deferred);
+        if is_due { self.snapshot(rules) } else { None }
+    }
+
+    /// Has a snapshot taken at the next opportunity.
+    pub(crate) fn request_snapshot(&mut self) {
+        self.snapshot_deferred = true;
+    }
+
+    /// Passes over a stored event during recovery. The state is then valid only after a deletion.
+    pub(crate) fn skip(&mut self, seq: Seq) {
+        self.context.revision = seq;
+    }
+}

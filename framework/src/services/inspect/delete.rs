@@ -1,0 +1,111 @@
+//! Deleting an entity without one of its commands, even if it is quarantined.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use duractor_journal::{AppendBatch, EntityId, NewEvent, ShardId};
+use tokio::time::Instant;
+
+use super::{
+    stored::{self, registry},
+    wire::{InspectShard, Query},
+};
+use crate::{
+    codec::{event::Event, json::Json},
+    entity::{
+        error::AskError,
+        event_sourced::EventSourced,
+        system_state::{Reserved, deletion::DELETION_LEVEL, is_reserved},
+    },
+    runtime::{
+        dispatch,
+        entity_ref::EntityRef,
+        node_context::{DynRegistry, NodeContext},
+        system_commands,
+        wakeups::wakeup_index_of,
+    },
+    support::task::deadline,
+};
+
+impl<E: EventSourced> EntityRef<E> {
+    /// Deletes the entity, as a handler does with [`Effect::delete`](crate::Effect::delete).
+    /// Returns `false` if it did not exist. Can be called on any node, and also deletes a
+    /// quarantined entity.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ask`](Self::ask) without a request id. Repeating the call is harmless unless
+    /// the entity was created again in between.
+    pub async fn delete(&self) -> Result<bool, AskError> {
+        request(&self.kind.shared, &self.id, self.kind.settings().ask_timeout).await
+    }
+}
+
+/// Asks the owner of the entity's shard to delete it.
+pub(super) async fn request(
+    shared: &Arc<NodeContext>,
+    entity: &EntityId,
+    timeout: Duration,
+) -> Result<bool, AskError> {
+    shared.check_level(DELETION_LEVEL)?;
+    let shards = shared.journal.shards();
+    let index = wakeup_index_of(entity.shard(shards), shards)?;
+    let command = InspectShard { query: Json(Query::Delete { entity: entity.clone() }) };
+    // Not safe to retry: the entity may have been created again.
+    match dispatch::ask(shared, &index, &command, (false, deadline(timeout))).await {
+        Err(AskError::Timeout { .. }) => Err(AskError::Timeout { entity: entity.clone() }),
+        reply => reply?.parse(),
+    }
+}
+
+/// Deletes an entity of a shard that this node owns.
+pub(super) async fn execute(
+    shared: &NodeContext,
+    shard: ShardId,
+    entity: &EntityId,
+    until: Option<Instant>,
+) -> Result<bool, AskError> {
+    let Some(kind) = registry(shared, entity.kind()).filter(|_| !is_reserved(entity.kind())) else {
+        let (kind, command) = (entity.kind().to_owned(), "delete".to_owned());
+        return Err(AskError::UnknownCommand { kind, command });
+    };
+    match system_commands::delete(&kind, entity, until).await {
+        Err(AskError::Quarantined { .. }) => append_deletion(shared, shard, entity).await?,
+        deleted => return deleted,
+    }
+    kind.release(entity);
+    // The deletion is committed. Recovering the entity takes the snapshot that replaces its data.
+    if let Err(error) = system_commands::inspect_system_state(&kind, entity, |_| ()).await {
+        tracing::warn!(%entity, %error, "failed to recover an entity after its deletion");
+    }
+    Ok(true)
+}
+
+/// Appends the deletion of a quarantined entity, which has no actor to do that.
+async fn append_deletion(
+    shared: &NodeContext,
+    shard: ShardId,
+    entity: &EntityId,
+) -> Result<(), AskError> {
+    shared.check_level(DELETION_LEVEL)?;
+    let epoch = shared.shard(shard).and_then(|it| it.hold.epoch());
+    let epoch = epoch.ok_or(AskError::NotOwner { shard, leader: None })?;
+    let expected_seq = shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq;
+    let system_state = stored::system_state(shared, entity).await.unwrap_or_default();
+    if let Some(held) = system_state.held() {
+        let reason = format!("it must first apply the outcome of the transaction {:?}", held.id);
+        return Err(AskError::Quarantined { entity: entity.clone(), reason: reason.into() });
+    }
+    // Recovery still finds the pending deliveries if it can read them.
+    let event = Reserved::Deleted { settled: true };
+    let (schema, payload) = (event.schema(), event.encode().map_err(AskError::Codec)?);
+    let events = vec![NewEvent::new(schema.name, schema.version, payload)];
+    let (entity, timestamp) = (entity.clone(), shared.env.clock.now());
+    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
+    let appended = shared.journal.append(batch).await;
+    appended.inspect_err(|error| shared.on_journal_error(error)).map_err(AskError::journal)?;
+    shared.observed.deletions.fetch_add(1, Relaxed);
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Deletions as projections see them.
+
+use std::{collections::BTreeMap, sync::Mutex};
+
+use duractor::{BoxError, Chunk, Deletion, Position, Projection, Resume, Singleton};
+
+use super::*;
+
+/// An exactly-once read model of everything that it was told.
+#[derive(Default)]
+struct Model {
+    told: Vec<String>,
+    positions: BTreeMap<ShardId, Position>,
+    has_failed: bool,
+}
+
+impl Model {
+    fn advance(&mut self, shard: ShardId, after: Position, through: Position) {
+        assert_eq!(self.positions.insert(shard, through).unwrap_or_default(), after);
+    }
+}
+
+#[derive(Default, Clone)]
+struct Unaware(Arc<Mutex<Model>>);
+
+impl Projection for Unaware {
+    const NAME: &'static str = "unaware";
+    type Entity = Tally;
+
+    async fn project(&self, chunk: Chunk<Added>, _: &Singleton) -> Result<(), BoxError> {
+        let mut model = self.0.lock().unwrap();
+        model.advance(chunk.shard, chunk.after, chunk.through);
+        model.told.extend(chunk.events.iter().map(|it| format!("{} +{}", it.key, it.event.by)));
+        Ok(())
+    }
+
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
+        let at = self.0.lock().unwrap().positions.get(&worker.shard()).copied();
+        Ok(Resume::After(at.unwrap_or_default()))
+    }
+}
+
+#[derive(Default, Clone)]
+struct Aware(Unaware);
+
+impl Projection for Aware {
+    const NAME: &'static str = "aware";
+    type Entity = Tally;
+
+    async fn project(&self, chunk: Chunk<Added>, worker: &Singleton) -> Result<(), BoxError> {
+        self.0.project(chunk, worker).await
+    }
+
+    async fn deleted(&self, deletion: Deletion, _: &Singleton) -> Result<(), BoxError> {
+        let mut model = self.0.0.lock().unwrap();
+        if !std::mem::replace(&mut model.has_failed, true) {
+            return Err("the read model is unavailable".into());
+        }
+        model.advance(deletion.shard, deletion.after, deletion.through);
+        model.told.push(format!("{} deleted at {}", deletion.key, deletion.seq));
+        Ok(())
+    }
+
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
+        self.0.resume(worker).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn projections_are_told_once_and_in_order_and_can_be_rebuilt() {
+    let world = World::new();
+    for is_rebuild in [false, true] {
+        let (aware, unaware) = (Aware::default(), Unaware::default());
+        let builder = world.builder().register(Tally::default()).projection(aware.clone());
+        let node = builder.projection(unaware.clone()).start().await.unwrap();
+        if !is_rebuild {
+            let a = tally(&node, "a");
+            a.tell(Add(1)).unwrap();
+            a.tell(Close(2)).unwrap();
+            a.ask(Add(3)).await.unwrap();
+            assert!(a.delete().await.unwrap());
+        }
+        sleep(MINUTE).await;
+        let told = ["a +1", "a +2", "a deleted at 3", "a +3", "a deleted at 5"];
+        assert_eq!(aware.0.0.lock().unwrap().told, told);
+        assert_eq!(unaware.0.lock().unwrap().told, ["a +1", "a +2", "a +3"]);
+        node.kill().await;
+    }
+}
