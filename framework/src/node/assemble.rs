@@ -32,6 +32,7 @@ use crate::{
         handoff::Entities,
         mailbox::EntityRegistry,
         metrics::Metrics,
+        moved_shards,
         node_context::{DynRegistry, NodeContext, Shard},
         ownership_watcher::{AllKinds, OwnershipWatcher},
         remote_inspect,
@@ -189,6 +190,10 @@ pub(super) async fn assemble(
     }
     if !quiet {
         root.cast(RootMessage::Keep(erasure::task::start(erasures))).map_err(actor_error)?;
+    }
+    if let Some(cluster) = cluster.as_ref().filter(|_| !quiet) {
+        let task = moved_shards::start(shared.clone(), cluster);
+        root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
     }
     tracing::info!(shards = shared.journal.shards(), kinds = all.len(), "the node is up");
     let (sessions, lifecycle) = (Arc::default(), Arc::<Lifecycle>::default());

@@ -19,6 +19,7 @@ pub(crate) mod idle_tracker;
 pub(crate) mod lineage_watch;
 pub(crate) mod mailbox;
 pub(crate) mod metrics;
+pub(crate) mod moved_shards;
 pub(crate) mod node_context;
 pub(crate) mod observed;
 pub(crate) mod ownership_watcher;

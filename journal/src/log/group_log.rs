@@ -34,6 +34,7 @@ use super::{
         group_state::{Group, Replica},
         recovery_flag,
         shared::{LogContext, Task},
+        vote_floor,
     },
 };
 use crate::{
@@ -523,6 +524,31 @@ impl GroupLog {
         let (shards, packing) = (shared.config.shards, shared.config.packing());
         let site = Destination { env, dir, log_id: shared.log_id, shards, packing };
         CheckpointReceiver::begin(site, self.group.shard, at, epoch)
+    }
+
+    /// Returns the entry that a candidate's log must reach to get this replica's vote, for as long
+    /// as the local log, which was dropped, does not reach it.
+    pub(crate) fn vote_floor(&self) -> Option<LogId> {
+        let replica = self.group.replica();
+        replica.vote_floor.filter(|floor| replica.entries.durable() < Some(*floor))
+    }
+
+    /// Drops the shard's data and log like [`install`](Self::install), and keeps its vote. `floor`
+    /// is a committed entry that is not before the end of the log.
+    pub(crate) async fn drop_data(&self, floor: LogId) -> Result<(), JournalError> {
+        let log = self.clone();
+        let stage = move || {
+            let (shared, shard) = (&log.shared, log.shard());
+            shared.check_open()?;
+            vote_floor::raise(&*shared.env.disk, shared.dir(), shard, floor).map_err(|error| {
+                JournalError::io("recording a vote floor in", shared.dir(), &error)
+            })?;
+            let known = log.group.replica().vote_floor;
+            log.group.replica().vote_floor = known.max(Some(floor));
+            log.checkpoint_receiver(LogId::default(), Term(0))?.finish_dropped()
+        };
+        let staged = self.shared.env.offload(stage).await.unwrap_or(Err(JournalError::Closed))?;
+        self.install(staged).await
     }
 
     /// Replaces all of the shard's data with a checkpoint, atomically even across a crash.

@@ -26,6 +26,10 @@ impl Replica {
         if recovery_query::run(&self).await.is_err() {
             return;
         }
+        // While a dropped log is copied again, it may show this node as a voter of long ago.
+        while self.log.vote_floor().is_some() {
+            tokio::time::sleep(Duration::from_millis(self.timing.heartbeat_ms)).await;
+        }
         tokio::time::sleep_until(self.vote_blocked_until).await;
         self.raft.runtime_config().elect(true);
     }
@@ -58,6 +62,11 @@ impl Replica {
             self.repair_source.forget_idle();
             self.receiving.forget_idle();
             if leading {
+                // A removed member drops its log, and may return without what it once had.
+                let is_member =
+                    |it: &Member| status.voters.contains(it) || status.learners.contains(it);
+                self.lagging.retain(is_member);
+                self.votes.retain(is_member);
                 self.transfer_if_not_voter(&status).await;
                 self.finish_change(status.changing, &mut joint_since);
             }

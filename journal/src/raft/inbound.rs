@@ -17,7 +17,7 @@ use super::{
     peers::Inbound,
     recovery_query,
     replica::Replica,
-    types::Group,
+    types::{Group, to_log_id},
     wire::{self, AppendResult, Call, Kind, Response},
 };
 use crate::id::Term;
@@ -117,6 +117,11 @@ async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
         Call::Vote(_) | Call::PreVote(_) if replica.is_vote_blocked() => Response::Rejected(
             "the replica has just restarted, and a leader's lease may still depend on it".into(),
         ),
+        Call::Vote(vote) | Call::PreVote(vote)
+            if vote.last_log_id < replica.log.vote_floor().map(to_log_id) =>
+        {
+            Response::Rejected("the candidate lacks entries that this node has dropped".into())
+        }
         Call::Vote(vote) | Call::PreVote(vote)
             if !replica.recovery.may_vote(request.from, vote.last_log_id) =>
         {

@@ -95,6 +95,11 @@ impl LaggingFollowers {
         lost_writes
     }
 
+    /// Forgets the acknowledgements of all other members.
+    pub(crate) fn retain(&self, is_member: impl Fn(&Member) -> bool) {
+        self.lock().acknowledged.retain(|member, _| is_member(member));
+    }
+
     /// Returns the members that have lost acknowledged entries since this replica started.
     pub(crate) fn forgetful(&self) -> BTreeSet<Member> {
         self.lock().forgetful.clone()

@@ -19,6 +19,7 @@
 //! | `network.rs` | openraft's network: entries, votes, leadership transfers |
 //! | `checkpoint.rs` | transfer of a shard's image to another replica |
 //! | `repair.rs` | replacement of damaged data from another replica while the engine is stopped |
+//! | `reclaim.rs` | dropping the data of a group that no longer includes this node |
 //! | `log_store.rs` | openraft's log store: the group's part of the node's log |
 //! | `state_machine.rs` | openraft's state machine, which applies entries |
 //! | `propose.rs` | batching of pending writes into entries |
@@ -54,6 +55,7 @@ pub(crate) mod network;
 pub(crate) mod peers;
 pub(crate) mod pipeline;
 pub(crate) mod propose;
+pub(crate) mod reclaim;
 pub(crate) mod recovery;
 pub(crate) mod recovery_query;
 pub(crate) mod registry;

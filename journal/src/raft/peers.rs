@@ -119,6 +119,13 @@ impl Peers {
         self.transport.version(peer)
     }
 
+    /// Forgets a stopped replica, so that a membership query does not start it again.
+    pub(crate) fn stop_serving(&self, shard: ShardId) {
+        let mut state = self.lock();
+        state.inboxes.remove(&shard);
+        state.buffered.remove(&shard);
+    }
+
     /// Routes a shard's requests to `inbox`, starting with the buffered ones.
     pub(crate) fn serve(&self, shard: ShardId, inbox: Inbox) {
         let mut state = self.lock();

@@ -146,7 +146,8 @@ impl Replica {
         let promised = Duration::from_millis(if bound { timing.election_max_ms } else { 0 });
         let vote_blocked_until = Instant::now() + promised;
         let recovery = Recovery::new(log.has_recovery_flag());
-        let config = raft_config(timing, !bound && !recovery.is_active())?;
+        let may_elect = !bound && !recovery.is_active() && log.vote_floor().is_none();
+        let config = raft_config(timing, may_elect)?;
         let raft = Raft::new(me, config, network, store, machine).await?;
         let receiving = IncomingCheckpoint::default();
         Ok(Arc::new(Self {

@@ -1,8 +1,9 @@
 //! The supervisor of a node's replicas. It starts them, restarts them after engine failures, and
-//! has damaged files replaced while they are stopped.
+//! has their data replaced or dropped while they are stopped.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::{sync::oneshot, task::JoinSet};
 
@@ -11,6 +12,7 @@ use super::{
     log_store::DamageReporter,
     peers::Peers,
     propose::Proposals,
+    reclaim,
     registry::ReplicaRegistry,
     repair,
     replica::ReplicaParts,
@@ -27,6 +29,8 @@ pub(crate) enum SupervisorMessage {
     Start(ShardId),
     /// Stop this shard's replica, replace its files, and report the result.
     Repair(ShardId, oneshot::Sender<Repaired>),
+    /// Like `Repair`, but run this cleanup and [drop](reclaim) the shard's data.
+    Reclaim(ShardId, Cleanup, oneshot::Sender<Repaired>),
     /// A repair has finished.
     Repaired(ShardId, Repaired),
     /// This shard's entries are preventing shared segments from being sealed.
@@ -35,6 +39,9 @@ pub(crate) enum SupervisorMessage {
 
 /// The result of a repair.
 pub(crate) type Repaired = Result<(), String>;
+
+/// Work that runs before a shard's data is dropped.
+pub(crate) type Cleanup = BoxFuture<'static, Result<(), String>>;
 
 // Local only: never sent to another node.
 impl ractor::Message for SupervisorMessage {}
@@ -71,6 +78,8 @@ struct SupervisedReplica {
     failures: u32,
     /// Callers that are waiting for its files to be replaced.
     waiting: Vec<oneshot::Sender<Repaired>>,
+    /// Set if its data is to be dropped instead of replaced.
+    cleanup: Option<Cleanup>,
 }
 
 #[derive(Default)]
@@ -159,9 +168,12 @@ impl State {
             Phase::Down => {
                 supervised.phase = Phase::Repaired;
                 let (log, peers) = (self.common.log.group(shard), self.common.peers.clone());
-                let myself = myself.clone();
+                let (myself, cleanup) = (myself.clone(), supervised.cleanup.take());
                 self.repairs.spawn(async move {
-                    let repaired = repair::replace(&log, &peers).await;
+                    let repaired = match cleanup {
+                        Some(cleanup) => reclaim::run(&log, &peers, cleanup).await,
+                        None => repair::replace(&log, &peers).await,
+                    };
                     // Sending fails only if the journal has shut down.
                     let _ = myself.cast(SupervisorMessage::Repaired(shard, repaired));
                 });
@@ -182,6 +194,8 @@ impl State {
             let _ = waiting.send(repaired.clone());
         }
         match repaired {
+            // A dropped replica starts when a leader adds it again.
+            Ok(()) if self.common.log.group(shard).state().last.is_none() => {}
             Ok(()) => self.start(myself, shard).await,
             // Back off, because the damage may make the replica fail immediately.
             Err(_) => self.schedule_restart(myself, shard),
@@ -217,6 +231,16 @@ impl Actor for Supervisor {
                 }
                 state.repair(&myself, shard);
             }
+            SupervisorMessage::Reclaim(shard, cleanup, done) => {
+                match state.replicas.get_mut(usize::from(shard.0)) {
+                    Some(supervised) if supervised.waiting.is_empty() => {
+                        supervised.waiting.push(done);
+                        supervised.cleanup = Some(cleanup);
+                        state.repair(&myself, shard);
+                    }
+                    _ => drop(done.send(Err("the shard is being repaired".into()))),
+                }
+            }
             SupervisorMessage::Repaired(shard, repaired) => {
                 while state.repairs.try_join_next().is_some() {}
                 state.repaired(&myself, shard, repaired).await;
@@ -242,7 +266,9 @@ impl Actor for Supervisor {
         let Some(shard) = state.running.remove(&actor) else { return Ok(()) };
         let Some(supervised) = state.replicas.get_mut(usize::from(shard.0)) else { return Ok(()) };
         supervised.phase = Phase::Down;
-        state.common.registry.failed(shard, why.clone());
+        if supervised.cleanup.is_none() {
+            state.common.registry.failed(shard, why.clone());
+        }
         let open = state.common.log.check_open();
         if state.common.registry.is_closing() || open.is_err() {
             // Dropping the senders notifies the callers that there will be no repair.

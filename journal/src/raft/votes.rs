@@ -39,6 +39,11 @@ impl Votes {
         }
     }
 
+    /// Forgets the votes of all other members.
+    pub(crate) fn retain(&self, is_member: impl Fn(&Member) -> bool) {
+        self.lock().retain(|member, _| is_member(member));
+    }
+
     /// Waits until a voter has granted the vote that `request` asks for. The vote counts only if
     /// the candidate's log is at least as up to date as the voter's.
     pub(crate) async fn wait_for_vote(

@@ -205,6 +205,17 @@ async fn quarantined_keys_are_listed_but_not_bundled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn quarantined_entity_is_deleted() {
+    let served = standalone(&[]).await;
+    served.quarantine(KEY).await;
+    served.run("entity delete notes KEY").await.exits(0).says("deleted notes/");
+    served.run("entity delete notes KEY").await.exits(0).says("already deleted");
+    assert_eq!(served.run("entities keys notes").await.exits(0).stdout, "");
+    assert_eq!(served.note(KEY, PAYLOAD).await, 1);
+    served.kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn json_keeps_untrusted_text_and_lists_are_paged() {
     let served = standalone(&[]).await;
     for key in [KEY, "..", "-x"] {

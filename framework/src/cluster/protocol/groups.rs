@@ -69,6 +69,16 @@ pub trait Groups: Journal {
     fn limit_lease(&self, election_max_ms: u64) {
         let _ = election_max_ms;
     }
+
+    /// See [`LogJournal::reclaim`]. Returns `false` if the journal keeps the data of every shard.
+    fn reclaim(
+        &self,
+        shard: ShardId,
+        cleanup: BoxFuture<'static, Result<(), String>>,
+    ) -> BoxFuture<'_, Result<bool, JournalError>> {
+        drop((shard, cleanup));
+        Box::pin(std::future::ready(Ok(false)))
+    }
 }
 
 impl Groups for LogJournal {
@@ -131,5 +141,13 @@ impl Groups for LogJournal {
 
     fn limit_lease(&self, election_max_ms: u64) {
         LogJournal::limit_lease(self, election_max_ms);
+    }
+
+    fn reclaim(
+        &self,
+        shard: ShardId,
+        cleanup: BoxFuture<'static, Result<(), String>>,
+    ) -> BoxFuture<'_, Result<bool, JournalError>> {
+        LogJournal::reclaim(self, shard, cleanup)
     }
 }

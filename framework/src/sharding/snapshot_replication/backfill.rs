@@ -57,6 +57,12 @@ impl SnapshotReplicator {
         drop(last);
     }
 
+    /// Forgets a shard's backfill, because its snapshots are about to be removed.
+    pub(crate) fn forget_backfill(&self, shard: ShardId) {
+        let forgotten = self.lock().backfills.remove(&shard);
+        drop(forgotten);
+    }
+
     fn finish_backfill(&self, request: (Member, u64), shard: ShardId, problem: Option<String>) {
         if let Some(backfill) = self.lock().backfills.get_mut(&shard)
             && backfill.request == request

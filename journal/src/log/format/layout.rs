@@ -9,6 +9,7 @@
 //!                               segments 1 to 6 merged: frames sorted by entity, then an index
 //!                               (see `sealed`); generation g2 replaces g1
 //! shard-3.recovering            empty; shard 3 may have lost writes (see `recovery_flag`)
+//! shard-3.floor-7-1234          empty; shard 3 was dropped at this entry (see `vote_floor`)
 //! *.tmp                         under construction; removed when the log is opened
 //! ```
 //! Every file starts with a 64-byte header:

@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::{
     build::{Builder, ShardMark},
-    footer::Checkpoint,
+    footer::{Base, Checkpoint},
     packed::Packing,
     sealed::Sealed,
 };
@@ -268,9 +268,20 @@ impl CheckpointReceiver {
     /// Returns [`JournalError::Unavailable`] if the last chunk has not been received, and
     /// [`JournalError::DiskFull`] or [`JournalError::Io`] if writing fails. The file is then
     /// removed.
-    pub(crate) fn finish(
+    pub(crate) fn finish(self, membership: Option<(LogId, Bytes)>) -> Result<Staged, JournalError> {
+        self.stage(membership, Base::Image)
+    }
+
+    /// Completes the file without any chunk, so that installing it drops the shard's data and log.
+    pub(crate) fn finish_dropped(mut self) -> Result<Staged, JournalError> {
+        self.place = ImageCursor::End;
+        self.stage(None, Base::Dropped)
+    }
+
+    fn stage(
         mut self,
         membership: Option<(LogId, Bytes)>,
+        base: Base,
     ) -> Result<Staged, JournalError> {
         let builder = self.builder.take().filter(|_| self.place == ImageCursor::End);
         let Some(builder) = builder else {
@@ -280,7 +291,7 @@ impl CheckpointReceiver {
             last: Position::new(self.cut.at.index, 0),
             epoch: self.cut.epoch,
             term: Term(self.cut.at.term),
-            checkpoint: Some(Checkpoint { membership: membership.clone() }),
+            checkpoint: Some(Checkpoint { membership: membership.clone(), base }),
         };
         let (encoding, keyring) = (builder.encoding(), self.destination.packing.keyring);
         let written = builder
@@ -288,7 +299,7 @@ impl CheckpointReceiver {
             .and_then(|()| self.temporary.file.sync_data());
         written.map_err(|e| failed(&self.temporary.path, &e))?;
         let (cut, header, temporary) = (self.cut, self.header, self.temporary);
-        Ok(Staged { cut, membership, header, encoding, keyring, temporary })
+        Ok(Staged { cut, membership, base, header, encoding, keyring, temporary })
     }
 }
 
@@ -300,6 +311,7 @@ fn failed(path: &Path, error: &io::Error) -> JournalError {
 pub(crate) struct Staged {
     pub cut: Cut,
     pub membership: Option<(LogId, Bytes)>,
+    pub base: Base,
     header: FileHeader,
     encoding: Encoding,
     keyring: Option<Keyring>,

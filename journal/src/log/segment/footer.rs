@@ -23,6 +23,9 @@ pub(crate) const PAGE_ROWS: usize = (PAGE_BYTES - HEADER_BYTES) / ROW_BYTES;
 pub(crate) const TRAILER_BYTES: usize = HEADER_BYTES + 64;
 /// The tag that marks a shard's row as a checkpoint. 0 means no checkpoint, and 1 is unused.
 const CHECKPOINT: u8 = 2;
+/// The tags of [`Base::Dropped`] and [`Base::Refilled`], which need cluster level 4.
+const DROPPED: u8 = 3;
+const REFILLED: u8 = 4;
 
 /// The offsets of the parts of a sealed file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -103,12 +106,30 @@ pub(crate) struct ShardRow {
 pub(crate) struct Checkpoint {
     /// The group's membership, encoded by the Raft layer, and the entry that established it.
     pub membership: Option<(LogId, Bytes)>,
+    pub base: Base,
+}
+
+/// What replaced a shard's older data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Base {
+    /// An image of the shard.
+    Image,
+    /// Nothing. The group's log is empty again, and only its vote remains.
+    Dropped,
+    /// Nothing, followed in this file by the group's log from its first entry.
+    Refilled,
 }
 
 impl ShardRow {
     /// Returns the shard's last entry in or before the file.
     pub(crate) fn entry(&self) -> LogId {
         LogId { term: self.term.0, index: self.last.index() }
+    }
+
+    /// Returns whether the shard's data in older files was dropped, and may still have to be
+    /// removed from them.
+    pub(crate) fn drops(&self) -> bool {
+        self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.base != Base::Image)
     }
 
     /// Returns whether this file makes the shard's data in older files obsolete.
@@ -140,7 +161,11 @@ fn put_group(out: &mut Vec<u8>, row: &ShardRow) {
     put_varint(out, row.term.0);
     put_varint(out, row.events);
     let Some(checkpoint) = &row.checkpoint else { return out.push(0) };
-    out.push(CHECKPOINT);
+    out.push(match checkpoint.base {
+        Base::Image => CHECKPOINT,
+        Base::Dropped => DROPPED,
+        Base::Refilled => REFILLED,
+    });
     out.push(u8::from(checkpoint.membership.is_some()));
     if let Some((id, members)) = &checkpoint.membership {
         put_varint(out, id.term);
@@ -152,11 +177,13 @@ fn put_group(out: &mut Vec<u8>, row: &ShardRow) {
 fn read_group(reader: &mut Reader<'_>, row: &mut ShardRow) -> Option<()> {
     row.term = Term(reader.varint()?);
     row.events = reader.varint()?;
-    match reader.byte()? {
+    let base = match reader.byte()? {
         0 => return Some(()),
-        CHECKPOINT => {}
+        CHECKPOINT => Base::Image,
+        DROPPED => Base::Dropped,
+        REFILLED => Base::Refilled,
         _ => return None,
-    }
+    };
     let membership = match reader.byte()? {
         0 => None,
         1 => {
@@ -165,7 +192,7 @@ fn read_group(reader: &mut Reader<'_>, row: &mut ShardRow) -> Option<()> {
         }
         _ => return None,
     };
-    row.checkpoint = Some(Checkpoint { membership });
+    row.checkpoint = Some(Checkpoint { membership, base });
     Some(())
 }
 

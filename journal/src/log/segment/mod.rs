@@ -5,6 +5,7 @@ pub(crate) mod build;
 pub(crate) mod checkpoint_receiver;
 pub(crate) mod cursor;
 pub(crate) mod deleted_count;
+pub(crate) mod dropped;
 pub(crate) mod entries;
 pub(crate) mod entry_reader;
 pub(crate) mod erased;

@@ -9,8 +9,9 @@ use super::{
     active::Live,
     build::{Builder, ShardMark},
     cursor::Cursor,
+    dropped,
     file_set::FileSet,
-    footer::ShardRow,
+    footer::{Base, ShardRow},
     index::{Run, ShardIndex},
     packed::Packing,
     sealed::Sealed,
@@ -48,7 +49,7 @@ pub(crate) struct Sealing<'a> {
 impl Sealing<'_> {
     /// Seals a segment.
     pub(crate) fn segment(&self, live: &Live) -> Result<Arc<Sealed>, JournalError> {
-        let marks: BTreeMap<ShardId, ShardMark> = live.with(|index| {
+        let mut marks: BTreeMap<ShardId, ShardMark> = live.with(|index| {
             let mark = |i: &ShardIndex| ShardMark {
                 last: i.last,
                 epoch: i.epoch,
@@ -58,6 +59,7 @@ impl Sealing<'_> {
             // Keep every shard: its later entries may be in segments that still exist.
             index.shards.iter().map(|(shard, i)| (*shard, mark(i))).collect()
         });
+        dropped::prune(self.set, (live.id, live.id), &mut marks);
         let shards = marks.keys().filter(|shard| !self.set.replaced_after(**shard, live.id));
         let entities = shards.flat_map(|shard| live.entities(*shard));
         let mut entities: Vec<_> = entities.map(|id| (id.hash64(), id)).collect();
@@ -103,7 +105,8 @@ impl Sealing<'_> {
         };
         let last_segment = last.header.last;
         let generation = inputs.iter().map(|i| i.header.generation).max().unwrap_or(0) + 1;
-        let marks = merged_marks(inputs);
+        let mut marks = merged_marks(inputs);
+        dropped::prune(self.set, (first.header.first, last_segment), &mut marks);
         self.build((first.header.first, last_segment, generation), &marks, |builder| {
             let mut buffer = Vec::new();
             let mut cursors = Vec::new();
@@ -269,6 +272,9 @@ fn merged_marks(inputs: &[Arc<Sealed>]) -> BTreeMap<ShardId, ShardMark> {
         let mark = marks.entry(row.shard).or_default();
         if row.replaces() {
             *mark = ShardMark { checkpoint: row.checkpoint.clone(), ..ShardMark::default() };
+        } else if let Some(before) = mark.checkpoint.as_mut().filter(|it| it.base == Base::Dropped)
+        {
+            before.base = Base::Refilled;
         }
         mark.last = mark.last.max(row.last);
         mark.epoch = mark.epoch.max(row.epoch);

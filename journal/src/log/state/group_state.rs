@@ -63,6 +63,8 @@ pub(crate) struct Replica {
     pub staged: Marked,
     /// Whether the group's [recovery flag](super::recovery_flag) is set.
     pub recovering: bool,
+    /// The group's [vote floor](super::vote_floor), if its log was ever dropped.
+    pub vote_floor: Option<LogId>,
 }
 
 /// A marker that is about to be written: its frame payload and the state that it records.
@@ -158,6 +160,12 @@ impl Replica {
         self.amended.clear();
         self.deletions.clear();
         self.membership = membership;
+    }
+
+    /// Records that the group's data and log were durably dropped.
+    pub(crate) fn dropped(&mut self) {
+        let (vote, recovering, vote_floor) = (self.vote.take(), self.recovering, self.vote_floor);
+        *self = Self { vote, recovering, vote_floor, ..Self::default() };
     }
 
     /// Returns the reason that this group prevents a segment from being sealed, if any.

@@ -13,3 +13,4 @@ pub(crate) mod recovery_flag;
 pub(crate) mod shared;
 pub(crate) mod sync_latency;
 pub(crate) mod throttle;
+pub(crate) mod vote_floor;

@@ -11,7 +11,9 @@ use std::{
     },
 };
 
-use super::{options::LogConfig, recover::Recovered, recovery_flag, shared::SharedLock};
+use super::{
+    options::LogConfig, recover::Recovered, recovery_flag, shared::SharedLock, vote_floor,
+};
 use crate::{
     disk::{Disk, create_dir_durably},
     encryption::Keyring,
@@ -78,6 +80,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
     let group = |shard| {
         let mut group = Recovered::default();
         group.replica.recovering = recovery_flag::is_set(&names, ShardId(shard));
+        group.replica.vote_floor = vote_floor::find(&names, ShardId(shard));
         group
     };
     let groups = (0..meta.shards).map(group).collect();

@@ -20,7 +20,7 @@ use crate::{
             active::Live,
             entries::EntryLocation,
             entry_reader::{Stored, read_entries},
-            footer::ShardRow,
+            footer::{Base, ShardRow},
             scan::Item,
         },
     },
@@ -39,7 +39,13 @@ impl Recovered {
     /// from Raft's log.
     pub(crate) fn sealed(&mut self, row: &ShardRow) {
         let (upto, replica) = (row.entry(), &mut self.replica);
-        if let Some(checkpoint) = &row.checkpoint {
+        if let Some(checkpoint) = row.checkpoint.as_ref().filter(|_| row.drops()) {
+            replica.dropped();
+            self.amended.clear();
+            if checkpoint.base == Base::Dropped {
+                return;
+            }
+        } else if let Some(checkpoint) = &row.checkpoint {
             replica.entries.settle();
             replica.installed(upto, row.epoch, checkpoint.membership.clone());
             replica.marked = Marked::default();

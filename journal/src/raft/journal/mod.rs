@@ -2,6 +2,7 @@
 
 mod copying;
 mod lineage;
+mod moved;
 mod operations;
 mod startup;
 

@@ -163,8 +163,10 @@ impl LogJournal {
             scrub,
         });
         for n in 0..shards {
-            let state = journal.log.group(ShardId(n)).state();
-            if state.last.is_some() || state.purged.is_some() || state.vote.is_some() {
+            let log = journal.log.group(ShardId(n));
+            let (state, was_dropped) = (log.state(), log.vote_floor().is_some());
+            let has_entries = state.last.is_some() || state.purged.is_some();
+            if has_entries || (state.vote.is_some() && !was_dropped) {
                 journal.start(ShardId(n));
             }
         }

@@ -4,6 +4,7 @@
 mod cases;
 mod erasure;
 mod golden;
+mod reclaim;
 mod recovery;
 mod storage_suite;
 mod suspend;

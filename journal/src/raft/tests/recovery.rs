@@ -58,16 +58,16 @@ fn tear(disk: &CrashDisk) {
 }
 
 /// Nodes that can be killed and started again. They are numbered from 1.
-struct Nodes {
+pub(super) struct Nodes {
     net: Arc<Net>,
-    disks: BTreeMap<u32, CrashDisk>,
-    running: BTreeMap<u32, Arc<LogJournal>>,
+    pub(super) disks: BTreeMap<u32, CrashDisk>,
+    pub(super) running: BTreeMap<u32, Arc<LogJournal>>,
     recovery_wait: Option<Duration>,
 }
 
 impl Nodes {
     /// Starts a group that is led by `leader` and has the event "a".
-    async fn new(count: u32, leader: u32) -> (Self, Term) {
+    pub(super) async fn new(count: u32, leader: u32) -> (Self, Term) {
         let disks = (1..=count).map(|n| (n, CrashDisk::default())).collect();
         let (net, running) = Default::default();
         let mut nodes = Self { net, disks, running, recovery_wait: None };
@@ -104,11 +104,11 @@ impl Nodes {
         Ok(())
     }
 
-    async fn start(&mut self, n: u32) {
+    pub(super) async fn start(&mut self, n: u32) {
         self.try_start(n).await.expect("opens");
     }
 
-    fn kill(&mut self, n: u32) {
+    pub(super) fn kill(&mut self, n: u32) {
         self.net.cut.lock().expect("lock").insert(member(n));
         self.disks.insert(n, self.disks[&n].after_crash(Keep::Nothing));
         self.running.remove(&n);
@@ -125,7 +125,7 @@ impl Nodes {
     }
 
     /// Checks that every running node recovers and serves exactly these events.
-    async fn expect(&self, events: &[&'static str]) {
+    pub(super) async fn expect(&self, events: &[&'static str]) {
         for (n, node) in &self.running {
             let served = async {
                 while node.barrier(SHARD).await.is_err() || node.group(SHARD).recovering {

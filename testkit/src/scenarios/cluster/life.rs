@@ -52,6 +52,7 @@ fn host(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
     let builder = builder.session(options(world));
     let builder = builder.register(Purse { settings: world.plan.settings.clone() });
     let builder = deliveries::register(builder, &world.plan.settings);
+    let builder = builder.register(super::deletions::Basket(world.plan.settings.clone()));
     let builder = cycles::register(world, builder);
     let builder = schedules::register(world, builder, boot);
     let builder = leading::register(world, builder, boot);

@@ -37,6 +37,7 @@ mod barriers;
 mod client_node;
 mod clients;
 mod cycles;
+mod deletions;
 mod deliveries;
 mod extra;
 mod fault_kind;
@@ -64,6 +65,7 @@ use tokio::{task::JoinSet, time::timeout};
 use self::{
     barriers::BarrierWorkload,
     clients::Client,
+    deletions::DeletionWorkload,
     deliveries::DeliveryWorkload,
     extra::{Cycle, Extra},
     leading::LeaderWorkload,
@@ -159,6 +161,9 @@ async fn all(world: &Arc<World>) -> u64 {
     }
     for n in 0..world.plan.deliveries {
         workloads.add(format!("delivery client {n}"), DeliveryWorkload::new(world).run());
+    }
+    if world.plan.deliveries > 0 {
+        workloads.add("deletion client".to_owned(), DeletionWorkload::new(world).run());
     }
     for n in 0..world.plan.extra.callers {
         workloads.add(format!("leader client {n}"), LeaderWorkload::new(world).run());

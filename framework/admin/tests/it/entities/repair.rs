@@ -76,6 +76,27 @@ async fn quarantined_entities_are_listed_inspected_and_released() {
 }
 
 #[tokio::test]
+async fn operator_deletes_an_entity() {
+    let served = standalone(&[], with_all).await;
+    assert!(post(&served, "a", "first", &[]).await && post(&served, "b", "first", &[]).await);
+    let delete = async |token, path: &str| {
+        served.post_as(Some(token), &format!("/api/v1/entities/{path}/delete"), json!({})).await
+    };
+    assert_eq!(delete("viewer-token", "sender/a").await.status, 403);
+    for expected in [true, false] {
+        assert_eq!(delete("operator-token", "sender/a").await.body["deleted"], expected);
+    }
+    let entity = served.get("/api/v1/entities/sender/a").await;
+    assert_eq!(json!([entity["deleted"], entity["reminders"]]), json!([true, []]));
+    assert_eq!(served.get("/api/v1/entities/sender").await["keys"], json!(["b"]));
+    assert_eq!(metric(&served, "duractor_entities_deleted_total").await, 1.0);
+    for path in ["sender/never", "unknown/a", "duractor.agenda/never"] {
+        assert_eq!(delete("operator-token", path).await.status, 404, "{path}");
+    }
+    served.node.shutdown().await;
+}
+
+#[tokio::test]
 async fn abandoned_deliveries_survive_a_restart_and_are_retried_once() {
     let served = standalone(&[], |node| node.register(Senders)).await;
     let texts: Vec<_> = (0..40).map(|n| n.to_string()).collect();

@@ -21,6 +21,7 @@ use crate::{
             active::Live,
             checkpoint_receiver::Staged as StagedCheckpoint,
             entry_reader::{Stored, read_entries},
+            footer::Base,
             sealed::Sealed,
         },
         state::shared::Flushed,
@@ -41,7 +42,7 @@ impl Writer {
         done: oneshot::Sender<Result<(), JournalError>>,
     ) {
         self.commit();
-        let (cut, membership) = (staged.cut, staged.membership.clone());
+        let (cut, membership, base) = (staged.cut, staged.membership.clone(), staged.base);
         let kept = self.prepare(&staged).and_then(|(kept, free_space)| {
             self.replace(staged, free_space)?;
             Ok(kept)
@@ -56,8 +57,9 @@ impl Writer {
         for live in &self.shared.files.now().live {
             live.with(|index| index.replaced(cut.shard, cut.at));
         }
-        self.shared.change(&group, |replica| {
-            replica.installed(cut.at, cut.epoch, membership);
+        self.shared.change(&group, |replica| match base {
+            Base::Image => replica.installed(cut.at, cut.epoch, membership),
+            Base::Dropped | Base::Refilled => replica.dropped(),
         });
         drop(machine);
         group.durable.notify_waiters();
@@ -71,7 +73,8 @@ impl Writer {
     fn prepare(&self, staged: &StagedCheckpoint) -> Result<(Vec<Entry>, u64), JournalError> {
         self.shared.check_not_failed()?;
         let shard = staged.cut.shard;
-        let applied = self.shared.group(shard).replica().applied;
+        let drops = staged.base != Base::Image;
+        let applied = self.shared.group(shard).replica().applied.filter(|_| !drops);
         if let Some(applied) = applied.filter(|applied| applied.index > staged.cut.at.index) {
             let at = staged.cut.at.index;
             let reason = format!(
@@ -87,7 +90,7 @@ impl Writer {
         }
         let cut = staged.cut.at;
         let diverges = self.shared.group(shard).replica().entries.diverges_after(cut);
-        let kept = match diverges {
+        let kept = match diverges || drops {
             true => Vec::new(),
             false => self.entries_before(shard, u64::MAX, Some(cut))?,
         };

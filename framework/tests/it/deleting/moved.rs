@@ -1,0 +1,85 @@
+//! A deletion and a moving shard in a cluster of real nodes.
+
+use std::{fs, path::Path};
+
+use duractor::{cluster::Affinity, config::Loader, link::dev::DevCa};
+use duractor_journal::NodeId;
+
+use super::*;
+
+const MARKER: &str = "a-key-to-search-for";
+
+async fn start(dir: &Path, ca: &DevCa, number: u32, seed: &str) -> Node {
+    let (files, text) = (ca.node(number).unwrap(), |path: &Path| path.display().to_string());
+    let config = Loader::new()
+        .set("node.number", number.to_string())
+        .set("node.data_dir", text(&dir.join(number.to_string())))
+        .set("cluster.name", "test")
+        .set("cluster.shards", "2")
+        .set("cluster.replication", "1")
+        .set("log.segment_bytes", "65536")
+        .set("net.listen", "127.0.0.1:0")
+        .set("tls.ca", text(&files.ca))
+        .set("tls.cert", text(&files.certificate))
+        .set("tls.key", text(&files.key))
+        .set("discovery.seeds", seed)
+        .set("timing.settle_ms", "200");
+    let builder = Node::clustered(config.load().unwrap()).bootstrap(number == 1);
+    builder.register(Tally(EntitySettings::default().snapshot_every(1))).start().await.unwrap()
+}
+
+/// Returns whether any file below a directory contains the marker.
+fn has_marker(path: &Path) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| has_marker(&entry.path())),
+        Err(_) => String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(MARKER),
+    }
+}
+
+async fn until(what: &str, is_done: impl AsyncFn() -> bool) {
+    for _ in 0..600 {
+        if is_done().await {
+            return;
+        }
+        sleep(SETTLE).await;
+    }
+    panic!("timed out waiting until {what}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shard_leaves_nothing_behind_and_returns_with_its_deletions() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = DevCa::create(dir.path().join("ca"), "test").unwrap();
+    let first = start(dir.path(), &ca, 1, "").await;
+    let cluster = first.cluster().unwrap();
+    let bind = async |node| {
+        let affinity = Some(Affinity::Nodes(vec![NodeId(node)]));
+        cluster.bind_shard(ShardId(1), affinity, "a test").await.unwrap();
+    };
+    let all = (0..).map(|n: u32| tally(&first, &format!("{MARKER}-{n}")));
+    let mut in_shard = all.filter(|entity| entity.id().shard(2) == ShardId(1));
+    let (kept, deleted) = (in_shard.next().unwrap(), in_shard.next().unwrap());
+    kept.ask(Add(5)).await.unwrap();
+    deleted.ask(Add(7)).await.unwrap();
+    until("the level is known", async || first.check_level(4).is_ok()).await;
+    let close = async || deleted.ask(Close(0)).request_id(request("close")).await;
+    assert_eq!(close().await.unwrap(), 7);
+    assert!(has_marker(&dir.path().join("1")));
+
+    bind(2).await;
+    let second = start(dir.path(), &ca, 2, cluster.address()).await;
+    for (from, back_to) in [("1", Some(1)), ("2", None)] {
+        until("the files are clean", async || !has_marker(&dir.path().join(from))).await;
+        until("the shard is served", async || kept.ask(Get {}).await.is_ok_and(|it| it == 5)).await;
+        assert_eq!(close().await.unwrap(), 7, "a retry");
+        assert_eq!(keys::<Tally>(&second).await, [kept.id().key()]);
+        if let Some(node) = back_to {
+            bind(node).await;
+        }
+    }
+    assert!(second.inspect().delete(kept.id()).await.unwrap());
+    assert_eq!(keys::<Tally>(&second).await, [""; 0]);
+    assert_eq!(kept.ask(Get {}).stale().await.unwrap().reply, 0);
+    second.shutdown().await;
+    first.shutdown().await;
+}
