@@ -3,43 +3,19 @@
 //! A deletion resets the state, so recovery needs nothing before it but the system state. A
 //! snapshot preserves that, and the events before the deletion are then deleted from the journal.
 
-use duractor_journal::{EventRecord, ReplayRange, Seq};
+use duractor_journal::{ReplayRange, Seq};
 use duractor_snapshot::Snapshot;
 use futures_util::StreamExt;
 
-use super::{Halt, replay};
+use super::replay;
 use crate::{
     codec::event::Event,
     entity::{
-        state_machine::{Rules, StateMachine, image, window::DedupWindow},
-        system_state::{Reserved, SystemState, deletion::is_deletion, is_reserved},
+        state_machine::{StateMachine, image, window::DedupWindow},
+        system_state::{Reserved, SystemState},
     },
     runtime::mailbox::Mailbox,
 };
-
-/// Applies one record like [`replay::take`], but stores the first failure in `failed` and skips
-/// the application's events from then on. A deletion clears it.
-pub(super) fn take(
-    core: &mut StateMachine,
-    record: EventRecord,
-    rules: &Rules,
-    failed: &mut Option<Halt>,
-) {
-    let seq = record.seq;
-    if failed.is_some() && !is_reserved(&record.event.name) {
-        core.skip(seq);
-        return replay::take_request(core, record, &rules.settings);
-    }
-    let clears = failed.is_some() && is_deletion(&record);
-    match replay::take(core, record, rules) {
-        Ok(()) if clears => *failed = None,
-        Ok(()) => {}
-        Err(halt) => {
-            failed.get_or_insert(halt);
-            core.skip(seq);
-        }
-    }
-}
 
 /// Decodes the snapshot of a deleted entity, whatever type its state had. Returns `None` for any
 /// other snapshot.

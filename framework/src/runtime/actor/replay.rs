@@ -2,7 +2,7 @@
 //!
 //! Previous phase: [`snapshot`](super::snapshot). Next phase: [`running`](super::running), or
 //! quarantine, because unreadable or missing events are never skipped unless a
-//! [`deletion`] follows them.
+//! deletion follows them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duractor_journal::{EventRecord, Head, JournalError, ReplayRange, Seq};
 use futures_util::StreamExt;
 
-use super::{Halt, deletion};
+use super::Halt;
 use crate::{
     codec::event::Event,
     entity::{
@@ -18,7 +18,7 @@ use crate::{
         error::{AskError, has_stopped},
         settings::EntitySettings,
         state_machine::{Rules, StateMachine, window::CompletedRequest},
-        system_state::{Reserved, is_reserved},
+        system_state::{Reserved, deletion::is_deletion, is_reserved},
     },
     runtime::{mailbox::Mailbox, watchdog::Activity},
 };
@@ -43,7 +43,7 @@ pub(super) async fn replay(
                     format!("event {} is missing: the next one is {}", base.next(), record.seq);
                 return Err(Halt::Missing { least: Seq(record.seq.0 - 1), reason, unread: false });
             }
-            deletion::take(&mut core, record, &mailbox.kind.rules, &mut failed);
+            take_or_skip(&mut core, record, &mailbox.kind.rules, &mut failed);
         }
     }
     if let Some(halt) = failed {
@@ -68,6 +68,30 @@ pub(super) async fn replay(
         }
     }
     Ok(core)
+}
+
+/// Applies one record like [`take`], but stores the first failure in `failed` and skips
+/// the application's events from then on. A deletion clears it.
+fn take_or_skip(
+    core: &mut StateMachine,
+    record: EventRecord,
+    rules: &Rules,
+    failed: &mut Option<Halt>,
+) {
+    let seq = record.seq;
+    if failed.is_some() && !is_reserved(&record.event.name) {
+        core.skip(seq);
+        return take_request(core, record, &rules.settings);
+    }
+    let clears = failed.is_some() && is_deletion(&record);
+    match take(core, record, rules) {
+        Ok(()) if clears => *failed = None,
+        Ok(()) => {}
+        Err(halt) => {
+            failed.get_or_insert(halt);
+            core.skip(seq);
+        }
+    }
 }
 
 /// Applies one record, which must be the next in sequence.
@@ -102,11 +126,7 @@ pub(super) fn take(
 }
 
 /// Restores a record's request, if it has one, to the deduplication window.
-pub(super) fn take_request(
-    core: &mut StateMachine,
-    record: EventRecord,
-    settings: &EntitySettings,
-) {
+fn take_request(core: &mut StateMachine, record: EventRecord, settings: &EntitySettings) {
     let Some(request) = record.request else { return };
     let (id, seq, at) = (request.id, record.seq, record.timestamp);
     // Copy the reply, because it is a slice of the whole read buffer and would keep that buffer in
