@@ -66,8 +66,8 @@ async fn shard_leaves_nothing_behind_and_returns_with_its_deletions() {
     assert_eq!(close().await.unwrap(), 7);
     assert!(has_marker(&dir.path().join("1")));
 
-    bind(2).await;
     let second = start(dir.path(), &ca, 2, cluster.address()).await;
+    bind(2).await;
     for (from, back_to) in [("1", Some(1)), ("2", None)] {
         until("the files are clean", async || !has_marker(&dir.path().join(from))).await;
         until("the shard is served", async || kept.ask(Get {}).await.is_ok_and(|it| it == 5)).await;
