@@ -35,6 +35,7 @@ pages! {
     Clients: "clients.md",
     Operations: "operations.md",
     Encryption: "encryption.md",
+    Backups: "backup.md",
     AdminApi: "admin-api.md",
     ClusterEvents: "cluster-events.md",
     Tracing: "tracing.md",

@@ -282,6 +282,25 @@ tests:
         eval_time: 45m
         exp_samples: []
 
+  - name: Backups are stale only if no node knows of a recent point
+    interval: 1m
+    input_series:
+      - series: 'duractor_backup_age_seconds{job="duractor", instance="a"}'
+        values: 0+60x40
+      - series: 'duractor_backup_age_seconds{job="duractor", instance="b"}'
+        values: 1+0x10 60+60x29
+      - series: 'duractor_backup_problems{job="duractor", instance="b"}'
+        values: 0+0x10 1+0x29
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", alertname=~"DuractorBackup.*"}
+        eval_time: 12m
+        exp_samples: []
+      - expr: sum by (alertname) (ALERTS{alertstate="firing", alertname=~"DuractorBackup.*"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="DuractorBackupFailing"}', value: 1}
+          - {labels: '{alertname="DuractorBackupStale"}', value: 1}
+
   - name: Expiry is relative to the lifetime
     interval: 1m
     input_series:

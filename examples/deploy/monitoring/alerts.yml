@@ -180,6 +180,22 @@ groups:
           summary: "Erased data is still on some node's disk after the deadline."
           runbook_url: docs/runbooks.md#duractorerasureoverdue
 
+      - alert: DuractorBackupStale
+        expr: min by (job) (duractor_backup_age_seconds) > 300
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The newest restore point is {{ $value | humanizeDuration }} old."
+          runbook_url: docs/runbooks.md#duractorbackupstale
+
+      - alert: DuractorBackupFailing
+        expr: max by (job) (duractor_backup_problems) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Part of the backup keeps failing."
+          runbook_url: docs/runbooks.md#duractorbackupfailing
+
       - alert: DuractorWorkPaused
         expr: max by (job) (duractor_work_paused) > 0
         for: 30m

@@ -10,19 +10,20 @@ use std::{
     time::Duration,
 };
 
-use duractor::{EntitySettings, Node, config::Loader, link::dev::free_addresses};
+use duractor::Node;
 use duractor_admin::Admin;
 use duractor_testkit::Rng;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     task::JoinSet,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
 use crate::{
     cli,
-    entity::{self, Note, Notes},
+    entity::{self, Note},
+    in_process,
     load::payload,
     report::Row,
     run::{Failure, Run},
@@ -32,7 +33,7 @@ use crate::{
 const TOKEN: &str = "the-benchmark-token";
 /// The routes that an open dashboard polls.
 const DASHBOARD: [&str; 2] = ["/api/v1/cluster/status", "/api/v1/cluster/stats"];
-/// The limit on a request, and on the wait for a cluster to settle.
+/// The limit on a request.
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// The commands and the CPU seconds in one or more windows, and their length in seconds.
@@ -91,47 +92,16 @@ pub(crate) async fn run(run: &Run, args: &cli::Admin) -> Result<(), Failure> {
 
 /// Starts the nodes, each with an admin server, and waits until no shard is moving.
 async fn start(dir: &Path, args: &cli::Admin) -> Result<(Vec<Node>, Vec<SocketAddr>), Failure> {
-    let addresses = free_addresses(args.nodes as usize)?;
-    let (mut nodes, mut servers) = (Vec::new(), Vec::new());
-    for (number, address) in (1..).zip(&addresses) {
-        let mut loader = Loader::new()
-            .set("node.data_dir", dir.join(format!("node{number}")).display().to_string())
-            .set("admin.listen", "127.0.0.1:0")
-            .set("admin.token", TOKEN);
-        if args.nodes > 1 {
-            loader = loader
-                .set("node.number", format!("{number}"))
-                .set("net.listen", address.to_string())
-                .set("net.insecure", "true")
-                .set("discovery.seeds", addresses[0].to_string())
-                .set("timing.settle_ms", "200");
-        }
-        let config = loader.load()?;
-        let admin = Admin::new(config.clone())?;
+    let (configs, mut admins, mut servers) =
+        (in_process::configs(dir, args.nodes)?, vec![], vec![]);
+    for mut config in configs.iter().cloned() {
+        (config.admin.listen, config.admin.token) = ("127.0.0.1:0".into(), TOKEN.into());
+        let admin = Admin::new(config)?;
         servers.extend(admin.listen().await?);
-        let builder = match args.nodes {
-            1 => Node::builder(config.node.data_dir),
-            _ => Node::clustered(config).bootstrap(number == 1),
-        };
-        let settings = EntitySettings::default().mailbox(args.callers.max(1024));
-        let node = builder.register(Notes { settings }).start().await?;
-        admin.attach(&node);
-        nodes.push(node);
+        admins.push(admin);
     }
-    let is_settled = || {
-        nodes[0].cluster().is_none_or(|cluster| {
-            let status = cluster.status();
-            status.groups.iter().all(|group| group.voters.len() >= 3)
-                && status.balance.is_some_and(|it| it.moves.is_empty() && it.waiting.is_empty())
-        })
-    };
-    let end = Instant::now() + LIMIT;
-    while !is_settled() {
-        if Instant::now() > end {
-            return Err("the cluster did not settle".into());
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
+    let nodes = in_process::start(&configs, args.callers).await?;
+    admins.iter().zip(&nodes).for_each(|(admin, node)| admin.attach(node));
     Ok((nodes, servers))
 }
 

@@ -27,6 +27,7 @@ const FULL: &[&str] = &[
     "catchup",
     "idle",
     "admin",
+    "backup",
 ];
 
 const QUICK: &[&str] = &[
@@ -47,6 +48,7 @@ const QUICK: &[&str] = &[
     "catchup --events 20000 --seconds 0.5",
     "idle --seconds 0.5",
     "admin --pairs 2 --window-seconds 0.2",
+    "backup --rounds 2 --window-seconds 0.2 --events 20000",
 ];
 
 pub(crate) async fn run(run: &Run, args: &All) -> Result<(), Failure> {

@@ -57,6 +57,7 @@ pub(crate) enum Benchmark {
     Catchup(Catchup),
     Idle(Idle),
     Admin(Admin),
+    Backup(Backup),
     All(All),
     Chart(Chart),
     /// Takes one measurement in a separate process. Started by the other benchmarks.
@@ -481,6 +482,37 @@ pub(crate) struct Admin {
     pub window_seconds: f64,
 }
 
+/// The cost of continuous backup and of encryption, and the speed of a restore.
+///
+/// Three setups take turns under the same load, in random order: `plain`, `archived` to a directory
+/// on the same disk, and `encrypted`. An archived window lasts until its last event can be restored.
+/// `kept` is a setup's throughput divided by that of `plain`, and `kept_error` is its standard error.
+/// Payloads are random, so they do not compress. With `--nodes 3`, all nodes run in this process.
+///
+/// For each number of `--events`, a full backup is then restored in a separate process.
+/// `over_appends` is its rate divided by that of 1,024 writers that append to a bare journal.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Backup {
+    /// Number of nodes in each setup: 1, or 3 to 7.
+    #[arg(long, default_value_t = 1, value_parser = nodes)]
+    pub nodes: u32,
+    /// Number of concurrent callers.
+    #[arg(long, default_value_t = 256, value_parser = count)]
+    pub callers: usize,
+    /// Event payload size in bytes.
+    #[arg(long, default_value_t = 256)]
+    pub event_bytes: usize,
+    /// Number of windows of each setup.
+    #[arg(long, default_value_t = 10, value_parser = RangedU64ValueParser::<usize>::new().range(2..=100_000))]
+    pub rounds: usize,
+    /// Duration of each window, in seconds.
+    #[arg(long, default_value_t = 3.0, value_parser = seconds)]
+    pub window_seconds: f64,
+    /// Numbers of events to restore, separated by commas.
+    #[arg(long, default_value = "1000000,10000000", value_delimiter = ',', value_parser = count)]
+    pub events: Vec<usize>,
+}
+
 /// Runs every benchmark in sequence, with its default sizes.
 ///
 /// `open` includes a log of 10 million events, and `soak` takes 5 minutes.
@@ -510,6 +542,7 @@ pub(crate) struct Chart {
 pub(crate) enum Child {
     Spawn { folder: PathBuf, entities: usize },
     Open { folder: PathBuf },
+    Restore { folder: PathBuf },
 }
 
 fn nodes(text: &str) -> Result<u32, String> {

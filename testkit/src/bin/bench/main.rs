@@ -12,7 +12,8 @@
 //! | `run` | context shared by all benchmarks: directory, report, progress bars and probe |
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
-//! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak`, `admin` | one benchmark each |
+//! | `in_process` | nodes and clusters in this process |
+//! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak`, `admin`, `backup` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
@@ -21,11 +22,13 @@ mod admin;
 mod all;
 mod append;
 mod ask;
+mod backup;
 mod chart;
 mod cli;
 mod cluster;
 mod draw;
 mod entity;
+mod in_process;
 mod latency;
 mod load;
 mod open;
@@ -118,6 +121,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Open(args) => open::run(run, args).await,
         Benchmark::Soak(args) => soak::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,
+        Benchmark::Backup(args) => backup::run(run, args).await,
         Benchmark::All(args) => all::run(run, args).await,
         Benchmark::Failover(args) => cluster::failover::run(run, args).await,
         Benchmark::Handoff(args) => cluster::handoff::run(run, args).await,
@@ -131,6 +135,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
 async fn measure_as_child(child: &Child) -> Result<(), Failure> {
     match child {
         Child::Spawn { folder: dir, entities } => spawn::child(dir, *entities).await,
+        Child::Restore { folder: dir } => backup::child(dir).await,
         Child::Open { folder: dir } => open::child(dir).await,
     }
 }

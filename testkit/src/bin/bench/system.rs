@@ -41,6 +41,14 @@ pub(crate) fn rss_bytes() -> io::Result<u64> {
     Ok(pages * rustix::param::page_size() as u64)
 }
 
+/// Returns the highest resident memory that this process has had, in bytes.
+pub(crate) fn peak_rss_bytes() -> io::Result<u64> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    Ok(1024 * kib.ok_or_else(|| io::Error::other("unexpected format of /proc/self/status"))?)
+}
+
 /// Returns this process's CPU time in seconds: user and system time of all threads.
 pub(crate) fn cpu_seconds() -> io::Result<f64> {
     cpu_seconds_of("self")
