@@ -119,6 +119,17 @@ fn bench_admin_compares_watched_and_quiet_windows() {
 }
 
 #[test]
+fn bench_backup_compares_setups_and_restores() {
+    let line = "backup --callers 4 --rounds 2 --window-seconds 0.05 --events 2000";
+    let rows = results(BENCH, &format!("{line} --probe-seconds 0.02 --json"));
+    let [plain, archived, encrypted, restore] = &rows[..] else { panic!("{rows:?}") };
+    assert_eq!(plain["kept"].as_f64(), Some(1.0));
+    for value in [&archived["kept"], &encrypted["kept"], &restore["restored_per_s"]] {
+        assert!(value.as_f64() > Some(0.0), "{rows:?}");
+    }
+}
+
+#[test]
 fn prints_table_without_json() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let line = "append --writers 1,2 --seconds 0.05 --probe-seconds 0.02";
