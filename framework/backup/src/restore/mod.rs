@@ -123,10 +123,7 @@ impl Restore {
     ) -> Result<(Plan, RestoreTarget, Vec<EntityId>), BackupError> {
         let Location { env, keyring, .. } = &self.location;
         let begun = RestoreTarget::unfinished(dir, env).await?.as_deref().and_then(Plan::time_in);
-        let plan = match (&self.target, begun) {
-            (Target::Latest, Some(time)) => Plan::new(&self.location, &Target::Time(time)).await?,
-            (target, _) => Plan::new(&self.location, target).await?,
-        };
+        let plan = Plan::new(&self.location, &self.target, begun).await?;
         let mut wanted = RestorePlan::new(plan.source(), plan.shards(), plan.point.time);
         let lineages = plan.catalog.ranges.iter().map(|range| range.lineage);
         wanted.after_lineage = lineages.fold(plan.catalog.writer.lineage, u64::max);

@@ -54,13 +54,18 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Plans a restore, and checks that all of its objects exist.
-    pub(crate) async fn new(location: &Location, target: &Target) -> Result<Self, BackupError> {
+    /// Plans a restore, and checks that all of its objects exist. `begun` is the point of an
+    /// unfinished restore, which takes the place of the latest one.
+    pub(crate) async fn new(
+        location: &Location,
+        target: &Target,
+        begun: Option<Timestamp>,
+    ) -> Result<Self, BackupError> {
         let (latest, catalog, erasures) = location.latest_with_erasures().await?;
         let time = match (target, latest.loss) {
             // An older point must not pass for the newest one.
             (Target::Latest, Some(loss)) => return Err(loss),
-            (Target::Latest, None) => None,
+            (Target::Latest, None) => begun,
             (Target::Time(time), _) => Some(*time),
             (Target::Backup(name), _) => Some(time_of(location, &catalog, name)?),
         };

@@ -36,11 +36,16 @@ async fn damage_to_any_object_is_reported_by_its_name() {
             assert!(found.contains(name), "{name}: {found}");
             let error = site.restore(Target::Latest, "restored").await.unwrap_err();
             assert!(error.to_string().contains(name), "{name}: {error}");
+            let _ = std::fs::remove_dir_all(site.path("restored"));
         }
         site.store.objects().insert(name.clone(), bytes.clone());
     }
 
-    // Some of those restores had begun to write.
+    // Damage that keeps an object's size is found only after the restore has begun.
+    let (name, bytes) = intact.iter().next().unwrap();
+    site.store.objects().insert(name.clone(), vec![0; bytes.len()].into());
+    site.restore(Target::Latest, "restored").await.unwrap_err();
+    site.store.objects().insert(name.clone(), bytes.clone());
     assert!(site.builder("restored").start().await.is_err());
     let node = site.restored(Target::Latest, "restored").await;
     assert_eq!(note::<DELETING>(&node, "b", "").await, ["1", "2", "3"]);
