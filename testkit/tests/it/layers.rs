@@ -42,6 +42,7 @@ const CRATES: &[&str] = &[
     "journal/src",
     "snapshot/src",
     "framework/src",
+    "framework/backup/src",
     "framework/derive/src",
     "testkit/src",
     "testkit/src/bin/bench",
