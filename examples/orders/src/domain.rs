@@ -345,7 +345,9 @@ impl EventSourced for Orders {
     /// A long order recovers from its latest snapshot and the events after it. Remembered requests
     /// are stored with their replies, which are whole orders, so only a few are kept.
     fn settings(&self) -> EntitySettings {
-        EntitySettings::default().snapshot_every(50).active_limit(IN_MEMORY).dedup_count(100)
+        let settings = EntitySettings::default().snapshot_every(50).active_limit(IN_MEMORY);
+        // Orders hold personal data, so erasing one must also make it unreadable in backups.
+        settings.dedup_count(100).entity_keys(true)
     }
 }
 
