@@ -49,6 +49,16 @@ pub(crate) fn time(ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
+/// Parses a time in RFC 3339, or a date, which starts at midnight in UTC.
+pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
+    let text = text.trim();
+    let midnight = if text.len() == "2025-03-01".len() { "T00:00:00Z" } else { "" };
+    let time = chrono::DateTime::parse_from_rfc3339(&format!("{text}{midnight}")).ok();
+    let expected = "expected a date such as 2025-03-01, or a time with an offset such as \
+                    2025-03-01T12:00:00Z or 2025-03-01T13:00:00+01:00";
+    time.and_then(|time| time.timestamp_millis().try_into().ok()).ok_or_else(|| expected.to_owned())
+}
+
 /// Like [`time`], with milliseconds.
 pub(crate) fn exact_time(ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(ms.min(MAX_TIME_S * 1000));
@@ -126,5 +136,17 @@ mod tests {
     fn any_time_can_be_formatted() {
         assert_eq!(time(86_400_999), "1970-01-02T00:00:00Z");
         assert_eq!(time(u64::MAX), "9999-12-31T23:59:59Z");
+    }
+
+    #[test]
+    fn times_need_an_offset() {
+        for text in ["1970-01-02", "1970-01-02t00:00:00z", "1970-01-02 01:30:00+01:30"] {
+            assert_eq!(parse_time(text), Ok(86_400_000), "{text}");
+        }
+        assert_eq!(parse_time("1970-01-01T23:00:00.25-01:00"), Ok(86_400_250));
+        for text in ["", "1970-01-02T00:00:00", "1970-13-01", "1740830400", "ééééééé", "now"]
+        {
+            assert!(parse_time(text).is_err(), "{text}");
+        }
     }
 }

@@ -16,7 +16,7 @@ use super::keys::KeyArgs;
 use crate::{
     failure::{Exit, Failure, Result, problems},
     output::{Output, row},
-    text::{bytes, count, exact_time},
+    text::{bytes, count, exact_time, parse_time},
 };
 
 #[derive(Args)]
@@ -45,7 +45,7 @@ pub(crate) struct RestoreBackup {
     /// Restore the last point at or before this time, such as 2030-01-31T09:30:00Z [default: the
     /// newest point]
     #[arg(long, value_name = "RFC3339", value_parser = parse_time)]
-    time: Option<Timestamp>,
+    time: Option<u64>,
     /// Restore the full backup with this name
     #[arg(long, value_name = "NAME", conflicts_with = "time")]
     backup: Option<String>,
@@ -54,14 +54,6 @@ pub(crate) struct RestoreBackup {
     paused: bool,
     #[command(flatten)]
     keys: KeyArgs,
-}
-
-fn parse_time(text: &str) -> std::result::Result<Timestamp, String> {
-    let time = chrono::DateTime::parse_from_rfc3339(text.trim()).map_err(|_| {
-        "expected a date and time with its zone, such as 2030-01-31T09:30:00Z or \
-         2030-01-31T10:30:00+01:00"
-    })?;
-    Ok(Timestamp(u64::try_from(time.timestamp_millis()).unwrap_or(0)))
 }
 
 fn open(from: &str, keys: &KeyArgs) -> Result<Location> {
@@ -178,7 +170,7 @@ impl VerifyBackup {
 impl RestoreBackup {
     pub(crate) async fn run(self, out: &Output) -> Result {
         let target = match (self.time, self.backup) {
-            (Some(time), _) => Target::Time(time),
+            (Some(time), _) => Target::Time(Timestamp(time)),
             (None, Some(name)) => Target::Backup(name),
             (None, None) => Target::Latest,
         };
@@ -220,18 +212,5 @@ impl RestoreBackup {
             }
         });
         problems(lost.len())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_need_a_zone() {
-        for text in ["1970-01-01T00:00:01.5Z", "1970-01-01 02:00:01.500+02:00"] {
-            assert_eq!(parse_time(text), Ok(Timestamp(1500)), "{text}");
-        }
-        assert!(parse_time("1970-01-01T00:00:01").unwrap_err().contains("zone"));
     }
 }

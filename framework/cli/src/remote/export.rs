@@ -4,7 +4,7 @@ use std::{
     fs::File,
     io::{self, BufWriter, IsTerminal, Write},
     path::{Path, PathBuf},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use axum::body::Body;
@@ -24,7 +24,7 @@ use crate::{
     connection::Connection,
     failure::{Exit, Failure, Result},
     output::Output,
-    text::{count, escape_json},
+    text::{count, escape_json, parse_time},
 };
 
 /// The steps of the progress bar for each shard.
@@ -57,29 +57,6 @@ pub(crate) struct Export {
     /// Compress with gzip; the default if the file's name ends with .gz
     #[arg(long)]
     gzip: bool,
-}
-
-/// Parses a time in RFC 3339, or a date, which starts at midnight in UTC.
-fn parse_time(text: &str) -> std::result::Result<u64, String> {
-    let parse = || {
-        let text = text.trim().to_ascii_uppercase().replacen(' ', "T", 1);
-        let (utc, offset_ms) = match text.split_at_checked(text.len().checked_sub(6)?)? {
-            _ if text.len() == "2025-03-01".len() => (format!("{text}T00:00:00Z"), 0),
-            (local, offset) if offset.starts_with(['+', '-']) => {
-                let (hours, minutes) = offset[1..].split_once(':')?;
-                let hours = hours.parse::<u8>().ok().filter(|hours| *hours < 24)?;
-                let minutes = minutes.parse::<u8>().ok().filter(|minutes| *minutes < 60)?;
-                let ms = (i64::from(hours) * 60 + i64::from(minutes)) * 60_000;
-                (format!("{local}Z"), if offset.starts_with('+') { ms } else { -ms })
-            }
-            _ => (text.clone(), 0),
-        };
-        let since = humantime::parse_rfc3339(&utc).ok()?.duration_since(UNIX_EPOCH).ok()?;
-        (since.as_millis() as u64).checked_add_signed(-offset_ms)
-    };
-    let expected = "expected a date such as 2025-03-01, or a time with an offset such as \
-                    2025-03-01T12:00:00Z or 2025-03-01T13:00:00+01:00";
-    parse().ok_or_else(|| expected.to_owned())
 }
 
 /// Returns a progress bar, which is hidden unless a person is watching.
@@ -250,21 +227,4 @@ fn position(line: &[u8], shards: u16) -> Option<u64> {
     let Named { kind, key } = serde_json::from_slice(line).ok()?;
     let entity = EntityId::new(&kind, &key).ok()?;
     Some(u64::from(entity.shard(shards).0) * STEPS + entity.hash64() / (u64::MAX / STEPS))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_need_an_offset() {
-        for text in ["1970-01-02", "1970-01-02t00:00:00z", "1970-01-02 01:30:00+01:30"] {
-            assert_eq!(parse_time(text), Ok(86_400_000), "{text}");
-        }
-        assert_eq!(parse_time("1970-01-01T23:00:00.25-01:00"), Ok(86_400_250));
-        for text in ["", "1970-01-02T00:00:00", "1970-13-01", "1740830400", "ééééééé", "now"]
-        {
-            assert!(parse_time(text).is_err(), "{text}");
-        }
-    }
 }
