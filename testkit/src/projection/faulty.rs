@@ -181,6 +181,10 @@ impl<P: Projection> Projection for FaultInjector<P> {
         Ok(())
     }
 
+    async fn erased(&self, deletion: Deletion, worker: &Singleton) -> Result<(), BoxError> {
+        self.projection.erased(deletion, worker).await
+    }
+
     async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
         let shard = worker.shard();
         let resume = self.projection.resume(worker).await;

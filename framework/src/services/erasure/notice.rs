@@ -4,7 +4,7 @@
 //! therefore written to an entity of its own, atomically with the erasure. Once the projections
 //! have read it, that entity is erased too.
 
-use duractor_journal::{EntityId, EventRecord, InvalidId, NewEvent, erasure::Erasure};
+use duractor_journal::{EntityId, EventRecord, InvalidId, NewEvent, Timestamp, erasure::Erasure};
 
 use crate::runtime::wakeups::entity_in;
 
@@ -21,11 +21,11 @@ pub(super) fn event(entity: &EntityId) -> NewEvent {
     NewEvent::new("erasing", 1, entity.to_string())
 }
 
-/// Returns the entities of a kind whose erasure these records announce.
-pub(crate) fn entities(records: &[EventRecord], kind: &str) -> Vec<EntityId> {
+/// Returns the entities of a kind whose erasure these records announce, and when it happened.
+pub(crate) fn entities(records: &[EventRecord], kind: &str) -> Vec<(EntityId, Timestamp)> {
     let named = |record: &EventRecord| {
         let (of, key) = std::str::from_utf8(&record.event.payload).ok()?.split_once('/')?;
-        EntityId::new(of, key).ok().filter(|_| of == kind)
+        Some((EntityId::new(of, key).ok().filter(|_| of == kind)?, record.timestamp))
     };
     records.iter().filter(|record| record.entity.kind() == KIND).filter_map(named).collect()
 }

@@ -127,7 +127,11 @@ pub trait Projection: Send + Sync + 'static {
 
     /// Removes everything about an [erased](crate::erasure) entity from the read model. It is
     /// called at least once, and none of the entity's events follow. Events that were not yet
-    /// projected never arrive. The default does nothing.
+    /// projected never arrive. The default calls [`deleted`](Self::deleted), so implement this only
+    /// if that keeps something, such as the key.
+    ///
+    /// An erasure does not advance the position: [`Deletion::through`] equals [`Deletion::after`].
+    /// [`Deletion::seq`] is `i64::MAX`.
     ///
     /// The erasure waits for this call for up to half of `erasure.deadline_ms`. Then the key is
     /// purged, and the erasure's status names this projection as having missed it.
@@ -137,11 +141,10 @@ pub trait Projection: Send + Sync + 'static {
     /// Errors are handled as for [`project`](Self::project).
     fn erased(
         &self,
-        key: &str,
+        deletion: Deletion,
         worker: &Singleton,
     ) -> impl Future<Output = Result<(), BoxError>> + Send {
-        let _ = (key, worker);
-        ready(Ok(()))
+        self.deleted(deletion, worker)
     }
 
     /// Removes everything that the read model has from the [worker's shard](Singleton::shard),
@@ -206,7 +209,7 @@ pub struct Committed<V> {
     pub event: V,
 }
 
-/// The deletion of an entity, as delivered to [`Projection::deleted`].
+/// The deletion of an entity, as delivered to [`Projection::deleted`] and [`Projection::erased`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Deletion {

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap, future::pending, mem, panic::AssertUnwindSafe, sync::Arc, time::Duration,
 };
 
-use duractor_journal::{EventRecord, Position, ShardId, id::MAX_SHARDS};
+use duractor_journal::{EventRecord, Position, Seq, ShardId, id::MAX_SHARDS};
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep_until};
 
@@ -40,6 +40,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Reading them takes a few milliseconds. It cannot advance immediately, because the cursor's own
 /// events are such records.
 const MAX_SKIPPED_RECORDS: usize = 10_000;
+/// The sequence number of an erasure. It is above every event's, and fits a signed SQL column.
+const ERASED_SEQ: Seq = Seq(u64::MAX >> 1);
 
 /// Returns the plan for a projection's workers.
 pub(crate) fn plan<P: Projection>(projection: P) -> Result<SingletonSpec, NodeError> {
@@ -98,8 +100,11 @@ async fn follow<P: Projection>(
             records = tail.next() => records.ok_or(AskError::ShuttingDown)??,
         };
         let Some(through) = records.last().map(|last| last.position) else { continue };
-        for entity in notice::entities(&records, P::Entity::KIND) {
-            projection.erased(entity.key(), worker).await?;
+        for (entity, timestamp) in notice::entities(&records, P::Entity::KIND) {
+            let (shard, at, key) = (worker.shard(), progress.at, entity.key().to_owned());
+            let deletion =
+                Deletion { shard, after: at, through: at, key, seq: ERASED_SEQ, timestamp };
+            projection.erased(deletion, worker).await?;
             records.retain(|record| record.entity != entity);
         }
         worker.passed(P::NAME, through);

@@ -164,7 +164,7 @@ async fn compare_setups(run: &Run, args: &cli::Backup, payloads: &Payloads) -> R
             .number("kept_error", variance.sqrt() / plain.rate())
             .number("p99_us", calls.p99_us)
             .number("cpu_us", setup.cpu * 1e6 / calls.count.max(1) as f64);
-        run.print(row, setup.rate(), probe)?;
+        run.print(row, setup.rate(), probe.clone())?;
     }
     Ok(std::fs::remove_dir_all(&dir)?)
 }

@@ -10,7 +10,9 @@ use std::{
     time::Duration,
 };
 
-use duractor::{BoxError, Chunk, EntityId, Metadata, Projection, RequestId, Singleton, prelude::*};
+use duractor::{
+    BoxError, Chunk, Deletion, EntityId, Metadata, Projection, RequestId, Singleton, prelude::*,
+};
 use tokio::time::timeout;
 
 use crate::support::PATIENCE;
@@ -104,8 +106,8 @@ impl Projection for Directory {
         Ok(())
     }
 
-    async fn erased(&self, key: &str, _: &Singleton) -> Result<(), BoxError> {
-        self.0.lock().unwrap().remove(key);
+    async fn deleted(&self, deletion: Deletion, _: &Singleton) -> Result<(), BoxError> {
+        self.0.lock().unwrap().remove(&deletion.key);
         Ok(())
     }
 }

@@ -153,6 +153,20 @@ async fn erasure_splits_no_transaction() {
     served.node.shutdown().await;
 }
 
+#[tokio::test]
+async fn deleted_entity_can_be_erased() {
+    let served = start(tempfile::tempdir().unwrap(), &[], |it| it).await;
+    plant(&served.node).await;
+    let person = served.node.entity::<People>(KEY).unwrap();
+    assert!(person.delete().await.unwrap());
+    person.erase().await.unwrap();
+    assert!(matches!(person.delete().await, Err(AskError::Erased { .. })));
+    timeout(PATIENCE, served.node.wait_erased(&id(KEY))).await.unwrap().unwrap();
+    check(&served.node).await;
+    served.node.shutdown().await;
+    assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+}
+
 struct Failing;
 
 impl Projection for Failing {
@@ -163,7 +177,7 @@ impl Projection for Failing {
         Ok(())
     }
 
-    async fn erased(&self, _: &str, _: &Singleton) -> Result<(), BoxError> {
+    async fn erased(&self, _: Deletion, _: &Singleton) -> Result<(), BoxError> {
         Err("the read model is down".into())
     }
 }
