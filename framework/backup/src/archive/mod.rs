@@ -39,6 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader's shutdown waits for its last writes to be archived.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How far the newest restore point may lag before that is a problem.
+const STALE_AFTER: Duration = Duration::from_secs(10);
 /// How long [`Backup::create`] waits for a problem to end.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -240,7 +242,15 @@ impl Call<BackupStatus> for Request {
             Self::TakeOver => state.take_over = !state.writes,
         }
         context.changed.notify_waiters();
-        let (location, problems) = (context.location.name().to_owned(), state.problems.reported());
+        let (location, mut problems) =
+            (context.location.name().to_owned(), state.problems.reported());
+        // A store that does not respond causes no error for a long time.
+        let (age, interval) =
+            (now.since(newest), Duration::from_millis(context.settings.interval_ms));
+        let is_stale = newest > Timestamp(0) && age > STALE_AFTER + 2 * interval;
+        if is_stale && problems.is_empty() && state.status.running.is_none() && state.writes {
+            problems.push(format!("the newest restore point is {} s old", age.as_secs()));
+        }
         Ok(BackupStatus { location, now, active: state.writes, problems, ..state.status.clone() })
     }
 }

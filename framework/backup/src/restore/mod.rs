@@ -59,6 +59,9 @@ pub struct Restore {
 pub struct Restored {
     /// The moment whose state was restored.
     pub point: Timestamp,
+    /// The last time at which that state is known to have been current. It is later than `point` if
+    /// the cluster was idle.
+    pub current_until: Timestamp,
     /// The name of the full backup that the restore began with.
     pub backup: String,
     /// The number of shards.
@@ -112,7 +115,8 @@ impl Restore {
             let (plan, target, unrecoverable) = self.write(&dir).await?;
             let (point, shards) = (plan.point.time, plan.shards());
             let lineage = target.finish().await?;
-            Ok(Restored { point, backup: plan.full.name, shards, lineage, unrecoverable })
+            let Plan { current_until, full, .. } = plan;
+            Ok(Restored { point, current_until, backup: full.name, shards, lineage, unrecoverable })
         })
     }
 

@@ -44,6 +44,8 @@ pub(crate) struct Part {
 
 pub(crate) struct Plan {
     pub(crate) point: Point,
+    /// The last time at which the point is known to have been the current state.
+    pub(crate) current_until: Timestamp,
     pub(crate) full: Full,
     pub(crate) parts: Vec<Part>,
     pub(crate) erasures: Arc<Erasures>,
@@ -93,7 +95,9 @@ impl Plan {
         let checks = stream::iter(0..parts.len()).map(|n| check_size(location, &parts[n].object));
         checks.buffered(CONCURRENCY).try_collect::<()>().await?;
         let last_written = latest.head.written.max(catalog.time());
-        Ok(Self { point, full, parts, erasures, catalog, last_written })
+        let is_last = last.number == range.last.manifest && point.time == last.time();
+        let current_until = if is_last { range.last.time } else { point.time };
+        Ok(Self { point, current_until, full, parts, erasures, catalog, last_written })
     }
 
     /// Returns the text that identifies this restore in an unfinished directory.

@@ -188,6 +188,7 @@ impl RestoreBackup {
             "data_dir": self.data_dir.display().to_string(),
             "point": exact_time(restored.point.0),
             "point_ms": restored.point.0,
+            "current_until_ms": restored.current_until.0,
             "backup": restored.backup,
             "shards": restored.shards,
             "lineage": restored.lineage.number(),
@@ -198,6 +199,7 @@ impl RestoreBackup {
             let work = if self.paused { "paused until `duractor work resume`" } else { "running" };
             out.fields([
                 ("Restored to", exact_time(restored.point.0)),
+                ("Unchanged until", exact_time(restored.current_until.0)),
                 ("Full backup", restored.backup.clone()),
                 ("Lineage", restored.lineage.number().to_string()),
                 ("Deliveries and reminders", work.to_owned()),
