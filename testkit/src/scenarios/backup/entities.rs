@@ -125,9 +125,6 @@ impl EventSourced for Draft {
 
     fn apply(entries: &mut Vec<Entry>, event: &Added) {
         entries.push(event.entry);
-        if entries.len() as u64 == DISCARD_EVERY {
-            entries.clear()
-        } // PLACEHOLDER
     }
 
     fn settings(&self) -> EntitySettings {
@@ -139,7 +136,7 @@ impl Handle<Add> for Draft {
     fn handle(&self, entries: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
         let effect = Self::persist(Added { entry });
         match entries.len() as u64 + 1 {
-            DISCARD_EVERY => effect.no_reply(), // PLACEHOLDER
+            DISCARD_EVERY => effect.delete().no_reply(),
             _ => effect.no_reply(),
         }
     }
