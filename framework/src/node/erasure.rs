@@ -10,7 +10,8 @@ use crate::{
     entity::error::AskError,
     runtime::mailbox::EntityRegistry,
     services::{
-        erasure::{EraseError, ErasureStatus, caller, notice},
+        erasure::{EraseError, ErasureStatus, caller},
+        erasure_notice as notice,
         inspect::Listed,
     },
 };

@@ -2,6 +2,7 @@
 
 pub(crate) mod coordination;
 pub mod erasure;
+pub(crate) mod erasure_notice;
 pub mod export;
 pub mod inspect;
 pub(crate) mod leader;

@@ -226,9 +226,10 @@ impl Keyring {
         }
         let mut state = self.state();
         for key in &keys {
-            if !state.known.contains_key(&key.id()) {
+            if let std::collections::btree_map::Entry::Vacant(unknown) = state.known.entry(key.id())
+            {
                 let cipher = DataKey::new(&key.bytes, key.id(), &*self.0.entropy)?;
-                state.known.insert(key.id(), Arc::new(cipher));
+                unknown.insert(Arc::new(cipher));
             }
         }
         state.provided = keys.iter().map(MasterKey::id).collect();

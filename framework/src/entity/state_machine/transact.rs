@@ -51,6 +51,7 @@ pub(super) struct TentativeCommand {
 }
 
 /// The result of evaluating a transaction's command.
+#[allow(clippy::large_enum_variant, reason = "it is returned once, and never stored")]
 enum Proposal {
     /// `encoded` ends with the deletion, if there is one.
     Events {

@@ -58,22 +58,3 @@ impl SystemState {
         self.parts.get_or_insert_default().deletion = Some(LastDeletion { at, marked: seq });
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::{
-        super::{Reserved, Section},
-        *,
-    };
-    use crate::golden;
-
-    #[test]
-    fn encodings_are_stable() {
-        golden::<Reserved>(&[
-            (&[Reserved::Deleted { settled: true }], DELETED, 1, "01"),
-            (&[Reserved::StillDeleted {}], STILL_DELETED, 1, ""),
-        ]);
-        let section = Section::Deletion { at: Seq(7), marked: Seq(300) };
-        golden::<Section>(&[(&[section], "deletion", 1, "07ac02")]);
-    }
-}

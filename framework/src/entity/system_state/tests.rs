@@ -40,6 +40,8 @@ fn deliver(number: u64, to: &str) -> Reserved {
 #[test]
 fn event_encodings_are_stable() {
     golden::<Reserved>(&[
+        (&[Reserved::Deleted { settled: true }], "duractor.deleted", 1, "01"),
+        (&[Reserved::StillDeleted {}], "duractor.still-deleted", 1, ""),
         (
             &[Reserved::Deliver { number: 7, to: id("1"), call: call(), then: Some(then()) }],
             "duractor.deliver",
@@ -106,6 +108,7 @@ fn section_encodings_are_stable() {
     let last = LastDelivery { number: 7, at: Timestamp(3), reply: None };
     let reminder = Reminder { id: 7, due: Timestamp(300), every_ms: 0, call: call() };
     golden::<Section>(&[
+        (&[Section::Deletion { at: Seq(7), marked: Seq(300) }], "deletion", 1, "07ac02"),
         (
             &[Section::Outbox {
                 last: 9,

@@ -9,7 +9,6 @@
 // |---|---|
 // | `model`, `wire` | the public types, and the messages between nodes |
 // | `register` | the events of a shard's register, and their sum in memory |
-// | `notice` | the temporary record that gives projections the key |
 // | `service` | a node's state |
 // | `request`, `caller` | committing an erasure on the owner, and asking for it |
 // | `references` | removing the key from wakeup indexes and transaction coordinators |
@@ -18,7 +17,6 @@
 // | `task` | running `owner` and `purge` when there is work |
 pub(crate) mod caller;
 mod model;
-pub(crate) mod notice;
 mod owner;
 mod purge;
 mod references;

@@ -12,12 +12,12 @@ use tokio::time::timeout;
 
 use super::{
     caller::{ask, unexpected},
-    notice, purge, references,
+    purge, references,
     register::{self, HAS_NOTICE, IS_NOTICE, NO_TRANSACTIONS, Open, Step},
     service::{Digests, Erasures},
     wire::{Progress, Request, Response},
 };
-use crate::entity::error::AskError;
+use crate::{entity::error::AskError, services::erasure_notice as notice};
 
 /// The most erasures that are prepared at a time, in all shards and in one.
 const MAX_PREPARED: usize = 8192;

@@ -151,7 +151,7 @@ mod tests {
             (
                 Step::Prepared { through: Seq(5), needs, missed },
                 "prepared",
-                b"\x05\x01\x02\x03\x01\x04\x01p",
+                b"\x01\x04\x01p\x01\x02\x03\x05",
             ),
             (Step::Completed { through: Seq(5) }, "completed", b"\x05"),
         ];

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    notice, references,
+    references,
     register::{self, HAS_NOTICE, NO_TRANSACTIONS, Register},
     service::{COMMIT_TIMEOUT, Digests, Erasures},
     wire::{AskErasure, Request, Response},
@@ -25,6 +25,7 @@ use crate::{
         system_state::{SystemState, is_reserved},
     },
     runtime::{mailbox::EntityRegistry, system_commands::inspect_system_state},
+    services::erasure_notice as notice,
     sharding::router::InboundCommand,
     support::task::{deadline, spawn},
 };

@@ -25,7 +25,7 @@ use crate::{
     },
     runtime::{entity_ref::EntityRef, error::NodeError},
     services::{
-        erasure::notice,
+        erasure_notice as notice,
         singleton::{Singleton, SingletonSpec},
     },
 };
