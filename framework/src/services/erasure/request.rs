@@ -102,6 +102,7 @@ async fn erase(
         Head { last_seq: Seq::ZERO, .. } => return Ok(Response::NotFound),
         Head::ERASED => {}
         _ => {
+            service.changed.notify_one();
             let committed = commit_when_free(service, (shard, entity), force).await;
             service.changed.notify_one();
             if let Some(refusal) = committed? {

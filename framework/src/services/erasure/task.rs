@@ -1,5 +1,5 @@
-//! The background task of erasure. A node without incomplete erasures only compares a few numbers
-//! in memory once a second.
+//! The background task of erasure. Without incomplete erasures, a cluster node only compares a few
+//! numbers in memory once a second, and a standalone node waits for its first request.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -68,16 +68,24 @@ async fn run(service: Arc<Erasures>) {
 
 /// Wakes the parts that have work, and updates the metrics.
 async fn watch(service: &Erasures, [to_prepare, to_purge, to_complete]: [&Notify; 3]) {
-    let mut interval = IDLE_INTERVAL;
+    let (mut interval, mut is_used) = (Some(IDLE_INTERVAL), false);
     loop {
-        let _ = timeout(interval, service.changed.notified()).await;
+        is_used |= match interval {
+            Some(interval) => timeout(interval, service.changed.notified()).await.is_ok(),
+            None => service.changed.notified().map(|()| true).await,
+        };
         let (mut pending, mut overdue) = (0, 0);
+        // An erasure can commit unannounced: on another node, or after its request has failed.
+        let mut must_poll = is_used || service.shared.router.is_some();
         for shard in service.shards() {
-            if purge::is_due(service, shard).await.unwrap_or(false) {
+            let is_due = purge::is_due(service, shard).await.ok();
+            must_poll |= is_due != Some(false);
+            if is_due == Some(true) {
                 to_purge.notify_one();
             }
             let (Ok(_), Ok(register)) = (service.epoch(shard), service.register(shard).await)
             else {
+                must_poll = true;
                 continue;
             };
             if register.unprepared().next().is_some() {
@@ -95,7 +103,8 @@ async fn watch(service: &Erasures, [to_prepare, to_purge, to_complete]: [&Notify
         if state.overdue.swap(overdue, Relaxed) == 0 && overdue > 0 {
             tracing::error!(overdue, "erasures are overdue");
         }
-        interval = if pending > 0 { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        interval =
+            if pending > 0 { Some(BUSY_INTERVAL) } else { must_poll.then_some(IDLE_INTERVAL) };
     }
 }
 
