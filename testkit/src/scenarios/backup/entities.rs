@@ -188,7 +188,12 @@ pub(super) async fn read(node: &Node, diary: usize) -> Result<Vec<Entry>, AskErr
 
 pub(super) async fn erase(node: &Node) -> Result<(), String> {
     let diary = node.entity::<Diary<true>>(&ERASED.to_string()).map_err(|it| it.to_string())?;
-    node.erase(diary.id()).await.map(drop).map_err(|error| error.to_string())
+    let erased = node.erase(diary.id()).await;
+    if let Err(duractor::erasure::EraseError::NotFound { .. }) = erased {
+        // Every write to the diary has failed. This one lets a later attempt succeed.
+        let _ = add(node, ERASED, Entry::Wrote(0)).await;
+    }
+    erased.map(drop).map_err(|error| error.to_string())
 }
 
 /// Writes to an entity that no check reads.
