@@ -125,7 +125,9 @@ async fn alert_rules_pass_their_unit_tests() {
 #[tokio::test]
 #[ignore = "needs prometheus and promtool; .ci/run installs them"]
 async fn killing_two_of_three_nodes_fires_the_alerts() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let backups = tempfile::tempdir().unwrap();
+    let location = format!("file://{}", backups.path().display());
+    let mut cluster = Cluster::start(3, &[("DURACTOR_BACKUP_URL", &location)]).await;
     let prometheus = Prometheus::start(&cluster).await;
     let order =
         json!({"customer": "ada", "lines": [{"sku": "tea", "quantity": 2, "unit_cents": 5}]});

@@ -35,6 +35,8 @@ async fn no_request_causes_an_internal_error() {
         .args(["--suppress-health-check", "all", "--request-timeout", "60"])
         // That response never ends.
         .args(["--exclude-path", "/api/v1/events"])
+        // Schemathesis cannot generate JSON lines.
+        .args(["--exclude-path", "/api/v1/import"])
         .kill_on_drop(true)
         .status()
         .await
