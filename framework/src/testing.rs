@@ -59,6 +59,12 @@ pub fn quiet(builder: NodeBuilder) -> NodeBuilder {
     builder.quiet()
 }
 
+/// Stops a node from publishing its metrics every second, which would dominate a test that advances
+/// virtual time by weeks.
+pub fn mute_metrics(node: &crate::Node) {
+    node.mute_metrics();
+}
+
 /// Returns whether a record is one of the framework's own events.
 #[must_use]
 pub fn is_kept(record: &EventRecord) -> bool {

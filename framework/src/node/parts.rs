@@ -108,6 +108,10 @@ impl Node {
         self.shared.backup.get_or_init(|| hooks);
     }
 
+    pub(crate) fn mute_metrics(&self) {
+        self.metrics.muted.get_or_init(|| ());
+    }
+
     /// Logs an error unless an archiver is attached soon.
     pub(super) fn expect_backup(&self) {
         let shared = Arc::downgrade(&self.shared);

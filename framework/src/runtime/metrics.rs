@@ -11,7 +11,7 @@ pub(crate) mod series;
 use std::{
     collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use self::series::{Series, Traffic};
@@ -28,11 +28,13 @@ pub(crate) struct Metrics {
     cluster: Option<Cluster>,
     /// The gauges that were last published to the recorder.
     published: Mutex<BTreeSet<metrics::Key>>,
+    /// Set once nothing is to be published any more.
+    pub(crate) muted: OnceLock<()>,
 }
 
 impl Metrics {
     pub(crate) fn new(shared: Arc<NodeContext>, kinds: AllKinds, cluster: Option<Cluster>) -> Self {
-        Self { shared, kinds, cluster, published: Mutex::default() }
+        Self { shared, kinds, cluster, published: Mutex::default(), muted: OnceLock::new() }
     }
 
     pub(crate) fn series(&self) -> Vec<Series> {
@@ -45,6 +47,9 @@ impl Metrics {
 
     /// Publishes the current values to the recorder.
     pub(crate) fn publish(&self) {
+        if self.muted.get().is_some() {
+            return;
+        }
         let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
         let publish =
             || metrics::with_recorder(|to| recorder::publish(to, self.series(), &published));

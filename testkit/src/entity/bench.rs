@@ -250,6 +250,7 @@ async fn start<E: EventSourced>(
     let builder = kinds.iter().fold(builder, |builder, register| register(builder));
     let started = builder.start().await;
     let node = started.map_err(|error| format!("failed to start the node: {error}"))?;
+    duractor::testing::mute_metrics(&node);
     let entity = node.entity::<E>(observer.id.key()).map_err(|error| error.to_string())?;
     Ok((node, entity))
 }
