@@ -1,0 +1,1 @@
+//! Ready-made read models for Duractor projections.
