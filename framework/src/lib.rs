@@ -221,7 +221,14 @@ pub use services::{
         Session, SessionId, SessionOptions,
     },
     leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership},
-    projection::{Chunk, Committed, Deletion, Projection, Resume},
+    projection::{
+        Batch, Chunk, Committed, Deletion, FailurePolicy, Projection, ProjectionSpec, Resume, Sink,
+        SinkError, Worker,
+    },
+    query::{
+        change::{Action, Change},
+        selection::EventQuery,
+    },
     schedule::{Occurrence, Schedule},
     schemas::{SchemaFile, SchemaFileError, StoredSchemas},
     singleton::Singleton,

@@ -21,6 +21,9 @@ pub const MAX_SHARDS: u16 = 256;
 /// Default number of shards in a new cluster.
 pub const DEFAULT_SHARDS: u16 = 12;
 
+/// Separates the tenant from the rest of a stored key. No other key can contain it.
+const TENANT_SEPARATOR: char = '\x1f';
+
 /// Seed of [`EntityId::hash64`]. Changing it would move every entity to another shard.
 const HASH_SEED: u64 = 0x6475_7261_6374_6f72; // "duractor"
 
@@ -98,8 +101,36 @@ impl EntityId {
     ///
     /// Returns [`InvalidId`] if either part is empty, is too long or contains an invalid character.
     pub fn new(kind: &str, key: &str) -> Result<Self, InvalidId> {
+        check("key", key, MAX_KEY_BYTES, char::is_control)
+            .map_err(|it| check_kind(kind).err().unwrap_or(it))?;
+        Self::with_checked_key(kind, key)
+    }
+
+    /// Creates the id of an entity of a named tenant.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`InvalidId`] like [`new`](Self::new). The tenant counts toward the key's length.
+    pub fn in_tenant(tenant: &str, kind: &str, key: &str) -> Result<Self, InvalidId> {
+        check("tenant", tenant, MAX_KIND_BYTES, char::is_control)?;
+        check("key", key, MAX_KEY_BYTES - tenant.len() - 1, char::is_control)?;
+        Self::with_checked_key(kind, &format!("{tenant}{TENANT_SEPARATOR}{key}"))
+    }
+
+    /// Creates an id from a kind and the result of [`key`](Self::key), which may name a tenant.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`InvalidId`] like [`new`](Self::new).
+    pub fn from_stored(kind: &str, key: &str) -> Result<Self, InvalidId> {
+        match key.split_once(TENANT_SEPARATOR) {
+            Some((tenant, key)) => Self::in_tenant(tenant, kind, key),
+            None => Self::new(kind, key),
+        }
+    }
+
+    fn with_checked_key(kind: &str, key: &str) -> Result<Self, InvalidId> {
         check_kind(kind)?;
-        check("key", key, MAX_KEY_BYTES, |c| c.is_control())?;
         let mut text = String::with_capacity(kind.len() + 1 + key.len());
         text.push_str(kind);
         text.push('/');
@@ -117,6 +148,18 @@ impl EntityId {
     #[must_use]
     pub fn key(&self) -> &str {
         &self.text[usize::from(self.kind_len) + 1..]
+    }
+
+    /// Returns the entity's tenant, or `None` for the default tenant.
+    #[must_use]
+    pub fn tenant(&self) -> Option<&str> {
+        Some(self.key().split_once(TENANT_SEPARATOR)?.0)
+    }
+
+    /// Returns the key without the tenant. Entities of different tenants may have the same one.
+    #[must_use]
+    pub fn local_key(&self) -> &str {
+        self.key().split_once(TENANT_SEPARATOR).map_or(self.key(), |(_, key)| key)
     }
 
     /// Returns the entity's hash: xxh3_64 of the kind's length (one byte), the kind and the key,
@@ -177,7 +220,7 @@ impl TryFrom<(String, String)> for EntityId {
     type Error = InvalidId;
 
     fn try_from((kind, key): (String, String)) -> Result<Self, InvalidId> {
-        Self::new(&kind, &key)
+        Self::from_stored(&kind, &key)
     }
 }
 
@@ -254,6 +297,11 @@ impl Position {
     pub fn new(index: u64, offset: u16) -> Self {
         debug_assert!(index <= Self::MAX_INDEX);
         Position((index << 16) | u64::from(offset))
+    }
+
+    /// Returns the last position of the log entry at `index`. Entry 0 has no records.
+    pub(crate) fn after_entry(index: u64) -> Self {
+        if index == 0 { Self::ZERO } else { Self::new(index, u16::MAX) }
     }
 
     /// Returns the log index of the entry.

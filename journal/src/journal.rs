@@ -7,7 +7,7 @@
 mod import;
 
 use futures_util::{
-    StreamExt,
+    StreamExt, TryStreamExt,
     future::{self, BoxFuture},
     stream::{self, BoxStream},
 };
@@ -18,6 +18,7 @@ use crate::{
     changes::{Changes, Hold},
     encryption::KeyUsage,
     error::JournalError,
+    follow::{Backlog, Filter, Page, Pages},
     id::{EntityId, Position, Seq, ShardId, Term},
     purger::Purger,
     record::{AppendBatch, EventRecord, Limits},
@@ -493,6 +494,40 @@ pub trait Journal: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Vec<(EntityId, Seq)>, JournalError>> {
         let _ = (since, after, max);
         Box::pin(future::ready(Err(unsupported(shard, "read changes"))))
+    }
+
+    /// Streams the records that [`tail`](Journal::tail) would, as far as they match a filter.
+    ///
+    /// The pages advance even if nothing matches, and reach the [`end`](Journal::end) without
+    /// further writes.
+    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        self.tail(shard, after).map_ok(move |records| Page::of(records, &filter)).boxed()
+    }
+
+    /// Returns a position at or after every record of the shard that is readable on this node, and
+    /// before every later one. The default returns [`JournalError::Unavailable`].
+    fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
+        Box::pin(future::ready(Err(unsupported(shard, "report the end of a shard"))))
+    }
+
+    /// Counts the records that [`follow`](Journal::follow) would return without waiting.
+    fn backlog(
+        &self,
+        shard: ShardId,
+        filter: Filter,
+        after: Position,
+    ) -> BoxFuture<'static, Result<Backlog, JournalError>> {
+        let (end, mut pages) = (self.end(shard), self.follow(shard, filter, after));
+        Box::pin(async move {
+            let (end, mut at, mut backlog) = (end.await?, after, Backlog::default());
+            while at < end {
+                let page = pages.try_next().await?.ok_or(JournalError::Closed)?;
+                backlog.oldest = backlog.oldest.or(page.records.first().map(|it| it.timestamp));
+                backlog.events += page.records.len() as u64;
+                at = page.through;
+            }
+            Ok(backlog)
+        })
     }
 }
 

@@ -37,6 +37,7 @@ pub mod encryption;
 pub mod env;
 pub mod erasure;
 pub mod error;
+pub mod follow;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

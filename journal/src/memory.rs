@@ -26,6 +26,7 @@ use self::state::{Fault, Op, Shard, State};
 use crate::{
     check::{check_batch, check_together},
     error::JournalError,
+    follow::{Filter, Page, Pages},
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{
         Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
@@ -252,6 +253,25 @@ impl Journal for MemoryJournal {
         .boxed()
     }
 
+    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        if let Err(error) = self.inner.end(shard) {
+            return stream::iter([Err(error)]).boxed();
+        }
+        stream::unfold(
+            (self.inner.clone(), filter, after),
+            move |(inner, filter, after)| async move {
+                let page = inner.next_page(shard, &filter, after).await?;
+                let after = page.through;
+                Some((Ok(page), (inner, filter, after)))
+            },
+        )
+        .boxed()
+    }
+
+    fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
+        Box::pin(std::future::ready(self.inner.end(shard)))
+    }
+
     fn shutdown(&self) -> BoxFuture<'static, ()> {
         self.inner.close();
         let inner = self.inner.clone();
@@ -421,6 +441,30 @@ impl Inner {
                 .collect();
             let ended = state.closed && state.queue.is_empty();
             (ended || !chunk.is_empty()).then_some(chunk)
+        })
+        .await
+    }
+
+    fn end(&self, shard: ShardId) -> Result<Position, JournalError> {
+        let state = self.lock();
+        state.check_open().and_then(|()| self.check_shard(shard))?;
+        Ok(state.shards[usize::from(shard.0)].end())
+    }
+
+    /// Waits for the next page. Returns `None` once the journal has shut down.
+    async fn next_page(&self, shard: ShardId, filter: &Filter, after: Position) -> Option<Page> {
+        until(&self.changed, || {
+            let state = self.lock();
+            let shard = &state.shards[usize::from(shard.0)];
+            if shard.end() <= after {
+                return (state.closed && state.queue.is_empty()).then_some(None);
+            }
+            let later = shard.log.range(Position::from_u64(after.to_u64() + 1)..);
+            let chunk: Vec<_> =
+                later.take(CHUNK_RECORDS).map(|(_, it)| EventRecord::clone(it)).collect();
+            let is_last = chunk.len() < CHUNK_RECORDS;
+            let page = Page::of(chunk, filter);
+            Some(Some(if is_last { Page { through: shard.end(), ..page } } else { page }))
         })
         .await
     }

@@ -36,6 +36,7 @@ use crate::{
     encryption::KeyUsage,
     env::Env,
     error::JournalError,
+    follow::{Filter, Pages},
     histogram::Histogram,
     id::{EntityId, Position, ShardId},
     journal::{Head, ListedEntity, RecordChunks, ReplayRange},
@@ -370,6 +371,23 @@ impl NodeLog {
         let tail = Tail::new(self.shared.files.clone(), shard, after);
         let shared = self.shared.clone();
         Box::pin(stream::unfold(Some(tail), move |tail| follow(shared.clone(), shard, tail)))
+    }
+
+    /// Streams the records of [`tail`](Self::tail) that match a filter.
+    pub(crate) fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        if let Err(error) = self.check_shard(shard) {
+            return Box::pin(stream::iter([Err(error)]));
+        }
+        let (tail, shared) =
+            (Tail::new(self.shared.files.clone(), shard, after), self.shared.clone());
+        let next = move |from| super::streams::next_page(shared.clone(), shard, from);
+        Box::pin(stream::unfold(Some((tail, filter, after)), next))
+    }
+
+    /// Returns the last position of the shard's newest applied entry.
+    pub(crate) fn end(&self, shard: ShardId) -> Result<Position, JournalError> {
+        self.check_shard(shard)?;
+        Ok(super::streams::end(&self.shared, shard))
     }
 }
 

@@ -7,7 +7,13 @@ use super::{
     segment::read_mode::ReadMiss,
     state::shared::LogContext,
 };
-use crate::{env::Env, error::JournalError, id::ShardId, record::EventRecord};
+use crate::{
+    env::Env,
+    error::JournalError,
+    follow::{Filter, Page},
+    id::{Position, ShardId},
+    record::EventRecord,
+};
 
 /// A chunk of records, and the state from which to read the next one.
 pub(crate) type Piece<S> = Option<(Result<Vec<EventRecord>, JournalError>, Option<S>)>;
@@ -58,6 +64,40 @@ pub(crate) async fn follow(
             Ok(_) => applied.await,
             Err(error) => return Some((Err(error), None)),
         }
+    }
+}
+
+/// Returns the last position of the shard's newest applied entry.
+pub(crate) fn end(shared: &LogContext, shard: ShardId) -> Position {
+    Position::after_entry(shared.group(shard).replica().applied.map_or(0, |id| id.index))
+}
+
+/// Returns the page after `after`, waiting for it if necessary.
+pub(crate) async fn next_page(
+    shared: Arc<LogContext>,
+    shard: ShardId,
+    from: Option<(Tail, Filter, Position)>,
+) -> Option<(Result<Page, JournalError>, Option<(Tail, Filter, Position)>)> {
+    let (mut tail, filter, after) = from?;
+    loop {
+        let applied = shared.group(shard).applied.notified();
+        tokio::pin!(applied);
+        applied.as_mut().enable();
+        let (stopped, end) = (shared.is_stopped(), end(&shared, shard));
+        let (read, back) = shared.env.offload(move || (tail.next(), tail)).await?;
+        tail = back;
+        let page = match read {
+            Ok(records) if !records.is_empty() => Page::of(records, &filter),
+            Ok(records) if end > after => Page { records, through: end },
+            Ok(_) if stopped => return None,
+            Ok(_) => {
+                applied.await;
+                continue;
+            }
+            Err(error) => return Some((Err(error), None)),
+        };
+        let after = page.through;
+        return Some((Ok(page), Some((tail, filter, after))));
     }
 }
 

@@ -259,6 +259,10 @@ impl State {
 
 impl Shard {
     /// Returns each entity that has deleted events, with its deletion point.
+    pub(super) fn end(&self) -> Position {
+        Position::after_entry(self.index)
+    }
+
     pub(super) fn deletions(&self) -> Vec<(EntityId, Seq)> {
         let all = self.streams.iter().map(|(id, stream)| (id.clone(), stream.head.deleted_to));
         let mut found: Vec<_> = all.filter(|(_, deleted_to)| *deleted_to > Seq::ZERO).collect();

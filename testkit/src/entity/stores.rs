@@ -16,6 +16,7 @@ use duractor_journal::{
     Ack, AppendBatch, AppendDone, Appended, AtomicAppendCallback, Corruption, Deletions,
     EventRecord, Head, JournalError, Limits, MemoryJournal, Position, RecordChunks, ReplayRange,
     ShardId, Term,
+    follow::{Filter, Pages},
 };
 use duractor_snapshot::{Criteria, MemorySnapshots, Retention, Saved, Snapshot, SnapshotError};
 use futures_util::{
@@ -269,6 +270,14 @@ impl Journal for StoreHandle {
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
         self.stores.journal.tail(shard, after)
+    }
+
+    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        self.stores.journal.follow(shard, filter, after)
+    }
+
+    fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
+        self.stores.journal.end(shard)
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {

@@ -12,7 +12,7 @@ pub const STATE_KIND: &str = "duractor.cluster";
 ///
 /// An event is recorded only if every member understands it, so that nodes of two releases can
 /// share a cluster.
-pub const LEVEL: u16 = 4;
+pub const LEVEL: u16 = 5;
 
 /// Returns the id of the entity that holds the cluster state, given the number of shards.
 ///

@@ -15,9 +15,13 @@ mod api;
 mod cursor;
 mod lineage;
 mod missed;
+mod sink;
+mod spec;
 mod worker;
 
 pub use api::{Chunk, Committed, Deletion, Projection, Resume};
+pub use sink::{Batch, Sink, SinkError, Worker};
+pub use spec::{FailurePolicy, ProjectionSpec};
 
 pub(crate) use cursor::Cursors;
 pub(crate) use worker::plan;

@@ -19,6 +19,7 @@ use duractor_journal::{
     Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, EntityId, Head, JournalError,
     Limits, Member, MemoryJournal, Ownership, Ownerships, Position, RecordChunks, ReplayRange, Seq,
     ShardId, Term, Transport,
+    follow::{Filter, Pages},
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 use duractor_snapshot::MemorySnapshots;
@@ -356,6 +357,14 @@ impl Journal for View {
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
         self.group.memory.tail(shard, after)
+    }
+
+    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        self.group.memory.follow(shard, filter, after)
+    }
+
+    fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
+        self.group.memory.end(shard)
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {

@@ -34,7 +34,7 @@ use crate::{
     env::Env,
     error::JournalError,
     id::{ShardId, Term},
-    journal::{Ack, Journal, Ownership, RecordChunks},
+    journal::{Ack, Journal, Ownership},
     log::{
         LogConfig, LogUsage, format::frame::Kind, group_log::Outcome, node_log::NodeLog,
         purge::LogPurger,
@@ -507,7 +507,11 @@ impl LogJournal {
     }
 
     /// Wraps a read stream so that any damage it finds is repaired from other replicas.
-    fn with_repair(&self, chunks: RecordChunks, shard: ShardId) -> RecordChunks {
+    fn with_repair<T: 'static>(
+        &self,
+        chunks: BoxStream<'static, Result<T, JournalError>>,
+        shard: ShardId,
+    ) -> BoxStream<'static, Result<T, JournalError>> {
         let damage_reporter = self.damage_reporter.clone();
         let reported = chunks.inspect_err(move |error| damage_reporter.report(shard, error));
         reported.boxed()

@@ -10,6 +10,7 @@ use crate::{
     check::{check_batch, check_together},
     encryption::KeyUsage,
     error::JournalError,
+    follow::{Filter, Pages},
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{
         Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
@@ -249,6 +250,14 @@ impl Journal for LogJournal {
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
         self.with_repair(self.log.tail(shard, after), shard)
+    }
+
+    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        self.with_repair(self.log.follow(shard, filter, after), shard)
+    }
+
+    fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
+        Box::pin(std::future::ready(self.log.end(shard)))
     }
 
     fn skip_to(
