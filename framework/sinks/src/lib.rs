@@ -1,1 +1,18 @@
-//! Ready-made read models for Duractor projections.
+//! Ready-made [sinks](duractor::Sink) for Duractor projections.
+//!
+//! Each sink stores its position atomically with its data, so every event takes effect exactly
+//! once. Each has a module and a Cargo feature:
+//!
+//! | Module | Feature | Read model |
+//! |---|---|---|
+//! | `embedded` | `redb` (default) | A file on every node, with secondary indexes |
+//! | `postgres` | `postgres` | Tables in PostgreSQL, written by your SQL |
+//! | `valkey` | `valkey` | Each entity's state as JSON, in Valkey or Redis |
+
+#[cfg(any(feature = "postgres", feature = "valkey"))]
+mod config_error;
+#[cfg(feature = "postgres")]
+pub mod postgres;
+
+#[cfg(any(feature = "postgres", feature = "valkey"))]
+pub use config_error::ConfigError;

@@ -1,0 +1,76 @@
+//! The address of a database, and the options of its sinks.
+
+use std::{env, fmt, time::Duration};
+
+use deadpool_postgres::Manager;
+use tokio_postgres::{Client, Config};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use super::address;
+use crate::ConfigError;
+
+/// A PostgreSQL database, from which [sinks](Self::sink) are created.
+#[derive(Clone)]
+pub struct Postgres {
+    config: Config,
+    tls: MakeRustlsConnect,
+    pub(super) timeout: Duration,
+    pub(super) connections: usize,
+}
+
+impl Postgres {
+    /// Parses a libpq URL or connection string, and reads the certificates that it names. It does
+    /// not connect, so a node can start while the database is down.
+    ///
+    /// `PGPASSWORD`, `PGSSLMODE`, `PGSSLROOTCERT`, `PGSSLCERT` and `PGSSLKEY` supply parameters
+    /// that the string omits.
+    ///
+    /// # Errors
+    ///
+    /// - [`ConfigError::Address`] if the string is malformed or has an unsupported parameter.
+    /// - [`ConfigError::Tls`] if a certificate or key is missing or unreadable.
+    pub fn new(address: &str) -> Result<Self, ConfigError> {
+        let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+        let (config, tls) = address::parse(address, variable)?;
+        Ok(Self { config, tls: tls.connector()?, timeout: Duration::from_secs(30), connections: 4 })
+    }
+
+    /// Sets the time limit of one batch, which the server enforces too. A batch that exceeds it is
+    /// rolled back and retried. Defaults to 30 seconds, and is limited to between 1 ms and a day.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        let timeout = timeout.clamp(Duration::from_millis(1), Duration::from_secs(86_400));
+        Self { timeout, ..self }
+    }
+
+    /// Sets how many connections each sink may open, which is at least 1. Defaults to 4.
+    #[must_use]
+    pub fn max_connections(self, connections: usize) -> Self {
+        Self { connections: connections.max(1), ..self }
+    }
+
+    /// Opens a connection for your own queries. It does not reconnect.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is unreachable or refuses the connection.
+    pub async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
+        let (client, connection) = self.config.connect(self.tls.clone()).await?;
+        // The client's calls report a failure of the connection.
+        tokio::spawn(connection);
+        Ok(client)
+    }
+
+    pub(super) fn manager(&self) -> Manager {
+        Manager::new(self.config.clone(), self.tls.clone())
+    }
+}
+
+impl fmt::Debug for Postgres {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Postgres")
+            .field("timeout", &self.timeout)
+            .field("max_connections", &self.connections)
+            .finish_non_exhaustive()
+    }
+}
