@@ -222,8 +222,9 @@ pub use services::{
     },
     leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership},
     projection::{
-        Batch, Chunk, Committed, Deletion, FailurePolicy, Projection, ProjectionSpec, Resume, Sink,
-        SinkError, Worker,
+        Batch, Chunk, Committed, ConsistencyToken, DeadLetter, Deletion, FailurePolicy,
+        InvalidToken, Projection, ProjectionError, ProjectionName, ProjectionPhase, ProjectionSpec,
+        ProjectionStatus, Projections, Resume, Sink, SinkError, Worker, WorkerStatus,
     },
     query::{
         change::{Action, Change},

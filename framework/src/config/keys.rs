@@ -322,6 +322,12 @@ pub const KEYS: &[Key] = &[
         Number(0, 86_400_000),
         "Shortest pause between two purges of a node's files; erasures share the next purge",
     ),
+    key(
+        "projections.max_deletion_delay_ms",
+        "604800000",
+        Number(0, 315_360_000_000),
+        "Longest time that an event is kept from deletion for a projection that has not read it",
+    ),
 ];
 
 impl Key {

@@ -39,6 +39,7 @@ mod kind;
 mod load;
 mod node_number;
 mod paths;
+mod projections;
 mod quantity;
 mod reloadable;
 mod resolve;
@@ -58,6 +59,7 @@ pub use error::{ConfigError, Problem};
 #[cfg(feature = "cli")]
 pub use flags::Flags;
 pub use load::Loader;
+pub use projections::ProjectionsSection;
 pub use reloadable::Reloadable;
 pub use sections::{
     ClusterSection, Config, DenySection, DiscoverySection, LogSection, NetSection, NodeSection,

@@ -13,6 +13,7 @@ use super::{
     erasure::ErasureSection,
     error::{ConfigError, Problem, redact},
     keys::{KEYS, Key},
+    projections::ProjectionsSection,
     sources::{PROGRAM, Provenance},
 };
 
@@ -65,6 +66,9 @@ pub struct Config {
     /// The value of `log.compression`. [`LogSection`] cannot gain fields.
     #[serde(default)]
     pub log_compression: LogCompression,
+    /// Settings of projections.
+    #[serde(default)]
+    pub projections: ProjectionsSection,
     /// `None` if the configuration was deserialized.
     #[serde(skip)]
     pub(super) provenance: Option<Arc<Provenance>>,

@@ -45,6 +45,7 @@ use crate::{
         export,
         inspect::{self, InspectShard},
         leader::Leader,
+        projection::{self, Retention, wire::AskProjection},
         query::keys::{self, Keys},
         schemas,
         transaction::single_shard,
@@ -71,7 +72,7 @@ pub(super) struct Registered {
 pub(super) struct Entry {
     pub(super) kind: &'static str,
     pub(super) id: TypeId,
-    pub(super) deletes_events: bool,
+    pub(super) retention: Retention,
     pub(super) check: fn() -> Result<(), NodeError>,
     pub(super) register: Registration,
 }
@@ -271,6 +272,9 @@ impl Host for CommandDispatcher {
         }
         if inbound.command == export::Transfer::NAME {
             return export::inbound(shared, inbound);
+        }
+        if inbound.command == AskProjection::NAME {
+            return projection::owner::inbound(shared, inbound);
         }
         if inbound.command == Keys::NAME {
             return keys::arrived(shared, inbound);

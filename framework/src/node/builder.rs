@@ -24,7 +24,8 @@ use crate::{
         Cluster,
         restoring::{Restorer, restore_if_empty},
     },
-    config::{Config, ErasureSection},
+    codec::event::Event,
+    config::{Config, ErasureSection, ProjectionsSection},
     entity::{
         erased::{BoxEntity, erase},
         event_sourced::EventSourced,
@@ -32,14 +33,19 @@ use crate::{
         trace::Tracer,
         txn_coordinator::Coordinator,
     },
-    runtime::{error::NodeError, mailbox::EntityRegistry, node_context::NodeContext},
+    runtime::{
+        error::NodeError,
+        mailbox::EntityRegistry,
+        node_context::NodeContext,
+        supervisor::{RootMessage, actor_error},
+    },
     services::{
         coordination::{
             Barriers, LeaseManager, Leases, Locks, Permits, Semaphores, SessionOptions,
         },
         leader::{Forward, Handlers, Leader, Setup},
         lineage::Lineages,
-        projection::Cursors,
+        projection::{self, Cursors, Plan, ProjectionControls, Queues, Retention},
         schedule::Schedules,
         schemas::startup::{Recorder, Release},
         singleton::SingletonSpec,
@@ -71,7 +77,8 @@ impl Node {
             quiet: false,
             kinds: Vec::new(),
             singletons: Vec::new(),
-            projected: Vec::new(),
+            projections: Vec::new(),
+            projection_settings: None,
             erasure: None,
             session: SessionOptions::default(),
             handlers: Vec::new(),
@@ -105,8 +112,8 @@ pub struct NodeBuilder {
     quiet: bool,
     kinds: Vec<Entry>,
     singletons: Vec<Result<SingletonSpec, NodeError>>,
-    /// The name and entity kind of each projection.
-    projected: Vec<(&'static str, &'static str)>,
+    projections: Vec<Plan>,
+    projection_settings: Option<ProjectionsSection>,
     erasure: Option<ErasureSection>,
     session: SessionOptions,
     handlers: Vec<AddHandler>,
@@ -128,26 +135,31 @@ impl NodeBuilder {
     }
 
     pub(crate) fn register_arc<E: EventSourced>(self, entity: Arc<E>) -> Self {
-        self.register_erased(erase(entity), TypeId::of::<E>(), check::<E>)
+        let is_state = <E::Event as Event>::is_whole_state();
+        self.register_erased(erase(entity), (TypeId::of::<E>(), is_state), check::<E>)
     }
 
     fn register_erased(
         mut self,
         entity: BoxEntity,
-        id: TypeId,
+        (id, is_state): (TypeId, bool),
         check: fn() -> Result<(), NodeError>,
     ) -> Self {
         let kind = entity.kind();
         if !is_reserved(kind) {
             self.release.shapes.extend(entity.shapes());
         }
-        let deletes_events = entity.settings().delete_events;
+        let retention = match entity.settings().delete_events {
+            false => Retention::KeepsEvents,
+            true if is_state => Retention::KeepsState,
+            true => Retention::DeletesEvents,
+        };
         let register: Registration = Box::new(move |shared| {
             let kind = EntityRegistry::new(entity, shared.clone());
             let idle_timeout = kind.settings().idle_timeout;
             Registered { typed: kind.clone(), any: kind, idle_timeout }
         });
-        self.kinds.push(Entry { kind, id, deletes_events, check, register });
+        self.kinds.push(Entry { kind, id, retention, check, register });
         self
     }
 
@@ -199,7 +211,7 @@ impl NodeBuilder {
     /// node. A cluster node takes them from its cluster's configuration.
     pub fn storage(mut self, config: &Config) -> Self {
         self.storage.configure(config);
-        self.erasure(config.erasure.clone())
+        self.erasure(config.erasure.clone()).projection_settings(config.projections.clone())
     }
 
     /// Sets the deadline and the pace of [erasure](crate::erasure). Defaults to the `erasure.*` keys
@@ -389,6 +401,8 @@ impl NodeBuilder {
             .register(Schedules)
             .register(Lineages)
             .register(Cursors)
+            .register(ProjectionControls)
+            .register(Queues)
     }
 
     /// Validates the registrations, and returns the singletons and the leader handlers.
@@ -399,9 +413,11 @@ impl NodeBuilder {
             return Err(NodeError::DuplicateKind { kind: duplicate[0] });
         }
         self.kinds.iter().try_for_each(|entry| (entry.check)())?;
-        self.check_projected()?;
+        let kinds = self.retentions();
+        self.projections.iter().try_for_each(|plan| plan.check(&self.projections, &kinds))?;
         let singletons = self.singletons.iter().cloned().collect::<Result<Vec<_>, _>>()?;
         let mut names: Vec<_> = singletons.iter().map(|plan| plan.name().to_owned()).collect();
+        names.extend(self.projections.iter().map(Plan::worker_name));
         names.sort_unstable();
         if let Some(duplicate) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(NodeError::DuplicateSingleton { name: duplicate[0].clone() });
@@ -417,6 +433,7 @@ impl NodeBuilder {
         lease_manager: &LeaseManager,
         (singletons, handlers): (Vec<SingletonSpec>, Handlers),
     ) -> Result<Node, NodeError> {
+        let retentions = self.retentions();
         let keyring = self.storage.keyring(self.cluster.as_ref(), &self.env).await?;
         let log = self.storage.log(&self.dir, self.shards, keyring.clone());
         let (journal, snapshots) =
@@ -452,11 +469,15 @@ impl NodeBuilder {
         if let Some(tracer) = self.tracer {
             shared.tracer.get_or_init(|| tracer);
         }
-        shared.projected.get_or_init(|| self.projected.iter().map(|(_, kind)| *kind).collect());
+        let settings = self
+            .projection_settings
+            .or_else(|| Some(self.cluster.as_ref()?.config().projections.clone()));
+        let readers = self.projections.iter().map(|plan| plan.reader.clone()).collect();
+        shared.observed.readers.set_up(settings.unwrap_or_default(), readers);
         lease_manager.attach(&shared);
         let erasure =
             self.erasure.or_else(|| Some(self.cluster.as_ref()?.config().erasure.clone()));
-        shared.observed.erasure.set_up(erasure.unwrap_or_default(), self.projected);
+        shared.observed.erasure.set_up(erasure.unwrap_or_default());
         let (cluster, forward) = (self.cluster.clone(), self.forward);
         let leader = Leader::new(&shared, Setup { cluster, transport, handlers, forward }, &env);
         let own = (self.shutdown_timeout, self.session, leader);
@@ -475,6 +496,10 @@ impl NodeBuilder {
             let tasks = listening.into_iter().chain(following).collect();
             let node = assemble(shared, self.kinds, own, (self.cluster, tasks), self.quiet).await?;
             let node = if self.quiet { node } else { node.record_shapes(recorder).await? };
+            let plans = (self.projections, &retentions);
+            for task in projection::start(&node.shared, node.cluster.as_ref(), plans, &self.dir)? {
+                node.root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
+            }
             node.run_singletons(singletons)
         };
         let started = started.await;

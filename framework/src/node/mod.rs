@@ -16,6 +16,7 @@ pub(crate) mod events;
 mod export;
 mod lineage;
 mod parts;
+mod projections;
 mod storage;
 
 pub use builder::NodeBuilder;

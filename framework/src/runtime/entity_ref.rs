@@ -334,7 +334,7 @@ pub(crate) fn generate_request_id(entropy: &dyn Entropy) -> Option<RequestId> {
 /// await it to send the command and receive the reply.
 #[must_use = "the command is not sent until this is awaited"]
 pub struct Ask<E: EventSourced, C: Command> {
-    entity: EntityRef<E>,
+    pub(crate) entity: EntityRef<E>,
     command: C,
     timeout: Duration,
     options: Options,

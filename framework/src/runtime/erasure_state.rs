@@ -1,22 +1,12 @@
-//! The part of a node's erasure state that projections and metrics share.
+//! The erasure settings and counters of a node.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, OnceLock, PoisonError, atomic::AtomicU64},
-};
-
-use duractor_journal::{Position, ShardId};
+use std::sync::{OnceLock, atomic::AtomicU64};
 
 use crate::config::ErasureSection;
 
-/// The name of a projection, and the kind that it follows.
-pub(crate) type Projected = (&'static str, &'static str);
-
 #[derive(Default)]
 pub(crate) struct ErasureState {
-    setup: OnceLock<(ErasureSection, Vec<Projected>)>,
-    /// How far each projection has read each shard on this node.
-    reached: Mutex<BTreeMap<(ShardId, &'static str), Position>>,
+    settings: OnceLock<ErasureSection>,
     /// The incomplete erasures in the shards that this node owns, and the overdue ones among them.
     pub(crate) pending: AtomicU64,
     pub(crate) overdue: AtomicU64,
@@ -25,31 +15,12 @@ pub(crate) struct ErasureState {
 }
 
 impl ErasureState {
-    /// Sets the settings and the registered projections. Only the first call has an effect.
-    pub(crate) fn set_up(&self, settings: ErasureSection, projections: Vec<Projected>) {
-        self.setup.get_or_init(|| (settings, projections));
+    /// Sets the settings. Only the first call has an effect.
+    pub(crate) fn set_up(&self, settings: ErasureSection) {
+        self.settings.get_or_init(|| settings);
     }
 
     pub(crate) fn settings(&self) -> ErasureSection {
-        self.setup.get().map(|(settings, _)| settings.clone()).unwrap_or_default()
-    }
-
-    /// Records that a projection has handled a shard's records up to a position.
-    pub(crate) fn reach(&self, shard: ShardId, name: &'static str, position: Position) {
-        let mut reached = self.reached.lock().unwrap_or_else(PoisonError::into_inner);
-        reached.insert((shard, name), position);
-    }
-
-    /// Returns the projections of a kind that have not reached a position.
-    pub(crate) fn behind(
-        &self,
-        kind: &str,
-        shard: ShardId,
-        position: Position,
-    ) -> Vec<&'static str> {
-        let reached = self.reached.lock().unwrap_or_else(PoisonError::into_inner);
-        let all = self.setup.get().into_iter().flat_map(|(_, projections)| projections);
-        let names = all.filter(|(_, of)| *of == kind).map(|(name, _)| *name);
-        names.filter(|name| reached.get(&(shard, *name)).is_none_or(|at| *at < position)).collect()
+        self.settings.get().cloned().unwrap_or_default()
     }
 }

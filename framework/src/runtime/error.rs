@@ -59,8 +59,8 @@ pub enum NodeError {
         /// The entity kind.
         kind: &'static str,
     },
-    /// A projection would silently miss events, because its entity kind deletes them, as
-    /// durable-state entities do.
+    /// No longer returned. Kinds that delete events can be projected, because deletion waits for
+    /// the projections.
     #[error("the projection {name:?} would miss events, because the kind {kind:?} deletes them")]
     ProjectionOfDeleted {
         /// The projection's name.
@@ -132,6 +132,14 @@ pub enum NodeError {
     /// The encryption keys could not be loaded.
     #[error(transparent)]
     Encryption(#[from] duractor_journal::encryption::EncryptionError),
+    /// A projection's definition is invalid.
+    #[error("the projection {name:?} is invalid: {reason}")]
+    InvalidProjection {
+        /// The projection's name.
+        name: &'static str,
+        /// What is wrong.
+        reason: &'static str,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -24,6 +24,7 @@ pub(crate) mod node_context;
 pub(crate) mod observed;
 pub(crate) mod ownership_watcher;
 pub(crate) mod quarantine_log;
+pub(crate) mod readers;
 pub(crate) mod registry;
 pub(crate) mod remote_inspect;
 pub(crate) mod replica_cache;

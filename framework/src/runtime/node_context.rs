@@ -41,7 +41,7 @@ use crate::{
     runtime::{
         backup_hooks::BackupHooks, clock_watch::ClockWatch, command_counters::CommandCounters,
         lineage_watch::LineageWatch, observed::Observed, quarantine_log::QuarantineLog,
-        watchdog::Watchdog,
+        readers::Reader, watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -276,8 +276,6 @@ pub(crate) struct NodeContext {
     pub(crate) kinds: OnceLock<Weak<Kinds>>,
     /// The shapes that were recorded when the node started, including its own.
     pub(crate) shapes: OnceLock<Catalog>,
-    /// The kinds that this node's projections follow.
-    pub(crate) projected: OnceLock<Vec<&'static str>>,
     /// The receiver of encoded commands.
     pub(crate) host: OnceLock<Arc<dyn Host>>,
     /// The wakeup scheduler.
@@ -340,7 +338,6 @@ impl NodeContext {
             watcher: OnceLock::new(),
             kinds: OnceLock::new(),
             shapes: OnceLock::new(),
-            projected: OnceLock::new(),
             host: OnceLock::new(),
             wakeups: OnceLock::new(),
             handoff_hooks: OnceLock::new(),
@@ -361,6 +358,14 @@ impl NodeContext {
     /// Returns a shard, or `None` before the node has started.
     pub(crate) fn shard(&self, ShardId(shard): ShardId) -> Option<&Shard> {
         self.shards.get()?.get(usize::from(shard))
+    }
+
+    /// Returns the projection and the shard of each worker that should run on this node.
+    pub(crate) fn projection_workers(&self) -> Vec<(&Reader, ShardId)> {
+        let owns = |shard| self.shard(shard).is_some_and(|it| it.hold.epoch().is_some());
+        let readers = self.observed.readers.all().iter();
+        let all = readers.flat_map(|it| (0..self.journal.shards()).map(move |n| (it, ShardId(n))));
+        all.filter(|(reader, shard)| reader.is_local || owns(*shard)).collect()
     }
 
     /// Returns the milliseconds since the node started.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     entity::txn::TxId,
-    runtime::erasure_state::ErasureState,
+    runtime::{erasure_state::ErasureState, readers::Readers},
     support::listing::{Listed, Listing},
 };
 
@@ -31,6 +31,7 @@ pub(crate) struct Observed {
     /// The number of deliveries that were abandoned.
     pub(crate) abandoned: AtomicU64,
     pub(crate) erasure: ErasureState,
+    pub(crate) readers: Readers,
     /// The number of deletions of entities that were committed.
     pub(crate) deletions: AtomicU64,
     /// The number of times that a shard's data was removed because the shard had moved away.

@@ -4,12 +4,14 @@
 //! therefore written to an entity of its own, atomically with the erasure. Once the projections
 //! have read it, that entity is erased too.
 
-use duractor_journal::{EntityId, EventRecord, InvalidId, NewEvent, Timestamp, erasure::Erasure};
+use duractor_journal::{EntityId, EventRecord, InvalidId, NewEvent, erasure::Erasure};
 
 use crate::runtime::wakeups::entity_in;
 
 /// The entity kind of notices.
 pub(crate) const KIND: &str = "duractor.erasing";
+/// The name of a notice's event.
+pub(crate) const EVENT: &str = "erasing";
 
 /// Returns the entity that holds an erasure's notice.
 pub(super) fn entity_of(erasure: Erasure, shards: u16) -> Result<EntityId, InvalidId> {
@@ -18,14 +20,12 @@ pub(super) fn entity_of(erasure: Erasure, shards: u16) -> Result<EntityId, Inval
 
 /// Returns the only event of a notice. Its payload is `kind/key`.
 pub(super) fn event(entity: &EntityId) -> NewEvent {
-    NewEvent::new("erasing", 1, entity.to_string())
+    NewEvent::new(EVENT, 1, entity.to_string())
 }
 
-/// Returns the entities of a kind whose erasure these records announce, and when it happened.
-pub(crate) fn entities(records: &[EventRecord], kind: &str) -> Vec<(EntityId, Timestamp)> {
-    let named = |record: &EventRecord| {
-        let (of, key) = std::str::from_utf8(&record.event.payload).ok()?.split_once('/')?;
-        Some((EntityId::new(of, key).ok().filter(|_| of == kind)?, record.timestamp))
-    };
-    records.iter().filter(|record| record.entity.kind() == KIND).filter_map(named).collect()
+/// Returns the entity whose erasure a record announces, if it is a notice.
+pub(crate) fn entity(record: &EventRecord) -> Option<EntityId> {
+    let notice = Some(&record.event.payload).filter(|_| record.entity.kind() == KIND)?;
+    let (kind, key) = std::str::from_utf8(notice).ok()?.split_once('/')?;
+    EntityId::from_stored(kind, key).ok()
 }

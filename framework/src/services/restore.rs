@@ -38,7 +38,7 @@ use crate::{
         },
     },
     entity::event_sourced::EventSourced,
-    services::projection::Cursors,
+    services::projection::{Cursors, Queues},
 };
 
 /// The highest limits that a node can be configured with, so that any stored batch fits.
@@ -174,7 +174,7 @@ impl RestoreTarget {
     /// describe the old cluster do not: its members, its projections' positions and its lineage.
     #[must_use]
     pub fn keeps(entity: &EntityId) -> bool {
-        ![STATE_KIND, Cursors::KIND, LINEAGE_KIND].contains(&entity.kind())
+        ![STATE_KIND, Cursors::KIND, Queues::KIND, LINEAGE_KIND].contains(&entity.kind())
     }
 
     /// Returns the journal to write the events to.

@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, InvalidId, Journal, Position, ShardId, Term, Timestamp};
+use duractor_journal::{EntityId, InvalidId, Position, ShardId, Term, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep};
 
@@ -48,8 +48,8 @@ use crate::{
 
 /// The initial delay before a singleton that ended is restarted. It doubles up to `RESTART_MAX`,
 /// and is reset once a run has lasted that long.
-const RESTART_MIN: Duration = Duration::from_millis(100);
-const RESTART_MAX: Duration = Duration::from_secs(10);
+pub(crate) const RESTART_MIN: Duration = Duration::from_millis(100);
+pub(crate) const RESTART_MAX: Duration = Duration::from_secs(10);
 /// The number of low token bits that count runs; the rest hold the epoch. At most a few runs start
 /// per second, so no process lives long enough to start 2^32.
 const RUN_BITS: u32 = 32;
@@ -317,20 +317,38 @@ impl Singleton {
         Ok(shared.env.clock.now())
     }
 
-    /// Lets the erasures up to a position of this shard stop waiting for a projection.
-    pub(crate) fn passed(&self, projection: &'static str, position: Position) {
-        if let Some(shared) = self.shared.upgrade() {
-            shared.observed.erasure.reach(self.shard, projection, position);
+    /// Creates the context of a task that works for a shard on this node, whoever owns the shard.
+    pub(crate) fn local(
+        shared: &Arc<NodeContext>,
+        name: Arc<str>,
+        index: usize,
+        shard: ShardId,
+    ) -> Self {
+        Self {
+            name,
+            index,
+            shard,
+            epoch: Term(0),
+            lineage: Lineage::default(),
+            run: 0,
+            begun: Arc::default(),
+            shared: Arc::downgrade(shared),
+            kinds: shared.kinds.get().cloned().unwrap_or_default(),
+            projected: Arc::default(),
         }
     }
 
-    /// Returns the node's journal.
+    pub(crate) fn in_lineage(self, lineage: Lineage) -> Self {
+        Self { lineage, ..self }
+    }
+
+    /// Returns the node.
     ///
     /// # Errors
     ///
     /// Returns [`AskError::ShuttingDown`] if the node has been dropped.
-    pub(crate) fn journal(&self) -> Result<Arc<dyn Journal>, AskError> {
-        Ok(self.shared.upgrade().ok_or(AskError::ShuttingDown)?.journal.clone())
+    pub(crate) fn node(&self) -> Result<Arc<NodeContext>, AskError> {
+        self.shared.upgrade().ok_or(AskError::ShuttingDown)
     }
 
     /// Returns a reference to an entity, like [`Node::entity`](crate::Node::entity).
@@ -363,22 +381,7 @@ pub(crate) fn supervise_all(
     let keep = |(name, index, shard): (Arc<str>, _, _)| {
         let runs = SingletonRuns { shard, schedule: schedule.cloned(), since: None, failures: 0 };
         let listed = shared.observed.singletons.add(name.clone(), runs);
-        let kinds = shared.kinds.get().cloned().unwrap_or_default();
-        let weak = Arc::downgrade(shared);
-        let (epoch, run, begun) = (Term(0), 0, Arc::default());
-        let (projected, lineage) = (Arc::default(), Lineage::default());
-        let singleton = Singleton {
-            name,
-            index,
-            shard,
-            epoch,
-            lineage,
-            run,
-            begun,
-            shared: weak,
-            kinds,
-            projected,
-        };
+        let singleton = Singleton::local(shared, name, index, shard);
         let task = supervise(shared.clone(), singleton, plan.run.clone(), listed);
         AbortOnDrop::new(&tokio::spawn(task))
     };
@@ -510,10 +513,10 @@ async fn run_once(
 }
 
 /// A guard that counts as node activity, so that shutdown waits for it.
-struct BusyGuard(Arc<NodeContext>);
+pub(crate) struct BusyGuard(Arc<NodeContext>);
 
 impl BusyGuard {
-    fn begin(shared: &Arc<NodeContext>) -> Self {
+    pub(crate) fn begin(shared: &Arc<NodeContext>) -> Self {
         shared.enter();
         Self(shared.clone())
     }

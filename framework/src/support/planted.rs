@@ -61,6 +61,16 @@ pub enum Defect {
     FormsWithMajority,
     /// A new cluster starts to serve before the other founders have joined it.
     FoundersNotAwaited,
+    /// Events are deleted before the projections have read them.
+    DeletionIgnoresProjections,
+    /// Parked events are delivered again if a worker stops before it records their redelivery.
+    RedeliveryRepeated,
+    /// The later events of an entity overtake its parked event.
+    LaterEventsNotParked,
+    /// A new version of a projection takes over before it has caught up.
+    TakeoverTooEarly,
+    /// Waiting for a token ignores a version that is about to take over.
+    TokenIgnoresTakeover,
 }
 
 thread_local! {

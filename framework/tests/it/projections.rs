@@ -10,8 +10,8 @@ use std::{
 };
 
 use duractor::{
-    BoxError, Chunk, EntityId, EntitySettings, Journal, Node, NodeError, Position, Projection,
-    Resume, ShardId, Singleton,
+    BoxError, Chunk, EntityId, Journal, Node, NodeError, Position, Projection, Resume, ShardId,
+    Singleton,
 };
 use duractor_journal::{AppendBatch, NewEvent, Timestamp};
 use tokio::time::sleep;
@@ -203,8 +203,8 @@ async fn projection_resumes_on_next_owner() {
 #[tokio::test(start_paused = true)]
 async fn projection_skips_other_kinds_and_becomes_idle() {
     let (world, added) = (World::new(), Added::default());
-    for _ in 0..11 {
-        write(&world, "other", "a", vec![NewEvent::new("unknown", 1, ""); 1000]).await;
+    for _ in 0..550 {
+        write(&world, "other", "a", vec![NewEvent::new("unknown", 1, "")]).await;
     }
     let node = added.start(&world).await;
     sleep(30 * LONG_DELAY).await;
@@ -228,13 +228,10 @@ async fn undecodable_event_is_never_skipped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn projection_that_would_miss_events_is_rejected() {
+async fn misconfigured_projection_is_rejected() {
     let node = || World::new().builder().projection(Added::default());
     let alone = node().start().await.err();
     assert!(matches!(alone, Some(NodeError::ProjectionWithoutKind { kind: "account", .. })));
-    let settings = EntitySettings::default().delete_events(true);
-    let deleting = node().register(Account { settings }).start().await.err();
-    assert!(matches!(deleting, Some(NodeError::ProjectionOfDeleted { name: "added", .. })));
     let twice = node().register(Account::default()).projection(Added::default());
     assert!(matches!(twice.start().await.err(), Some(NodeError::DuplicateSingleton { .. })));
 }

@@ -1,17 +1,17 @@
 //! Builder methods that register singletons, schedules, workers, projections and leader-only
 //! handlers.
 
-use std::future::Future;
+use std::{collections::BTreeMap, future::Future};
 
 use super::NodeBuilder;
 use crate::{
     codec::declare::CommandLayout,
-    entity::{erased_effect::BoxError, event_sourced::EventSourced},
-    runtime::error::NodeError,
+    config::ProjectionsSection,
+    entity::erased_effect::BoxError,
     services::schemas::LEADER_KIND,
     services::{
         leader::Leadership,
-        projection::{self, Projection},
+        projection::{Plan, Projection, ProjectionSpec, Retention, Sink},
         schedule::{self, Occurrence, Schedule},
         singleton::{Singleton, SingletonSpec},
     },
@@ -182,20 +182,25 @@ impl NodeBuilder {
     /// shard's events. Register it on every node. A new projection starts with the first stored
     /// event.
     pub fn projection<P: Projection>(mut self, projection: P) -> Self {
-        self.projected.push((P::NAME, <P::Entity as EventSourced>::KIND));
-        self.singletons.push(projection::plan(projection));
+        self.projections.push(Plan::of(projection));
         self
     }
 
-    /// Checks that each projection's kind is registered and does not delete events.
-    pub(super) fn check_projected(&self) -> Result<(), NodeError> {
-        self.projected.iter().try_for_each(|&(name, kind)| {
-            match self.kinds.iter().find(|entry| entry.kind == kind) {
-                None => Err(NodeError::ProjectionWithoutKind { name, kind }),
-                Some(of) if of.deletes_events => Err(NodeError::ProjectionOfDeleted { name, kind }),
-                Some(_) => Ok(()),
-            }
-        })
+    /// Registers one version of a projection into a [`Sink`]. Register it on every node. A new
+    /// projection or version starts with the first stored event.
+    pub fn project<V: Send + 'static, S: Sink<V>>(mut self, spec: ProjectionSpec<V, S>) -> Self {
+        self.projections.push(Plan::new(spec));
+        self
+    }
+
+    /// Sets the settings of projections. Defaults to those of the cluster's configuration.
+    pub fn projection_settings(self, settings: ProjectionsSection) -> Self {
+        Self { projection_settings: Some(settings), ..self }
+    }
+
+    /// Returns how each registered kind treats its old events.
+    pub(super) fn retentions(&self) -> BTreeMap<&'static str, Retention> {
+        self.kinds.iter().map(|entry| (entry.kind, entry.retention)).collect()
     }
 
     /// Registers a handler that only the cluster leader runs. Any node can call it with

@@ -56,7 +56,7 @@ pub(super) async fn restart(mailbox: &Mailbox, may_lag: bool) -> Option<Box<Stat
 
 /// Returns whether a projection follows the entity's kind. It may need every event again.
 fn is_projected(mailbox: &Mailbox) -> bool {
-    mailbox.kind.shared.projected.get().is_some_and(|kinds| kinds.contains(&mailbox.id.kind()))
+    mailbox.kind.shared.observed.readers.follows(mailbox.id.kind())
 }
 
 /// Returns up to where the events of the entity's earlier lives should be deleted, if they still

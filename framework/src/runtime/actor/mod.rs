@@ -27,6 +27,7 @@ mod running;
 mod snapshot;
 mod stopping;
 mod txn_lock;
+mod unread;
 mod work;
 
 use std::sync::Arc;

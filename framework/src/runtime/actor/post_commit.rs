@@ -17,7 +17,7 @@ use duractor_snapshot::{Retention, Saved, Snapshot, SnapshotError};
 use futures_util::FutureExt;
 use tracing::Instrument;
 
-use super::{End, Incarnation, deletion::Cleanup};
+use super::{End, Incarnation, deletion::Cleanup, unread};
 use crate::{
     entity::{
         context::SideEffectContext,
@@ -274,7 +274,12 @@ async fn delete_events(mailbox: &Mailbox, to: Seq, epoch: Term) {
     if is_obsolete(&*mailbox.kind.shared.journal, &mailbox.id, to).await {
         return;
     }
-    match mailbox.kind.shared.journal.delete_to(&mailbox.id, to, epoch).await {
+    let deleted = match unread::deletable(mailbox, to).await {
+        Ok(Some(to)) => mailbox.kind.shared.journal.delete_to(&mailbox.id, to, epoch).await,
+        Ok(None) => return,
+        Err(error) => Err(error),
+    };
+    match deleted {
         Ok(()) => tracing::debug!(entity = %mailbox.id, %to, "events deleted"),
         Err(error) => tracing::warn!(entity = %mailbox.id, %to, %error, "failed to delete events"),
     }

@@ -38,6 +38,17 @@ names! {
     RECOVERY_DURATION = "duractor_recovery_duration_seconds":
         "Time to load an entity into memory.";
 
+    PROJECTION_LAG = "duractor_projection_lag_seconds":
+        "Age of the oldest event that a projection's workers on this node have not applied.";
+    PROJECTION_LAG_EVENTS = "duractor_projection_lag_events": "Events that they have not applied.";
+    PROJECTION_APPLIED = "duractor_projection_events_total": "Events that they have applied.";
+    PROJECTION_FAILURES = "duractor_projection_failures_total": "Times that one of them failed.";
+    PROJECTION_FAILING = "duractor_projection_workers_failing": "Those of them that keep failing.";
+    PROJECTION_PARKED = "duractor_projection_parked_entities":
+        "Entities in their dead-letter queues.";
+    PROJECTION_PAUSED = "duractor_projection_paused": "1 if an operator has paused the projection.";
+    PROJECTION_ACTIVE = "duractor_projection_active": "1 if readers see this version.";
+
     ERASURES_PENDING = "duractor_erasures_pending": "Incomplete erasures in the shards that this node owns.";
     ERASURES_OVERDUE = "duractor_erasures_overdue": "Those of them that are older than erasure.deadline_ms.";
     PURGES = "duractor_erasure_purges_total": "Completed purges of this node's files.";

@@ -104,7 +104,7 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     let (state, now) = (&service.shared.observed.erasure, service.shared.env.clock.now());
     let patience = Duration::from_millis(state.settings().deadline_ms / 2);
     for open in unprepared {
-        let mut behind = state.behind(&open.kind, shard, open.position);
+        let mut behind = service.shared.observed.readers.behind(&open.kind, shard, open.position);
         behind.retain(|_| open.flags & HAS_NOTICE != 0);
         if !behind.is_empty() && now.since(open.at) < patience {
             let waiting =

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{AppendBatch, EntityId, Head, Position, Seq, ShardId, erasure::Erasure};
+use duractor_journal::{AppendBatch, EntityId, Head, Seq, ShardId, erasure::Erasure};
 use futures_util::FutureExt;
 use tokio::{
     sync::oneshot,
@@ -206,8 +206,8 @@ fn batches(
     flags: u8,
 ) -> Result<Vec<AppendBatch>, AskError> {
     let shards = service.shared.journal.shards();
-    let (erasure, projections) = (Erasure::of(entity, shards), &service.shared.observed.erasure);
-    let is_projected = !projections.behind(entity.kind(), erasure.shard, Position::MAX).is_empty();
+    let erasure = Erasure::of(entity, shards);
+    let is_projected = service.shared.observed.readers.follows(entity.kind());
     let flags = if is_projected { flags | HAS_NOTICE } else { flags };
     let events = vec![register::erased(erasure, flags, entity.kind())];
     let batch = service.batch(erasure.shard, register, events)?;

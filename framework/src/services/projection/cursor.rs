@@ -1,25 +1,74 @@
 //! A projection's position in a shard, stored as an entity of that shard. It is therefore local to
 //! the worker, and is rolled back with the log if that is restored to an earlier state.
 
-use duractor_journal::{EntityId, InvalidId, Position, ShardId};
+use std::sync::Arc;
 
+use duractor_journal::{EntityId, InvalidId, NodeId, Position, ShardId};
+
+use super::controls::COMMAND_TIMEOUT;
 use crate::{
     Command, Event,
+    cluster::model::lineage::Lineage,
     entity::{
         context::Context,
         effect::{Effect, Handle, Persist},
+        error::AskError,
         event_sourced::EventSourced,
         settings::EntitySettings,
     },
-    runtime::wakeups::entity_in,
+    runtime::{dispatch, node_context::NodeContext, readers::Reader, wakeups::entity_in},
+    support::task::deadline,
 };
 
 /// The kind of these entities.
 const KIND: &str = "duractor.cursor";
 
-/// Returns the id of the named projection's cursor in a shard, given the total number of shards.
+/// Returns the id of the named cursor in a shard, given the total number of shards.
 pub(super) fn cursor_of(name: &str, shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
     entity_in(KIND, &format!("{name}@"), shard, shards)
+}
+
+/// The names under which a projection's workers store their cursors and dead-letter queues. Each
+/// lineage, version and reset has its own.
+pub(super) struct Names {
+    /// That of version 1 before any reset.
+    pub(super) first: String,
+    /// That of this worker.
+    pub(super) own: String,
+    /// That of the cursor up to which some version has handled the events.
+    pub(super) handled: String,
+}
+
+impl Names {
+    /// `node` is used only for a local sink.
+    pub(super) fn new(reader: &Reader, lineage: Lineage, resets: u32, node: NodeId) -> Self {
+        let first = match lineage.number() {
+            0 => reader.name.to_owned(),
+            number => format!("{}#{number}", reader.name),
+        };
+        let own = match (reader.is_local, reader.version, resets) {
+            (false, 1, 0) => first.clone(),
+            (false, version, _) => format!("{first}~{version}.{resets}"),
+            (true, version, _) => format!("{first}~{version}.{resets}.{}", node.0),
+        };
+        Self { handled: format!("{first}~handled"), first, own }
+    }
+}
+
+/// Returns this node's id. A standalone node becomes node 1 if it grows into a cluster.
+pub(super) fn own_node(shared: &NodeContext) -> NodeId {
+    shared.router.as_ref().map_or(NodeId(1), |router| router.me().node)
+}
+
+/// Advances a cursor to `position` unless it is further, and returns where it is.
+pub(super) async fn reach(
+    shared: &Arc<NodeContext>,
+    name: &str,
+    shard: ShardId,
+    position: Position,
+) -> Result<Position, AskError> {
+    let id = cursor_of(name, shard, shared.journal.shards())?;
+    dispatch::ask(shared, &id, &Reach { position }, (true, deadline(COMMAND_TIMEOUT))).await
 }
 
 pub(crate) struct Cursors;
@@ -35,7 +84,7 @@ pub(crate) enum Moved {
 #[derive(Debug, Clone, Command)]
 #[command(reply = Position, name = "reach")]
 pub(crate) struct Reach {
-    pub(super) position: Position,
+    position: Position,
 }
 
 impl EventSourced for Cursors {

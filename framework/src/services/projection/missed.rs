@@ -1,16 +1,26 @@
 //! Detection of events that were deleted before a projection received them.
 //!
-//! A node does not start if one of its projections follows a kind that deletes events. The kind may
-//! still have deleted some earlier, or on a node with other settings, so each worker checks when it
-//! starts.
+//! Deletion waits for projections. A kind may still have deleted events before a projection was
+//! added or reset, or on a node with other settings, so each worker checks when it starts.
 
 use duractor_journal::{EntityId, Journal, JournalError, Position, ReplayRange, Seq, ShardId};
 use futures_util::TryStreamExt;
 
 use crate::entity::system_state::deletion::is_deletion;
 
-/// Logs a warning if a projection that resumes after `at` may have missed events of its kind.
+/// Logs a warning if a projection that resumes after `at` may have missed events of these kinds.
 pub(super) async fn warn_if_missed(
+    journal: &dyn Journal,
+    (projection, kinds): (&str, &[&str]),
+    shard: ShardId,
+    at: Position,
+) {
+    for kind in kinds.iter().filter(|_| journal.has_replica(shard)) {
+        warn_for_kind(journal, (projection, kind), shard, at).await;
+    }
+}
+
+async fn warn_for_kind(
     journal: &dyn Journal,
     (projection, kind): (&str, &str),
     shard: ShardId,

@@ -1,27 +1,52 @@
-//! Projections, which keep a read model up to date with the events of a kind of entity.
+//! Projections, which keep a read model up to date with a query's events.
 //!
-//! A projection has one worker per shard, which runs on the shard's owner and reads that node's
-//! local log.
+//! Each version of a projection has one worker per shard. It runs on the shard's owner, or on every
+//! node if the sink is local.
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `api` | the [`Projection`] trait and its inputs |
-//! | `cursor` | the entity that stores a worker's position |
-//! | `lineage` | starting over after a restore |
+//! | `sink`, `spec` | the [`Sink`] trait and the definition of a projection |
+//! | `api`, `legacy` | the simpler [`Projection`] trait, and its adapter |
+//! | `plan`, `start` | type-erased projections, and checking and starting them |
+//! | `cursor`, `controls`, `parked` | the entities that store positions, orders and dead letters |
+//! | `worker`, `session`, `delivery` | a worker's loop, its positions, and its handling of failures |
+//! | `takeover` | switching to a new version |
 //! | `missed` | the warning about events that were deleted before they were projected |
-//! | `worker` | the task that feeds the shard's tail to the projection |
+//! | `wire`, `owner`, `monitor` | requests between nodes |
+//! | `handle`, `status`, `token`, `error` | operating and awaiting projections |
 
 mod api;
+mod controls;
 mod cursor;
-mod lineage;
+mod delivery;
+mod error;
+mod handle;
+mod legacy;
 mod missed;
+mod monitor;
+pub(crate) mod owner;
+mod parked;
+mod plan;
+mod session;
 mod sink;
 mod spec;
+mod start;
+mod status;
+mod takeover;
+pub(crate) mod token;
+pub(crate) mod wire;
 mod worker;
 
 pub use api::{Chunk, Committed, Deletion, Projection, Resume};
+pub use error::ProjectionError;
+pub use handle::{ProjectionName, Projections};
 pub use sink::{Batch, Sink, SinkError, Worker};
 pub use spec::{FailurePolicy, ProjectionSpec};
+pub use status::{DeadLetter, ProjectionPhase, ProjectionStatus, WorkerStatus};
+pub use token::{ConsistencyToken, InvalidToken};
 
+pub(crate) use controls::ProjectionControls;
 pub(crate) use cursor::Cursors;
-pub(crate) use worker::plan;
+pub(crate) use parked::Queues;
+pub(crate) use plan::Plan;
+pub(crate) use start::{Retention, start};

@@ -99,7 +99,7 @@ pub trait Sink<V>: Send + Sync + 'static {
 
     /// Returns the version that was last [activated](Self::activate) in the read model, or
     /// `Some(0)` if none was. It may be called before [`resume`](Self::resume). The default returns
-    /// `None`, which leaves it to the cluster's record; a local sink should not.
+    /// `None`, which suits only a sink that does not implement `activate`.
     ///
     /// # Errors
     ///

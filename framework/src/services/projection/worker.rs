@@ -1,243 +1,393 @@
-//! A projection's worker in one shard, which reads the shard's tail and records its position.
+//! A projection's worker in one shard, which obeys the controls and feeds the shard's records to a
+//! session.
 
 use std::{
-    collections::BTreeMap, future::pending, mem, panic::AssertUnwindSafe, sync::Arc, time::Duration,
+    collections::VecDeque, future::pending, panic::AssertUnwindSafe, pin::pin, sync::Arc,
+    time::Duration,
 };
 
-use duractor_journal::{EventRecord, Position, Seq, ShardId, id::MAX_SHARDS};
-use futures_util::{FutureExt, StreamExt};
-use tokio::time::{Instant, sleep_until};
+use duractor_journal::{Position, ShardId, follow::Page};
+use futures_util::{FutureExt, StreamExt, future::Fuse, stream::BoxStream};
+use tokio::{
+    sync::{Mutex, RwLock, watch},
+    time::{Instant, sleep_until},
+};
 
 use super::{
-    api::{Chunk, Committed, Deletion, Projection, Resume},
-    cursor::{Cursors, Reach, cursor_of},
-    lineage,
+    controls::control,
     missed::warn_if_missed,
+    owner,
+    plan::Plan,
+    session::Session,
+    sink::{Site, Worker},
+    spec::FailurePolicy,
+    takeover,
 };
 use crate::{
-    codec::event::Event,
+    cluster::Cluster,
     entity::{
         erased_effect::{BoxError, panic_text},
         error::AskError,
-        event_sourced::EventSourced,
-        metadata::Metadata,
-        system_state::{deletion::is_deletion, is_reserved},
     },
-    runtime::{entity_ref::EntityRef, error::NodeError},
-    services::{
-        erasure_notice as notice,
-        singleton::{Singleton, SingletonSpec},
+    runtime::{
+        node_context::NodeContext,
+        readers::{Report, Switches},
     },
+    services::{query::reader::pages, singleton::Singleton},
+    support::task::until,
 };
 
-/// The delay between advancing and recording the position. Each record costs a commit, and
-/// unrecorded events are redelivered after a crash.
-const RECORD_AFTER: Duration = Duration::from_secs(1);
-/// How long to go without a chunk before checking the position that a read model stores. The read
-/// model may have been cleared or restored from a backup.
+/// How long to go without a batch before checking the position that a read model stores, and the
+/// dead-letter queue.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of records of other kinds after which the projection advances without an event.
-/// Reading them takes a few milliseconds. It cannot advance immediately, because the cursor's own
-/// events are such records.
-const MAX_SKIPPED_RECORDS: usize = 10_000;
-/// The sequence number of an erasure. It is above every event's, and fits a signed SQL column.
-const ERASED_SEQ: Seq = Seq(u64::MAX >> 1);
+/// A worker has caught up once it reaches the end of its shard within this time of reading it.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
+/// How many pages are read while a batch is applied, and the number of records from which no
+/// further page joins the next batch.
+const MAX_PAGES_AHEAD: usize = 16;
+const MAX_RECORDS_AHEAD: usize = 1000;
+/// The same limit in payload bytes.
+const MAX_BYTES_AHEAD: usize = 1 << 20;
 
-/// Returns the plan for a projection's workers.
-pub(crate) fn plan<P: Projection>(projection: P) -> Result<SingletonSpec, NodeError> {
-    // Reject a name that is too long for a cursor key here, instead of in every worker.
-    cursor_of(P::NAME, ShardId(MAX_SHARDS - 1), MAX_SHARDS)?;
-    let projection = Arc::new(projection);
-    SingletonSpec::each(P::NAME, move |worker| run(projection.clone(), worker))
+/// What the workers of one version share on a node.
+pub(super) struct Team {
+    pub(super) plan: Plan,
+    pub(super) site: Arc<Site>,
+    pub(super) cluster: Option<Cluster>,
+    /// See [`Session`]. There is one per shard, and all versions share them.
+    pub(super) handled: Arc<[Mutex<Position>]>,
+    /// The kinds that should not have deleted events, when resuming and when starting over.
+    pub(super) complete_kinds: [Vec<&'static str>; 2],
+    /// Each worker holds a read lock, so that the sink is closed only after them.
+    pub(super) running: RwLock<()>,
 }
 
-async fn run<P: Projection>(projection: Arc<P>, worker: Singleton) -> Result<(), BoxError> {
-    let resume = lineage::resume(projection.as_ref(), &worker).await?;
-    let mut progress = Progress::begin(P::NAME, &worker, resume).await?;
-    let (journal, at) = (worker.journal()?, progress.at);
-    // The check reads the index of the whole shard, so the events do not wait for it.
-    let check = async {
-        warn_if_missed(&*journal, (P::NAME, P::Entity::KIND), worker.shard(), at).await;
-        pending().await
-    };
-    let followed = AssertUnwindSafe(follow(projection.as_ref(), &worker, &mut progress));
-    let followed = tokio::select! {
-        biased;
-        never = check => never,
-        followed = followed.catch_unwind() => followed,
-    };
-    let followed = followed.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));
-    // Record the position after a failure too. Otherwise a projection that fails more often than it
-    // records would never make progress.
-    let recorded = progress.record().await;
-    followed.and(recorded)
+/// What a worker should do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Orders {
+    switches: Switches,
+    is_retired: bool,
 }
 
-/// Feeds events to the projection until the worker must finish, something fails, or the read
-/// model's position differs from the worker's.
-async fn follow<P: Projection>(
-    projection: &P,
-    worker: &Singleton,
-    progress: &mut Progress,
-) -> Result<(), BoxError> {
-    let mut tail = worker.journal()?.tail(worker.shard(), progress.at);
-    let mut skipped = 0;
-    worker.passed(P::NAME, progress.at);
-    loop {
-        let mut records = tokio::select! {
-            biased;
-            () = worker.ending() => return Ok(()),
-            () = progress.is_due() => {
-                if matches!(progress.store, PositionStore::Cursor { .. }) {
-                    progress.record().await?;
-                } else if projection.resume(worker).await? == Resume::After(progress.at) {
-                    progress.reach(progress.at);
-                } else {
-                    return Ok(());
+/// Runs a worker until it must finish or something fails.
+pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), BoxError> {
+    let (shared, reader) = (singleton.node()?, &team.plan.reader);
+    let _running = team.running.read().await;
+    shared.check_open()?;
+    let mut guard =
+        ReportGuard { shared: &shared, team: &team, shard: singleton.shard(), error: None };
+    let worker =
+        Worker { singleton, name: reader.name, version: reader.version, site: team.site.clone() };
+    let ran =
+        AssertUnwindSafe(Run { shared: &shared, team: &team, worker }.sessions()).catch_unwind();
+    let ran = ran.await.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));
+    guard.error = ran.as_ref().err().map(ToString::to_string);
+    ran
+}
+
+/// A guard that updates a worker's report when the worker ends or is dropped.
+struct ReportGuard<'a> {
+    shared: &'a NodeContext,
+    team: &'a Team,
+    shard: ShardId,
+    error: Option<String>,
+}
+
+impl Drop for ReportGuard<'_> {
+    fn drop(&mut self) {
+        self.shared.observed.readers.update(&self.team.plan.reader, self.shard, |report| {
+            (report.is_caught_up, report.has_started) = (false, self.error.is_some());
+            report.failures += u64::from(self.error.is_some());
+            report.error = self.error.take();
+            if report.error.is_none() {
+                // The projection may be reset before this node owns the shard again.
+                report.forget_position();
+            }
+        });
+    }
+}
+
+struct Run<'a> {
+    shared: &'a Arc<NodeContext>,
+    team: &'a Team,
+    worker: Worker,
+}
+
+impl Run<'_> {
+    /// Runs one session after another, whenever the orders or the read model's position change.
+    async fn sessions(mut self) -> Result<(), BoxError> {
+        let (shared, plan, shard) = (self.shared, &self.team.plan, self.worker.shard());
+        let mut changes = shared.observed.readers.orders.subscribe();
+        loop {
+            let mut in_sink = None;
+            if plan.reader.is_local {
+                let (_, lineage) = owner::end(shared, shard).await?;
+                self.worker.singleton = self.worker.singleton.clone().in_lineage(lineage);
+                in_sink = plan.sink.active_version(&self.worker).await?;
+                shared.observed.readers.set_active_here(
+                    plan.reader.name,
+                    in_sink.unwrap_or(0),
+                    true,
+                );
+            }
+            self.read_controls().await?;
+            changes.mark_unchanged();
+            let (orders, revision) = self.orders();
+            if orders.is_retired {
+                let retired =
+                    Report { has_started: true, is_retired: true, revision, ..Report::default() };
+                self.update(|report| {
+                    *report = Report {
+                        token: self.worker.token(),
+                        applied: report.applied,
+                        failures: report.failures,
+                        ..retired
+                    }
+                });
+                if self.idle(orders, &mut changes).await {
+                    continue;
                 }
-                continue;
+                return Ok(());
             }
-            records = tail.next() => records.ok_or(AskError::ShuttingDown)??,
-        };
-        let Some(through) = records.last().map(|last| last.position) else { continue };
-        for (entity, timestamp) in notice::entities(&records, P::Entity::KIND) {
-            let (shard, at, key) = (worker.shard(), progress.at, entity.key().to_owned());
-            let deletion =
-                Deletion { shard, after: at, through: at, key, seq: ERASED_SEQ, timestamp };
-            projection.erased(deletion, worker).await?;
-            records.retain(|record| record.entity != entity);
-        }
-        worker.passed(P::NAME, through);
-        let mut before = Vec::with_capacity(records.len());
-        for record in records {
-            if is_deletion(&record) && record.entity.kind() == P::Entity::KIND {
-                project(projection, worker, progress, (mem::take(&mut before), &mut skipped))
-                    .await?;
-                delete(projection, worker, progress, record).await?;
-                skipped = 0;
-            } else {
-                before.push(record);
+            tokio::select! {
+                biased;
+                () = self.older_versions_started() => {}
+                () = self.ending() => return Ok(()),
             }
-        }
-        project(projection, worker, progress, (before, &mut skipped)).await?;
-        // An in-memory log or read model never yields, and catching up may take a long time.
-        tokio::task::yield_now().await;
-    }
-}
-
-/// Passes the events among `records` to the projection. `skipped` counts the records since the last
-/// chunk.
-async fn project<P: Projection>(
-    projection: &P,
-    worker: &Singleton,
-    progress: &mut Progress,
-    (records, skipped): (Vec<EventRecord>, &mut usize),
-) -> Result<(), BoxError> {
-    let Some(through) = records.last().map(|last| last.position) else { return Ok(()) };
-    *skipped += records.len();
-    let mut metadata = BTreeMap::new();
-    let events = events_of::<P::Entity>(records, &mut metadata)?;
-    worker.set_event_metadata(metadata);
-    if !events.is_empty() || *skipped >= MAX_SKIPPED_RECORDS {
-        let chunk = Chunk { shard: worker.shard(), after: progress.at, through, events };
-        projection.project(chunk, worker).await?;
-        progress.reach(through);
-        *skipped = 0;
-    }
-    Ok(())
-}
-
-/// Notifies the projection that `record` deletes its entity.
-async fn delete<P: Projection>(
-    projection: &P,
-    worker: &Singleton,
-    progress: &mut Progress,
-    record: EventRecord,
-) -> Result<(), BoxError> {
-    let EventRecord { entity, seq, position: through, timestamp, event, .. } = record;
-    worker.set_event_metadata([(through, Metadata::stored(event.metadata))].into());
-    let (shard, after, key) = (worker.shard(), progress.at, entity.key().to_owned());
-    projection.deleted(Deletion { shard, after, through, key, seq, timestamp }, worker).await?;
-    progress.reach(through);
-    Ok(())
-}
-
-/// Decodes the events of one kind from records, skipping system events, and collects their metadata.
-fn events_of<E: EventSourced>(
-    records: Vec<EventRecord>,
-    metadata: &mut BTreeMap<Position, Metadata>,
-) -> Result<Vec<Committed<E::Event>>, BoxError> {
-    let mut events = Vec::new();
-    for EventRecord { entity, seq, position, timestamp, event, .. } in records {
-        if entity.kind() != E::KIND || is_reserved(&event.name) {
-            continue;
-        }
-        let decoded = E::Event::decode(&event.name, event.schema_version, &event.payload);
-        let decoded = decoded.map_err(|error| format!("event {seq} of {entity}: {error}"))?;
-        for one in decoded {
-            let (key, tags) = (entity.key().to_owned(), event.tags.clone());
-            events.push(Committed { key, seq, position, timestamp, tags, event: one });
-        }
-        if !event.metadata.is_empty() {
-            metadata.insert(position, Metadata::stored(event.metadata));
-        }
-    }
-    Ok(events)
-}
-
-/// A worker's position.
-struct Progress {
-    at: Position,
-    store: PositionStore,
-}
-
-/// Where the position is stored for the next worker.
-enum PositionStore {
-    /// In the shard's cursor. `record_at` is `None` if the cursor is up to date.
-    Cursor { cursor: EntityRef<Cursors>, record_at: Option<Instant> },
-    /// In the read model, which is queried again at `ask_at`.
-    ReadModel { ask_at: Instant },
-}
-
-impl Progress {
-    async fn begin(name: &str, worker: &Singleton, resume: Resume) -> Result<Self, BoxError> {
-        if let Resume::After(at) = resume {
-            return Ok(Self {
-                at,
-                store: PositionStore::ReadModel { ask_at: Instant::now() + RECHECK_INTERVAL },
+            let handled = &self.team.handled[usize::from(shard.0)];
+            let resets = orders.switches.resets;
+            let mut session = Session::open(shared, (plan, &self.worker), handled, resets).await?;
+            let end = self.end().await;
+            if let Some(end) = end.filter(|end| session.at > *end && session.at.index() > 0) {
+                return Err(format!(
+                    "the read model has the position {} for {shard}, which ends at {end}; it was \
+                     built from another cluster's events, so reset the projection",
+                    session.at
+                )
+                .into());
+            }
+            if shard.0 == 0 && !plan.reader.is_local {
+                in_sink = plan.sink.active_version(&self.worker).await?;
+            }
+            session.report(|report| {
+                (report.has_started, report.is_retired, report.is_caught_up) = (true, false, false);
+                (report.token, report.revision) = (self.worker.token(), revision);
             });
-        }
-        let cursor = lineage::cursor(name, worker)?;
-        let at = lineage::position(cursor.ask(Reach { position: Position::ZERO }).await?);
-        Ok(Self { at, store: PositionStore::Cursor { cursor, record_at: None } })
-    }
-
-    fn reach(&mut self, position: Position) {
-        self.at = position;
-        match &mut self.store {
-            PositionStore::Cursor { record_at, .. } => {
-                record_at.get_or_insert_with(|| Instant::now() + RECORD_AFTER);
+            let followed = match orders.switches.paused {
+                true => {
+                    self.update(|report| report.error = None);
+                    session.save().await?;
+                    Ok(self.idle(orders, &mut changes).await)
+                }
+                false => self.follow(&mut session, (orders, &mut changes), (end, in_sink)).await,
+            };
+            // Save after a failure too. Otherwise a projection that fails more often than it saves
+            // would never make progress. A retired version's data may be gone.
+            let saved = session
+                .save()
+                .await
+                .or_else(|error| if self.orders().0.is_retired { Ok(()) } else { Err(error) });
+            match followed {
+                Ok(false) => return saved,
+                Ok(true) => saved?,
+                Err(_) if self.orders().0.is_retired => {}
+                Err(error) => return Err(error),
             }
-            PositionStore::ReadModel { ask_at } => *ask_at = Instant::now() + RECHECK_INTERVAL,
         }
     }
 
-    async fn is_due(&self) {
-        match self.store {
-            PositionStore::Cursor { record_at: Some(due), .. }
-            | PositionStore::ReadModel { ask_at: due } => {
-                sleep_until(due).await;
+    /// Reads the controls. A worker that outdated ones cannot mislead starts even if that fails.
+    async fn read_controls(&self) -> Result<(), AskError> {
+        let read = control(self.shared, Vec::new()).await;
+        let is_safe = self.shared.observed.readers.controls().is_some()
+            && self.team.plan.on_failure == FailurePolicy::Retry
+            && self.orders().0.switches.resets == 0;
+        read.map(drop).or_else(|error| if is_safe { Ok(()) } else { Err(error) })
+    }
+
+    /// Returns the orders and the revision of the controls.
+    fn orders(&self) -> (Orders, u64) {
+        let (readers, reader) = (&self.shared.observed.readers, &self.team.plan.reader);
+        let controls = readers.controls().unwrap_or_default();
+        let switches = controls.switches(reader.name, reader.version);
+        (Orders { switches, is_retired: readers.is_retired(reader) }, controls.revision)
+    }
+
+    /// Returns whether the orders are still these, and if so reports that the worker obeys them.
+    fn still(&self, orders: Orders) -> bool {
+        let (current, revision) = self.orders();
+        if current == orders {
+            self.update(|report| report.revision = revision);
+        }
+        current == orders
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Report)) {
+        self.shared.observed.readers.update(&self.team.plan.reader, self.worker.shard(), change);
+    }
+
+    /// Waits until the worker should finish.
+    async fn ending(&self) {
+        match self.team.plan.reader.is_local {
+            true => self.shared.closing().await,
+            false => self.worker.singleton.ending().await,
+        }
+    }
+
+    /// Waits for other orders. Returns `false` if the worker should finish instead.
+    async fn idle(&self, orders: Orders, changes: &mut watch::Receiver<()>) -> bool {
+        while self.still(orders) {
+            tokio::select! {
+                biased;
+                () = self.ending() => return false,
+                _ = changes.changed() => {}
             }
-            PositionStore::Cursor { record_at: None, .. } => pending().await,
+        }
+        true
+    }
+
+    /// Waits until the older versions have read their positions, which tell what is a replay.
+    async fn older_versions_started(&self) {
+        let (readers, reader) = (&self.shared.observed.readers, &self.team.plan.reader);
+        let mut older = readers.versions(reader.name);
+        older.retain(|it| it.version < reader.version);
+        let has_started =
+            |it: &&_| readers.read(it, self.worker.shard(), |report| report.has_started);
+        until(&readers.progressed, || older.iter().all(has_started).then_some(())).await;
+    }
+
+    /// Returns the end of the shard, if the journal can tell.
+    async fn end(&self) -> Option<Position> {
+        match self.team.plan.reader.is_local {
+            true => Some(owner::end(self.shared, self.worker.shard()).await.ok()?.0),
+            false => self.shared.journal.end(self.worker.shard()).await.ok(),
         }
     }
 
-    async fn record(&mut self) -> Result<(), BoxError> {
-        if let PositionStore::Cursor { cursor, record_at } = &mut self.store
-            && record_at.take().is_some()
-        {
-            cursor.ask(Reach { position: self.at }).await?;
+    /// Feeds records to the session. Returns `false` if the worker should finish, and `true` if it
+    /// should start another session.
+    async fn follow(
+        &self,
+        session: &mut Session<'_>,
+        (orders, changes): (Orders, &mut watch::Receiver<()>),
+        (end, in_sink): (Option<Position>, Option<u32>),
+    ) -> Result<bool, BoxError> {
+        let (shared, Team { plan, cluster, complete_kinds, .. }) = (self.shared, self.team);
+        let (shard, cluster) = (self.worker.shard(), cluster.as_ref());
+        let stream = pages(shared, shard, plan.reader.filter.clone(), session.at);
+        let mut feed = Feed { stream, ahead: VecDeque::new() };
+        // The check reads the index of the whole shard, so the events do not wait for it.
+        let kinds = &complete_kinds[usize::from(session.at == Position::ZERO)];
+        let mut check = pin!(
+            warn_if_missed(&*shared.journal, (plan.reader.name, kinds), shard, session.at).fuse()
+        );
+        let mut takeover = pin!(match shard.0 {
+            0 => takeover::due(shared, cluster, plan, in_sink).fuse(),
+            _ => Fuse::terminated(),
+        });
+        let mut goal = Some((end, Instant::now()));
+        let (mut recheck_at, mut checked) = (Instant::now() + RECHECK_INTERVAL, session.at);
+        loop {
+            if let Some((end, since)) =
+                goal.filter(|(end, _)| end.is_none_or(|it| session.scanned >= it))
+            {
+                let is_recent = end.is_some() && since.elapsed() <= CAUGHT_UP_WITHIN;
+                goal = if is_recent { None } else { Some((self.end().await, Instant::now())) };
+                if goal.is_some_and(|(end, _)| end.is_some_and(|it| session.scanned >= it)) {
+                    goal = None;
+                }
+            }
+            let is_caught_up = goal.is_none() && session.queue.entries.is_empty();
+            self.update(|report| {
+                report.is_caught_up = is_caught_up;
+                report.error.take_if(|_| goal.is_none());
+            });
+            if checked != session.at {
+                (recheck_at, checked) = (Instant::now() + RECHECK_INTERVAL, session.at);
+            }
+            let save_at = session.save_at;
+            let needs_recheck =
+                session.is_exact || !session.queue.entries.is_empty() || goal.is_some();
+            let handled = tokio::select! {
+                biased;
+                () = self.ending() => return Ok(false),
+                _ = changes.changed() => match self.still(orders) {
+                    true => session.read_due().await,
+                    false => return Ok(true),
+                },
+                () = at(save_at) => match session.save().await {
+                    Ok(()) => session.read_due().await,
+                    failed => failed,
+                },
+                () = at(Some(recheck_at).filter(|_| needs_recheck)) => {
+                    recheck_at = Instant::now() + RECHECK_INTERVAL;
+                    if !session.is_in_step().await? {
+                        return Ok(true);
+                    }
+                    session.read_due().await
+                }
+                () = &mut check => Ok(()),
+                () = &mut takeover => {
+                    // The versions take turns, so that an older one cannot undo the switch.
+                    let _turn = self.team.handled[0].lock().await;
+                    takeover::activate(shared, cluster, plan, &self.worker).await
+                }
+                page = feed.next() => feed.reading_ahead(session.deliver(page?)).await,
+            };
+            handled?;
+            session.redeliver().await?;
+            // An in-memory log or read model never yields, and catching up may take a long time.
+            tokio::task::yield_now().await;
         }
-        Ok(())
+    }
+}
+
+async fn at(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => pending().await,
+    }
+}
+
+/// A shard's pages, of which some are read while the previous batch is applied.
+struct Feed {
+    stream: BoxStream<'static, Result<Page, AskError>>,
+    ahead: VecDeque<Result<Page, AskError>>,
+}
+
+impl Feed {
+    async fn read(&mut self) -> Result<Page, AskError> {
+        self.stream.next().await.unwrap_or(Err(AskError::ShuttingDown))
+    }
+
+    /// Returns the pages that were read ahead as one, or else waits for the next.
+    async fn next(&mut self) -> Result<Page, AskError> {
+        let Some(first) = self.ahead.pop_front() else { return self.read().await };
+        let mut page = first?;
+        while let Some(Ok(next)) = self.ahead.pop_front_if(|next| next.is_ok()) {
+            page.records.extend(next.records);
+            page.through = next.through;
+        }
+        Ok(page)
+    }
+
+    fn is_full(&self) -> bool {
+        let records = || self.ahead.iter().flatten().flat_map(|page| &page.records);
+        self.ahead.len() >= MAX_PAGES_AHEAD
+            || self.ahead.back().is_some_and(Result::is_err)
+            || records().nth(MAX_RECORDS_AHEAD).is_some()
+            || records().map(|it| it.event.payload.len()).sum::<usize>() >= MAX_BYTES_AHEAD
+    }
+
+    async fn reading_ahead<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            let is_full = self.is_full();
+            tokio::select! {
+                biased;
+                output = &mut work => return output,
+                page = self.read(), if !is_full => self.ahead.push_back(page),
+            }
+        }
     }
 }

@@ -16,6 +16,8 @@ use crate::{
 
 /// The only framework commands that clients may send: listing keys, and reading recorded shapes.
 pub(crate) const KEYS_COMMAND: &str = "duractor.keys";
+/// The name of the request for a projection's progress, which clients may send too.
+pub(crate) const PROJECTION_COMMAND: &str = "duractor.projection";
 pub(crate) const SCHEMAS_COMMAND: &str = "duractor.schemas.read";
 
 const VERSION: u8 = 1;

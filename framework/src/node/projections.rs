@@ -1,0 +1,39 @@
+//! The methods for operating projections and for reading your own writes.
+
+use duractor_journal::EntityId;
+
+use super::Node;
+use crate::{
+    codec::command::Command,
+    entity::{effect::Handle, error::AskError},
+    runtime::entity_ref::Ask,
+    services::projection::{ConsistencyToken, Projections, token::token_of},
+};
+
+impl Node {
+    /// Returns a handle for inspecting, operating and awaiting the projections.
+    #[must_use]
+    pub fn projections(&self) -> Projections {
+        Projections::new(self.shared.clone(), self.cluster.clone())
+    }
+
+    /// Returns a token for everything that an entity has committed so far, for example in a
+    /// transaction. See [`Projections::wait_for`].
+    pub async fn consistency_token(&self, entity: &EntityId) -> ConsistencyToken {
+        token_of(&self.shared, entity).await
+    }
+}
+
+impl<E: Handle<C>, C: Command> Ask<E, C> {
+    /// Sends the command, and returns its reply with a token for [`Projections::wait_for`]. The
+    /// token costs one more request to the shard's owner.
+    ///
+    /// # Errors
+    ///
+    /// Fails exactly if the command does.
+    pub async fn with_token(self) -> Result<(C::Reply, ConsistencyToken), AskError> {
+        let (shared, id) = (self.entity.kind.shared.clone(), self.entity.id.clone());
+        let reply = self.await?;
+        Ok((reply, token_of(&shared, &id).await))
+    }
+}

@@ -1,0 +1,42 @@
+//! Keeping the events that a projection has yet to read from deletion.
+
+use duractor_journal::{JournalError, ReplayRange, Seq};
+use futures_util::TryStreamExt;
+
+use crate::runtime::mailbox::Mailbox;
+
+/// Returns up to where an entity's events can be deleted, which is at most `to`. The rest is deleted
+/// after a later snapshot.
+pub(super) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>, JournalError> {
+    let (node, entity) = (&mailbox.kind.shared, &mailbox.id);
+    let readers = &node.observed.readers;
+    let slowest = readers.slowest(entity.kind(), mailbox.shard);
+    let Some((projection, needs_after)) = slowest.filter(|_| !defect!(DeletionIgnoresProjections))
+    else {
+        return Ok(Some(to));
+    };
+    let (now, max_delay) = (node.env.clock.now(), readers.max_deletion_delay());
+    let mut records = node.journal.replay(entity, ReplayRange { to, ..ReplayRange::ALL });
+    let (mut deletable, mut unread) = (None, 0_u64);
+    'records: while let Some(chunk) = records.try_next().await? {
+        for record in chunk {
+            if record.position > needs_after {
+                if now.since(record.timestamp) < max_delay {
+                    break 'records;
+                }
+                unread += 1;
+            }
+            deletable = Some(record.seq);
+        }
+    }
+    if unread > 0 {
+        tracing::warn!(
+            projection,
+            %entity,
+            unread,
+            "deleting events that a projection has not read, because they are older than \
+             projections.max_deletion_delay_ms; the read model may be incomplete"
+        );
+    }
+    Ok(deletable)
+}

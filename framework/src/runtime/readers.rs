@@ -1,0 +1,262 @@
+//! A node's projections and the progress of their workers. Deletion and erasure wait for them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use duractor_journal::{
+    Member, Position, ShardId,
+    follow::{Backlog, Filter},
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+
+use crate::config::ProjectionsSection;
+
+/// One registered version of a projection.
+#[derive(Debug, Clone)]
+pub(crate) struct Reader {
+    pub(crate) name: &'static str,
+    pub(crate) version: u32,
+    pub(crate) kinds: Vec<&'static str>,
+    pub(crate) filter: Filter,
+    /// Whether every node has workers for all shards.
+    pub(crate) is_local: bool,
+}
+
+/// What operators and takeovers have decided for all projections. It is stored in snapshots, and
+/// exchanged between releases as JSON.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Controls {
+    /// The number of changes so far.
+    pub(crate) revision: u64,
+    /// The version that readers see, if one was recorded.
+    pub(crate) active: BTreeMap<String, u32>,
+    pub(crate) switches: BTreeMap<String, BTreeMap<u32, Switches>>,
+}
+
+/// What operators have set for one version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Switches {
+    pub(crate) paused: bool,
+    pub(crate) resets: u32,
+}
+
+impl Controls {
+    pub(crate) fn switches(&self, name: &str, version: u32) -> Switches {
+        self.switches.get(name).and_then(|it| it.get(&version)).copied().unwrap_or_default()
+    }
+}
+
+/// A worker's progress. Exchanged between releases as JSON.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Report {
+    /// Whether the worker has read its position, or failed to.
+    pub(crate) has_started: bool,
+    pub(crate) token: u64,
+    /// The [revision](Controls::revision) that the worker obeys.
+    pub(crate) revision: u64,
+    /// Everything up to here is applied or parked.
+    pub(crate) reached: Position,
+    /// The worker may still need the events after this position, also after a crash.
+    pub(crate) needs_after: Position,
+    pub(crate) is_caught_up: bool,
+    pub(crate) is_retired: bool,
+    pub(crate) lag: Backlog,
+    pub(crate) parked: u64,
+    /// Why the worker failed, until it gets further.
+    pub(crate) error: Option<String>,
+    pub(crate) failures: u64,
+    pub(crate) applied: u64,
+    /// The fingerprints of the parked entities.
+    #[serde(skip)]
+    pub(crate) parked_entities: BTreeSet<u64>,
+}
+
+impl Report {
+    pub(crate) fn forget_position(&mut self) {
+        (self.reached, self.needs_after) = (Position::ZERO, Position::ZERO);
+    }
+}
+
+/// A worker's report, with its projection's name and version, and its shard.
+pub(crate) type NamedReport = (String, u32, ShardId, Report);
+
+#[derive(Default)]
+pub(crate) struct Readers {
+    setup: OnceLock<(ProjectionsSection, Vec<Reader>)>,
+    table: Mutex<Table>,
+    /// Notified when a report changes.
+    pub(crate) progressed: Notify,
+    /// Signals that the controls, an active version or a dead-letter queue may have changed.
+    pub(crate) orders: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct Table {
+    controls: Option<Controls>,
+    /// The active versions of the projections with local sinks.
+    active_here: BTreeMap<&'static str, u32>,
+    reports: BTreeMap<(&'static str, u32, ShardId), Report>,
+    /// The latest reports of the other members, as far as they have answered. `None` until the
+    /// members are known.
+    peers: Option<BTreeMap<Member, Option<Vec<NamedReport>>>>,
+}
+
+impl Readers {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the settings and the registered projections. Only the first call has an effect.
+    pub(crate) fn set_up(&self, settings: ProjectionsSection, mut readers: Vec<Reader>) {
+        readers.sort_by_key(|reader| (reader.name, reader.version));
+        self.setup.get_or_init(|| (settings, readers));
+    }
+
+    /// Returns the registered versions, ordered by name and version.
+    pub(crate) fn all(&self) -> &[Reader] {
+        self.setup.get().map_or(&[], |(_, readers)| readers)
+    }
+
+    /// Returns the registered versions of a projection, oldest first.
+    pub(crate) fn versions(&self, name: &str) -> Vec<&Reader> {
+        self.all().iter().filter(|reader| reader.name == name).collect()
+    }
+
+    pub(crate) fn follows(&self, kind: &str) -> bool {
+        self.all().iter().any(|reader| reader.kinds.contains(&kind))
+    }
+
+    pub(crate) fn max_deletion_delay(&self) -> Duration {
+        Duration::from_millis(self.setup.get().map_or(0, |(it, _)| it.max_deletion_delay_ms))
+    }
+
+    /// Returns the controls, if they were read since the node started.
+    pub(crate) fn controls(&self) -> Option<Controls> {
+        self.table().controls.clone()
+    }
+
+    /// Stores controls, unless newer ones are known.
+    pub(crate) fn adopt(&self, controls: Controls) {
+        let mut table = self.table();
+        if table.controls.as_ref().is_none_or(|known| known.revision < controls.revision) {
+            table.controls = Some(controls);
+            drop(table);
+            self.announce();
+        }
+    }
+
+    /// Makes the workers check what they should do.
+    pub(crate) fn announce(&self) {
+        self.orders.send_replace(());
+        self.progressed.notify_waiters();
+    }
+
+    /// Returns the version of a projection that readers see, or 0 if there is none yet.
+    pub(crate) fn active(&self, name: &str) -> u32 {
+        let Some(oldest) = self.all().iter().find(|it| it.name == name) else { return 0 };
+        let table = self.table();
+        let recorded = match oldest.is_local {
+            true => table.active_here.get(name),
+            false => table.controls.as_ref().and_then(|it| it.active.get(name)),
+        };
+        // Version 1 needs no record, so that it also runs in a cluster of older releases.
+        recorded.copied().unwrap_or(u32::from(!oldest.is_local && oldest.version == 1))
+    }
+
+    /// Sets the active version of a projection with a local sink. With `only_first`, a version that
+    /// is already set stays.
+    pub(crate) fn set_active_here(&self, name: &'static str, version: u32, only_first: bool) {
+        let mut table = self.table();
+        let known = table.active_here.get(name).copied();
+        if known != Some(version) && !(only_first && known.is_some()) {
+            table.active_here.insert(name, version);
+            drop(table);
+            self.announce();
+        }
+    }
+
+    /// Returns whether a later version has replaced this one.
+    pub(crate) fn is_retired(&self, reader: &Reader) -> bool {
+        let active = self.active(reader.name);
+        let is_active = |it: &Reader| it.name == reader.name && it.version == active;
+        reader.version < active && self.all().iter().any(is_active)
+    }
+
+    /// Reads the report of a worker on this node. One that never ran has the default.
+    pub(crate) fn read<T>(
+        &self,
+        of: &Reader,
+        shard: ShardId,
+        read: impl FnOnce(&Report) -> T,
+    ) -> T {
+        match self.table().reports.get(&(of.name, of.version, shard)) {
+            Some(report) => read(report),
+            None => read(&Report::default()),
+        }
+    }
+
+    pub(crate) fn update(&self, of: &Reader, shard: ShardId, change: impl FnOnce(&mut Report)) {
+        change(self.table().reports.entry((of.name, of.version, shard)).or_default());
+        self.progressed.notify_waiters();
+    }
+
+    /// Stores the current members' answers. A member that did not answer keeps its last one.
+    pub(crate) fn set_peers(&self, answers: Vec<(Member, Option<Vec<NamedReport>>)>) {
+        let mut table = self.table();
+        let mut known = table.peers.take().unwrap_or_default();
+        let merge =
+            |(member, answer): (_, Option<_>)| (member, answer.or(known.remove(&member).flatten()));
+        table.peers = Some(answers.into_iter().map(merge).collect());
+    }
+
+    /// Returns the projections of a kind with the lowest position that any of their workers for the
+    /// shard has, on any node.
+    fn positions(
+        &self,
+        kind: &str,
+        shard: ShardId,
+        position: fn(&Report) -> Position,
+    ) -> Vec<(&'static str, Position)> {
+        let of = |it: &Report| if it.is_retired { Position::MAX } else { position(it) };
+        let lowest = |reader: &Reader| {
+            let here = self.read(reader, shard, of);
+            if !reader.is_local {
+                return here;
+            }
+            let table = self.table();
+            let Some(peers) = &table.peers else { return Position::ZERO };
+            let there = peers.values().map(|reports| {
+                let Some(reports) = reports else { return Position::ZERO };
+                let key = (reader.name, reader.version, shard);
+                let found = reports.iter().find(|it| (&*it.0, it.1, it.2) == key);
+                found.map_or(Position::MAX, |it| of(&it.3))
+            });
+            there.fold(here, Position::min)
+        };
+        let readers = self.all().iter().filter(|reader| reader.kinds.contains(&kind));
+        readers.map(|reader| (reader.name, lowest(reader))).collect()
+    }
+
+    /// Returns the projections of a kind that have not reached a position.
+    pub(crate) fn behind(
+        &self,
+        kind: &str,
+        shard: ShardId,
+        position: Position,
+    ) -> Vec<&'static str> {
+        let all = self.positions(kind, shard, |report| report.reached).into_iter();
+        let mut names: Vec<_> = all.filter(|(_, at)| *at < position).map(|it| it.0).collect();
+        names.dedup();
+        names
+    }
+
+    /// Returns the projection that needs the oldest events of a kind, and after which position.
+    pub(crate) fn slowest(&self, kind: &str, shard: ShardId) -> Option<(&'static str, Position)> {
+        self.positions(kind, shard, |it| it.needs_after).into_iter().min_by_key(|(_, at)| *at)
+    }
+}

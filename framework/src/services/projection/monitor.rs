@@ -1,0 +1,130 @@
+//! Measuring the workers' lag, and exchanging reports and controls between members.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use duractor_journal::{Member, ShardId};
+use futures_util::{FutureExt, future::join_all};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    controls::control,
+    owner,
+    wire::{Gather, Gathered},
+};
+use crate::{
+    cluster::Cluster,
+    runtime::{node_context::NodeContext, readers::Report},
+};
+
+/// How often a node measures the lag for its metrics, and reads the controls in case it missed a
+/// change.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a node asks the others for their positions, while it waits for them.
+const PEER_INTERVAL: Duration = Duration::from_secs(1);
+/// The time limits for measuring the lag, and for a member's answer.
+const LAG_TIMEOUT: Duration = Duration::from_secs(1);
+const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Makes the node answer the other members.
+pub(super) fn listen(shared: &Arc<NodeContext>, cluster: &Cluster) {
+    let shared = Arc::downgrade(shared);
+    cluster.answer(move |query: Gather| {
+        let shared = shared.upgrade();
+        let answer = async move {
+            match shared {
+                Some(shared) => answer(&shared, query).await,
+                None => Gathered::default(),
+            }
+        };
+        answer.boxed()
+    });
+}
+
+async fn answer(shared: &Arc<NodeContext>, query: Gather) -> Gathered {
+    let readers = &shared.observed.readers;
+    if let Some(controls) = query.controls {
+        readers.adopt(controls);
+        readers.announce();
+    }
+    if query.with_lag {
+        // The previous figures stay if this takes too long.
+        let _ = timeout(LAG_TIMEOUT, measure(shared)).await;
+    }
+    let workers = shared.projection_workers().into_iter();
+    let report = |(reader, shard)| (reader, shard, readers.read(reader, shard, Report::clone));
+    let named =
+        workers.map(report).map(|(of, shard, it)| (of.name.to_owned(), of.version, shard, it));
+    let active = readers.all().iter().map(|it| (it.name.to_owned(), readers.active(it.name)));
+    Gathered { reports: named.collect(), active: active.collect() }
+}
+
+/// Asks every member, including this node. Those that do not answer have `None`.
+pub(super) async fn gather(
+    shared: &Arc<NodeContext>,
+    cluster: Option<&Cluster>,
+    query: Gather,
+) -> Vec<(Member, Option<Gathered>)> {
+    let Some(cluster) = cluster else {
+        let me = shared.router.as_ref().map_or(Member::new(1, 1), |router| router.me());
+        return vec![(me, Some(answer(shared, query).await))];
+    };
+    let others = cluster.state().present().into_keys().filter(|member| *member != cluster.me());
+    let query = &query;
+    let ask =
+        |member| async move { (member, cluster.query(member, query, GATHER_TIMEOUT).await.ok()) };
+    join_all([cluster.me()].into_iter().chain(others).map(ask)).await
+}
+
+async fn measure(shared: &Arc<NodeContext>) {
+    let readers = &shared.observed.readers;
+    let measure = |(reader, shard): (_, ShardId)| async move {
+        let (reached, runs) =
+            readers.read(reader, shard, |it| (it.reached, it.has_started && !it.is_retired));
+        if runs && let Ok(lag) = owner::backlog(shared, reader, shard, reached).await {
+            readers.update(reader, shard, |report| report.lag = lag);
+        }
+    };
+    join_all(shared.projection_workers().into_iter().map(measure)).await;
+}
+
+/// Keeps the node's view current until it stops. `holds_deletions` says whether a local sink follows
+/// a kind that deletes events.
+pub(super) async fn run(
+    shared: &Arc<NodeContext>,
+    cluster: Option<&Cluster>,
+    holds_deletions: bool,
+) {
+    let readers = &shared.observed.readers;
+    let refresh = async {
+        loop {
+            sleep(REFRESH_INTERVAL).await;
+            // The next round tries again.
+            let _ = control(shared, Vec::new()).await;
+            measure(shared).await;
+        }
+    };
+    let follow_peers = async {
+        let has_local = readers.all().iter().any(|reader| reader.is_local);
+        let Some(cluster) = cluster.filter(|_| has_local) else {
+            readers.set_peers(Vec::new());
+            return std::future::pending().await;
+        };
+        loop {
+            if holds_deletions || shared.observed.erasure.pending.load(Relaxed) > 0 {
+                let answers = gather(shared, Some(cluster), Gather::default()).await.into_iter();
+                let others = answers.filter(|(member, _)| *member != cluster.me());
+                readers.set_peers(others.map(|(of, it)| (of, it.map(|it| it.reports))).collect());
+            }
+            sleep(PEER_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = shared.closing() => {}
+        () = refresh => {}
+        () = follow_peers => {}
+    }
+}

@@ -1,0 +1,160 @@
+//! Requests to a shard's owner about its log and its workers.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{Position, ShardId, follow::Backlog};
+use futures_util::FutureExt;
+use tokio::time::timeout;
+
+use super::wire::{AskProjection, Request, Response};
+use crate::{
+    cluster::model::lineage::Lineage,
+    codec::{
+        command::{Command, encode_reply},
+        json::Json,
+    },
+    entity::error::AskError,
+    runtime::{
+        dispatch,
+        node_context::NodeContext,
+        readers::{Reader, Readers},
+        wakeups::wakeup_index_of,
+    },
+    sharding::router::InboundCommand,
+    support::task::{deadline, spawn, until},
+};
+
+/// The timeout for a request.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the owner holds a request to wait before it answers.
+const LONG_POLL: Duration = Duration::from_millis(500);
+
+pub(super) async fn ask(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    request: Request,
+) -> Result<Response, AskError> {
+    let index = wakeup_index_of(shard, shared.journal.shards())?;
+    let (command, tries) =
+        (AskProjection { request: Json(request) }, (true, deadline(REQUEST_TIMEOUT)));
+    Ok(dispatch::ask(shared, &index, &command, tries).await?.0)
+}
+
+pub(super) fn unexpected(shard: ShardId) -> AskError {
+    AskError::Unavailable { shard, reason: "its owner sent an unexpected response".to_owned() }
+}
+
+/// Returns a position after everything that a shard has committed, and the lineage.
+pub(super) async fn end(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+) -> Result<(Position, Lineage), AskError> {
+    match ask(shared, shard, Request::End).await {
+        Ok(Response::End { position, lineage }) => Ok((position, lineage)),
+        Ok(_) => Err(unexpected(shard)),
+        // The owner runs an older release.
+        Err(AskError::UnknownCommand { .. }) if shared.journal.has_replica(shard) => {
+            shared.journal.barrier(shard).await.map_err(AskError::journal)?;
+            let end = shared.journal.end(shard).await.map_err(AskError::journal)?;
+            Ok((end, shared.lineage.state().lineage))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Counts the records of a projection after a position.
+pub(super) async fn backlog(
+    shared: &Arc<NodeContext>,
+    reader: &Reader,
+    shard: ShardId,
+    after: Position,
+) -> Result<Backlog, AskError> {
+    if shared.journal.has_replica(shard) {
+        let backlog = shared.journal.backlog(shard, reader.filter.clone(), after);
+        return backlog.await.map_err(AskError::journal);
+    }
+    let request = Request::Backlog { name: reader.name.to_owned(), version: reader.version, after };
+    match ask(shared, shard, request).await? {
+        Response::Backlog(backlog) => Ok(backlog),
+        _ => Err(unexpected(shard)),
+    }
+}
+
+/// Handles a request for a shard that this node owns.
+pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
+    let InboundCommand { entity, version, payload, reply, .. } = inbound;
+    let answer = async move {
+        let request = AskProjection::decode(version, &payload).map_err(AskError::Codec)?.request.0;
+        let response = answer(&shared, entity.shard(shared.journal.shards()), request).await?;
+        encode_reply::<AskProjection>(&Json(response)).map_err(AskError::Codec)
+    };
+    spawn(async move { reply.send(answer.await) }.boxed());
+}
+
+async fn answer(
+    shared: &NodeContext,
+    shard: ShardId,
+    request: Request,
+) -> Result<Response, AskError> {
+    let readers = &shared.observed.readers;
+    match request {
+        Request::End => {
+            shared.confirm(shard).await?;
+            if let Some(epoch) = shared.shard(shard).and_then(|it| it.hold.epoch()) {
+                shared.lineage.known(epoch).await;
+            }
+            let position = shared.journal.end(shard).await.map_err(AskError::journal)?;
+            Ok(Response::End { position, lineage: shared.lineage.state().lineage })
+        }
+        Request::Backlog { name, version, after } => {
+            let reader = readers.versions(&name).into_iter().find(|it| it.version == version);
+            let Some(reader) = reader else { return Ok(Response::Unknown) };
+            let backlog = shared.journal.backlog(shard, reader.filter.clone(), after).await;
+            Ok(Response::Backlog(backlog.map_err(AskError::journal)?))
+        }
+        Request::Wait { name, position, entity } => {
+            if readers.versions(&name).first().is_none_or(|reader| reader.is_local) {
+                return Ok(Response::Unknown);
+            }
+            Ok(wait_here(readers, &name, (shard, position), entity).await)
+        }
+    }
+}
+
+/// Waits briefly until this node's workers have made an entity's events up to a position visible.
+pub(super) async fn wait_here(
+    readers: &Readers,
+    name: &str,
+    (shard, position): (ShardId, Position),
+    entity: u64,
+) -> Response {
+    let versions = readers.versions(name);
+    let check = || {
+        let active = readers.active(name);
+        let mut response = Response::Behind(None);
+        for reader in versions.iter().filter(|reader| reader.version >= active) {
+            let verdict = readers.read(reader, shard, |report| {
+                // A version that has caught up can take over before the caller reads.
+                if reader.version > active
+                    && (!report.is_caught_up || defect!(TokenIgnoresTakeover))
+                {
+                    None
+                } else if report.parked_entities.contains(&entity) {
+                    Some(Response::Parked)
+                } else if report.reached < position || !report.has_started {
+                    Some(Response::Behind(report.error.clone()))
+                } else {
+                    (reader.version == active).then_some(Response::Reached)
+                }
+            });
+            match verdict {
+                Some(Response::Reached) => response = Response::Reached,
+                Some(other) => return other,
+                None => {}
+            }
+        }
+        response
+    };
+    let settled = || Some(check()).filter(|it| !matches!(it, Response::Behind(_)));
+    timeout(LONG_POLL, until(&readers.progressed, settled)).await.unwrap_or_else(|_| check())
+}

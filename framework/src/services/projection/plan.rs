@@ -1,0 +1,164 @@
+//! A projection with its types erased, so that the workers are compiled once.
+
+use std::panic::AssertUnwindSafe;
+
+use duractor_journal::{EntityId, EventRecord, Position, Seq};
+use futures_util::{FutureExt, future::BoxFuture};
+
+use super::{
+    api::{Projection, Resume},
+    legacy::Chunked,
+    sink::{Batch, Sink, SinkError, Worker},
+    spec::{FailurePolicy, ProjectionSpec},
+};
+use crate::{
+    entity::{erased_effect::panic_text, metadata::Metadata},
+    runtime::readers::Reader,
+    services::{
+        erasure_notice as notice,
+        query::{
+            change::{Action, Change},
+            selection::EventQuery,
+        },
+    },
+};
+
+/// The sequence number of an erasure. It is above every event's, and fits a signed SQL column.
+const ERASED_SEQ: Seq = Seq(u64::MAX >> 1);
+
+/// One version of a projection.
+pub(crate) struct Plan {
+    pub(crate) reader: Reader,
+    pub(super) on_failure: FailurePolicy,
+    /// Whether each deletion and erasure needs a batch of its own.
+    pub(super) is_chunked: bool,
+    pub(super) sink: Box<dyn DynSink>,
+}
+
+impl Plan {
+    pub(crate) fn new<V: Send + 'static, S: Sink<V>>(spec: ProjectionSpec<V, S>) -> Self {
+        let (name, version, is_local) = (spec.name, spec.version, spec.sink.is_local());
+        let kinds = spec.query.kinds.iter().map(|kind| kind.name).collect();
+        let mut filter = spec.query.filter();
+        filter.always.push(notice::EVENT.to_owned());
+        let reader = Reader { name, version, kinds, filter, is_local };
+        Self { reader, on_failure: spec.on_failure, is_chunked: false, sink: Box::new(spec) }
+    }
+
+    pub(crate) fn of<P: Projection>(projection: P) -> Self {
+        let query = EventQuery::of::<P::Entity>();
+        let spec = ProjectionSpec::new(P::NAME, query, Chunked(projection));
+        Self { is_chunked: true, ..Self::new(spec) }
+    }
+}
+
+/// A selected record.
+pub(super) struct Item {
+    pub(super) record: EventRecord,
+    /// The entity whose erasure the record announces.
+    pub(super) erased: Option<EntityId>,
+}
+
+/// The records of a batch.
+pub(super) struct RawBatch<'a> {
+    pub(super) after: Position,
+    pub(super) through: Position,
+    pub(super) items: Vec<&'a Item>,
+    /// The records up to here are replays.
+    pub(super) replay_through: Position,
+    /// Whether another member may have written events that this release cannot decode.
+    pub(super) is_upgrading: bool,
+}
+
+type Call<'a, T> = BoxFuture<'a, Result<T, SinkError>>;
+
+/// A [`Sink`] with its query.
+pub(super) trait DynSink: Send + Sync {
+    fn select(&self, record: EventRecord) -> Option<Item>;
+    fn resume<'a>(&'a self, worker: &'a Worker) -> Call<'a, Resume>;
+    /// Decodes and applies a batch. A panic rejects it.
+    fn apply<'a>(&'a self, batch: RawBatch<'a>, worker: &'a Worker) -> Call<'a, ()>;
+    fn flush<'a>(&'a self, worker: &'a Worker) -> Call<'a, ()>;
+    fn reset<'a>(&'a self, worker: &'a Worker) -> Call<'a, ()>;
+    fn activate<'a>(&'a self, worker: &'a Worker) -> Call<'a, ()>;
+    fn active_version<'a>(&'a self, worker: &'a Worker) -> Call<'a, Option<u32>>;
+    fn close(&self) -> BoxFuture<'_, ()>;
+}
+
+impl<V: Send + 'static, S: Sink<V>> DynSink for ProjectionSpec<V, S> {
+    fn select(&self, record: EventRecord) -> Option<Item> {
+        let erased = notice::entity(&record).filter(|entity| self.query.selects_entity(entity));
+        (erased.is_some() || self.query.selects(&record)).then_some(Item { record, erased })
+    }
+
+    fn resume<'a>(&'a self, worker: &'a Worker) -> Call<'a, Resume> {
+        self.sink.resume(worker).boxed()
+    }
+
+    fn apply<'a>(&'a self, batch: RawBatch<'a>, worker: &'a Worker) -> Call<'a, ()> {
+        let apply =
+            async move { self.sink.apply(decode(&self.query, &batch, worker)?, worker).await };
+        let caught = AssertUnwindSafe(apply.boxed()).catch_unwind();
+        caught
+            .map(|it| it.unwrap_or_else(|panic| Err(SinkError::rejected(panic_text(&*panic)))))
+            .boxed()
+    }
+
+    fn flush<'a>(&'a self, worker: &'a Worker) -> Call<'a, ()> {
+        self.sink.flush(worker).boxed()
+    }
+
+    fn reset<'a>(&'a self, worker: &'a Worker) -> Call<'a, ()> {
+        self.sink.reset(worker).boxed()
+    }
+
+    fn activate<'a>(&'a self, worker: &'a Worker) -> Call<'a, ()> {
+        self.sink.activate(worker).boxed()
+    }
+
+    fn active_version<'a>(&'a self, worker: &'a Worker) -> Call<'a, Option<u32>> {
+        self.sink.active_version(worker).boxed()
+    }
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        self.sink.close().boxed()
+    }
+}
+
+fn decode<V>(
+    query: &EventQuery<V>,
+    batch: &RawBatch<'_>,
+    worker: &Worker,
+) -> Result<Batch<V>, SinkError> {
+    let mut changes = Vec::with_capacity(batch.items.len());
+    for Item { record, erased } in &batch.items {
+        let EventRecord { entity, seq, position, timestamp, .. } = record;
+        match erased {
+            Some(entity) => changes.push(Change {
+                entity: entity.clone(),
+                seq: ERASED_SEQ,
+                position: *position,
+                timestamp: *timestamp,
+                tags: Vec::new(),
+                metadata: Metadata::new(),
+                is_replay: false,
+                action: Action::Erased,
+            }),
+            None => query.decode(record, &mut changes).map_err(|error| {
+                let error = format!("event {seq} of {entity}: {error}");
+                if batch.is_upgrading {
+                    SinkError::unavailable(error)
+                } else {
+                    SinkError::rejected(error)
+                }
+            })?,
+        }
+    }
+    // The events of earlier lineages have new positions, so only their time identifies them.
+    let inherited = worker.lineage().restore_point().or(worker.lineage().began());
+    for change in &mut changes {
+        change.is_replay = change.position <= batch.replay_through
+            || inherited.is_some_and(|until| change.timestamp <= until);
+    }
+    Ok(Batch::new(worker.shard(), batch.after, batch.through, changes))
+}

@@ -1,0 +1,323 @@
+//! The state of a worker between reading its position and stopping: where it is, and how that
+//! becomes durable.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use duractor_journal::{EntityId, InvalidId, Position, ShardId};
+use tokio::{sync::Mutex, time::Instant};
+
+use super::{
+    api::Resume,
+    controls::{COMMAND_TIMEOUT, LEVEL},
+    cursor::{Names, own_node, reach},
+    parked::{Claim, Queue, Queues, Record, Step, fingerprint},
+    plan::{Item, Plan, RawBatch},
+    sink::{SinkError, Worker},
+    spec::FailurePolicy,
+};
+use crate::{
+    codec::command::Command,
+    entity::{erased_effect::BoxError, error::AskError, event_sourced::EventSourced},
+    runtime::{dispatch, node_context::NodeContext, readers::Report, wakeups::entity_in},
+    support::task::deadline,
+};
+
+/// The delay between advancing and saving the position. Each save costs a commit, and an
+/// at-least-once projection gets the unsaved events again after a crash.
+const SAVE_AFTER: Duration = Duration::from_secs(1);
+
+/// Returns what a cursor stores once its read model is reset. It precedes every event.
+fn reset_mark() -> Position {
+    Position::new(0, 1)
+}
+
+/// Returns the id of a dead-letter queue.
+pub(super) fn queue_of(names: &Names, shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
+    entity_in(Queues::KIND, &format!("{}@", names.own), shard, shards)
+}
+
+/// Sends a command to a dead-letter queue. It is not repeated if its outcome is unknown.
+pub(super) async fn ask_queue<C: Command>(
+    shared: &Arc<NodeContext>,
+    queue: &EntityId,
+    command: &C,
+) -> Result<C::Reply, AskError> {
+    dispatch::ask(shared, queue, command, (false, deadline(COMMAND_TIMEOUT))).await
+}
+
+pub(super) struct Session<'a> {
+    pub(super) shared: &'a Arc<NodeContext>,
+    pub(super) plan: &'a Plan,
+    pub(super) worker: &'a Worker,
+    names: Names,
+    /// The position up to which some version on this node has handled the shard's events. A worker
+    /// holds the lock while it applies later ones, so that each event is live only once.
+    handled: &'a Mutex<Position>,
+    /// How far this worker knows the stored copy of `handled` to be.
+    handled_saved: Position,
+    /// The read model's position.
+    pub(super) at: Position,
+    /// The position from which the next worker would resume.
+    saved: Position,
+    /// Every selected record between `at` and this position is parked.
+    pub(super) scanned: Position,
+    /// Whether the read model stores the position, instead of a cursor.
+    pub(super) is_exact: bool,
+    pub(super) save_at: Option<Instant>,
+    pub(super) queue: Queue,
+    /// The lowest position in the queue.
+    parked_after: Position,
+}
+
+impl<'a> Session<'a> {
+    /// Reads the worker's position, after resetting the read model if that is due.
+    pub(super) async fn open(
+        shared: &'a Arc<NodeContext>,
+        (plan, worker): (&'a Plan, &'a Worker),
+        handled: &'a Mutex<Position>,
+        resets: u32,
+    ) -> Result<Self, BoxError> {
+        let names = Names::new(&plan.reader, worker.lineage(), resets, own_node(shared));
+        let (at, is_exact) = resume(shared, (plan, worker), &names.own, resets).await?;
+        let mut session = Self {
+            shared,
+            plan,
+            worker,
+            names,
+            handled,
+            handled_saved: Position::ZERO,
+            at,
+            saved: at,
+            scanned: at,
+            is_exact,
+            save_at: None,
+            queue: Queue::default(),
+            parked_after: Position::MAX,
+        };
+        session.read_handled().await?;
+        session.claim_queue().await?;
+        Ok(session)
+    }
+
+    /// Returns whether the worker stores `handled`. The first cursor doubles as that record.
+    fn saves_handled(&self) -> bool {
+        let is_first_cursor = self.names.own == self.names.first && !self.is_exact;
+        !self.plan.reader.is_local && !is_first_cursor && self.has_short_name()
+    }
+
+    /// A [`Projection`](super::Projection) may have a name that leaves no room for a suffix.
+    fn has_short_name(&self) -> bool {
+        queue_of(&self.names, self.worker.shard(), self.worker.shards()).is_ok()
+            && self.names.handled.len() < 230
+    }
+
+    async fn read_handled(&mut self) -> Result<(), AskError> {
+        if !self.plan.reader.is_local && self.has_short_name() {
+            for name in [&self.names.first, &self.names.handled] {
+                let stored = reach(self.shared, name, self.worker.shard(), Position::ZERO).await?;
+                self.handled_saved = self.handled_saved.max(stored);
+            }
+        }
+        let mut handled = self.handled.lock().await;
+        *handled = (*handled).max(self.handled_saved).max(self.at);
+        self.save_at = (self.at > self.handled_saved).then(Instant::now);
+        Ok(())
+    }
+
+    pub(super) fn queue_id(&self) -> Result<EntityId, InvalidId> {
+        queue_of(&self.names, self.worker.shard(), self.worker.shards())
+    }
+
+    /// Returns whether failing events may be parked. Older releases would ignore the queue.
+    pub(super) fn may_park(&self) -> bool {
+        self.plan.on_failure != FailurePolicy::Retry && self.shared.check_level(LEVEL).is_ok()
+    }
+
+    /// Reads the dead-letter queue, and records the outcome of an interrupted redelivery.
+    async fn claim_queue(&mut self) -> Result<(), BoxError> {
+        if self.plan.is_chunked && !self.has_short_name() {
+            return Ok(());
+        }
+        let token = Some(self.worker.token()).filter(|_| !self.plan.reader.is_local);
+        let claim = Claim { token, may_park: self.may_park() };
+        self.queue = match ask_queue(self.shared, &self.queue_id()?, &claim).await {
+            // The shard's owner runs an older release, so nothing can have been parked.
+            Err(AskError::UnknownCommand { .. }) => Queue::default(),
+            reply => reply?.ok_or(FENCED)?,
+        };
+        if !claim.may_park && self.queue.entries.is_empty() {
+            // The queue was only read, so this worker must not write to it.
+            self.queue.turn = u64::MAX;
+        }
+        if let Some(attempt) = self.queue.attempt.clone() {
+            let step = match self.at > attempt.from && !defect!(RedeliveryRepeated) {
+                true => Step::Advance { entity: attempt.entity, rest: attempt.rest },
+                false => Step::Abandon,
+            };
+            self.record(step).await?;
+        }
+        self.queue_changed();
+        let parked = self.queue.entries.keys().map(fingerprint).collect();
+        self.report(|report| report.parked_entities = parked);
+        Ok(())
+    }
+
+    /// Changes the dead-letter queue.
+    pub(super) async fn record(&mut self, step: Step) -> Result<(), BoxError> {
+        // The queue must not get ahead of the position that survives a crash.
+        self.save().await?;
+        let record = Record { turn: self.queue.turn, step };
+        if !ask_queue(self.shared, &self.queue_id()?, &record).await? {
+            return Err(FENCED.into());
+        }
+        self.queue.step(&record.step);
+        self.queue_changed();
+        self.report(|report| match &record.step {
+            Step::Park { entity, .. } => {
+                report.parked_entities.insert(fingerprint(entity));
+            }
+            Step::Advance { entity, rest: None } => {
+                report.parked_entities.remove(&fingerprint(entity));
+            }
+            Step::Advance { .. } | Step::Attempt(_) | Step::Abandon => {}
+        });
+        Ok(())
+    }
+
+    fn queue_changed(&mut self) {
+        let positions = self.queue.entries.values().map(|entry| entry.after);
+        self.parked_after = positions.min().unwrap_or(Position::MAX);
+    }
+
+    /// Applies items and advances the position to `through`. `replay_through` is given for items
+    /// that were parked.
+    pub(super) async fn apply(
+        &mut self,
+        items: Vec<&Item>,
+        through: Position,
+        replay_through: Option<Position>,
+    ) -> Result<(), SinkError> {
+        let (count, erases) = (items.len() as u64, items.iter().any(|it| it.erased.is_some()));
+        let guard = self.handled.lock().await;
+        let replay_through = replay_through.unwrap_or(*guard);
+        let guard = (through > *guard).then_some(guard);
+        let is_upgrading = self.shared.mixed_versions.load(Relaxed);
+        let batch = RawBatch { after: self.at, through, items, replay_through, is_upgrading };
+        self.plan.sink.apply(batch, self.worker).await?;
+        if let Some(mut handled) = guard {
+            *handled = through;
+        }
+        self.at = through;
+        if erases {
+            self.plan.sink.flush(self.worker).await?;
+        }
+        self.scanned = self.scanned.max(through);
+        self.save_at.get_or_insert_with(|| Instant::now() + SAVE_AFTER);
+        self.report(|report| (report.applied, report.error) = (report.applied + count, None));
+        Ok(())
+    }
+
+    /// Returns the position up to which events count as replays.
+    pub(super) async fn replay_through(&self) -> Position {
+        *self.handled.lock().await
+    }
+
+    /// Makes the position durable.
+    pub(super) async fn save(&mut self) -> Result<(), BoxError> {
+        if self.save_at.take().is_none() {
+            return Ok(());
+        }
+        let shard = self.worker.shard();
+        self.plan.sink.flush(self.worker).await?;
+        if !self.is_exact {
+            reach(self.shared, &self.names.own, shard, self.at).await?;
+        }
+        if self.saves_handled() && self.at > self.handled_saved {
+            self.handled_saved = reach(self.shared, &self.names.handled, shard, self.at).await?;
+        }
+        self.saved = self.at;
+        self.report(|_| {});
+        Ok(())
+    }
+
+    /// Returns whether the read model is where the worker expects it. It may have been cleared or
+    /// restored, or a batch that seemed to fail may have committed.
+    pub(super) async fn is_in_step(&self) -> Result<bool, SinkError> {
+        Ok(!self.is_exact || self.plan.sink.resume(self.worker).await? == Resume::After(self.at))
+    }
+
+    /// Publishes the positions, together with another change of the report.
+    pub(super) fn report(&self, change: impl FnOnce(&mut Report)) {
+        self.shared.observed.readers.update(&self.plan.reader, self.worker.shard(), |report| {
+            let durable = if self.saved == self.at { self.scanned } else { self.saved };
+            report.needs_after = durable.min(self.parked_after);
+            report.reached = self.scanned;
+            report.parked = self.queue.entries.len() as u64;
+            report.is_caught_up &= report.parked == 0;
+            change(report);
+        });
+    }
+}
+
+const FENCED: &str = "another worker has claimed the dead-letter queue";
+
+/// Returns where a worker resumes, and whether the read model stores that position.
+///
+/// Each lineage and reset has its own cursor. One that has never moved shows that the read model
+/// has not been cleared for it, also if the read model stores its position itself.
+async fn resume(
+    shared: &Arc<NodeContext>,
+    (plan, worker): (&Plan, &Worker),
+    cursor: &str,
+    resets: u32,
+) -> Result<(Position, bool), BoxError> {
+    let (projection, shard, lineage) = (worker.name(), worker.shard(), worker.lineage());
+    let read = || reach(shared, cursor, shard, Position::ZERO);
+    let is_new = (lineage.number() > 0 || resets > 0) && read().await? == Position::ZERO;
+    if is_new {
+        let (shard, lineage) = (shard.0, lineage.number());
+        match resets {
+            0 => tracing::info!(projection, shard, lineage, "rebuilding in a new lineage"),
+            _ => tracing::info!(projection, shard, lineage, "rebuilding after a reset"),
+        }
+        shared.observed.readers.update(&plan.reader, worker.shard(), Report::forget_position);
+        plan.sink.reset(worker).await?;
+        plan.sink.flush(worker).await?;
+    }
+    let resume = plan.sink.resume(worker).await?;
+    if let Resume::After(at) = resume
+        && ((is_new && at != Position::ZERO) || (at.index() > 0 && lineage.is_after(at)))
+    {
+        let cause = if resets > 0 && is_new {
+            "projection was reset"
+        } else {
+            "cluster was restored or forced"
+        };
+        return Err(format!(
+            "the read model of the projection {projection:?} has the position {at} for {shard}, \
+             which is from before the {cause}; clear the read model together with its positions, \
+             or do so in `Projection::reset` or `Sink::reset`",
+        )
+        .into());
+    }
+    if is_new {
+        reach(shared, cursor, shard, reset_mark()).await?;
+    }
+    match resume {
+        Resume::After(at) => {
+            // An earlier worker in this process may have failed before its flush.
+            plan.sink.flush(worker).await?;
+            Ok((at, true))
+        }
+        Resume::Recorded if plan.reader.is_local => {
+            Err("a local sink must store its positions, and return `Resume::After`".into())
+        }
+        Resume::Recorded => {
+            let at = read().await?;
+            Ok((if at == reset_mark() { Position::ZERO } else { at }, false))
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Checking a node's projections, and starting their workers.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use duractor_journal::{ShardId, id::MAX_SHARDS};
+use futures_util::FutureExt;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    cursor::cursor_of,
+    monitor,
+    plan::Plan,
+    sink::Site,
+    spec::FailurePolicy,
+    worker::{self, Team},
+};
+use crate::{
+    cluster::Cluster,
+    runtime::{error::NodeError, node_context::NodeContext},
+    services::singleton::{
+        BusyGuard, RESTART_MAX, RESTART_MIN, Singleton, SingletonSpec, supervise_all,
+    },
+    support::task::{AbortOnDrop, spawn},
+};
+
+/// The longest name of a [`ProjectionSpec`](super::ProjectionSpec), in bytes.
+const MAX_NAME_BYTES: usize = 128;
+
+/// How a registered kind treats its old events.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Retention {
+    KeepsEvents,
+    DeletesEvents,
+    /// It deletes events, but the newest one has the whole state.
+    KeepsState,
+}
+
+impl Plan {
+    /// Returns the name of the workers, which must be unique among singletons.
+    pub(crate) fn worker_name(&self) -> String {
+        match self.reader.version {
+            1 => self.reader.name.to_owned(),
+            version => format!("{}.v{version}", self.reader.name),
+        }
+    }
+
+    /// Checks a projection against the others and the registered kinds.
+    pub(crate) fn check(
+        &self,
+        all: &[Plan],
+        kinds: &BTreeMap<&str, Retention>,
+    ) -> Result<(), NodeError> {
+        let (reader, name) = (&self.reader, self.reader.name);
+        // Reject a name that is too long for a cursor key here, instead of in every worker.
+        cursor_of(name, ShardId(MAX_SHARDS - 1), MAX_SHARDS)?;
+        if let Some(kind) = reader.kinds.iter().find(|kind| !kinds.contains_key(**kind)) {
+            return Err(NodeError::ProjectionWithoutKind { name, kind });
+        }
+        let differs = |it: &Plan| it.reader.name == name && it.reader.is_local != reader.is_local;
+        let reason = if reader.kinds.is_empty() {
+            "its query has no kind"
+        } else if name.is_empty() || (!self.is_chunked && name.len() > MAX_NAME_BYTES) {
+            "its name must have 1 to 128 bytes"
+        } else if reader.version == 0 {
+            "its version must be at least 1"
+        } else if self.on_failure == (FailurePolicy::Park { attempts: 0 }) {
+            "its failure policy needs at least 1 attempt"
+        } else if all.iter().any(differs) {
+            "some of its versions have a local sink, and others do not"
+        } else {
+            return Ok(());
+        };
+        Err(NodeError::InvalidProjection { name, reason })
+    }
+}
+
+/// Starts the workers of a node's projections. Dropping the returned handles aborts them.
+pub(crate) fn start(
+    shared: &Arc<NodeContext>,
+    cluster: Option<&Cluster>,
+    (plans, kinds): (Vec<Plan>, &BTreeMap<&str, Retention>),
+    data_dir: &Path,
+) -> Result<Vec<AbortOnDrop>, NodeError> {
+    if let Some(cluster) = cluster {
+        monitor::listen(shared, cluster);
+    }
+    if plans.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (shards, keyring) = (shared.journal.shards(), shared.keyring.get().cloned());
+    let site =
+        Arc::new(Site { env: shared.env.clone(), shards, data_dir: data_dir.into(), keyring });
+    let (mut tasks, mut teams, mut handled) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut holds_deletions = false;
+    for plan in plans {
+        let having = |wanted: &[Retention]| -> Vec<_> {
+            let is_wanted = |kind: &&str| kinds.get(kind).is_some_and(|it| wanted.contains(it));
+            plan.reader.kinds.iter().copied().filter(is_wanted).collect()
+        };
+        let complete_kinds = [
+            having(&[Retention::KeepsEvents]),
+            having(&[Retention::KeepsEvents, Retention::DeletesEvents]),
+        ];
+        holds_deletions |=
+            plan.reader.is_local && complete_kinds[0].len() < plan.reader.kinds.len();
+        let per_shard = || (0..shards).map(|_| Default::default()).collect::<Arc<[_]>>();
+        let handled = handled.entry(plan.reader.name).or_insert_with(per_shard).clone();
+        let (site, cluster) = (site.clone(), cluster.cloned());
+        let team = Arc::new(Team {
+            plan,
+            site,
+            cluster,
+            handled,
+            complete_kinds,
+            running: Default::default(),
+        });
+        teams.push(team.clone());
+        if team.plan.reader.is_local {
+            let local = |shard| {
+                spawn(supervise_local(shared.clone(), team.clone(), ShardId(shard)).boxed())
+            };
+            tasks.extend((0..shards).map(|shard| AbortOnDrop::new(&local(shard))));
+        } else {
+            let name = team.plan.worker_name();
+            let spec = SingletonSpec::each(&name, move |run| worker::run(team.clone(), run))?;
+            tasks.extend(supervise_all(shared, &spec)?);
+        }
+    }
+    let (shared, cluster, busy) = (shared.clone(), cluster.cloned(), BusyGuard::begin(shared));
+    let monitor = async move {
+        monitor::run(&shared, cluster.as_ref(), holds_deletions).await;
+        for team in &teams {
+            drop(team.running.write().await);
+        }
+        for team in &teams {
+            team.plan.sink.close().await;
+        }
+        drop(busy);
+    };
+    tasks.push(AbortOnDrop::new(&spawn(monitor.boxed())));
+    Ok(tasks)
+}
+
+/// Runs the worker of a local sink until the node stops, and restarts it like a singleton.
+async fn supervise_local(shared: Arc<NodeContext>, team: Arc<Team>, shard: ShardId) {
+    let name: Arc<str> = format!("{}@{}", team.plan.worker_name(), shard.0).into();
+    let template = Singleton::local(&shared, name.clone(), shard.0.into(), shard);
+    let mut wait = RESTART_MIN;
+    loop {
+        let began = Instant::now();
+        let ran = worker::run(team.clone(), template.next_run()).await;
+        let (Err(error), None) = (ran, shared.closed_error()) else { return };
+        tracing::warn!(name = &*name, %error, "projection worker failed; restarting it");
+        if began.elapsed() >= RESTART_MAX {
+            wait = RESTART_MIN;
+        }
+        tokio::select! {
+            biased;
+            () = shared.closing() => return,
+            () = sleep(wait) => {}
+        }
+        wait = (wait * 2).min(RESTART_MAX);
+    }
+}

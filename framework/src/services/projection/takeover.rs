@@ -1,0 +1,140 @@
+//! Making a version of a projection the one that readers see. The worker of shard 0 does this.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use duractor_journal::{Position, ShardId};
+use futures_util::future::try_join_all;
+use tokio::time::sleep;
+
+use super::{
+    controls::{LEVEL, Order, control},
+    monitor::gather,
+    owner,
+    plan::Plan,
+    sink::Worker,
+    wire::Gather,
+};
+use crate::{
+    cluster::Cluster,
+    entity::erased_effect::BoxError,
+    runtime::{
+        node_context::NodeContext,
+        readers::{Reader, Report},
+    },
+};
+
+/// How often a new version checks whether it can take over.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Waits until this version should be activated, which may be never.
+pub(super) async fn due(
+    shared: &Arc<NodeContext>,
+    cluster: Option<&Cluster>,
+    plan: &Plan,
+    in_sink: Option<u32>,
+) {
+    let (readers, reader) = (&shared.observed.readers, &plan.reader);
+    let versions = readers.versions(reader.name);
+    let (active, version) = (readers.active(reader.name), reader.version);
+    let is_oldest = versions.first().is_some_and(|it| it.version == version);
+    let is_newest = versions.last().is_some_and(|it| it.version == version);
+    let shown = in_sink.unwrap_or(active);
+    if active == version && in_sink == Some(version) {
+        return std::future::pending().await;
+    }
+    // Nothing is gained by waiting if readers see this version already, or nothing at all.
+    let is_immediate =
+        shown == version || (shown == 0 && (active == version || (active == 0 && is_oldest)));
+    if !is_immediate && !is_newest {
+        return std::future::pending().await;
+    }
+    let needs_record = !reader.is_local && active != version;
+    let mut ends = None;
+    loop {
+        if !needs_record || shared.check_level(LEVEL).is_ok() {
+            if is_immediate || defect!(TakeoverTooEarly) {
+                return;
+            }
+            // From when every shard has caught up, `wait_for` includes this version. It must still
+            // reach the writes that were awaited before.
+            ends = match (caught_up(shared, cluster, reader).await, ends) {
+                (None, _) => None,
+                (Some(_), None) => ends_of(shared).await,
+                (Some(reached), Some(ends))
+                    if reached.iter().zip(&ends).all(|(at, end)| at >= end) =>
+                {
+                    return;
+                }
+                (Some(_), ends) => ends,
+            };
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns each shard's position, if all of them have caught up.
+async fn caught_up(
+    shared: &Arc<NodeContext>,
+    cluster: Option<&Cluster>,
+    reader: &Reader,
+) -> Option<Vec<Position>> {
+    // There is no need to ask the other members while this worker is behind.
+    let readers = &shared.observed.readers;
+    readers.read(reader, ShardId(0), |report| report.is_caught_up).then_some(())?;
+    let mut newest = BTreeMap::<ShardId, Report>::new();
+    let answers = gather(shared, cluster.filter(|_| !reader.is_local), Gather::default()).await;
+    for (name, version, shard, report) in
+        answers.into_iter().filter_map(|it| it.1).flat_map(|it| it.reports)
+    {
+        let is_newer = newest.get(&shard).is_none_or(|known| known.token < report.token);
+        if (&*name, version) == (reader.name, reader.version) && is_newer {
+            newest.insert(shard, report);
+        }
+    }
+    let reached =
+        |shard| newest.get(&ShardId(shard)).filter(|it| it.is_caught_up).map(|it| it.reached);
+    (0..shared.journal.shards()).map(reached).collect()
+}
+
+async fn ends_of(shared: &Arc<NodeContext>) -> Option<Vec<Position>> {
+    let ends = (0..shared.journal.shards()).map(|shard| owner::end(shared, ShardId(shard)));
+    Some(try_join_all(ends).await.ok()?.into_iter().map(|(end, _)| end).collect())
+}
+
+/// Switches readers to this version, and makes the older versions stop.
+pub(super) async fn activate(
+    shared: &Arc<NodeContext>,
+    cluster: Option<&Cluster>,
+    plan: &Plan,
+    worker: &Worker,
+) -> Result<(), BoxError> {
+    let (readers, Reader { name, version, is_local, .. }) =
+        (&shared.observed.readers, &plan.reader);
+    let has_successor = readers.versions(name).iter().any(|it| it.version > *version);
+    if readers.is_retired(&plan.reader)
+        || (has_successor && plan.sink.active_version(worker).await? > Some(*version))
+    {
+        return Ok(());
+    }
+    plan.sink.activate(worker).await?;
+    let previous = readers.active(name);
+    if previous == *version {
+        return Ok(());
+    }
+    if *is_local {
+        readers.set_active_here(name, *version, false);
+    } else {
+        let order = Order::Activate { name: (*name).to_owned(), version: *version };
+        let controls = Some(control(shared, vec![order]).await?);
+        gather(shared, cluster, Gather { controls, ..Gather::default() }).await;
+    }
+    if previous > 0 {
+        tracing::info!(
+            projection = name,
+            version,
+            previous,
+            "a new version of a projection took over"
+        );
+    }
+    Ok(())
+}
