@@ -263,6 +263,34 @@ tests:
         exp_samples:
           - {labels: '{alertname="DuractorErasureOverdue"}', value: 1}
 
+  - name: A projection that is rebuilt, and then fails
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_projection_active{job="duractor", instance="a", projection="p", version="1"}'
+        values: 1+0x20
+      - series: 'duractor_projection_active{job="duractor", instance="a", projection="p", version="2"}'
+        values: 0+0x20
+      - series: 'duractor_projection_lag_seconds{job="duractor", instance="a", projection="p", version="2"}'
+        values: 9000+0x20
+      - series: 'duractor_projection_lag_seconds{job="duractor", instance="a", projection="p", version="1"}'
+        values: 0+0x9 90+60x10
+      - series: 'duractor_projection_workers_failing{job="duractor", instance="a", projection="p", version="1"}'
+        values: 0+0x9 1+0x10
+      - series: 'duractor_projection_parked_entities{job="duractor", instance="a", projection="p", version="1"}'
+        values: 0+0x9 1+0x10
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", alertname=~"DuractorProjection.*"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum by (alertname) (ALERTS{alertstate="firing", alertname=~"DuractorProjection.*"})
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="DuractorProjectionFailing"}', value: 1}
+          - {labels: '{alertname="DuractorProjectionLagging"}', value: 1}
+          - {labels: '{alertname="DuractorProjectionDeadLetters"}', value: 1}
+
   - name: Work that stays paused
     interval: 1m
     input_series:

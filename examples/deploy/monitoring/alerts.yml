@@ -180,6 +180,30 @@ groups:
           summary: "Erased data is still on some node's disk after the deadline."
           runbook_url: docs/runbooks.md#duractorerasureoverdue
 
+      - alert: DuractorProjectionFailing
+        expr: max by (job, projection) (duractor_projection_workers_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The projection {{ $labels.projection }} keeps failing, and its read model is falling behind."
+          runbook_url: docs/runbooks.md#duractorprojectionfailing
+
+      - alert: DuractorProjectionLagging
+        expr: max by (job, projection) (duractor_projection_lag_seconds and duractor_projection_active == 1) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The projection {{ $labels.projection }} is {{ $value | humanizeDuration }} behind."
+          runbook_url: docs/runbooks.md#duractorprojectionlagging
+
+      - alert: DuractorProjectionDeadLetters
+        expr: max by (job, projection) (duractor_projection_parked_entities) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The projection {{ $labels.projection }} has parked events."
+          runbook_url: docs/runbooks.md#duractorprojectiondeadletters
+
       - alert: DuractorBackupStale
         expr: min by (job) (duractor_backup_age_seconds) > 300
         for: 1m

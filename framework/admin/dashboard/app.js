@@ -2,7 +2,7 @@
 
 const PAGES = new Map(Object.entries({
   overview: overviewPage, shards: shardsPage, entities: entitiesPage, problems: problemsPage,
-  backups: backupsPage, encryption: encryptionPage, audit: auditPage,
+  projections: projectionsPage, backups: backupsPage, encryption: encryptionPage, audit: auditPage,
 }));
 const HEALTH_TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const POLL_MS = 1000;

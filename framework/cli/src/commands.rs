@@ -28,6 +28,7 @@ use crate::{
         nodes::ScrubCommand,
         operations::RebalanceCommand,
         paging::Paging,
+        projections::ProjectionsCommand,
         stuck::{DeliveriesCommand, QuarantineCommand},
         work::WorkCommand,
     },
@@ -258,6 +259,12 @@ enum ApiCommand {
         #[arg(long)]
         limit: Option<usize>,
     },
+    /// Show, pause, resume or reset projections, and handle their dead letters
+    #[command(alias = "projection")]
+    Projections {
+        #[command(subcommand)]
+        command: Option<ProjectionsCommand>,
+    },
     /// List quarantined entities, or clear a quarantine
     Quarantine {
         #[command(subcommand)]
@@ -368,6 +375,7 @@ impl ApiCommand {
             Self::LogLevel { filter, node, why } => remote.log_level(filter, node, why).await,
             Self::Entities { command } => remote.entities(command).await,
             Self::Erasures { limit } => remote.erasures(limit).await,
+            Self::Projections { command } => remote.projections(command).await,
             Self::Quarantine { command } => remote.quarantine(command).await,
             Self::Deliveries { command } => remote.deliveries(command).await,
             Self::Work { command } => remote.work(command).await,

@@ -70,6 +70,8 @@ pub(crate) struct Report {
     /// Why the worker failed, until it gets further.
     pub(crate) error: Option<String>,
     pub(crate) failures: u64,
+    /// The failures since the worker last got further.
+    pub(crate) streak: u64,
     pub(crate) applied: u64,
     /// The fingerprints of the parked entities.
     #[serde(skip)]

@@ -146,6 +146,8 @@ impl Answer for GetView {
         problems.extend(super::encryption::problems(&context, &node));
         problems.extend(context.policy().problems.iter().cloned());
         problems.extend(quarantine_problem(&node));
+        let projections = node.projections().local_problems().into_iter();
+        problems.extend(projections.map(|problem| problem + "; see `duractor projections`"));
         if let overdue @ 1.. = node.local_overdue_erasures() {
             problems.push(format!("erasures are overdue: {overdue}; see `duractor erasures`"));
         }

@@ -13,6 +13,7 @@ pub(crate) mod import;
 pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod paging;
+pub(crate) mod projections;
 mod services;
 mod stats;
 mod status;

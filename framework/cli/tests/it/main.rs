@@ -8,6 +8,7 @@ mod credentials;
 mod encryption;
 mod exit_codes;
 mod export;
+mod projections;
 mod stopped;
 mod support;
 mod work;

@@ -30,7 +30,7 @@ pub(crate) const PAYLOAD: &str = "planted-payload\x1b[2J\u{9b}\x7f\u{2066}";
 
 #[derive(Event)]
 pub(crate) struct Noted {
-    text: String,
+    pub(crate) text: String,
 }
 
 #[derive(Command)]
@@ -144,6 +144,15 @@ pub(crate) async fn standalone(settings: &[(&str, &str)]) -> Served {
 /// Starts three nodes with certificates from `duractor certs`, and waits until they are balanced.
 /// `third` has further settings for node 3.
 pub(crate) async fn cluster(certs: &Path, third: &[(&str, &str)]) -> Vec<Served> {
+    cluster_with(certs, third, |builder| builder).await
+}
+
+/// Like [`cluster`], with an addition to each node.
+pub(crate) async fn cluster_with(
+    certs: &Path,
+    third: &[(&str, &str)],
+    add: impl Fn(NodeBuilder) -> NodeBuilder,
+) -> Vec<Served> {
     run(certs, "certs ca --cluster shop --dir .").await.exits(0);
     run(certs, "certs node 1 2 3 --dir . --lifetime 24h").await.exits(0);
     let addresses: Vec<_> = free_addresses(3).unwrap().iter().map(ToString::to_string).collect();
@@ -162,7 +171,7 @@ pub(crate) async fn cluster(certs: &Path, third: &[(&str, &str)]) -> Vec<Served>
             ("timing.settle_ms", "200"),
         ];
         let config = config(&dir, &[&own[..], if at == 2 { third } else { &[] }].concat());
-        Served::start(dir, config.clone(), Node::clustered(config).bootstrap(at == 0)).await
+        Served::start(dir, config.clone(), add(Node::clustered(config).bootstrap(at == 0))).await
     };
     let mut nodes = vec![start(0).await];
     nodes.extend(join_all((1..3).map(start)).await);

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, EventRecord, NodeId, Position, ShardId};
+use duractor_journal::{EntityId, EventRecord, NodeId, Seq, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -26,13 +26,15 @@ use crate::{
     },
     runtime::{
         node_context::NodeContext,
-        readers::{Controls, Reader},
+        readers::{Controls, Reader, Report},
     },
 };
 
 /// How long an operation waits for the workers to obey it, and how often it checks.
 const OBEY_TIMEOUT: Duration = Duration::from_secs(3);
 const OBEY_INTERVAL: Duration = Duration::from_millis(20);
+/// The number of consecutive failures that is a problem. A failover causes fewer.
+const MIN_STREAK: u64 = 5;
 
 /// A projection's name, and optionally one of its versions. Convert it from `"name"` to address all
 /// versions that are not retired, or from `("name", 2)`.
@@ -96,6 +98,29 @@ impl Projections {
             .iter()
             .map(|it| ProjectionStatus::of(it, &controls, &answers, context))
             .collect()
+    }
+
+    /// Describes this node's workers that keep failing or have parked events. It sends no request,
+    /// and the texts have no keys or payloads.
+    #[must_use]
+    pub fn local_problems(&self) -> Vec<String> {
+        let (readers, workers) = (&self.shared.observed.readers, self.shared.projection_workers());
+        let mut problems = Vec::new();
+        for own in workers.chunk_by(|a, b| std::ptr::eq(a.0, b.0)) {
+            let sum = |figure: fn(&Report) -> u64| -> u64 {
+                own.iter().map(|(reader, shard)| readers.read(reader, *shard, figure)).sum()
+            };
+            let Reader { name, version, .. } = own[0].0;
+            if let shards @ 1.. = sum(|it| (it.error.is_some() && it.streak >= MIN_STREAK).into()) {
+                problems.push(format!(
+                    "version {version} of the projection {name:?} keeps failing (shards: {shards})"
+                ));
+            }
+            if let parked @ 1.. = sum(|it| it.parked) {
+                problems.push(format!("version {version} of the projection {name:?} has parked events (entities: {parked})"));
+            }
+        }
+        problems
     }
 
     /// Stops a projection after its current batches, and waits up to 3 s for that.
@@ -211,15 +236,37 @@ impl Projections {
         projection: impl Into<ProjectionName<'_>>,
         entity: &EntityId,
     ) -> Result<(), ProjectionError> {
-        let (projection, parked) = (projection.into(), digest(entity));
-        let mut is_discarded = false;
+        self.discard_if(projection.into(), entity, None).await
+    }
+
+    /// Like [`discard`](Self::discard), but only if the event that failed has this
+    /// [sequence number](DeadLetter::seq). Repeating the call therefore never skips another event.
+    pub async fn discard_event(
+        &self,
+        projection: impl Into<ProjectionName<'_>>,
+        entity: &EntityId,
+        seq: Seq,
+    ) -> Result<(), ProjectionError> {
+        self.discard_if(projection.into(), entity, Some(seq)).await
+    }
+
+    async fn discard_if(
+        &self,
+        projection: ProjectionName<'_>,
+        entity: &EntityId,
+        seq: Option<Seq>,
+    ) -> Result<(), ProjectionError> {
+        let (parked, mut is_discarded) = (digest(entity), false);
         for queue in self.queues(projection, Some(entity)).await? {
             let list = List { entity: Some(parked), only_due: false, max: 1 };
-            for (_, Entry { after, .. }) in ask_queue(&self.shared, &queue.id, &list).await? {
-                // The event that failed directly follows the entry's position.
-                let through = Position::from_u64(after.to_u64() + 1);
-                let discard = Discard { entity: parked, after, through };
-                is_discarded |= ask_queue(&self.shared, &queue.id, &discard).await?;
+            for (_, entry) in ask_queue(&self.shared, &queue.id, &list).await? {
+                let records = self.parked_records(&queue, parked, &entry).await?;
+                let first = records.first().filter(|it| seq.is_none_or(|seq| seq == it.seq));
+                if let Some(first) = first {
+                    let discard =
+                        Discard { entity: parked, after: entry.after, through: first.position };
+                    is_discarded |= ask_queue(&self.shared, &queue.id, &discard).await?;
+                }
             }
         }
         self.announce().await;

@@ -98,6 +98,7 @@ impl Drop for ReportGuard<'_> {
         self.shared.observed.readers.update(&self.team.plan.reader, self.shard, |report| {
             (report.is_caught_up, report.has_started) = (false, self.error.is_some());
             report.failures += u64::from(self.error.is_some());
+            report.streak = if report.error.is_some() { report.streak + 1 } else { 1 };
             report.error = self.error.take();
             if report.error.is_none() {
                 // The projection may be reset before this node owns the shard again.

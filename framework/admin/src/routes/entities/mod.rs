@@ -5,6 +5,7 @@ mod coordination;
 mod delete;
 mod erasure;
 mod kinds;
+mod projections;
 mod repair;
 
 use axum::{Extension, Json, extract::State};
@@ -35,6 +36,7 @@ pub(super) fn register(registry: &mut Registry) {
     delete::register(registry);
     erasure::register(registry);
     kinds::register(registry);
+    projections::register(registry);
     repair::register(registry);
 }
 
