@@ -226,7 +226,7 @@ impl Session {
     /// Shows that this cluster is running, and returns once another one has taken over. `opened`
     /// is the number of the newest manifest when the session began.
     ///
-    /// An upload cannot be relied on to notice: it retries for ever if the other writer has removed
+    /// An upload cannot be relied on to notice: it retries indefinitely if the other writer has removed
     /// the erasures that it names.
     pub(super) async fn keep_beating(&self, writer: Writer, opened: u64) -> BackupError {
         let number = || self.work().last.as_ref().map_or(opened, |last| last.number);

@@ -12,6 +12,9 @@ use crate::{
 /// Keeps a read model, such as a table, an index or another entity, up to date with the events of a
 /// kind of entity. Register it with [`NodeBuilder::projection`](crate::NodeBuilder::projection).
 ///
+/// For several kinds, versions, dead letters or a ready-made read model, use a
+/// [`ProjectionSpec`](crate::ProjectionSpec) instead.
+///
 /// A projection receives only committed events, starting with the first, and receives each entity's
 /// events in order. Different shards are projected concurrently, and in a cluster on different
 /// nodes, so every node must be able to reach the read model.
@@ -69,8 +72,8 @@ pub trait Projection: Send + Sync + 'static {
     /// The projection's name, which must be unique among singletons and projections. Its position
     /// is stored under this name, so renaming it restarts it from the first event.
     const NAME: &'static str;
-    /// The kind of entity whose events are projected. It must be registered and must not delete
-    /// events. Events that it deleted earlier are never delivered, and cause a warning.
+    /// The kind of entity whose events are projected. It must be registered. If it deletes events,
+    /// it waits for the projection, but events that it deleted earlier are never delivered.
     type Entity: EventSourced;
 
     /// Applies the next events of a shard to the read model. `worker` gives access to entities and
@@ -152,7 +155,8 @@ pub trait Projection: Send + Sync + 'static {
     ///
     /// After a restore or `force_new_cluster`, the read model may reflect events that no longer
     /// exist. This method is therefore called once for each shard in a new
-    /// [lineage](Singleton::lineage), and all of the shard's events are then delivered again. If
+    /// [lineage](Singleton::lineage), and after an operator's [reset](crate::Projections::reset).
+    /// All of the shard's events are then delivered again. If
     /// [`resume`](Self::resume) still returns a position afterwards, the worker fails.
     ///
     /// # Errors
@@ -170,7 +174,7 @@ pub trait Projection: Send + Sync + 'static {
 pub enum Resume {
     /// At the position recorded in the cluster, which is updated about once a second.
     Recorded,
-    /// After this position, which the read model stores. The cluster records nothing.
+    /// After this position, which the read model stores.
     After(Position),
 }
 
