@@ -209,6 +209,7 @@ pub use node::{
 #[doc(hidden)]
 pub use runtime::backup_hooks::{BackupHooks, BackupReadings};
 pub use runtime::{
+    actor::past::AsOf,
     command_counters::CommandStats,
     encryption::EncryptionStatus,
     entity_ref::{Ask, AskStale, EntityRef, Stale},
@@ -228,6 +229,10 @@ pub use services::{
     },
     query::{
         change::{Action, Change},
+        cursor::EventCursor,
+        entity::PastState,
+        error::QueryError,
+        events::{Events, Update},
         selection::EventQuery,
     },
     schedule::{Occurrence, Schedule},

@@ -3,7 +3,7 @@
 //! They use the event-sourced runtime with a single event that replaces the whole state, so request
 //! ids, expected revisions, pipelining and snapshots all work the same way. Superseded states are
 //! deleted: a snapshot is taken every [`EntitySettings::snapshot_every`] changes, and the states
-//! written before it are removed.
+//! written before it are removed. The newest state stays in the journal for change streams.
 
 use std::{fmt, marker::PhantomData};
 
@@ -103,6 +103,9 @@ pub trait DurableState: Sized + Send + Sync + 'static {
 }
 
 /// The only event of a [`DurableState`] entity, which replaces its whole state.
+///
+/// A [query](crate::EventQuery) of such a kind is a change stream: it may omit superseded states,
+/// but always arrives at the current state of every entity.
 pub struct Replaced<T: DurableState> {
     state: T::State,
     entity: PhantomData<fn() -> T>,
@@ -119,6 +122,24 @@ const NAME: &str = "state";
 
 impl<T: DurableState> Replaced<T> {
     const SCHEMAS: &'static [Schema] = &[Schema { name: NAME, version: T::VERSION }];
+
+    /// Returns the new state.
+    #[must_use]
+    pub fn state(&self) -> &T::State {
+        &self.state
+    }
+
+    /// Converts the event into the new state.
+    #[must_use]
+    pub fn into_state(self) -> T::State {
+        self.state
+    }
+}
+
+impl<T: DurableState> Clone for Replaced<T> {
+    fn clone(&self) -> Self {
+        Self { state: self.state.clone(), entity: PhantomData }
+    }
 }
 
 impl<T: DurableState> Event for Replaced<T> {

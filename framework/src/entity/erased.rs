@@ -31,6 +31,9 @@ pub(crate) trait DynEntity: Any + Send + Sync {
 
     fn event_schemas(&self) -> &'static [Schema];
 
+    /// Returns whether each event holds the whole state.
+    fn is_whole_state(&self) -> bool;
+
     /// Looks up the decoder of a command. See [`CommandSet::door`].
     fn door(&self, command: &str) -> Option<Box<dyn Any>>;
 
@@ -115,6 +118,10 @@ impl<E: EventSourced> DynEntity for TypedEntity<E> {
 
     fn event_schemas(&self) -> &'static [Schema] {
         E::Event::schemas()
+    }
+
+    fn is_whole_state(&self) -> bool {
+        E::Event::is_whole_state()
     }
 
     fn door(&self, command: &str) -> Option<Box<dyn Any>> {

@@ -25,6 +25,12 @@ pub(crate) fn of<E: EventSourced>(settings: &EntitySettings) -> Vec<Declared> {
     collect(E::KIND, &E::Event::layouts(), state, &E::Commands::layouts())
 }
 
+/// Returns the shapes of a kind's events.
+pub(crate) fn events<E: EventSourced>() -> Vec<Declared> {
+    let role = if E::Event::is_whole_state() { Role::DurableState } else { Role::Payload };
+    declare::events(E::KIND, &E::Event::layouts(), role)
+}
+
 fn collect(
     kind: &str,
     events: &[Layout],

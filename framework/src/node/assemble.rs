@@ -46,7 +46,10 @@ use crate::{
         inspect::{self, InspectShard},
         leader::Leader,
         projection::{self, Retention, wire::AskProjection},
-        query::keys::{self, Keys},
+        query::{
+            self,
+            keys::{self, Keys},
+        },
         schemas,
         transaction::single_shard,
     },
@@ -275,6 +278,9 @@ impl Host for CommandDispatcher {
         }
         if inbound.command == AskProjection::NAME {
             return projection::owner::inbound(shared, inbound);
+        }
+        if query::owner::is_query(&inbound.command) {
+            return query::owner::inbound(shared, inbound);
         }
         if inbound.command == Keys::NAME {
             return keys::arrived(shared, inbound);

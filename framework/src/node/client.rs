@@ -1,5 +1,7 @@
 //! A cluster client, which sends commands to entities without being a member.
 
+mod query;
+
 use std::{
     collections::BTreeMap,
     future::IntoFuture,

@@ -17,6 +17,7 @@ mod export;
 mod lineage;
 mod parts;
 mod projections;
+mod query;
 mod storage;
 
 pub use builder::NodeBuilder;

@@ -26,6 +26,10 @@ pub(crate) struct Observed {
     pub(crate) exported: AtomicU64,
     /// The number of events that imports wrote to this node's shards.
     pub(crate) imported: AtomicU64,
+    /// The number of changes that event queries on this node yielded.
+    pub(crate) query_yielded: AtomicU64,
+    /// The number of records that this node read as an owner for other readers.
+    pub(crate) query_sent: AtomicU64,
     /// The number of times that an entity was quarantined.
     pub(crate) quarantines: AtomicU64,
     /// The number of deliveries that were abandoned.

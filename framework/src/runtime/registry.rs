@@ -28,7 +28,7 @@ use crate::{
     runtime::{
         idle_tracker::IdleTracker,
         mailbox::{EntityRegistry, Mailbox, RejectedCommand},
-        node_context::DynRegistry,
+        node_context::{DynRegistry, NodeContext},
         replica_cache::ReplicaRead,
         system_commands::{inspect_system_state, wake},
     },
@@ -352,5 +352,14 @@ impl DynRegistry for EntityRegistry {
         Box::pin(gradually(self.all(|mailbox| mailbox.shard == shard), |mailbox| {
             mailbox.evict(None)
         }))
+    }
+}
+
+impl NodeContext {
+    /// Returns the registry of a kind, if this node has registered it.
+    pub(crate) fn registry(&self, kind: &str) -> Option<Arc<EntityRegistry>> {
+        let kinds = self.kinds.get()?.upgrade()?;
+        let mut all = kinds.values().filter_map(|it| it.clone().downcast::<EntityRegistry>().ok());
+        all.find(|registry| registry.rules.entity.kind() == kind)
     }
 }

@@ -231,6 +231,77 @@ impl Load {
     }
 }
 
+/// A client's version of [`Counter`], whose types would misread the cluster's.
+struct Mistaken;
+
+#[derive(Event)]
+enum Miscounted {
+    Added { by: u64 },
+}
+
+impl EventSourced for Mistaken {
+    const KIND: &'static str = "counter";
+    type State = u64;
+    type Event = Miscounted;
+    type Commands = (Get,);
+
+    fn apply(_: &mut u64, _: &Miscounted) {}
+}
+
+impl Handle<Get> for Mistaken {
+    fn handle(&self, _: &u64, _: Get, _: &Context) -> Effect<Self, i64> {
+        Effect::reply(0)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_queries_continue_through_leader_failure() {
+    use duractor::{EventQuery, QueryError, Seq};
+    use futures_util::{StreamExt, TryStreamExt};
+    use tokio::time::timeout;
+
+    let site = Site::new();
+    let mut members = site.members(3).await;
+    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    until("links to all members", || client.linked().len() == 3).await;
+    let (entity, query) = (client.entity::<Counter>("a").unwrap(), EventQuery::of::<Counter>);
+    let mut live = client.events_of(query()).starting_now().live().started().await.unwrap();
+    for n in 1..=6 {
+        if n == 4 {
+            let leader = members.iter().position(|it| leads(it, entity.id().shard(SHARDS).0));
+            let gone = members.remove(leader.unwrap_or(0));
+            gone.node.kill().await;
+            gone.cluster.shutdown().await;
+        }
+        let id = RequestId::new(&format!("r{n}")).unwrap();
+        entity.ask(Add { by: 1 }).request_id(id).timeout(TIMEOUT).await.unwrap();
+        assert_eq!(timeout(TIMEOUT, live.next()).await.unwrap().unwrap().unwrap().seq, Seq(n));
+    }
+    for member in &members {
+        let all: Vec<_> = member.node.events_of(query()).try_collect().await.unwrap();
+        assert_eq!(all.len(), 6);
+        assert!(member.node.events_of(query()).after(live.cursor()).next().await.is_none());
+    }
+    let history = entity.history(Seq(2), 3).await.unwrap();
+    let ids: Vec<_> = history.iter().map(|it| it.request_id.as_ref().unwrap().as_str()).collect();
+    assert_eq!(ids, ["r2", "r3", "r4"]);
+    assert_eq!(entity.state_as_of(Seq(4)).await.unwrap().state, 4);
+
+    let mistaken = client.events_of(EventQuery::of::<Mistaken>()).next().await;
+    assert!(matches!(mistaken, Some(Err(QueryError::Failed(AskError::Codec(_))))));
+    let mistaken = client.entity::<Mistaken>("a").unwrap().state_as_of(Seq(4)).await;
+    assert!(matches!(mistaken, Err(QueryError::Failed(AskError::Codec(_)))), "{mistaken:?}");
+
+    let _guard = members[0].node.lock("report").unwrap().try_acquire(TIMEOUT).await.unwrap();
+    assert!(members[0].node.events_of(EventQuery::of::<Forged>()).next().await.is_some());
+    assert!(client.events_of(EventQuery::of::<Forged>()).next().await.is_none());
+
+    client.shutdown().await;
+    let last = timeout(TIMEOUT, live.next()).await.unwrap();
+    assert!(matches!(last, Some(Err(QueryError::Failed(AskError::ShuttingDown)))));
+    stop(members).await;
+}
+
 fn clients(status: &ClusterStatus) -> (usize, usize) {
     (status.members.len(), status.clients)
 }

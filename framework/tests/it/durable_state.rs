@@ -66,7 +66,7 @@ async fn latest_state_is_kept_and_older_states_are_deleted() {
         assert_eq!(renamed.await.unwrap(), n);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(world.journal.head(one.id()).await.unwrap().deleted_to, seq(6));
+    assert_eq!(world.journal.head(one.id()).await.unwrap().deleted_to, seq(5));
     node.kill().await;
     let node = start(&world).await;
     let one = node.entity::<Profile>("one").unwrap();
@@ -89,7 +89,7 @@ async fn older_states_are_deleted_with_custom_settings() {
         assert_eq!(one.ask(Rename { to: format!("n{n}") }).await.unwrap(), n);
     }
     tokio::time::sleep(Duration::from_millis(1)).await;
-    assert_eq!(world.journal.head(one.id()).await.unwrap().deleted_to, seq(100));
+    assert_eq!(world.journal.head(one.id()).await.unwrap().deleted_to, seq(99));
     finish(node).await;
 }
 

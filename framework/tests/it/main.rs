@@ -41,6 +41,7 @@ mod pending_work;
 mod pipeline;
 mod projections;
 mod protocol_versions;
+mod queries;
 mod read_models;
 mod replicas;
 mod routing;

@@ -101,10 +101,11 @@ async fn snapshot_requested_by_replayed_event_is_taken() {
     world.snapshots.reopen();
     let node = world.builder().register(Session).start().await.unwrap();
     let session = node.entity::<Session>("s").unwrap();
-    assert_eq!(world.journal.head(session.id()).await.unwrap().deleted_to, seq(0));
+    let newest = async || world.snapshots.load(session.id(), Criteria::ALL).await.unwrap();
+    assert_eq!(newest().await, None);
     session.pending_work().await.unwrap();
     wait().await;
-    assert_eq!(world.journal.head(session.id()).await.unwrap().deleted_to, seq(1));
+    assert_eq!(newest().await.unwrap().seq, seq(1));
     finish(node).await;
 }
 
@@ -352,7 +353,7 @@ async fn snapshot_requested_during_save_is_taken_later() {
             read.notify_waiters();
             wait().await;
         }
-        assert_eq!(world.journal.head(session.id()).await.unwrap().deleted_to, seq(2), "{key}");
+        assert_eq!(world.journal.head(session.id()).await.unwrap().deleted_to, seq(1), "{key}");
     }
     finish(node).await;
 }

@@ -53,10 +53,8 @@ impl Lineage {
 
     /// Returns whether a position certainly belongs to an earlier lineage.
     pub(crate) fn is_after(&self, position: Position) -> bool {
-        // A restored shard's first log index is the number times 2^16.
-        self.restore_point.is_some()
-            && position > Position::ZERO
-            && position.index() < self.number << 16
+        // A restored shard's first log index is the number times 2^16. Index 0 is in every lineage.
+        self.restore_point.is_some() && position.index() > 0 && position.index() < self.number << 16
     }
 }
 

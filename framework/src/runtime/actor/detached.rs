@@ -106,7 +106,7 @@ pub(crate) async fn read<C: Command>(
     decode_reply::<C>(&reply).map_err(AskError::Codec)
 }
 
-async fn fetch(mailbox: &Mailbox, least: Seq) -> Option<Box<StateMachine>> {
+pub(super) async fn fetch(mailbox: &Mailbox, least: Seq) -> Option<Box<StateMachine>> {
     let replicator = mailbox.kind.shared.replicator.as_ref()?;
     let keep = mailbox.kind.settings().keep_snapshots;
     match replicator.fetch(mailbox.shard, &mailbox.id, least, keep).await {

@@ -16,6 +16,8 @@ mod command_span;
 mod deletion;
 pub(crate) mod detached;
 mod fetch;
+mod newest_state;
+pub(crate) mod past;
 mod permit;
 mod persisting;
 mod post_commit;

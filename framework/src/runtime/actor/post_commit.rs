@@ -274,6 +274,7 @@ async fn delete_events(mailbox: &Mailbox, to: Seq, epoch: Term) {
     if is_obsolete(&*mailbox.kind.shared.journal, &mailbox.id, to).await {
         return;
     }
+    let Some(to) = super::newest_state::spare(mailbox, to).await else { return };
     let deleted = match unread::deletable(mailbox, to).await {
         Ok(Some(to)) => mailbox.kind.shared.journal.delete_to(&mailbox.id, to, epoch).await,
         Ok(None) => return,

@@ -21,7 +21,12 @@ use crate::{
 /// Loads the newest usable snapshot, logging and skipping unusable ones. Also returns whether other
 /// snapshots may exist because the store could not read its file, which it then reopens.
 pub(super) async fn load(mailbox: &Mailbox) -> (Box<StateMachine>, bool) {
-    let mut newest = Some(Seq::MAX);
+    load_up_to(mailbox, Seq::MAX).await
+}
+
+/// Like [`load`], among the snapshots at or before a sequence number.
+pub(super) async fn load_up_to(mailbox: &Mailbox, seq: Seq) -> (Box<StateMachine>, bool) {
+    let mut newest = Some(seq);
     loop {
         let found = read(mailbox, newest).await;
         let may_have_others = found.is_err();

@@ -80,6 +80,8 @@ pub(super) fn all(
     entities(&mut out, shared, kinds);
     out.counter(names::EXPORTED, shared.observed.exported.load(Relaxed));
     out.counter(names::IMPORTED, shared.observed.imported.load(Relaxed));
+    out.counter(names::QUERY_YIELDED, shared.observed.query_yielded.load(Relaxed));
+    out.counter(names::QUERY_SENT, shared.observed.query_sent.load(Relaxed));
     out.gauge(names::QUARANTINED, shared.observed.quarantined.count() as u64);
     out.counter(names::QUARANTINES, shared.observed.quarantines.load(Relaxed));
     out.counter(names::ABANDONED, shared.observed.abandoned.load(Relaxed));

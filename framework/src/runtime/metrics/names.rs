@@ -28,6 +28,9 @@ names! {
         "Events and snapshots in the exports that this node served.";
     IMPORTED = "duractor_imported_events_total":
         "Events that imports wrote to the shards that this node owns.";
+    QUERY_YIELDED = "duractor_query_events_total": "Events that queries on this node have yielded.";
+    QUERY_SENT = "duractor_query_served_records_total":
+        "Records that this node has served as a shard's owner to queries and projections.";
     ACTIVE = "duractor_entities_active": "Entities in memory.";
     QUARANTINED = "duractor_entities_quarantined": "Entities that are quarantined.";
     QUARANTINES = "duractor_quarantines_total": "Times that an entity was quarantined.";

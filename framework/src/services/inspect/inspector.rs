@@ -270,7 +270,7 @@ impl Inspector {
     }
 
     /// Renders stored data off the runtime's threads, because it can be large.
-    async fn render<T: Send + 'static>(
+    pub(super) async fn render<T: Send + 'static>(
         &self,
         render: impl FnOnce(&StoredSchemas) -> T + Send + 'static,
     ) -> Result<T, AskError> {

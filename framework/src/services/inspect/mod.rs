@@ -11,6 +11,7 @@ mod model;
 mod owner;
 mod redaction;
 mod scan;
+mod search;
 mod stored;
 mod wire;
 
@@ -24,6 +25,7 @@ pub use self::{
         TransactionInfo, WorkInfo,
     },
     redaction::redact,
+    search::{FoundEvent, Search, SearchPage},
 };
 pub(crate) use self::{owner::inbound, wire::InspectShard};
 pub use crate::{

@@ -35,9 +35,7 @@ const MAX_STATE_BYTES: usize = 8 << 20;
 
 /// Returns the registry of a kind, if this node has registered it.
 pub(crate) fn registry(shared: &NodeContext, kind: &str) -> Option<Arc<EntityRegistry>> {
-    let kinds = shared.kinds.get()?.upgrade()?;
-    let mut all = kinds.values().filter_map(|it| it.clone().downcast::<EntityRegistry>().ok());
-    all.find(|registry| registry.rules.entity.kind() == kind)
+    shared.registry(kind)
 }
 
 /// Returns whether the entity is deleted, given its newest event.

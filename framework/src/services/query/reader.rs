@@ -1,22 +1,198 @@
 //! Reading a shard's records for queries and projections.
+//!
+//! A node reads its own replica while that keeps up. Otherwise, and on a client, pages come from
+//! the shard's owner through long polls. Every replica has the same positions, so a reader can
+//! switch at any time.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
     Position, ShardId,
-    follow::{Filter, Page},
+    follow::{Filter, Page, Pages},
 };
-use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::{entity::error::AskError, runtime::node_context::NodeContext};
+use super::{
+    owner::LONG_POLL,
+    source::{Source, unexpected},
+    states,
+    wire::{Body, End, Request},
+};
+use crate::{entity::error::AskError, runtime::node_context::NodeContext, support::task::deadline};
+
+/// How long a replica may be silent before it is compared with the leader, and how long it then
+/// has to catch up.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a reader stays with the owner before it tries its own replica again.
+const REMOTE_PERIOD: Duration = Duration::from_secs(5);
+/// How long an owner has to reply, in addition to a long poll.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long requests fail before that is logged.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Streams a shard's matching records after a position, like
-/// [`Journal::follow`](duractor_journal::Journal::follow). The stream ends when the node stops.
+/// [`Journal::follow`](duractor_journal::Journal::follow), whether or not this node has a replica.
+///
+/// The [stored states](states) of the filter's kinds come first. Transient failures are retried
+/// without limit. Any other ends the stream, as does a shutdown.
 pub(crate) fn pages(
     shared: &Arc<NodeContext>,
     shard: ShardId,
     filter: Filter,
     after: Position,
 ) -> BoxStream<'static, Result<Page, AskError>> {
-    shared.journal.follow(shard, filter, after).map_err(AskError::journal).boxed()
+    let reader = Reader::new(Source::Node(shared.clone()), shard, (filter, after), None);
+    let next = |mut reader: Reader| async move {
+        match reader.next().await {
+            Err(AskError::ShuttingDown) => Ok(None),
+            page => page.map(|page| Some((page, reader))),
+        }
+    };
+    stream::try_unfold(reader, next).boxed()
+}
+
+/// A reader of one shard.
+pub(super) struct Reader {
+    source: Source,
+    shard: ShardId,
+    filter: Filter,
+    after: Position,
+    /// How long a request is retried, or `None` for no limit.
+    timeout: Option<Duration>,
+    /// Whether the filter may select a durable-state kind.
+    has_states: bool,
+    local: Option<Pages>,
+    /// The local replica is not used before this time.
+    remote_until: Instant,
+    /// The lineage of the last reply.
+    pub(super) lineage: u64,
+}
+
+impl Reader {
+    pub(super) fn new(
+        source: Source,
+        shard: ShardId,
+        (filter, after): (Filter, Position),
+        timeout: Option<Duration>,
+    ) -> Self {
+        let has_states = source.node().is_none_or(|shared| states::may_select(shared, &filter));
+        let (local, remote_until) = (None, Instant::now());
+        Self { source, shard, filter, after, timeout, has_states, local, remote_until, lineage: 0 }
+    }
+
+    /// Looks up the end of the shard.
+    pub(super) async fn end(&mut self) -> Result<End, AskError> {
+        match self.ask(Request::End, REQUEST_TIMEOUT).await? {
+            Body::End(end) => Ok(end),
+            _ => Err(unexpected(self.shard)),
+        }
+    }
+
+    /// Returns a later end if stopping at `end` could [omit an entity](states::superseded).
+    pub(super) async fn extended(&mut self, end: Position) -> Result<Option<Position>, AskError> {
+        if !self.has_states {
+            return Ok(None);
+        }
+        let request = Request::Superseded { filter: self.filter.clone(), end };
+        match self.ask(request, REQUEST_TIMEOUT).await? {
+            Body::Extended(end) => Ok(end),
+            _ => Err(unexpected(self.shard)),
+        }
+    }
+
+    /// Waits for the next page.
+    pub(super) async fn next(&mut self) -> Result<Page, AskError> {
+        loop {
+            // Only the owner is sure to know all deletions.
+            let wants_states = self.has_states && self.after < states::end();
+            let local = if wants_states { None } else { self.next_local().await? };
+            let page = match local {
+                Some(page) => page,
+                None => {
+                    let (filter, after) = (self.filter.clone(), self.after);
+                    let (request, limit) = match wants_states {
+                        true => (Request::States { filter, after }, 10 * REQUEST_TIMEOUT),
+                        false => (Request::Page { filter, after }, LONG_POLL + REQUEST_TIMEOUT),
+                    };
+                    let page = self.ask(request, limit).await?.into_page();
+                    page.ok_or_else(|| unexpected(self.shard))?
+                }
+            };
+            if page.through > self.after {
+                self.after = page.through;
+                return Ok(page);
+            }
+        }
+    }
+
+    /// Waits for the next page of this node's replica. Returns `None` if the owner must be asked.
+    async fn next_local(&mut self) -> Result<Option<Page>, AskError> {
+        let Source::Node(shared) = &self.source else { return Ok(None) };
+        let (journal, shard) = (&shared.journal, self.shard);
+        let is_alone = shared.router.is_none();
+        if !is_alone && (Instant::now() < self.remote_until || !journal.has_replica(shard)) {
+            self.local = None;
+            return Ok(None);
+        }
+        let follow = || journal.follow(shard, self.filter.clone(), self.after);
+        let pages = self.local.get_or_insert_with(follow);
+        if is_alone {
+            let page = pages.next().await.ok_or(AskError::ShuttingDown)?;
+            return page.map(Some).map_err(AskError::journal);
+        }
+        loop {
+            match timeout(STALL_TIMEOUT, pages.next()).await {
+                Ok(None) => return Err(AskError::ShuttingDown),
+                // The replica may have been dropped during the read.
+                Ok(Some(Ok(page))) if journal.has_replica(shard) => return Ok(Some(page)),
+                Err(_) if keeps_up(shared, shard).await => {}
+                Ok(Some(_)) | Err(_) => break,
+            }
+        }
+        (self.local, self.remote_until) = (None, deadline(REMOTE_PERIOD));
+        Ok(None)
+    }
+
+    /// Sends a request to the owner, and repeats it after transient failures.
+    async fn ask(&mut self, request: Request, limit: Duration) -> Result<Body, AskError> {
+        let (began, mut has_warned) = (Instant::now(), false);
+        let left = |timeout: Option<Duration>| timeout.map(|it| it.saturating_sub(began.elapsed()));
+        loop {
+            // A long poll that ends without a commit has not failed.
+            let poll =
+                if matches!(request, Request::Page { .. }) { 2 * LONG_POLL } else { RETRY_DELAY };
+            let limit = left(self.timeout).map_or(limit, |left| limit.min(left.max(poll)));
+            let error = match self.source.ask(self.shard, request.clone(), limit).await {
+                Ok(reply) => {
+                    self.lineage = reply.lineage;
+                    return Ok(reply.body);
+                }
+                Err(error) => error,
+            };
+            if let Some(closed) = self.source.closed_error() {
+                return Err(closed);
+            }
+            if !error.is_transient() || left(self.timeout).is_some_and(|it| it <= RETRY_DELAY) {
+                return Err(error);
+            }
+            if began.elapsed() >= WARN_AFTER && !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(shard = self.shard.0, %error, "cannot read a shard's events; will retry");
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Returns whether this node's replica has everything that was committed a moment ago.
+async fn keeps_up(shared: &NodeContext, shard: ShardId) -> bool {
+    if shared.shard(shard).is_some_and(|it| it.hold.epoch().is_some()) {
+        return true;
+    }
+    shared.journal.has_replica(shard)
+        && matches!(timeout(STALL_TIMEOUT, shared.journal.barrier(shard)).await, Ok(Ok(_)))
 }

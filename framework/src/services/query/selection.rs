@@ -6,10 +6,11 @@ use duractor_journal::{EntityId, EventRecord, NewEvent, Timestamp, follow::Filte
 
 use super::change::{Action, Change};
 use crate::{
-    codec::{CodecError, event::Event},
+    codec::{CodecError, catalog::Declared, event::Event},
     entity::{
         event_sourced::EventSourced,
         metadata::Metadata,
+        shapes,
         system_state::{
             deletion::{DELETED, is_deletion},
             is_reserved,
@@ -34,6 +35,8 @@ pub struct EventQuery<V> {
 pub(crate) struct SelectedKind<V> {
     pub(crate) name: &'static str,
     decode: Arc<Decode<V>>,
+    /// Returns the shapes of its events.
+    pub(crate) shapes: fn() -> Vec<Declared>,
 }
 
 impl<V> Clone for EventQuery<V> {
@@ -78,7 +81,7 @@ impl<V: 'static> EventQuery<V> {
             Ok(decoded.into_iter().map(wrap).collect())
         });
         self.kinds.retain(|kind| kind.name != E::KIND);
-        self.kinds.push(SelectedKind { name: E::KIND, decode });
+        self.kinds.push(SelectedKind { name: E::KIND, decode, shapes: shapes::events::<E> });
         self.conditions.kinds = self.kinds.iter().map(|kind| kind.name.to_owned()).collect();
         self
     }

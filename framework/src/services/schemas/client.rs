@@ -14,7 +14,7 @@ use super::store::{self, Read, SHARD};
 use crate::{
     codec::{
         CodecError,
-        catalog::{Catalog, Subject, Verdict},
+        catalog::{Catalog, Declared, Subject, Verdict},
         command::Command,
         declare::CommandLayout,
     },
@@ -75,6 +75,33 @@ impl ClientShapes {
         }
         self.fetch(until).await.map_err(|error| unavailable(shard, error))?;
         self.judge(kind, command, false).unwrap_or(Ok(()))
+    }
+
+    /// Checks that these types read what the cluster has stored in `shard`.
+    pub(crate) async fn check_reads(
+        &self,
+        own: &[Declared],
+        shard: ShardId,
+        until: Instant,
+    ) -> Result<(), AskError> {
+        if own.is_empty() {
+            return Ok(());
+        }
+        let Ok(_turn) = tokio::time::timeout_at(until, self.fetching.lock()).await else {
+            return Err(unavailable(shard, "timed out"));
+        };
+        let verdict = || {
+            let known = self.known();
+            let known = known.as_ref()?;
+            let agrees = |own: &Declared| agree(&known.catalog, own).map_err(|it| misread(own, it));
+            let verdict = own.iter().try_for_each(agrees);
+            let is_fresh = verdict.is_ok() || known.at.elapsed() < MAX_AGE;
+            Some((verdict, is_fresh && known.sessions == self.router.sessions()))
+        };
+        if !verdict().is_some_and(|(_, is_current)| is_current) {
+            self.fetch(until).await.map_err(|error| unavailable(shard, error))?;
+        }
+        verdict().map_or(Ok(()), |(verdict, _)| verdict)
     }
 
     /// Fetches the shapes from any node.
@@ -141,18 +168,32 @@ fn compare(catalog: &Catalog, kind: &str, command: &CommandLayout) -> Result<boo
         {
             continue;
         }
-        let Some(newest) = catalog.newest(&own.key) else {
-            is_recorded = false;
-            continue;
-        };
-        if let Verdict::Incompatible { conflict, .. } = catalog.judge(&own)
-            && newest.shape.reads(&own.shape, own.renames()).is_err()
-        {
-            let reason = format!("this client differs from the cluster: {conflict}");
-            return Err(CodecError::Encode { name: command.name.to_owned(), reason });
-        }
+        is_recorded &= catalog.newest(&own.key).is_some();
+        agree(catalog, &own)
+            .map_err(|reason| CodecError::Encode { name: command.name.to_owned(), reason })?;
     }
     Ok(is_recorded)
+}
+
+/// Checks that a shape and the recorded one, if any, are versions of each other.
+fn agree(catalog: &Catalog, own: &Declared) -> Result<(), String> {
+    match (catalog.judge(own), catalog.newest(&own.key)) {
+        (Verdict::Incompatible { conflict, .. }, Some(newest))
+            if newest.shape.reads(&own.shape, own.renames()).is_err() =>
+        {
+            Err(format!("this client differs from the cluster: {conflict}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn misread(own: &Declared, reason: String) -> AskError {
+    let (name, version) = match &own.key.subject {
+        Subject::Event { name, version } => (name.clone(), *version),
+        Subject::State { version } => ("state".to_owned(), *version),
+        _ => (own.key.kind.clone(), 0),
+    };
+    AskError::Codec(CodecError::Malformed { name, version, reason })
 }
 
 fn unavailable(shard: ShardId, cause: impl std::fmt::Display) -> AskError {

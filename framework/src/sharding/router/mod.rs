@@ -49,7 +49,7 @@ use self::{
 pub(crate) use self::{
     deferred_replies::{DeferredReplies, class_of},
     route::Route,
-    wire::{KEYS_COMMAND, PROJECTION_COMMAND, SCHEMAS_COMMAND},
+    wire::{KEYS_COMMAND, PROJECTION_COMMAND, QUERY_COMMAND, SCHEMAS_COMMAND},
 };
 use crate::{
     entity::{
@@ -314,11 +314,12 @@ impl Router {
         let until = deadline(Duration::from_millis(ask.timeout_ms));
         let back = (from, ask.id, until);
         // Clients must not send system commands, because the entities behind locks and transactions
-        // trust them. They may only list entity keys and read the recorded shapes.
+        // trust them. They may only query, list entity keys and read the recorded shapes.
         let is_system = is_reserved(entity.kind()) || is_reserved(&ask.command);
         if is_client(from)
             && is_system
-            && ![KEYS_COMMAND, PROJECTION_COMMAND, SCHEMAS_COMMAND].contains(&&*ask.command)
+            && ![KEYS_COMMAND, PROJECTION_COMMAND, QUERY_COMMAND, SCHEMAS_COMMAND]
+                .contains(&&*ask.command)
         {
             let (kind, command) = (entity.kind().to_owned(), ask.command);
             return self.reply(back, Err(AskError::UnknownCommand { kind, command }));

@@ -14,7 +14,9 @@ use crate::{
     net::framing::{Rejection, open, pack, short, unpack},
 };
 
-/// The only framework commands that clients may send: listing keys, and reading recorded shapes.
+/// The only framework commands that clients may send: queries, listing keys, and reading recorded
+/// shapes.
+pub(crate) const QUERY_COMMAND: &str = "duractor.client-query";
 pub(crate) const KEYS_COMMAND: &str = "duractor.keys";
 /// The name of the request for a projection's progress, which clients may send too.
 pub(crate) const PROJECTION_COMMAND: &str = "duractor.projection";

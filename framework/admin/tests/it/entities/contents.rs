@@ -127,7 +127,7 @@ async fn stored_entities_are_read_without_starting_them_or_knowing_their_kind() 
     for text in ["a", "b", "c", "d", "e"] {
         served.node.entity::<Boxes>("1").unwrap().ask(Note(text.into())).await.unwrap();
     }
-    served.until("/api/v1/entities/box/1", |entity| entity["deleted_to"] == 4).await;
+    served.until("/api/v1/entities/box/1", |entity| entity["deleted_to"] == 3).await;
 
     let served = restart(served, with_all).await;
     let state = served.get("/api/v1/entities/box/1/state").await;
@@ -151,7 +151,8 @@ async fn stored_entities_are_read_without_starting_them_or_knowing_their_kind() 
     assert_eq!(shapes[1]["text"], "[string]");
     assert_eq!(served.get("/api/v1/entities/box").await["keys"], json!(["1"]));
     let page = served.get("/api/v1/entities/box/1/events").await;
-    assert_eq!(column(&page["events"], "payload"), json!([{ "state": ["a", "b", "c", "d", "e"] }]));
+    assert_eq!(column(&page["events"], "seq"), json!([4, 5]));
+    assert_eq!(page["events"][1]["payload"], json!({ "state": ["a", "b", "c", "d", "e"] }));
     assert_eq!(page["previous"], Value::Null);
     let state = served.get("/api/v1/entities/box/1/state").await;
     assert_eq!(json!([state["revision"], state["state"]]), json!([4, ["a", "b", "c", "d"]]));

@@ -1,0 +1,127 @@
+//! Keeping a durable-state entity's newest state in the journal, where change streams read it.
+//!
+//! Events are deleted from the oldest onwards, so that state also keeps the system events after it.
+//! Once there are many of those, the entity writes its state again.
+
+use bytes::Bytes;
+use duractor_journal::{JournalError, ReplayRange, Seq};
+use futures_util::TryStreamExt;
+
+use crate::{
+    codec::CodecError,
+    entity::{
+        context::Context,
+        erased::{DynEntity, DynState},
+        erased_effect::{Envelope, ErasedEffect, Options, Sent},
+        error::AskError,
+        system_state::{SystemState, deletion::is_deletion, is_reserved},
+    },
+    runtime::{mailbox::Mailbox, system_commands::not_stored},
+};
+
+/// The number of system events that a state may keep from being deleted.
+const MAX_HELD_EVENTS: u64 = 1_000;
+
+/// Lowers a deletion point so that the entity's newest state or deletion stays. Returns `None` if
+/// there is then nothing to delete.
+pub(super) async fn spare(mailbox: &Mailbox, to: Seq) -> Option<Seq> {
+    if !mailbox.kind.rules.entity.is_whole_state() || is_reserved(mailbox.id.kind()) {
+        return Some(to);
+    }
+    // After a failed read, the next snapshot tries again.
+    let deleted_to = mailbox.kind.shared.journal.head(&mailbox.id).await.ok()?.deleted_to;
+    let Some((seq, is_deleted)) = newest(mailbox, deleted_to, to).await.ok()? else {
+        return Some(to);
+    };
+    if to.0.saturating_sub(seq.0) >= MAX_HELD_EVENTS {
+        if is_deleted {
+            return Some(to);
+        }
+        let restate = Restate { marked: Seq::ZERO, result: Ok(()), options: Options::default() };
+        let _ = mailbox.kind.offer(&mailbox.id, Box::new(restate));
+    }
+    Some(to.min(Seq(seq.0 - 1))).filter(|to| *to > deleted_to)
+}
+
+/// Finds the newest state or deletion, or any that follows `to`, and returns whether it is a
+/// deletion. It searches backwards, because states can be large.
+async fn newest(
+    mailbox: &Mailbox,
+    deleted_to: Seq,
+    to: Seq,
+) -> Result<Option<(Seq, bool)>, JournalError> {
+    let mut back = 0_u64;
+    loop {
+        let (from, mut found) = (Seq(to.0.saturating_sub(back)).max(deleted_to.next()), None);
+        let mut chunks = mailbox.kind.shared.journal.replay(&mailbox.id, ReplayRange::from(from));
+        while let Some(records) = chunks.try_next().await? {
+            let last = records.iter().rfind(|it| is_deletion(it) || !is_reserved(&it.event.name));
+            found = last.map(|record| (record.seq, is_deletion(record))).or(found);
+            if found.is_some_and(|(seq, _)| seq > to) {
+                break;
+            }
+        }
+        if found.is_some() || from == deleted_to.next() {
+            return Ok(found);
+        }
+        back = back.saturating_add(1).saturating_mul(8);
+    }
+}
+
+/// A system command that persists the current state again.
+struct Restate {
+    /// The last revision at which the entity did not exist.
+    marked: Seq,
+    result: Result<(), AskError>,
+    options: Options,
+}
+
+impl Envelope for Restate {
+    fn name(&self) -> &'static str {
+        "(restate)"
+    }
+
+    fn options(&self) -> &Options {
+        &self.options
+    }
+
+    fn is_use(&self) -> bool {
+        false
+    }
+
+    fn inspect(&mut self, meta: &SystemState) {
+        self.marked = meta.last_deletion().map_or(Seq::ZERO, |deletion| deletion.marked);
+    }
+
+    fn handle(
+        &mut self,
+        entity: &dyn DynEntity,
+        state: &dyn DynState,
+        context: &Context,
+    ) -> ErasedEffect {
+        // The event's payload is the encoded state.
+        let schema = entity.event_schemas().first().filter(|_| context.revision() > self.marked);
+        let events = schema.and_then(|schema| {
+            entity.decode_event(schema.name, schema.version, &state.encode().ok()?).ok()
+        });
+        ErasedEffect { events: events.unwrap_or_default(), ..ErasedEffect::default() }
+    }
+
+    fn settle(&mut self, _: &dyn DynState) {}
+
+    fn encode_reply(&self) -> Result<Bytes, CodecError> {
+        Err(not_stored(self.name()))
+    }
+
+    fn recall(&mut self, _: &[u8]) {}
+
+    fn repeat(&mut self, _: Option<Bytes>) {}
+
+    fn reject(&mut self, error: AskError) {
+        self.result = Err(error);
+    }
+
+    fn send(self: Box<Self>) -> Option<Sent> {
+        Some(Sent::of(&self.result))
+    }
+}

@@ -1,0 +1,111 @@
+//! Queries about one entity: its earlier states, and its history for a client.
+
+use std::time::Duration;
+
+use duractor_journal::{EntityId, Seq};
+use futures_util::{StreamExt, stream};
+use serde::de::DeserializeOwned;
+
+use super::{
+    error::QueryError,
+    source::{Source, unexpected},
+    wire::{Body, Request, StateImage},
+};
+use crate::{
+    entity::{error::AskError, event_sourced::EventSourced, state_machine::image},
+    runtime::{
+        actor::past::{AsOf, NoState},
+        entity_ref::EntityRef,
+        history::Records,
+    },
+};
+
+/// An entity's state at a point in its history. See [`EntityRef::state_as_of`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PastState<S> {
+    /// The state. It is the default if the entity did not exist.
+    pub state: S,
+    /// The sequence number of the last event that the state includes, or 0 if there was none.
+    pub revision: Seq,
+    /// Whether the entity was [deleted](crate::Effect::delete) at that point.
+    pub is_deleted: bool,
+}
+
+impl<E: EventSourced> EntityRef<E> {
+    /// Returns the state that the entity had at a sequence number or a time. A point after its
+    /// newest event gives the current state.
+    ///
+    /// The shard's owner replays the events from the newest snapshot before that point. It does not
+    /// load the entity, which therefore continues to handle commands.
+    ///
+    /// # Errors
+    ///
+    /// - [`QueryError::EventsDeleted`] if the events that lead to that state are deleted.
+    /// - [`QueryError::UnreadableState`] if one of them cannot be decoded or applied.
+    /// - [`QueryError::Unavailable`] if the owner does not reply within the
+    ///   [`ask_timeout`](crate::EntitySettings::ask_timeout).
+    /// - [`QueryError::Failed`] with [`AskError::Erased`] if the entity was erased.
+    pub async fn state_as_of(
+        &self,
+        point: impl Into<AsOf>,
+    ) -> Result<PastState<E::State>, QueryError> {
+        let (source, settings) = (Source::Node(self.kind.shared.clone()), self.kind.settings());
+        let found = state(&source, &self.id, point.into(), settings.ask_timeout).await?;
+        if found.version != settings.state_version {
+            let reason = format!("its owner has version {} of the state", found.version);
+            return Err(QueryError::UnreadableState { entity: self.id.clone(), reason });
+        }
+        decode(&self.id, &found)
+    }
+}
+
+/// Fetches an earlier state from the entity's owner.
+pub(crate) async fn state(
+    source: &Source,
+    entity: &EntityId,
+    point: AsOf,
+    timeout: Duration,
+) -> Result<StateImage, QueryError> {
+    let (shard, entity) = (entity.shard(source.shards()), entity.clone());
+    let reply = source.ask(shard, Request::State { entity: entity.clone(), point }, timeout).await;
+    match reply.map_err(|error| QueryError::of_read(shard, error))?.body {
+        Body::State(Ok(found)) => Ok(found),
+        Body::State(Err(NoState::Deleted(deleted_to))) => {
+            Err(QueryError::EventsDeleted { entity, deleted_to })
+        }
+        Body::State(Err(NoState::Unreadable(reason))) => {
+            Err(QueryError::UnreadableState { entity, reason })
+        }
+        _ => Err(QueryError::of_read(shard, unexpected(shard))),
+    }
+}
+
+pub(crate) fn decode<S: DeserializeOwned>(
+    entity: &EntityId,
+    found: &StateImage,
+) -> Result<PastState<S>, QueryError> {
+    let unreadable = |reason| QueryError::UnreadableState { entity: entity.clone(), reason };
+    let parts = image::split(image::generation(&found.image).1).map_err(unreadable)?;
+    match postcard::take_from_bytes(parts.state) {
+        Ok((state, [])) => {
+            Ok(PastState { state, revision: found.revision, is_deleted: found.is_deleted })
+        }
+        _ => Err(unreadable("its owner has another type of state".to_owned())),
+    }
+}
+
+/// Streams the entity's records from its owner. The timeout applies to each chunk.
+pub(crate) fn records(source: Source, entity: EntityId, from: Seq, timeout: Duration) -> Records {
+    let next = move |from| {
+        let (source, entity) = (source.clone(), entity.clone());
+        async move {
+            let shard = entity.shard(source.shards());
+            let reply = source.ask(shard, Request::History { entity, from }, timeout).await?;
+            let records = reply.body.into_page().ok_or_else(|| unexpected(shard))?.records;
+            let next = records.last().map(|last| last.seq.next());
+            Ok::<_, AskError>(next.map(|next| (records, next)))
+        }
+    };
+    stream::try_unfold(from, next).boxed()
+}

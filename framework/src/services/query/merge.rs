@@ -1,0 +1,358 @@
+//! Merging the records of all shards into one stream with a cursor.
+//!
+//! Each shard has a task that reads ahead by at most two pages.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use duractor_journal::{
+    EventRecord, Position, ShardId,
+    follow::{Filter, Page},
+};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, Shared, pending, try_join_all},
+};
+use tokio::{runtime::Handle, sync::mpsc, task::coop::unconstrained};
+
+use super::{
+    cursor::{EventCursor, Mark, Place},
+    error::QueryError,
+    reader::Reader,
+    source::Source,
+};
+use crate::{
+    entity::error::AskError,
+    support::task::{AbortOnDrop, spawn},
+};
+
+/// How long a shard may be unavailable by default, unless the stream is live.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often the end moves because states were superseded, so that a slow reader still ends.
+const MAX_EXTENSIONS: usize = 8;
+
+type Lookup = Shared<BoxFuture<'static, Result<Place, QueryError>>>;
+
+/// The records of all shards that match a filter.
+pub(crate) struct Merge {
+    source: Source,
+    filter: Arc<Filter>,
+    pub(crate) is_live: bool,
+    pub(crate) timeout: Option<Duration>,
+    /// The cursor, while there are no lanes.
+    place: Place,
+    /// The lookup of [`Place::Now`], and the task that drives it.
+    lookup: Option<(Lookup, Option<AbortOnDrop>)>,
+    lineage: Option<u64>,
+    lanes: Vec<Lane>,
+    /// The lane of the last record, and its mark once that record is finished.
+    current: Option<(usize, Mark)>,
+    /// Whether the cursor has advanced since this was cleared.
+    pub(super) has_advanced: bool,
+    has_failed: bool,
+}
+
+/// One shard's part of a merge.
+struct Lane {
+    mark: Mark,
+    /// The position at which the lane has caught up, once that is known.
+    end: Option<Position>,
+    /// The rest of the current page.
+    records: VecDeque<EventRecord>,
+    through: Position,
+    pages: mpsc::Receiver<Result<Delivery, QueryError>>,
+    _task: AbortOnDrop,
+}
+
+struct Delivery {
+    lineage: u64,
+    end: Position,
+    page: Page,
+}
+
+impl Lane {
+    fn is_caught_up(&self) -> bool {
+        self.end.is_some_and(|end| self.mark.complete() >= end)
+    }
+
+    fn accept(&mut self, Delivery { end, page, .. }: Delivery) {
+        (self.end, self.through, self.records) = (Some(end), page.through, page.records.into());
+        let Mark { position, part } = self.mark;
+        if let Some(hash) = part.filter(|_| position.index() == 0) {
+            self.records.retain(|it| (it.position, it.entity.hash64()) > (position, hash));
+        }
+        if self.records.is_empty() && self.through >= position {
+            self.mark = Mark::after(self.through);
+        }
+    }
+}
+
+impl Merge {
+    pub(crate) fn new(source: Source, filter: Filter) -> Self {
+        Self {
+            source,
+            filter: Arc::new(filter),
+            is_live: false,
+            timeout: None,
+            place: Place::Start,
+            lookup: None,
+            lineage: None,
+            lanes: Vec::new(),
+            current: None,
+            has_advanced: false,
+            has_failed: false,
+        }
+    }
+
+    pub(super) fn source(&self) -> &Source {
+        &self.source
+    }
+
+    pub(crate) fn cursor(&self) -> EventCursor {
+        let looked_up = || self.lookup.as_ref()?.0.peek()?.clone().ok();
+        EventCursor(match self.lineage.filter(|_| !self.lanes.is_empty()) {
+            Some(lineage) => {
+                Place::At { lineage, marks: self.lanes.iter().map(|lane| lane.mark).collect() }
+            }
+            None => looked_up().unwrap_or_else(|| self.place.clone()),
+        })
+    }
+
+    /// Stops reading. The next poll starts again from the cursor, with the current settings.
+    pub(crate) fn restart(&mut self) {
+        self.place = self.cursor().0;
+        (self.lanes, self.current, self.has_failed) = (Vec::new(), None, false);
+    }
+
+    /// Moves to a cursor.
+    pub(crate) fn seek(&mut self, cursor: EventCursor) {
+        self.restart();
+        (self.place, self.lookup) = (cursor.0, None);
+        if self.place == Place::Now && Handle::try_current().is_ok() {
+            let lookup = self.look_up();
+            // Ask at once, so that the caller's next command comes later.
+            let task = unconstrained(lookup.clone())
+                .now_or_never()
+                .is_none()
+                .then(|| AbortOnDrop::new(&spawn(lookup.clone().map(drop).boxed())));
+            self.lookup = Some((lookup, task));
+        }
+    }
+
+    fn look_up(&self) -> Lookup {
+        let timeout = self.timeout.or(Some(DEFAULT_TIMEOUT));
+        let ends = (0..self.source.shards()).map(ShardId).map(|shard| {
+            let from = (Filter::default(), Position::ZERO);
+            let mut reader = Reader::new(self.source.clone(), shard, from, timeout);
+            async move {
+                let end = reader.end().await.map_err(|error| QueryError::of_read(shard, error))?;
+                Ok::<_, QueryError>((reader.lineage, Mark::after(end.acknowledged)))
+            }
+        });
+        let place = |ends: Vec<(u64, Mark)>| {
+            let lineage = ends.iter().map(|end| end.0).min().unwrap_or_default();
+            Place::At { lineage, marks: ends.into_iter().map(|end| end.1).collect() }
+        };
+        try_join_all(ends).map(move |ends| ends.map(place)).boxed().shared()
+    }
+
+    pub(crate) fn is_caught_up(&self) -> bool {
+        !self.lanes.is_empty() && self.lanes.iter().all(Lane::is_caught_up)
+    }
+
+    /// Waits until the end of every shard is known.
+    pub(crate) fn poll_started(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), QueryError>> {
+        if self.has_failed {
+            self.restart();
+        }
+        let filled = ready!(self.poll_lanes(cx, |lane| lane.end.is_none()));
+        Poll::Ready(filled.inspect_err(|_| self.has_failed = true))
+    }
+
+    /// Finishes the previous record and returns the next one, which is the oldest available. An
+    /// error ends the stream.
+    pub(crate) fn poll_record(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<EventRecord, QueryError>>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        self.finish();
+        let is_live = self.is_live;
+        let is_empty = |lane: &Lane| lane.records.is_empty() && (is_live || !lane.is_caught_up());
+        match self.poll_lanes(cx, is_empty) {
+            Poll::Ready(Err(error)) => {
+                self.has_failed = true;
+                return Poll::Ready(Some(Err(error)));
+            }
+            Poll::Pending if !is_live => return Poll::Pending,
+            _ => {}
+        }
+        let heads = self.lanes.iter_mut().enumerate();
+        let heads =
+            heads.filter_map(|(at, lane)| Some((lane.records.front()?.timestamp, at, lane)));
+        let oldest = heads.min_by_key(|head| head.0);
+        let oldest = oldest.and_then(|(_, at, lane)| Some((at, lane.records.pop_front()?, lane)));
+        let Some((at, record, lane)) = oldest else {
+            return if is_live { Poll::Pending } else { Poll::Ready(None) };
+        };
+        let position = record.position;
+        let finished = match lane.records.front() {
+            None => Mark::after(lane.through),
+            Some(next) if next.position > position => Mark::after(position),
+            Some(_) => Mark { position, part: Some(record.entity.hash64()) },
+        };
+        self.current = Some((at, finished));
+        Poll::Ready(Some(Ok(record)))
+    }
+
+    /// Moves the cursor past the last record.
+    pub(crate) fn finish(&mut self) {
+        if let Some((at, finished)) = self.current.take() {
+            (self.lanes[at].mark, self.has_advanced) = (finished, true);
+        }
+    }
+
+    /// Returns how many changes of the last record, which is at `position`, the cursor covers.
+    pub(super) fn yielded(&self, position: Position) -> u64 {
+        let mark = self.current.map(|(at, _)| self.lanes[at].mark);
+        let mark = mark.filter(|mark| mark.position == position && position.index() > 0);
+        mark.and_then(|mark| mark.part).unwrap_or(0)
+    }
+
+    /// Moves the cursor past one change of the last record, which has more.
+    pub(super) fn step(&mut self, position: Position) {
+        let part = Some(self.yielded(position) + 1);
+        if let Some((at, _)) = self.current {
+            self.lanes[at].mark = Mark { position, part };
+        }
+    }
+
+    /// Receives pages until no lane `needs` one.
+    fn poll_lanes(
+        &mut self,
+        cx: &mut Context<'_>,
+        needs: impl Fn(&Lane) -> bool,
+    ) -> Poll<Result<(), QueryError>> {
+        if self.lanes.is_empty() {
+            ready!(self.poll_start(cx))?;
+        }
+        let mut all = Poll::Ready(Ok(()));
+        for lane in &mut self.lanes {
+            while needs(lane) {
+                let Poll::Ready(delivery) = lane.pages.poll_recv(cx) else {
+                    all = Poll::Pending;
+                    break;
+                };
+                let delivery = delivery.unwrap_or(Err(AskError::ShuttingDown.into()))?;
+                check_lineage(
+                    Some(*self.lineage.get_or_insert(delivery.lineage)),
+                    delivery.lineage,
+                )?;
+                lane.accept(delivery);
+                self.has_advanced = true;
+            }
+        }
+        all
+    }
+
+    /// Starts the lanes.
+    fn poll_start(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), QueryError>> {
+        if self.place == Place::Now {
+            let (mut lookup, task) = self.lookup.take().unwrap_or_else(|| (self.look_up(), None));
+            let Poll::Ready(place) = lookup.poll_unpin(cx) else {
+                self.lookup = Some((lookup, task));
+                return Poll::Pending;
+            };
+            self.place = place?;
+        }
+        let shards = self.source.shards();
+        let (lineage, marks) = match self.place.clone() {
+            Place::At { lineage, marks } => (Some(lineage), marks),
+            Place::Start | Place::Now => (None, vec![Mark::default(); shards.into()]),
+        };
+        if marks.len() != usize::from(shards) {
+            let cursor = marks.len();
+            return Poll::Ready(Err(QueryError::OtherShardCount { cursor, current: shards }));
+        }
+        (self.lineage, self.lookup) = (lineage, None);
+        let lanes = (0..shards).map(ShardId).zip(marks);
+        self.lanes = lanes.map(|(shard, mark)| self.lane(shard, mark)).collect();
+        Poll::Ready(Ok(()))
+    }
+
+    fn lane(&self, shard: ShardId, mark: Mark) -> Lane {
+        let (source, is_live, lineage) = (self.source.clone(), self.is_live, self.lineage);
+        let timeout = self.timeout.or((!is_live).then_some(DEFAULT_TIMEOUT));
+        let from = (Filter::clone(&self.filter), mark.complete());
+        let reader = Reader::new(source.clone(), shard, from, timeout);
+        let (sender, pages) = mpsc::channel(1);
+        let task = spawn(Box::pin(async move {
+            let closing = async {
+                match source.node() {
+                    Some(shared) => shared.closing().await,
+                    None => pending().await,
+                }
+            };
+            let read = tokio::select! {
+                biased;
+                () = closing => Err(source.closed_error().unwrap_or(AskError::ShuttingDown).into()),
+                read = read(reader, shard, (lineage, mark), is_live, &sender) => read,
+            };
+            if let Err(error) = read {
+                let _ = sender.send(Err(error)).await;
+            }
+        }));
+        let (records, _task) = (VecDeque::new(), AbortOnDrop::new(&task));
+        Lane { mark, end: None, records, through: mark.complete(), pages, _task }
+    }
+}
+
+fn check_lineage(cursor: Option<u64>, current: u64) -> Result<(), QueryError> {
+    match cursor {
+        Some(cursor) if cursor != current => Err(QueryError::OtherLineage { cursor, current }),
+        _ => Ok(()),
+    }
+}
+
+/// Sends a shard's pages to its lane, starting with an empty one.
+async fn read(
+    mut reader: Reader,
+    shard: ShardId,
+    (lineage, mark): (Option<u64>, Mark),
+    is_live: bool,
+    sender: &mpsc::Sender<Result<Delivery, QueryError>>,
+) -> Result<(), QueryError> {
+    let failed = |error| QueryError::of_read(shard, error);
+    let found = reader.end().await.map_err(failed)?;
+    check_lineage(lineage, reader.lineage)?;
+    if mark.position > found.committed {
+        return Err(QueryError::CursorAhead { shard });
+    }
+    let mut end = found.acknowledged.max(mark.position);
+    let mut extensions = if mark.complete() < end { 0 } else { MAX_EXTENSIONS };
+    let mut page = Page { records: Vec::new(), through: mark.complete() };
+    loop {
+        let is_last = !is_live && page.through >= end;
+        if is_last {
+            page.records.retain(|record| record.position <= end);
+            page.through = end;
+        }
+        let delivery = Delivery { lineage: reader.lineage, end, page };
+        if sender.send(Ok(delivery)).await.is_err() || is_last {
+            return Ok(());
+        }
+        page = reader.next().await.map_err(failed)?;
+        while page.through >= end && extensions < MAX_EXTENSIONS {
+            match reader.extended(end).await.map_err(failed)? {
+                Some(later) => (end, extensions) = (later, extensions + 1),
+                None => extensions = MAX_EXTENSIONS,
+            }
+        }
+    }
+}

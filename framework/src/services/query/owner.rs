@@ -1,0 +1,182 @@
+//! Answering a query on the owner of its shard.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor_journal::{
+    EntityId, EventRecord, NewEvent, Position, ReplayRange, ShardId,
+    follow::{Filter, Page},
+};
+use futures_util::{FutureExt, TryStreamExt};
+use tokio::time::timeout_at;
+
+use super::{
+    states,
+    wire::{Body, ClientRead, End, NodeRead, Reply, Request, StateImage, size},
+};
+use crate::{
+    codec::command::{Command, encode_reply},
+    entity::{
+        error::AskError,
+        state_machine::image,
+        system_state::{deletion::is_deletion, is_reserved},
+    },
+    runtime::{
+        actor::past::{self, AsOf, NoState},
+        node_context::NodeContext,
+    },
+    sharding::{ownership::ShardOwnership, router::InboundCommand},
+    support::task::{begin, deadline},
+};
+
+/// How long a request for a page waits for a commit.
+pub(super) const LONG_POLL: Duration = Duration::from_secs(2);
+/// How long a page is extended once it has advanced. Without this, each commit that does not match
+/// would cost a request.
+const GATHER: Duration = Duration::from_millis(50);
+/// The size at which a page is not extended further.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// Returns whether `command` names a query.
+pub(crate) fn is_query(command: &str) -> bool {
+    command == NodeRead::NAME || command == ClientRead::NAME
+}
+
+/// Handles a query for a shard that this node owns.
+pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
+    let InboundCommand { entity, command, version, payload, options, reply } = inbound;
+    let answer = async move {
+        // Both commands have the same fields.
+        let request = NodeRead::decode(version, &payload).map_err(AskError::Codec)?.request.0;
+        let (shard, is_client) = (entity.shard(shared.journal.shards()), command != NodeRead::NAME);
+        let until = options.deadline.unwrap_or_else(|| deadline(2 * LONG_POLL));
+        let answer = tokio::select! {
+            biased;
+            () = shared.closing() => Err(AskError::ShuttingDown),
+            answer = timeout_at(until, answer(&shared, shard, request, is_client)) => {
+                answer.unwrap_or(Err(AskError::Timeout { entity }))
+            }
+        };
+        let encode = if is_client { encode_reply::<ClientRead> } else { encode_reply::<NodeRead> };
+        encode(&answer?).map_err(AskError::Codec)
+    };
+    // The first step reads the shard's end, before any command that arrives later can commit.
+    begin(async move { reply.send(answer.await) }.boxed());
+}
+
+async fn answer(
+    shared: &NodeContext,
+    shard: ShardId,
+    request: Request,
+    is_client: bool,
+) -> Result<Reply, AskError> {
+    let hold = &shared.shard(shard).ok_or(AskError::ShuttingDown)?.hold;
+    if let Request::History { entity, .. } | Request::State { entity, .. } = &request
+        && (entity.shard(shared.journal.shards()) != shard
+            || (is_client && is_reserved(entity.kind())))
+    {
+        return Err(unknown(entity));
+    }
+    // Every replica's pages are valid, and `end` confirms for itself.
+    if !matches!(request, Request::Page { .. } | Request::End) {
+        shared.confirm(shard).await?;
+    }
+    shared.lineage.known(hold.settled_epoch().await?.epoch).await;
+    let send = |page: Page| {
+        shared.observed.query_sent.fetch_add(page.records.len() as u64, Relaxed);
+        Body::from(page)
+    };
+    let body = match request {
+        Request::End => Body::End(end(shared, hold).await?),
+        Request::Page { filter, after } => {
+            send(page(shared, shard, filter, after, is_client).await?)
+        }
+        Request::States { filter, after } => {
+            send(states::page(shared, shard, filter, after).await?)
+        }
+        Request::Superseded { filter, end } => {
+            Body::Extended(states::superseded(shared, shard, filter, end).await?)
+        }
+        Request::History { entity, from } => {
+            let chunk = shared.journal.replay(&entity, ReplayRange::from(from)).try_next().await;
+            let mut records = chunk.map_err(AskError::journal)?.unwrap_or_default();
+            // A history needs only the request id of a system event.
+            for record in records.iter_mut().filter(|it| is_reserved(&it.event.name)) {
+                record.event = NewEvent::new("duractor.system", 1, Bytes::new());
+            }
+            send(Page { records, through: Position::ZERO })
+        }
+        Request::State { entity, point } => Body::State(state(shared, &entity, point).await?),
+    };
+    Ok(Reply { lineage: shared.lineage.state().lineage.number(), body })
+}
+
+fn unknown(entity: &EntityId) -> AskError {
+    AskError::UnknownCommand { kind: entity.kind().to_owned(), command: "(query)".to_owned() }
+}
+
+async fn end(shared: &NodeContext, hold: &ShardOwnership) -> Result<End, AskError> {
+    let (shard, epoch) = (hold.shard(), hold.epoch());
+    let first = shared.journal.end(shard).await.map_err(AskError::journal)?;
+    shared.confirm(shard).await?;
+    let committed = shared.journal.end(shard).await.map_err(AskError::journal)?;
+    let was_owner = epoch.is_some_and(|epoch| hold.is_held(epoch));
+    Ok(End { acknowledged: if was_owner { first } else { committed }, committed })
+}
+
+/// Reads a page, waiting for a commit if there is nothing after `after`.
+async fn page(
+    shared: &NodeContext,
+    shard: ShardId,
+    filter: Filter,
+    after: Position,
+    is_client: bool,
+) -> Result<Page, AskError> {
+    let is_visible = |record: &EventRecord| {
+        !is_client
+            || !is_reserved(record.entity.kind())
+                && (!is_reserved(&record.event.name) || is_deletion(record))
+    };
+    let end = shared.journal.end(shard).await.map_err(AskError::journal)?;
+    let mut pages = shared.journal.follow(shard, filter, after);
+    let (mut page, mut bytes) = (Page { records: Vec::new(), through: after }, 0);
+    let mut until = deadline(if after < end { Duration::MAX } else { LONG_POLL });
+    while let Ok(next) = timeout_at(until, pages.try_next()).await {
+        let mut next = next.map_err(AskError::journal)?.ok_or(AskError::ShuttingDown)?;
+        next.records.retain(is_visible);
+        bytes += next.records.iter().map(size).sum::<usize>();
+        page.records.append(&mut next.records);
+        page.through = next.through;
+        if bytes >= PAGE_BYTES || (page.through >= end && (after < end || bytes > 0)) {
+            break;
+        }
+        until = until.min(deadline(GATHER));
+    }
+    // The replica may have been dropped during the read.
+    match shared.journal.has_replica(shard) {
+        true => Ok(page),
+        false => Err(AskError::NotOwner { shard, leader: None }),
+    }
+}
+
+async fn state(
+    shared: &NodeContext,
+    entity: &EntityId,
+    point: AsOf,
+) -> Result<Result<StateImage, NoState>, AskError> {
+    let Some(kind) = shared.registry(entity.kind()) else {
+        let reason = format!("the kind {:?} is not registered on its owner", entity.kind());
+        return Ok(Err(NoState::Unreadable(reason)));
+    };
+    let version = kind.settings().state_version;
+    let generation = kind.rules.generations.get(&version).copied();
+    Ok(past::recover(&kind, entity, point).await?.and_then(|core| {
+        let state = core.state().encode().map_err(NoState::Unreadable)?;
+        let image = image::encode(generation, &state, &Default::default(), &Default::default());
+        let (revision, is_deleted) = (core.seq(), core.is_deleted());
+        Ok(StateImage { revision, is_deleted, version, image: image.map_err(NoState::Unreadable)? })
+    }))
+}

@@ -1,0 +1,91 @@
+//! The caller's side of requests to shard owners, on a node or on a client.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{EntityId, ShardId};
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::wire::{NodeRead, Reply, Request};
+use crate::{
+    codec::json::Json,
+    entity::error::AskError,
+    runtime::{dispatch, node_context::NodeContext, wakeups::wakeup_index_of},
+    support::task::deadline,
+};
+
+/// A client's connection to the cluster.
+pub(crate) trait Remote: Send + Sync {
+    fn shards(&self) -> u16;
+
+    fn is_closed(&self) -> bool;
+
+    /// Sends a request to the owner of an entity's shard.
+    fn ask<'a>(
+        &'a self,
+        to: &'a EntityId,
+        request: Request,
+        until: Instant,
+    ) -> BoxFuture<'a, Result<Reply, AskError>>;
+}
+
+/// The process from which a query reads.
+#[derive(Clone)]
+pub(crate) enum Source {
+    Node(Arc<NodeContext>),
+    Client(Arc<dyn Remote>),
+}
+
+impl Source {
+    pub(super) fn shards(&self) -> u16 {
+        match self {
+            Self::Node(shared) => shared.journal.shards(),
+            Self::Client(client) => client.shards(),
+        }
+    }
+
+    pub(super) fn node(&self) -> Option<&Arc<NodeContext>> {
+        match self {
+            Self::Node(shared) => Some(shared),
+            Self::Client(_) => None,
+        }
+    }
+
+    /// Returns why this node or client can no longer read, if that is so.
+    pub(super) fn closed_error(&self) -> Option<AskError> {
+        match self {
+            Self::Node(shared) => shared.closed_error(),
+            Self::Client(client) => client.is_closed().then_some(AskError::ShuttingDown),
+        }
+    }
+
+    /// Sends a request to a shard's owner, and follows the shard if it moves.
+    pub(super) fn ask(
+        &self,
+        shard: ShardId,
+        request: Request,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Reply, AskError>> {
+        Box::pin(async move {
+            let (index, until) = (wakeup_index_of(shard, self.shards())?, deadline(timeout));
+            let reply = match self {
+                Self::Node(shared) => {
+                    let read = NodeRead { request: Json(request) };
+                    dispatch::ask(shared, &index, &read, (true, until)).await
+                }
+                Self::Client(client) => client.ask(&index, request, until).await,
+            };
+            reply.map_err(|error| match error {
+                AskError::UnknownCommand { .. } => {
+                    let reason = "its owner runs a release without queries; finish the upgrade";
+                    AskError::Unavailable { shard, reason: reason.to_owned() }
+                }
+                error => error,
+            })
+        })
+    }
+}
+
+pub(super) fn unexpected(shard: ShardId) -> AskError {
+    AskError::Unavailable { shard, reason: "its owner sent an unexpected reply".to_owned() }
+}

@@ -1,0 +1,198 @@
+//! The commands that carry a query to a shard's owner, addressed to the shard's wakeup index.
+//!
+//! A release that does not know them rejects them without effect. Requests are JSON, and replies
+//! are postcard, so add variants only at the end and do not change fields.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use duractor_journal::{
+    EntityId, EventRecord, NewEvent, Position, RequestId, Seq, Term, Timestamp,
+    follow::{Filter, Page},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Command,
+    codec::json::Json,
+    runtime::actor::past::{AsOf, NoState},
+};
+
+/// A request from a node.
+#[derive(Command)]
+#[command(reply = Reply, name = "duractor.query")]
+pub(crate) struct NodeRead {
+    pub(crate) request: Json<Request>,
+}
+
+/// A request from a client, which must not see the framework's own entities and events.
+#[derive(Command)]
+#[command(reply = Reply, name = "duractor.client-query")]
+pub(crate) struct ClientRead {
+    pub(crate) request: Json<Request>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Request {
+    /// Replies with [`Body::End`].
+    End,
+    /// Replies with the next page of the log. If nothing is committed for a while, the page ends
+    /// where it began.
+    Page { filter: Filter, after: Position },
+    /// Replies with the next page of [stored states](super::states).
+    States { filter: Filter, after: Position },
+    /// Replies with [`Body::Extended`].
+    Superseded { filter: Filter, end: Position },
+    /// Replies with a page of the entity's next records, which is empty if there are no more.
+    History { entity: EntityId, from: Seq },
+    /// Replies with [`Body::State`].
+    State { entity: EntityId, point: AsOf },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Reply {
+    /// The number of the owner's lineage.
+    pub(super) lineage: u64,
+    pub(super) body: Body,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Body {
+    End(End),
+    Page(Vec<Record>, Position),
+    /// The position up to which a reader must continue, if it may have missed a state.
+    Extended(Option<Position>),
+    State(Result<StateImage, NoState>),
+}
+
+/// The end of a shard.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct End {
+    /// Covers everything that was acknowledged when the request arrived.
+    pub(super) acknowledged: Position,
+    /// Also covers everything that any replica had applied by then.
+    pub(super) committed: Position,
+}
+
+/// A state in the format of a snapshot.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StateImage {
+    pub(crate) revision: Seq,
+    pub(crate) is_deleted: bool,
+    pub(crate) version: u16,
+    pub(crate) image: Bytes,
+}
+
+/// An [`EventRecord`] without its epoch and the stored reply.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Record {
+    entity: EntityId,
+    seq: Seq,
+    position: Position,
+    timestamp: Timestamp,
+    request_id: Option<RequestId>,
+    name: String,
+    version: u16,
+    tags: Vec<String>,
+    metadata: BTreeMap<String, String>,
+    payload: Bytes,
+}
+
+/// Returns the approximate size of a record in a reply.
+pub(super) fn size(record: &EventRecord) -> usize {
+    let NewEvent { name, tags, metadata, payload, .. } = &record.event;
+    let texts = tags.iter().chain(metadata.keys()).chain(metadata.values());
+    64 + record.entity.key().len()
+        + name.len()
+        + payload.len()
+        + texts.map(|text| text.len() + 1).sum::<usize>()
+}
+
+impl From<Page> for Body {
+    fn from(page: Page) -> Self {
+        let record = |record: EventRecord| {
+            let EventRecord { entity, seq, position, timestamp, request, event, .. } = record;
+            let NewEvent { name, schema_version: version, tags, metadata, payload } = event;
+            let (request_id, name) = (request.map(|request| request.id), name.to_string());
+            Record {
+                entity,
+                seq,
+                position,
+                timestamp,
+                request_id,
+                name,
+                version,
+                tags,
+                metadata,
+                payload,
+            }
+        };
+        Self::Page(page.records.into_iter().map(record).collect(), page.through)
+    }
+}
+
+impl Body {
+    pub(super) fn into_page(self) -> Option<Page> {
+        let Self::Page(records, through) = self else { return None };
+        let record = |record: Record| {
+            let Record { entity, seq, position, timestamp, request_id, tags, metadata, .. } =
+                record;
+            let request =
+                request_id.map(|id| duractor_journal::Request { id, reply: Bytes::new() });
+            let event = NewEvent::new(record.name, record.version, record.payload);
+            let event = NewEvent { tags, metadata, ..event };
+            EventRecord { entity, seq, position, epoch: Term(0), timestamp, request, event }
+        };
+        Some(Page { records: records.into_iter().map(record).collect(), through })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sharding::router::QUERY_COMMAND;
+
+    /// Other releases rely on these bytes. Never change the expected values.
+    #[test]
+    fn wire_format_is_stable() {
+        assert_eq!((NodeRead::NAME, ClientRead::NAME), ("duractor.query", QUERY_COMMAND));
+        assert_eq!(QUERY_COMMAND, "duractor.client-query");
+        let requests = concat!(
+            r#"["end",{"page":{"filter":{"kinds":["k"]},"after":1}},"#,
+            r#"{"states":{"filter":{},"after":2}},{"superseded":{"filter":{},"end":3}},"#,
+            r#"{"history":{"entity":["k","1"],"from":4}},"#,
+            r#"{"state":{"entity":["k","1"],"point":{"seq":5}}},"#,
+            r#"{"state":{"entity":["k","1"],"point":{"time":6}}}]"#,
+        );
+        assert_eq!(serde_json::from_str::<Vec<Request>>(requests).unwrap().len(), 7);
+
+        let (at, bytes) = (Position::from_u64, Bytes::from_static(b"p"));
+        let record = Record {
+            entity: EntityId::new("k", "1").unwrap(),
+            seq: Seq(2),
+            position: at(3),
+            timestamp: Timestamp(4),
+            request_id: RequestId::new("r").ok(),
+            name: "e".into(),
+            version: 5,
+            tags: vec!["t".into()],
+            metadata: [("m".into(), "v".into())].into(),
+            payload: bytes.clone(),
+        };
+        let image = StateImage { revision: Seq(1), is_deleted: false, version: 2, image: bytes };
+        let page =
+            b"\x09\x01\x01\x01k\x011\x02\x03\x04\x01\x01r\x01e\x05\x01\x01t\x01\x01m\x01v\x01p\x06";
+        for (body, golden) in [
+            (Body::End(End { acknowledged: at(1), committed: at(2) }), &b"\x09\x00\x01\x02"[..]),
+            (Body::Page(vec![record], at(6)), &page[..]),
+            (Body::Extended(Some(at(7))), b"\x09\x02\x01\x07"),
+            (Body::State(Ok(image)), b"\x09\x03\x00\x01\x00\x02\x01p"),
+            (Body::State(Err(NoState::Deleted(Seq(8)))), b"\x09\x03\x01\x00\x08"),
+            (Body::State(Err(NoState::Unreadable("x".into()))), b"\x09\x03\x01\x01\x01x"),
+        ] {
+            let reply = Reply { lineage: 9, body };
+            assert_eq!(postcard::to_extend(&reply, Vec::new()).unwrap(), golden);
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Tests of event queries on one node, and the entities that all query tests use.
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+mod change_streams;
+mod cluster;
+mod past;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use duractor::{
+    Action, Change, CodecError, EventCursor, EventQuery, Events, QueryError, Schema, Seq, Update,
+    prelude::*,
+};
+use futures_util::{StreamExt, TryStreamExt};
+use tokio::time::timeout;
+
+use crate::common::{self, World, finish};
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Event, Debug, PartialEq)]
+pub(crate) struct Scored(pub(crate) i64);
+
+/// Persists one event for each number, and sets a reminder so that a system event follows.
+#[derive(Command)]
+#[command(reply = ())]
+pub(crate) struct Score(pub(crate) Vec<i64>);
+
+#[derive(Default)]
+pub(crate) struct Player(EntitySettings);
+
+impl EventSourced for Player {
+    const KIND: &'static str = "player";
+    type State = i64;
+    type Event = Scored;
+    type Commands = (Score,);
+
+    fn apply(total: &mut i64, event: &Scored) {
+        *total += event.0;
+    }
+
+    fn settings(&self) -> EntitySettings {
+        self.0.clone()
+    }
+
+    fn tags(&self, event: &Scored) -> Vec<String> {
+        if event.0 >= 100 { vec!["big".into()] } else { Vec::new() }
+    }
+}
+
+impl Handle<Score> for Player {
+    fn handle(&self, _: &i64, Score(all): Score, _: &Context) -> Effect<Self, ()> {
+        let effect = Self::persist_all(all.into_iter().map(Scored).collect());
+        effect.remind_after("later", Duration::from_secs(86_400), Score(Vec::new())).no_reply()
+    }
+}
+
+/// Another release's event, which splits each score into single points and rejects negative ones.
+#[derive(Debug, PartialEq)]
+struct Point(i64);
+
+impl Event for Point {
+    fn schemas() -> &'static [Schema] {
+        Scored::schemas()
+    }
+
+    fn schema(&self) -> Schema {
+        Scored::schemas()[0]
+    }
+
+    fn encode(&self) -> Result<Bytes, CodecError> {
+        Scored(1).encode()
+    }
+
+    fn decode(name: &str, version: u16, payload: &[u8]) -> Result<Vec<Self>, CodecError> {
+        match Scored::decode(name, version, payload)?[0].0 {
+            ..0 => Err(CodecError::UnknownName { name: name.into() }),
+            points => Ok((1..=points).map(Point).collect()),
+        }
+    }
+}
+
+struct Points;
+
+impl EventSourced for Points {
+    const KIND: &'static str = "player";
+    type State = ();
+    type Event = Point;
+    type Commands = (Score,);
+
+    fn apply((): &mut (), _: &Point) {}
+}
+
+impl Handle<Score> for Points {
+    fn handle(&self, (): &(), _: Score, _: &Context) -> Effect<Self, ()> {
+        Effect::reply(())
+    }
+}
+
+async fn start(world: &World) -> Node {
+    let builder = world.builder().register(Player::default());
+    builder.register(common::Account::default()).start().await.unwrap()
+}
+
+async fn score(node: &Node, key: &str, all: &[i64]) {
+    let player = node.entity::<Player>(key).unwrap();
+    player.ask(Score(all.to_vec())).with_generated_request_id().await.unwrap();
+}
+
+fn players() -> EventQuery<Scored> {
+    EventQuery::of::<Player>()
+}
+
+async fn next<V>(events: &mut Events<V>) -> Option<Result<Change<V>, QueryError>> {
+    timeout(LIMIT, events.next()).await.unwrap()
+}
+
+async fn all<V>(events: &mut Events<V>) -> Vec<Change<V>> {
+    timeout(LIMIT, events.try_collect()).await.unwrap().unwrap()
+}
+
+/// Lists each entity's scores in the order of the changes. A deletion is 0.
+fn scores(changes: Vec<Change<Scored>>) -> String {
+    let mut by_key = BTreeMap::<String, Vec<i64>>::new();
+    for change in changes {
+        let score = change.event().map_or(0, |event| event.0);
+        by_key.entry(change.entity.key().into()).or_default().push(score);
+    }
+    format!("{by_key:?}").replace(['"', '{', '}'], "")
+}
+
+/// Reads a query with a new stream for every change, passing the cursor on as JSON.
+async fn one_by_one<V>(node: &Node, query: EventQuery<V>) -> Vec<Change<V>> {
+    let (mut changes, mut saved) = (Vec::new(), "\"start\"".to_owned());
+    for _ in 0..10_000 {
+        let mut events = node.events_of(query.clone()).after(serde_json::from_str(&saved).unwrap());
+        let Some(change) = next(&mut events).await else { return changes };
+        changes.push(change.unwrap());
+        saved = serde_json::to_string(&events.cursor()).unwrap();
+    }
+    panic!("the query does not end")
+}
+
+#[tokio::test(start_paused = true)]
+async fn conditions_select_events_and_deletions() {
+    let node = start(&World::new()).await;
+    score(&node, "a", &[1, 100]).await;
+    score(&node, "ab", &[2]).await;
+    score(&node, "b", &[300]).await;
+    common::account(&node, "a").ask(common::Add { by: 7 }).await.unwrap();
+    score(&node, "c", &[4]).await;
+    node.entity::<Player>("c").unwrap().delete().await.unwrap();
+    // Lets the deletion remove the entity's events.
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    let first = all(&mut node.events_of(players())).await;
+    assert!(first.is_sorted_by_key(|change| change.timestamp));
+    assert!(first.iter().any(|it| it.action == Action::Deleted && it.entity.key() == "c"));
+    let (oldest, later) = (first[0].timestamp, first[4].timestamp.plus(Duration::from_millis(1)));
+    for (query, expected) in [
+        (players(), "a: [1, 100], ab: [2], b: [300], c: [0]"),
+        (players().tag("big"), "a: [100], b: [300], c: [0]"),
+        (players().key("a"), "a: [1, 100]"),
+        (players().key_prefix("a"), "a: [1, 100], ab: [2]"),
+        (players().key("a").since(oldest).until(later), "a: [1, 100]"),
+        (players().since(later), ""),
+        (players().until(oldest), ""),
+    ] {
+        assert_eq!(scores(all(&mut node.events_of(query)).await), expected);
+    }
+    let both = EventQuery::new().kind::<Player>(|_| 'p').kind::<common::Account>(|_| 'a').key("a");
+    let both = all(&mut node.events_of(both)).await;
+    assert_eq!(both.iter().filter(|it| it.event() == Some(&'a')).count(), 1);
+    assert_eq!(both.len(), 3);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_resumes_inside_batches_and_upcast_events() {
+    let node = start(&World::new()).await;
+    for key in ["a", "b", "c", "d", "e"] {
+        score(&node, key, &[3, 0, 1, 2]).await;
+    }
+    let whole = all(&mut node.events_of(EventQuery::of::<Points>())).await;
+    assert_eq!(whole.len(), 30);
+    assert_eq!(one_by_one(&node, EventQuery::of::<Points>()).await, whole);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn bounded_stream_ends_where_it_started_and_continues_live() {
+    let node = start(&World::new()).await;
+    score(&node, "a", &[1]).await;
+    let mut events = node.events_of(players()).started().await.unwrap();
+    let mut new = node.events_of(players()).starting_now().live();
+    score(&node, "a", &[2]).await;
+    assert_eq!(scores(all(&mut events).await), "a: [1]");
+    assert!(events.is_caught_up());
+    let mut events = events.live();
+    for events in [&mut events, &mut new] {
+        assert_eq!(next(events).await.unwrap().unwrap().action, Action::Event(Scored(2)));
+    }
+    finish(node).await;
+    let error = next(&mut events).await.unwrap().unwrap_err();
+    assert!(matches!(error, QueryError::Failed(AskError::ShuttingDown)), "{error}");
+    assert!(next(&mut events).await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_advances_when_nothing_matches() {
+    let node = start(&World::new()).await;
+    let mut rare = node.events_of(players().tag("big")).live().started().await.unwrap();
+    score(&node, "a", &[1]).await;
+    while let Ok(update) = timeout(LIMIT, rare.next_update()).await {
+        assert_eq!(update.unwrap().unwrap(), Update::Progress);
+    }
+    score(&node, "a", &[2]).await;
+    let mut unfiltered = node.events_of(players()).after(rare.cursor());
+    assert_eq!(scores(all(&mut unfiltered).await), "a: [2]");
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_event_is_named_and_skipped_only_on_request() {
+    let node = start(&World::new()).await;
+    score(&node, "a", &[1, -1, 1]).await;
+    let mut events = node.events_of(EventQuery::of::<Points>());
+    next(&mut events).await.unwrap().unwrap();
+    for _ in 0..2 {
+        events = node.events_of(EventQuery::of::<Points>()).after(events.cursor());
+        let error = next(&mut events).await.unwrap().unwrap_err();
+        assert!(matches!(error, QueryError::Undecodable { seq: Seq(2), .. }), "{error}");
+        assert!(error.to_string().contains("player/a"), "{error}");
+    }
+    assert_eq!(next(&mut events).await.unwrap().unwrap().seq, Seq(3));
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn foreign_cursors_are_rejected() {
+    let node = start(&World::new()).await;
+    let error = async |text: &str| {
+        let text = format!("{text}-{:08x}", crc32c::crc32c(text.as_bytes()));
+        let mut events = node.events_of(players()).live().after(text.parse().unwrap());
+        next(&mut events).await.unwrap().unwrap_err()
+    };
+    let lineage = error("7-0-0-0-ffffffff").await;
+    assert!(matches!(lineage, QueryError::OtherLineage { cursor: 7, current: 0 }), "{lineage}");
+    assert!(matches!(error("0-0-0").await, QueryError::OtherShardCount { cursor: 2, current: 4 }));
+    assert!(matches!(error("0-0-0-0-ffffffff").await, QueryError::CursorAhead { .. }));
+    assert!(matches!("junk".parse::<EventCursor>(), Err(QueryError::InvalidCursor)));
+    finish(node).await;
+}

@@ -1,0 +1,70 @@
+//! States as of a sequence number or a time.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::SeqCst},
+};
+
+use duractor::{AsOf, Clock, Env, Timestamp};
+use tokio::time::sleep;
+
+use super::*;
+
+#[derive(Debug, Default)]
+struct Manual(AtomicU64);
+
+impl Clock for Manual {
+    fn now(&self) -> Timestamp {
+        Timestamp(self.0.load(SeqCst))
+    }
+}
+
+/// Scores 1 to 6 at the times 10 to 60. Score `n` is event `2n - 1`, and a system event follows it.
+async fn played(settings: EntitySettings) -> (Node, EntityRef<Player>) {
+    let clock = Arc::new(Manual::default());
+    let builder = World::new().builder().env(Env { clock: clock.clone(), ..Env::production() });
+    let node = builder.register(Player(settings)).start().await.unwrap();
+    for n in 1..=6 {
+        clock.0.store(10 * n, SeqCst);
+        score(&node, "a", &[n as i64]).await;
+        sleep(Duration::from_millis(5)).await;
+    }
+    let player = node.entity("a").unwrap();
+    (node, player)
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_point_has_its_state_with_and_without_snapshots() {
+    let plain = EntitySettings::default();
+    for settings in [plain.clone(), plain.snapshot_every(4).keep_snapshots(2)] {
+        let (node, player) = played(settings).await;
+        for n in 0..=6_u64 {
+            let points: [AsOf; 3] =
+                [Seq(2 * n).into(), Timestamp(10 * n).into(), Timestamp(10 * n + 9).into()];
+            for point in points {
+                let past = player.state_as_of(point).await.unwrap();
+                assert_eq!((past.state as u64, past.revision), (n * (n + 1) / 2, Seq(2 * n)));
+            }
+        }
+        player.delete().await.unwrap();
+        let now = player.state_as_of(Seq::MAX).await.unwrap();
+        assert!(now.is_deleted && now.state == 0, "{now:?}");
+        finish(node).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_before_the_oldest_snapshot_is_an_error_once_events_are_deleted() {
+    let settings = EntitySettings::default().snapshot_every(4).keep_snapshots(2);
+    let (node, player) = played(settings.delete_events(true)).await;
+    for point in [AsOf::from(Seq(7)), Seq(1).into(), Timestamp(39).into()] {
+        let error = player.state_as_of(point).await.unwrap_err();
+        assert!(matches!(error, QueryError::EventsDeleted { deleted_to: Seq(8), .. }), "{error}");
+    }
+    for (point, total) in
+        [(AsOf::from(Seq(8)), 10), (Seq(9).into(), 15), (Timestamp(45).into(), 10)]
+    {
+        assert_eq!(player.state_as_of(point).await.unwrap().state, total);
+    }
+    finish(node).await;
+}
