@@ -397,6 +397,12 @@ pub trait Journal: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns a number that identifies this node's copy of the journal, and changes if that is
+    /// created again. Defaults to `None`.
+    fn storage_id(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the status of the journal's background scrub, or `None` if it has none.
     fn scrub_status(&self) -> Option<ScrubStatus> {
         None

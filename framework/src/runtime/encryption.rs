@@ -11,8 +11,8 @@ use super::node_context::NodeContext;
 pub struct EncryptionStatus {
     /// The configured keys, of which the first encrypts new data. Empty if encryption is off.
     pub keys: Vec<KeyId>,
-    /// The files of the log and the snapshot store, by key. A key that is not listed is not needed
-    /// for them.
+    /// The files of the log, the snapshot store and embedded read models, by key. A key that is not
+    /// listed is not needed for them.
     pub usage: Vec<KeyUsage>,
     /// The reasons why the node might not start again with its present configuration.
     pub problems: Vec<String>,
@@ -21,6 +21,8 @@ pub struct EncryptionStatus {
 impl EncryptionStatus {
     pub(crate) fn of(shared: &NodeContext) -> Self {
         let files = shared.journal.key_usage().into_iter().chain(shared.snapshots.key_usage());
+        let read_models = shared.observed.readers.key_usage.get().into_iter().flat_map(|it| it());
+        let files = files.chain(read_models);
         let (usage, keyring) = (KeyUsage::totals(files), shared.keyring.get());
         let Some(keyring) = keyring else {
             return Self { keys: Vec::new(), usage, problems: Vec::new() };

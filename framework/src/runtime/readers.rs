@@ -8,6 +8,7 @@ use std::{
 
 use duractor_journal::{
     Member, Position, ShardId,
+    encryption::KeyUsage,
     follow::{Backlog, Filter},
 };
 use serde::{Deserialize, Serialize};
@@ -95,6 +96,8 @@ pub(crate) struct Readers {
     pub(crate) progressed: Notify,
     /// Signals that the controls, an active version or a dead-letter queue may have changed.
     pub(crate) orders: watch::Sender<()>,
+    /// Lists the files of the local sinks.
+    pub(crate) key_usage: OnceLock<Box<dyn Fn() -> Vec<KeyUsage> + Send + Sync>>,
 }
 
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 
-use duractor_journal::{EntityId, EventRecord, Position, Seq};
+use duractor_journal::{EntityId, EventRecord, Position, Seq, encryption::KeyUsage};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
@@ -83,6 +83,7 @@ pub(super) trait DynSink: Send + Sync {
     fn activate<'a>(&'a self, worker: &'a Worker) -> Call<'a, ()>;
     fn active_version<'a>(&'a self, worker: &'a Worker) -> Call<'a, Option<u32>>;
     fn close(&self) -> BoxFuture<'_, ()>;
+    fn key_usage(&self) -> Vec<KeyUsage>;
 }
 
 impl<V: Send + 'static, S: Sink<V>> DynSink for ProjectionSpec<V, S> {
@@ -122,6 +123,10 @@ impl<V: Send + 'static, S: Sink<V>> DynSink for ProjectionSpec<V, S> {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         self.sink.close().boxed()
+    }
+
+    fn key_usage(&self) -> Vec<KeyUsage> {
+        self.sink.key_usage()
     }
 }
 

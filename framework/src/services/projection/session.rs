@@ -227,7 +227,7 @@ impl<'a> Session<'a> {
 
     /// Makes the position durable.
     pub(super) async fn save(&mut self) -> Result<(), BoxError> {
-        if self.save_at.take().is_none() {
+        if self.save_at.take().is_none() && self.saved == self.at {
             return Ok(());
         }
         let shard = self.worker.shard();
@@ -241,6 +241,12 @@ impl<'a> Session<'a> {
         self.saved = self.at;
         self.report(|_| {});
         Ok(())
+    }
+
+    /// Records that a local sink has flushed everything up to a position.
+    pub(super) fn flushed(&mut self, position: Position) {
+        self.saved = self.saved.max(position);
+        self.report(|_| {});
     }
 
     /// Returns whether the read model is where the worker expects it. It may have been cleared or

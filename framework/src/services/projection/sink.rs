@@ -3,10 +3,13 @@
 use std::{
     future::{Future, ready},
     path::Path,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
 };
 
-use duractor_journal::{Env, Position, ShardId, encryption::Keyring};
+use duractor_journal::{
+    Env, Position, ShardId,
+    encryption::{KeyUsage, Keyring},
+};
 
 use super::api::Resume;
 use crate::{
@@ -64,6 +67,7 @@ pub trait Sink<V>: Send + Sync + 'static {
 
     /// Makes the applied batches durable, if [`apply`](Self::apply) does not. It is called about a
     /// second after a batch, before the worker stops, and before the cluster relies on a position.
+    /// The worker of a local sink continues with its other calls during the first kind.
     ///
     /// # Errors
     ///
@@ -116,6 +120,12 @@ pub trait Sink<V>: Send + Sync + 'static {
     /// have stopped. A sink may be registered again with another node afterwards.
     fn close(&self) -> impl Future<Output = ()> + Send {
         ready(())
+    }
+
+    /// Returns the files that a local sink encrypts with the [node's keys](Worker::keyring), for
+    /// [`Node::encryption_status`](crate::Node::encryption_status). Defaults to none.
+    fn key_usage(&self) -> Vec<KeyUsage> {
+        Vec::new()
     }
 }
 
@@ -178,6 +188,7 @@ pub struct Worker {
     pub(super) name: &'static str,
     pub(super) version: u32,
     pub(super) site: Arc<Site>,
+    pub(super) caught_up_at: Arc<Mutex<Option<Position>>>,
 }
 
 /// What the workers of a node share.
@@ -186,6 +197,7 @@ pub(super) struct Site {
     pub(super) shards: u16,
     pub(super) data_dir: Arc<Path>,
     pub(super) keyring: Option<Keyring>,
+    pub(super) storage_id: Option<u64>,
 }
 
 impl Worker {
@@ -236,6 +248,24 @@ impl Worker {
     #[must_use]
     pub fn data_dir(&self) -> &Path {
         &self.site.data_dir
+    }
+
+    /// Returns the [id](duractor_journal::Journal::storage_id) of the node's journal. A local sink
+    /// can store it to recognize a file from another node or cluster.
+    #[must_use]
+    pub fn storage_id(&self) -> Option<u64> {
+        self.site.storage_id
+    }
+
+    /// Returns `None` until the worker has caught up with its shard, and then a position from which
+    /// on the read model is no longer being built. Clones of the worker see later changes.
+    #[must_use]
+    pub fn caught_up_at(&self) -> Option<Position> {
+        *self.caught_up_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_caught_up_at(&self, position: Position) {
+        *self.caught_up_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(position);
     }
 
     /// Returns the node's keys, if its data is encrypted.

@@ -1,6 +1,10 @@
 //! Checking a node's projections, and starting their workers.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Weak},
+};
 
 use duractor_journal::{ShardId, id::MAX_SHARDS};
 use futures_util::FutureExt;
@@ -88,8 +92,8 @@ pub(crate) fn start(
         return Ok(Vec::new());
     }
     let (shards, keyring) = (shared.journal.shards(), shared.keyring.get().cloned());
-    let site =
-        Arc::new(Site { env: shared.env.clone(), shards, data_dir: data_dir.into(), keyring });
+    let (env, storage_id) = (shared.env.clone(), shared.journal.storage_id());
+    let site = Arc::new(Site { env, shards, data_dir: data_dir.into(), keyring, storage_id });
     let (mut tasks, mut teams, mut handled) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut holds_deletions = false;
     for plan in plans {
@@ -126,6 +130,11 @@ pub(crate) fn start(
             tasks.extend(supervise_all(shared, &spec)?);
         }
     }
+    let owners: Vec<_> = teams.iter().map(Arc::downgrade).collect();
+    let key_usage = move || {
+        owners.iter().filter_map(Weak::upgrade).flat_map(|it| it.plan.sink.key_usage()).collect()
+    };
+    shared.observed.readers.key_usage.get_or_init(|| Box::new(key_usage));
     let (shared, cluster, busy) = (shared.clone(), cluster.cloned(), BusyGuard::begin(shared));
     let monitor = async move {
         monitor::run(&shared, cluster.as_ref(), holds_deletions).await;

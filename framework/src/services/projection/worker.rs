@@ -7,9 +7,13 @@ use std::{
 };
 
 use duractor_journal::{Position, ShardId, follow::Page};
-use futures_util::{FutureExt, StreamExt, future::Fuse, stream::BoxStream};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, Fuse, FusedFuture},
+    stream::BoxStream,
+};
 use tokio::{
-    sync::{Mutex, RwLock, watch},
+    sync::{Mutex, RwLock, oneshot, watch},
     time::{Instant, sleep_until},
 };
 
@@ -34,7 +38,7 @@ use crate::{
         readers::{Report, Switches},
     },
     services::{query::reader::pages, singleton::Singleton},
-    support::task::until,
+    support::task::{AbortOnDrop, spawn, until},
 };
 
 /// How long to go without a batch before checking the position that a read model stores, and the
@@ -76,8 +80,8 @@ pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), Box
     shared.check_open()?;
     let mut guard =
         ReportGuard { shared: &shared, team: &team, shard: singleton.shard(), error: None };
-    let worker =
-        Worker { singleton, name: reader.name, version: reader.version, site: team.site.clone() };
+    let (name, version, site) = (reader.name, reader.version, team.site.clone());
+    let worker = Worker { singleton, name, version, site, caught_up_at: Arc::default() };
     let ran =
         AssertUnwindSafe(Run { shared: &shared, team: &team, worker }.sessions()).catch_unwind();
     let ran = ran.await.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));
@@ -110,7 +114,7 @@ impl Drop for ReportGuard<'_> {
 
 struct Run<'a> {
     shared: &'a Arc<NodeContext>,
-    team: &'a Team,
+    team: &'a Arc<Team>,
     worker: Worker,
 }
 
@@ -265,6 +269,19 @@ impl Run<'_> {
         }
     }
 
+    /// Flushes a local sink in a task of its own, so that batches do not wait for the disk.
+    fn flush(&self, at: Position) -> BoxFuture<'static, Result<Position, BoxError>> {
+        let (team, worker, (send, done)) =
+            (self.team.clone(), self.worker.clone(), oneshot::channel());
+        let flush = async move { drop(send.send(team.plan.sink.flush(&worker).await)) };
+        let task = AbortOnDrop::new(&spawn(flush.boxed()));
+        Box::pin(async move {
+            let _task = task;
+            done.await.map_err(|_| "the sink panicked while flushing")??;
+            Ok(at)
+        })
+    }
+
     /// Feeds records to the session. Returns `false` if the worker should finish, and `true` if it
     /// should start another session.
     async fn follow(
@@ -273,7 +290,7 @@ impl Run<'_> {
         (orders, changes): (Orders, &mut watch::Receiver<()>),
         (end, in_sink): (Option<Position>, Option<u32>),
     ) -> Result<bool, BoxError> {
-        let (shared, Team { plan, cluster, complete_kinds, .. }) = (self.shared, self.team);
+        let (shared, Team { plan, cluster, complete_kinds, .. }) = (self.shared, &**self.team);
         let (shard, cluster) = (self.worker.shard(), cluster.as_ref());
         let stream = pages(shared, shard, plan.reader.filter.clone(), session.at);
         let mut feed = Feed { stream, ahead: VecDeque::new() };
@@ -286,6 +303,7 @@ impl Run<'_> {
             0 => takeover::due(shared, cluster, plan, in_sink).fuse(),
             _ => Fuse::terminated(),
         });
+        let mut flushing = Fuse::terminated();
         let mut goal = Some((end, Instant::now()));
         let (mut recheck_at, mut checked) = (Instant::now() + RECHECK_INTERVAL, session.at);
         loop {
@@ -298,6 +316,9 @@ impl Run<'_> {
                     goal = None;
                 }
             }
+            if goal.is_none() {
+                self.worker.set_caught_up_at(session.at);
+            }
             let is_caught_up = goal.is_none() && session.queue.entries.is_empty();
             self.update(|report| {
                 report.is_caught_up = is_caught_up;
@@ -306,7 +327,7 @@ impl Run<'_> {
             if checked != session.at {
                 (recheck_at, checked) = (Instant::now() + RECHECK_INTERVAL, session.at);
             }
-            let save_at = session.save_at;
+            let save_at = session.save_at.filter(|_| flushing.is_terminated());
             let needs_recheck =
                 session.is_exact || !session.queue.entries.is_empty() || goal.is_some();
             let handled = tokio::select! {
@@ -316,10 +337,17 @@ impl Run<'_> {
                     true => session.read_due().await,
                     false => return Ok(true),
                 },
-                () = at(save_at) => match session.save().await {
-                    Ok(()) => session.read_due().await,
-                    failed => failed,
+                () = at(save_at) => if plan.reader.is_local {
+                    (flushing, session.save_at) = (self.flush(session.at).fuse(), None);
+                    Ok(())
+                } else {
+                    session.save().await?;
+                    session.read_due().await
                 },
+                flushed = &mut flushing => {
+                    session.flushed(flushed?);
+                    session.read_due().await
+                }
                 () = at(Some(recheck_at).filter(|_| needs_recheck)) => {
                     recheck_at = Instant::now() + RECHECK_INTERVAL;
                     if !session.is_in_step().await? {

@@ -293,6 +293,10 @@ impl Journal for LogJournal {
         self.list_deleted(shard, (since, after.cloned()), max)
     }
 
+    fn storage_id(&self) -> Option<u64> {
+        Some(self.log_id())
+    }
+
     fn key_usage(&self) -> Vec<KeyUsage> {
         self.log.key_usage()
     }
