@@ -14,6 +14,7 @@
 //! | `tables` | the operations inside redb: save, delete and lookup |
 //! | `store_file` | the encryption of the file, page by page |
 //! | `salvage` | reading and discarding a damaged file |
+//! | `redb_file` | the same kind of file for embedded read models |
 //! | `file` | creating, opening and locking the file, and setting it aside if it is damaged |
 //! | `worker` | the single writer: group commit of all queued operations, and failure handling |
 //! | [`store`] | [`RedbSnapshots`], the implementation in one redb file |
@@ -72,6 +73,8 @@ mod paged_file;
 #[doc(hidden)]
 pub mod planted;
 pub mod port;
+#[doc(hidden)]
+pub mod redb_file;
 mod salvage;
 pub mod store;
 mod store_file;

@@ -11,6 +11,8 @@
 
 #[cfg(any(feature = "postgres", feature = "valkey"))]
 mod config_error;
+#[cfg(feature = "redb")]
+pub mod embedded;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 
