@@ -30,6 +30,7 @@
 //! | `limits` | batch limits |
 //! | `read` | replay, head, delete, and that records are read back as written |
 //! | `tail` | live, exactly-once delivery in commit order; shutdown |
+//! | `follow` | filtered reads and backlogs agree with the tail |
 //! | `restart` | durability across reopening (skipped if the journal is not persistent) |
 //! | `model` | random operations checked against a model |
 
@@ -40,6 +41,7 @@ use futures_util::future::BoxFuture;
 use crate::journal::Journal;
 
 mod append;
+mod follow;
 mod import;
 mod kit;
 mod limits;
@@ -50,6 +52,7 @@ mod tail;
 mod together;
 
 pub use append::*;
+pub use follow::*;
 pub use import::*;
 pub use limits::*;
 pub use model::*;
@@ -199,6 +202,8 @@ macro_rules! journal_contract_cases {
             agrees_with_a_model_under_maintenance
             imports_keep_records_and_can_be_repeated
             gaps_in_an_import_are_deleted_events
+            follow_agrees_with_a_filtered_tail
+            follow_advances_and_wakes_without_matches
         }
     };
 }

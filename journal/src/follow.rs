@@ -12,6 +12,9 @@ use crate::{
 };
 
 /// The conditions that a record must meet. The default matches every record.
+///
+/// [`LogJournal`](crate::LogJournal) has an index for all of them except `key_prefix` and
+/// [`TenantFilter::Default`], for which it reads the records that meet the other conditions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -22,6 +25,8 @@ pub struct Filter {
     pub tags: Vec<String>,
     /// The record belongs to this entity.
     pub entity: Option<EntityId>,
+    /// The entity's [key within its tenant](EntityId::local_key) is this text.
+    pub key: Option<String>,
     /// The entity's [key within its tenant](EntityId::local_key) starts with this text.
     pub key_prefix: String,
     /// The entity's tenant.
@@ -30,7 +35,8 @@ pub struct Filter {
     pub since: Option<Timestamp>,
     /// The timestamp is before this time.
     pub until: Option<Timestamp>,
-    /// Events with one of these names match regardless of all other conditions.
+    /// Events with one of these names match regardless of all other conditions. The index is used
+    /// only if each name starts with `duractor.` or is [`ERASED`](crate::erasure::ERASED).
     pub always: Vec<String>,
 }
 
@@ -70,6 +76,7 @@ impl Filter {
         in_tenant
             && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == entity.kind()))
             && self.entity.as_ref().is_none_or(|only| only == entity)
+            && self.key.as_ref().is_none_or(|key| key == entity.local_key())
             && (self.key_prefix.is_empty() || entity.local_key().starts_with(&self.key_prefix))
     }
 
@@ -106,8 +113,9 @@ pub type Pages = BoxStream<'static, Result<Page, JournalError>>;
 /// [`Journal::backlog`](crate::Journal::backlog).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// Their number. It is 0 if there are none, and may otherwise be an overestimate.
+    /// Their number. It is exact unless many records must be examined. It may then include records
+    /// that are deleted or erased, or that fail a condition, but it is never too low.
     pub events: u64,
-    /// The timestamp of the first one.
+    /// The timestamp of the first one, or of an earlier record if many precede it that do not match.
     pub oldest: Option<Timestamp>,
 }

@@ -22,7 +22,7 @@ pub const MAX_SHARDS: u16 = 256;
 pub const DEFAULT_SHARDS: u16 = 12;
 
 /// Separates the tenant from the rest of a stored key. No other key can contain it.
-const TENANT_SEPARATOR: char = '\x1f';
+pub(crate) const TENANT_SEPARATOR: char = '\x1f';
 
 /// Seed of [`EntityId::hash64`]. Changing it would move every entity to another shard.
 const HASH_SEED: u64 = 0x6475_7261_6374_6f72; // "duractor"

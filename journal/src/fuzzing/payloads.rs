@@ -13,14 +13,21 @@ use crate::{
                 decode_together, encode_batch, encode_delete, encode_together, put_bytes,
             },
             frame::{HEADER_BYTES, Header, Kind},
+            label::Outline,
             markers::{
                 Begin, decode_applied, decode_begin, decode_carried, encode_applied, encode_carried,
             },
             progress::Progress,
         },
-        segment::footer::{
-            Trailer, decode_entity, decode_order, decode_order_top, decode_shards, encode_entity,
-            encode_order, encode_order_top, encode_shards,
+        segment::{
+            event_index::stored::{
+                decode_postings, decode_root, decode_table, encode_postings, encode_root,
+                encode_table,
+            },
+            footer::{
+                Trailer, decode_entity, decode_order, decode_order_top, decode_shards,
+                encode_entity, encode_order, encode_order_top, encode_shards,
+            },
         },
     },
     raft::types::{decode_membership, decode_vote, encode_vote},
@@ -81,7 +88,13 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
             }
         }
         Kind::Trailer => round_trip(payload, Trailer::decode, Trailer::encode),
-        Kind::Claim | Kind::Mark | Kind::End | Kind::Directory | Kind::Key => {}
+        Kind::Directory => {
+            round_trip(payload, decode_root, |blocks| encode_root(blocks));
+            round_trip(payload, decode_table, |pages| encode_table(pages));
+            let decode = |payload: &[u8]| decode_postings(payload, &(0..=u64::MAX));
+            round_trip(payload, decode, |postings| encode_postings(postings));
+        }
+        Kind::Claim | Kind::Mark | Kind::End | Kind::Key => {}
     }
 }
 
@@ -113,7 +126,9 @@ fn records(payload: &[u8]) -> Option<Vec<EventRecord>> {
 fn batch(payload: &[u8]) {
     let (head, request) = (decode_batch_head(payload), decode_request(payload));
     let count = batch_count(payload);
+    let labels = Outline::read(payload).and_then(|outline| outline.labels(&mut Vec::new()));
     let Some(read) = records(payload) else { return };
+    assert!(labels.is_some(), "a decodable batch has no labels");
     let (Some(first), Some(last)) = (read.first(), read.last()) else { return };
     // The partial decoders must agree with the full one.
     let head = head.expect("the head of a decodable batch");

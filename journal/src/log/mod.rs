@@ -21,10 +21,10 @@
 //! |---|---|
 //! | `format` | the on-disk encoding of files, frames and payloads |
 //! | `segment` | active segments and sealed files, with their indexes |
-//! | `read` | replay, tailing, verification and checkpoint images |
+//! | `read` | replay, tailing, filtered reads, verification and checkpoint images |
 //! | `state` | recovery at startup, applying entries, and the shared state of an open log |
 //! | `write` | the group-commit writer and background maintenance |
-//! | `streams` | replay and tail as streams |
+//! | `streams` | replay, tail and follow as streams |
 //! | `file_scrub` | the scrub's throttled verification of the files |
 //! | `purge` | the removal of erased data from the files |
 //! | `group_log`, `node_log` | one group's part of the log; the log as a whole |
@@ -34,7 +34,8 @@
 //! Each on-disk format is documented only in the module that reads and writes it: file names and
 //! headers in `layout.rs`, frames in `frame.rs`, payloads in `codec.rs`, sealed files in
 //! `sealed.rs`, and the rule for the end of the log in `scan.rs`. Encrypted frames are in
-//! `framing.rs`, and compressed or encrypted sealed files in `packed.rs`.
+//! `framing.rs`, compressed or encrypted sealed files in `packed.rs`, and the event index in
+//! `event_index/stored.rs`.
 
 pub(crate) mod format;
 pub(crate) mod read;

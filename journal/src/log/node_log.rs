@@ -12,6 +12,7 @@ use super::{
     group_log::GroupLog,
     purge::LogPurger,
     read::{
+        follow::Follow,
         listing::{entities_after, list},
         replay::{Replay, Tail},
         verify::verify,
@@ -25,7 +26,7 @@ use super::{
         recover::{Recovered, index_applied},
         shared::{LogContext, SharedLock, State, Task},
     },
-    streams::{follow, next_piece},
+    streams::{backlog, end, follow, next_page, next_piece},
     write::{
         maintenance::{Maintenance, Request},
         preallocate::PreallocatedSegments,
@@ -36,7 +37,7 @@ use crate::{
     encryption::KeyUsage,
     env::Env,
     error::JournalError,
-    follow::{Filter, Pages},
+    follow::{Backlog, Filter, Pages},
     histogram::Histogram,
     id::{EntityId, Position, ShardId},
     journal::{Head, ListedEntity, RecordChunks, ReplayRange},
@@ -378,16 +379,29 @@ impl NodeLog {
         if let Err(error) = self.check_shard(shard) {
             return Box::pin(stream::iter([Err(error)]));
         }
-        let (tail, shared) =
-            (Tail::new(self.shared.files.clone(), shard, after), self.shared.clone());
-        let next = move |from| super::streams::next_page(shared.clone(), shard, from);
-        Box::pin(stream::unfold(Some((tail, filter, after)), next))
+        let reader = Box::new(Follow::new(self.shared.files.clone(), shard, filter, after));
+        let shared = self.shared.clone();
+        Box::pin(stream::unfold(Some(reader), move |it| next_page(shared.clone(), shard, it)))
+    }
+
+    /// Counts the records that [`follow`](Self::follow) would return without waiting.
+    pub(crate) fn backlog(
+        &self,
+        shard: ShardId,
+        filter: Filter,
+        after: Position,
+    ) -> impl Future<Output = Result<Backlog, JournalError>> + Send + use<> {
+        let (checked, shared) = (self.check_shard(shard), self.shared.clone());
+        async move {
+            checked?;
+            backlog(shared, shard, filter, after).await
+        }
     }
 
     /// Returns the last position of the shard's newest applied entry.
     pub(crate) fn end(&self, shard: ShardId) -> Result<Position, JournalError> {
         self.check_shard(shard)?;
-        Ok(super::streams::end(&self.shared, shard))
+        Ok(end(&self.shared, shard))
     }
 }
 

@@ -1,16 +1,19 @@
-//! Stream steps for replay and tail: which thread reads each chunk, and when a tail waits.
+//! Stream steps for replay, tail and follow: which thread reads each chunk, and when a tail waits.
 
 use std::sync::Arc;
 
 use super::{
-    read::replay::{Replay, Tail},
-    segment::read_mode::ReadMiss,
+    read::{
+        follow::Follow,
+        replay::{Replay, Tail},
+    },
+    segment::read_mode::{ReadMiss, ReadMode},
     state::shared::LogContext,
 };
 use crate::{
     env::Env,
     error::JournalError,
-    follow::{Filter, Page},
+    follow::{Backlog, Filter, Page},
     id::{Position, ShardId},
     record::EventRecord,
 };
@@ -72,32 +75,63 @@ pub(crate) fn end(shared: &LogContext, shard: ShardId) -> Position {
     Position::after_entry(shared.group(shard).replica().applied.map_or(0, |id| id.index))
 }
 
-/// Returns the page after `after`, waiting for it if necessary.
+/// Returns the next page, waiting for it if necessary. A reader that has caught up reads inline,
+/// which saves two thread switches per commit.
 pub(crate) async fn next_page(
     shared: Arc<LogContext>,
     shard: ShardId,
-    from: Option<(Tail, Filter, Position)>,
-) -> Option<(Result<Page, JournalError>, Option<(Tail, Filter, Position)>)> {
-    let (mut tail, filter, after) = from?;
+    follow: Option<Box<Follow>>,
+) -> Option<(Result<Page, JournalError>, Option<Box<Follow>>)> {
+    let mut follow = follow?;
+    // Inline reads must not monopolize the thread.
+    tokio::task::coop::consume_budget().await;
     loop {
         let applied = shared.group(shard).applied.notified();
         tokio::pin!(applied);
         applied.as_mut().enable();
         let (stopped, end) = (shared.is_stopped(), end(&shared, shard));
-        let (read, back) = shared.env.offload(move || (tail.next(), tail)).await?;
-        tail = back;
-        let page = match read {
-            Ok(records) if !records.is_empty() => Page::of(records, &filter),
-            Ok(records) if end > after => Page { records, through: end },
-            Ok(_) if stopped => return None,
-            Ok(_) => {
-                applied.await;
-                continue;
-            }
-            Err(error) => return Some((Err(error), None)),
-        };
-        let after = page.through;
-        return Some((Ok(page), Some((tail, filter, after))));
+        let mut read = follow.next(end, ReadMode::Cached);
+        if matches!(read, Err(ReadMiss::WouldBlock)) {
+            let job = move || (follow.next(end, ReadMode::Blocking), follow);
+            let Some(done) = shared.env.offload(job).await else {
+                return Some((Err(read_aborted()), None));
+            };
+            (read, follow) = done;
+            request_rewrites(&shared, &mut follow);
+        }
+        match read {
+            Ok(Some(page)) => return Some((Ok(page), Some(follow))),
+            Ok(None) if stopped => return None,
+            Ok(None) => applied.await,
+            Err(miss) => return Some((Err(miss.into_error()), None)),
+        }
+    }
+}
+
+/// Implements [`Journal::backlog`](crate::Journal::backlog).
+pub(crate) async fn backlog(
+    shared: Arc<LogContext>,
+    shard: ShardId,
+    filter: Filter,
+    after: Position,
+) -> Result<Backlog, JournalError> {
+    let (end, env) = (end(&shared, shard), shared.env.clone());
+    if after >= end {
+        return Ok(Backlog::default());
+    }
+    let job = move || {
+        let mut follow = Follow::new(shared.files.clone(), shard, filter, after);
+        let backlog = follow.backlog(end);
+        request_rewrites(&shared, &mut follow);
+        backlog
+    };
+    env.offload(job).await.unwrap_or_else(|| Err(read_aborted()))
+}
+
+/// Wakes maintenance if the reader met a file that needs an index.
+fn request_rewrites(shared: &LogContext, follow: &mut Follow) {
+    if follow.take_rewrite_request() {
+        shared.work.notify_one();
     }
 }
 

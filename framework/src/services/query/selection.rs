@@ -127,9 +127,7 @@ impl<V> EventQuery<V> {
     /// Returns a filter for the journal that matches at least the selected records.
     pub(crate) fn filter(&self) -> Filter {
         let mut filter = self.conditions.clone();
-        if let Some(key) = &self.key {
-            filter.key_prefix.clone_from(key);
-        }
+        filter.key.clone_from(&self.key);
         if !filter.tags.is_empty() {
             filter.always.push(DELETED.to_owned());
         }

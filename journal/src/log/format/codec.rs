@@ -107,6 +107,22 @@ impl<'a> Reader<'a> {
     pub(crate) fn entity(&mut self) -> Option<EntityId> {
         self.name()?.to_id()
     }
+
+    /// Moves past an event without allocating. Passes each of its tags to `tag`, and returns its
+    /// name.
+    pub(crate) fn skip_event(&mut self, mut tag: impl FnMut(&'a [u8])) -> Option<&'a [u8]> {
+        let name = self.bytes()?;
+        self.varint()?;
+        if self.byte()? == 1 {
+            for _ in 0..self.varint()? {
+                tag(self.bytes()?);
+            }
+            for _ in 0..self.varint()?.checked_mul(2)? {
+                self.bytes()?;
+            }
+        }
+        self.bytes().map(|_| name)
+    }
 }
 
 /// Encodes a batch as a frame, with space reserved for the header.
@@ -202,7 +218,7 @@ impl<'a> Name<'a> {
 
     /// Converts the name to an id, or returns `None` if it is not valid.
     pub(crate) fn to_id(self) -> Option<EntityId> {
-        EntityId::new(self.kind, self.key).ok()
+        EntityId::from_stored(self.kind, self.key).ok()
     }
 }
 
@@ -288,7 +304,7 @@ impl Decoder {
         let (kind, key) = (reader.text()?, reader.text()?);
         let entity = match &self.entity {
             Some(entity) if entity.key() == key && entity.kind() == kind => entity.clone(),
-            _ => self.entity.insert(EntityId::new(kind, key).ok()?).clone(),
+            _ => self.entity.insert(EntityId::from_stored(kind, key).ok()?).clone(),
         };
         let first_seq = reader.varint()?;
         let count = reader.varint()?;
@@ -302,10 +318,10 @@ impl Decoder {
             _ => return None,
         };
         for i in 0..count {
-            let event = self.event(&mut reader, frame)?;
             let seq = Seq(first_seq.checked_add(i)?);
             let offset = u16::try_from(u64::from(header.position.offset()) + i).ok()?;
             if wanted(seq) {
+                let event = self.event(&mut reader, frame)?;
                 out.push(EventRecord {
                     entity: entity.clone(),
                     seq,
@@ -315,6 +331,8 @@ impl Decoder {
                     request: if i + 1 == count { request.take() } else { None },
                     event,
                 });
+            } else {
+                reader.skip_event(|_| ())?;
             }
         }
         (reader.remaining() == 0).then_some(())

@@ -6,6 +6,7 @@ pub(crate) mod codec;
 pub(crate) mod entry;
 pub(crate) mod frame;
 pub(crate) mod framing;
+pub(crate) mod label;
 pub(crate) mod layout;
 pub(crate) mod markers;
 pub(crate) mod progress;

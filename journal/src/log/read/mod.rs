@@ -6,6 +6,7 @@ pub(crate) mod condemned;
 pub(crate) mod damage;
 mod deleted;
 pub(crate) mod digest;
+pub(crate) mod follow;
 pub(crate) mod listing;
 pub(crate) mod replay;
 pub(crate) mod verify;

@@ -12,9 +12,11 @@ use std::{
 };
 
 use super::{
+    event_index::writer::{IndexWriter, Output},
     footer::{
-        Checkpoint, PAGE_BYTES, PAGE_ROWS, ROW_BYTES, ShardRow, Trailer, decode_order, decode_page,
-        encode_entity, encode_order, encode_order_top, encode_shards, index_header,
+        Checkpoint, ORDER_PLACES, PAGE_BYTES, PAGE_ROWS, ROW_BYTES, ShardRow, Trailer,
+        decode_order, decode_page, encode_entity, encode_order, encode_order_top, encode_shards,
+        index_header,
     },
     index::{BatchLocation, EntityIndex, Run, SegmentIndex},
     packed::{Packer, Packing},
@@ -34,8 +36,6 @@ use crate::{
 const BUFFER_BYTES: usize = 1 << 20;
 /// Maximum size of a run, which is read in one piece.
 const RUN_BYTES: u32 = 64 << 10;
-/// Number of batches per part of a shard's commit order.
-const ORDER_PLACES: usize = 512;
 /// Maximum number of batches and entities indexed in memory, at up to 24 bytes each.
 const MAX_ROWS_IN_MEMORY: usize = 1 << 20;
 
@@ -69,6 +69,7 @@ pub(crate) struct Builder<F> {
     /// Spilled data: the offsets of complete directory pages, and each shard's batches.
     pages: Vec<u64>,
     spilled: BTreeMap<ShardId, Vec<SortedRun>>,
+    event_index: IndexWriter,
 }
 
 /// A sorted run of a shard's batches, in commit order.
@@ -116,6 +117,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             max_rows: MAX_ROWS_IN_MEMORY,
             pages: Vec::new(),
             spilled: BTreeMap::new(),
+            event_index: IndexWriter::default(),
         }
     }
 
@@ -144,6 +146,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         self.order.events += u64::from(place.records);
         self.order.shard(header.shard, header.term, place.last()).places.push(place);
         self.places += 1;
+        self.event_index.add(header.shard, place.last(), &frame[HEADER_BYTES..]);
         match self.current.runs.last_mut() {
             // A spill ends the current run.
             Some(run)
@@ -182,8 +185,14 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
 
     /// Spills the index if it has reached its memory limit.
     fn spill_if_full(&mut self) -> io::Result<()> {
-        if self.places + self.rows.len() >= self.max_rows || buggify("index_put_aside") {
+        let forced = buggify("index_put_aside");
+        if forced || self.places + self.rows.len() >= self.max_rows {
             self.spill()?;
+        }
+        if forced || self.event_index.is_full() {
+            let mut index = std::mem::take(&mut self.event_index);
+            index.spill(self)?;
+            self.event_index = index;
         }
         Ok(())
     }
@@ -267,9 +276,13 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         if trailer.pages > 1 || buggify("filter_of_few") {
             trailer.filter = self.filter(trailer.directory, trailer.pages)?;
         }
+        let root = std::mem::take(&mut self.event_index).finish(&mut self)?;
         trailer.shards = self.at();
         let frame = encode_shards(&shards);
         self.push(index_header(Kind::Shards, &frame), &frame)?;
+        if let Some(root) = root {
+            self.append(&root)?;
+        }
         let frame = trailer.encode();
         self.push(index_header(Kind::Trailer, &frame), &frame)?;
         self.flush()?;
@@ -412,6 +425,20 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             self.synced = self.flushed;
         }
         Ok(())
+    }
+}
+
+impl<F: Deref<Target = dyn DiskFile>> Output for Builder<F> {
+    fn append(&mut self, frame: &[u8]) -> io::Result<u64> {
+        let offset = self.at();
+        self.push(index_header(Kind::Directory, frame), frame).map(|()| offset)
+    }
+
+    fn read(&mut self, offset: u64) -> io::Result<Vec<u8>> {
+        if offset >= self.flushed {
+            self.flush()?;
+        }
+        self.read_back(offset)
     }
 }
 

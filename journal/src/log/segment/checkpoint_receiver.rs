@@ -50,7 +50,7 @@ pub(crate) struct Destination {
 
 /// A checkpoint that is being received. Its methods block on the disk.
 ///
-/// It keeps part of the file's index in memory: at most about 30 MB, regardless of the shard's
+/// It keeps part of the file's index in memory: at most about 60 MB, regardless of the shard's
 /// size.
 pub(crate) struct CheckpointReceiver {
     destination: Destination,

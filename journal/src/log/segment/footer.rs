@@ -19,6 +19,9 @@ pub(crate) const PAGE_BYTES: usize = 4096;
 pub(crate) const ROW_BYTES: usize = 16;
 /// Number of rows per page.
 pub(crate) const PAGE_ROWS: usize = (PAGE_BYTES - HEADER_BYTES) / ROW_BYTES;
+/// Number of batches in each part of a shard's commit order, except the last. The event index
+/// relies on this to find a batch by its number.
+pub(crate) const ORDER_PLACES: usize = 512;
 /// Size of the trailer, including its header.
 pub(crate) const TRAILER_BYTES: usize = HEADER_BYTES + 64;
 /// The tag that marks a shard's row as a checkpoint. 0 means no checkpoint, and 1 is unused.
@@ -285,17 +288,42 @@ pub(crate) fn decode_order(payload: &[u8]) -> Option<Vec<BatchLocation>> {
     let mut places = Vec::with_capacity((count as usize).min(reader.remaining()));
     let mut position = 0u64;
     for _ in 0..count {
-        position = position.checked_add(reader.varint()?)?;
-        let records = u32::try_from(reader.varint()?).ok().filter(|records| *records > 0)?;
-        position.checked_add(records.into())?;
-        places.push(BatchLocation {
-            position: Position::from_u64(position),
-            records,
-            offset: reader.varint()?,
-            len: u32::try_from(reader.varint()?).ok()?,
-        });
+        places.push(read_place(&mut reader, &mut position)?);
     }
     Some(places)
+}
+
+/// Appends some batches of a part to `out`. `wanted` are their indexes, in ascending order.
+pub(crate) fn decode_order_places(
+    payload: &[u8],
+    wanted: impl Iterator<Item = usize>,
+    out: &mut Vec<BatchLocation>,
+) -> Option<()> {
+    let mut reader = Reader::new(payload);
+    reader.varint()?;
+    let (mut next, mut position) = (0, 0);
+    for index in wanted {
+        for _ in next..index {
+            read_place(&mut reader, &mut position)?;
+        }
+        out.push(read_place(&mut reader, &mut position)?);
+        next = index + 1;
+    }
+    Some(())
+}
+
+/// Decodes the batch that follows the one at `position`, and advances that.
+#[inline]
+fn read_place(reader: &mut Reader<'_>, position: &mut u64) -> Option<BatchLocation> {
+    *position = position.checked_add(reader.varint()?)?;
+    let records = u32::try_from(reader.varint()?).ok().filter(|records| *records > 0)?;
+    position.checked_add(records.into())?;
+    Some(BatchLocation {
+        position: Position::from_u64(*position),
+        records,
+        offset: reader.varint()?,
+        len: u32::try_from(reader.varint()?).ok()?,
+    })
 }
 
 /// Encodes the index of a shard's commit order: the last position and the offset of each part.

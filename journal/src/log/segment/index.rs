@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use foldhash::quality::RandomState;
 use indexmap::IndexMap;
 
+use super::event_index::live::LiveIndex;
 use crate::{
     id::{EntityId, Position, Seq, ShardId, Term},
     log::format::entry::LogId,
@@ -73,6 +74,8 @@ pub(crate) struct ShardIndex {
     pub entities: Vec<u32>,
     /// The batches, in commit order.
     pub places: Vec<BatchLocation>,
+    /// The event index of those batches.
+    pub events: LiveIndex,
     /// The deletions in commit order: their position, entity index and upper sequence number.
     pub deletions: Vec<(Position, u32, Seq)>,
     /// The last position used by any kind of frame.
@@ -105,7 +108,7 @@ impl SegmentIndex {
         (first_seq, last_seq): (Seq, Seq),
         shard: ShardId,
         epoch: Term,
-        place: BatchLocation,
+        (place, payload): (BatchLocation, &[u8]),
     ) {
         let known = self.entity(entity, shard);
         known.runs.push(Run {
@@ -116,7 +119,9 @@ impl SegmentIndex {
         });
         known.last_seq = last_seq;
         self.events += u64::from(place.records);
-        self.shard(shard, epoch, place.last()).places.push(place);
+        let index = self.shard(shard, epoch, place.last());
+        index.places.push(place);
+        index.events.add(payload);
     }
 
     /// Indexes a deletion frame.

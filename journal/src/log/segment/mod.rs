@@ -9,6 +9,7 @@ pub(crate) mod dropped;
 pub(crate) mod entries;
 pub(crate) mod entry_reader;
 pub(crate) mod erased;
+pub(crate) mod event_index;
 pub(crate) mod file_set;
 pub(crate) mod footer;
 pub(crate) mod head_cache;

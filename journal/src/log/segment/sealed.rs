@@ -8,7 +8,9 @@
 //! OrderTop frames                                        one per shard: its parts
 //! Directory frames, 4096 bytes each                      (hash, offset of Entity frame) rows
 //! Directory frames, 384 bytes each                       the filter, where the directory is long
+//! Directory frames                                       the event index's pages and tables
 //! Shards frame                                           per shard: positions and epoch
+//! Directory frame                                        the event index's root
 //! Trailer                                                where the above are
 //! ```
 //!
@@ -17,6 +19,9 @@
 //! hashes are uniformly distributed, so the page is found by interpolation. The lookup checks the
 //! [Bloom filter](crate::log::format::bloom) first, and ends there for most files because they do
 //! not contain the entity.
+//!
+//! The [event index](super::event_index) is absent from small files and from those of earlier
+//! releases.
 //!
 //! A large file has extra Order and Directory frames between entities and within large entities.
 //! `build` spilled them while writing the file, and they are never read afterwards.
@@ -30,6 +35,7 @@ use std::{
 };
 
 use super::{
+    event_index::stored::StoredIndex,
     footer::{
         PAGE_BYTES, ShardRow, TRAILER_BYTES, Trailer, decode_entity, decode_order,
         decode_order_top, decode_page, decode_shards,
@@ -45,7 +51,7 @@ use crate::{
     id::{EntityId, Position, ShardId},
     log::format::{
         bloom::{FILTER_BYTES, may_have, page_of},
-        frame::{Kind, MAX_PAYLOAD_BYTES, claimed, verify},
+        frame::{HEADER_BYTES, Kind, MAX_PAYLOAD_BYTES, claimed, verify},
         framing::read_start,
         layout::{Encoding, FileHeader, FileKind},
     },
@@ -58,6 +64,7 @@ pub(crate) struct Sealed {
     pub header: FileHeader,
     pub trailer: Trailer,
     pub shards: Vec<ShardRow>,
+    pub event_index: StoredIndex,
     pub len: u64,
     /// The size on disk, which differs from `len` if the file is [packed](super::packed).
     pub stored_len: u64,
@@ -97,6 +104,7 @@ impl Sealed {
             header,
             trailer: none,
             shards: Vec::new(),
+            event_index: StoredIndex::default(),
             len,
             stored_len: len,
             master: None,
@@ -120,8 +128,10 @@ impl Sealed {
                 "directory extends past the end of the file",
             ));
         }
-        sealed.shards =
-            sealed.frame_blocking(sealed.trailer.shards, Kind::Shards, decode_shards)?;
+        let decode = |payload: &[u8]| Some((decode_shards(payload)?, payload.len()));
+        let (shards, bytes) = sealed.frame_blocking(sealed.trailer.shards, Kind::Shards, decode)?;
+        let end = sealed.trailer.shards + (HEADER_BYTES + bytes) as u64;
+        (sealed.shards, sealed.event_index.root) = (shards, (end < at).then_some(end));
         Ok(sealed)
     }
 
@@ -134,7 +144,29 @@ impl Sealed {
         decode: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T, ReadMiss> {
         // Most index frames fit in the first read.
-        let mut bytes = self.read(offset, PAGE_BYTES, access)?;
+        self.read_frame((offset, PAGE_BYTES), kind, access, decode)
+    }
+
+    /// Like [`frame_blocking`](Self::frame_blocking), for a frame of about `bytes` bytes.
+    pub(crate) fn frame_of_size<T>(
+        &self,
+        offset: u64,
+        bytes: usize,
+        kind: Kind,
+        decode: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> Result<T, JournalError> {
+        let read = self.read_frame((offset, bytes), kind, ReadMode::Blocking, decode);
+        read.map_err(ReadMiss::into_error)
+    }
+
+    fn read_frame<T>(
+        &self,
+        (offset, first_read): (u64, usize),
+        kind: Kind,
+        access: ReadMode,
+        decode: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> Result<T, ReadMiss> {
+        let mut bytes = self.read(offset, first_read, access)?;
         if let Some(header) = claimed(&bytes)
             && header.frame_bytes() > bytes.len()
             && header.len as usize <= MAX_PAYLOAD_BYTES
@@ -151,7 +183,7 @@ impl Sealed {
     }
 
     /// Blocking version of [`frame`](Self::frame).
-    fn frame_blocking<T>(
+    pub(crate) fn frame_blocking<T>(
         &self,
         offset: u64,
         kind: Kind,

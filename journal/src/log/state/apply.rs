@@ -7,6 +7,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::{
     buggify::buggify,
     erasure::REGISTER,
@@ -105,7 +107,7 @@ pub(crate) struct Machine {
 
 /// An update that a write makes to its segment's index.
 enum IndexUpdate {
-    Batch(EntityId, (Seq, Seq), Term, BatchLocation),
+    Batch(EntityId, (Seq, Seq), Term, BatchLocation, Bytes),
     Delete(EntityId, Seq, Term, Position),
     Other(Term, Position),
 }
@@ -520,7 +522,7 @@ impl Machine {
         }
         live.with(|index| {
             for mut update in updates.drain(..) {
-                if let IndexUpdate::Batch(.., place) = &mut update {
+                if let IndexUpdate::Batch(.., place, _) = &mut update {
                     place.len += live.framing().overhead() as u32;
                 }
                 apply_update(index, self.shard, update);
@@ -547,7 +549,7 @@ fn batch_update(
 ) -> IndexUpdate {
     let len = op.header.frame_bytes() as u32;
     let place = BatchLocation { position, records: batch.count as u32, offset, len };
-    IndexUpdate::Batch(entity, (batch.first_seq, last), op.header.term, place)
+    IndexUpdate::Batch(entity, (batch.first_seq, last), op.header.term, place, op.payload.clone())
 }
 
 /// Decodes a batch's entity and sequence numbers, and returns them with its last sequence number.
@@ -560,8 +562,8 @@ fn fits(id: LogId, op: &Op) -> Result<(BatchName<'_>, Seq), Pause> {
 
 fn apply_update(index: &mut SegmentIndex, shard: ShardId, update: IndexUpdate) {
     match update {
-        IndexUpdate::Batch(entity, seqs, epoch, place) => {
-            index.batch(&entity, seqs, shard, epoch, place)
+        IndexUpdate::Batch(entity, seqs, epoch, place, payload) => {
+            index.batch(&entity, seqs, shard, epoch, (place, &payload))
         }
         IndexUpdate::Delete(entity, to, epoch, position) => {
             index.delete(&entity, to, shard, epoch, position);
@@ -591,7 +593,8 @@ pub(crate) fn reindex(
                     let last = Seq(head.first_seq.0.checked_add(head.count - 1)?);
                     let records = head.count as u32;
                     let place = BatchLocation { position, records, offset, len: len as u32 };
-                    index.batch(&head.entity, (head.first_seq, last), shard, epoch, place);
+                    let seqs = (head.first_seq, last);
+                    index.batch(&head.entity, seqs, shard, epoch, (place, &op.payload));
                 }
                 (Kind::Delete | Kind::Skip, amended)
                     if amended.is_none_or(|a| a.deleted_to.is_some()) =>

@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod cases;
+#[cfg(feature = "contract")]
+mod event_index;
 mod history;
 mod maintenance;
 mod model;

@@ -10,7 +10,7 @@ use crate::{
     check::{check_batch, check_together},
     encryption::KeyUsage,
     error::JournalError,
-    follow::{Filter, Pages},
+    follow::{Backlog, Filter, Pages},
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{
         Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
@@ -258,6 +258,19 @@ impl Journal for LogJournal {
 
     fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
         Box::pin(std::future::ready(self.log.end(shard)))
+    }
+
+    fn backlog(
+        &self,
+        shard: ShardId,
+        filter: Filter,
+        after: Position,
+    ) -> BoxFuture<'static, Result<Backlog, JournalError>> {
+        let (found, damage_reporter) =
+            (self.log.backlog(shard, filter, after), self.damage_reporter.clone());
+        Box::pin(
+            async move { found.await.inspect_err(|error| damage_reporter.report(shard, error)) },
+        )
     }
 
     fn skip_to(

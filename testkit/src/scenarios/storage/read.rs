@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use duractor_journal::{
     EntityId, EventRecord, Journal, JournalError, Position, RecordChunks, ReplayRange, ShardId,
+    Timestamp, follow::Filter,
 };
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use tokio::time::timeout;
 
 use super::model::{Model, Seen};
@@ -43,6 +44,28 @@ pub(super) async fn tail(mut stream: RecordChunks) -> Result<Vec<EventRecord>, J
         records.extend(piece?);
     }
     Ok(records)
+}
+
+/// Reads a shard by tag and by time through the event index, and returns whether that agrees with
+/// its tail, which is `all`.
+pub(super) async fn follow_agrees(
+    journal: &dyn Journal,
+    shard: ShardId,
+    all: &[EventRecord],
+) -> Result<bool, JournalError> {
+    let Some(middle) = all.get(all.len() / 2) else { return Ok(true) };
+    let (mut by_tag, mut by_time) = (Filter::default(), Filter::default());
+    by_tag.tags.push("tag 0".into());
+    (by_time.since, by_time.until) =
+        (Some(Timestamp(middle.timestamp.0 / 2)), Some(middle.timestamp));
+    for filter in [by_tag, by_time] {
+        let pages = journal.follow(shard, filter.clone(), Position::ZERO);
+        let found = tail(pages.map_ok(|page| page.records).boxed()).await?;
+        if !found.iter().eq(all.iter().filter(|record| filter.matches(record))) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Which failures are allowed while reading.
@@ -94,6 +117,11 @@ pub(super) async fn everything(
                     entity.is_some_and(|entity| record.seq > entity.deleted_to)
                 };
                 suffix(journal, shard, &records, kept, reads).await?;
+                match follow_agrees(journal, shard, &records).await {
+                    Ok(true) => {}
+                    Ok(false) => return violated(format!("{shard}: a filtered read differs")),
+                    Err(error) => reads.failed(&error)?,
+                }
             }
             Ok(_) => {}
             Err(error) => reads.failed(&error)?,

@@ -27,7 +27,7 @@ use crate::{
 const SEAL_EVERY: u64 = 64;
 
 impl Maintenance {
-    /// Rewrites a condemned file, or merges or compacts files if either is due.
+    /// Rewrites a condemned file, or merges, compacts or indexes files if that is due.
     pub(super) fn rewrite(&self, all: bool) -> Result<bool, JournalError> {
         let condemned = match self.rewrite_condemned() {
             Ok(false) => self.rewrite_purged(),
@@ -40,7 +40,9 @@ impl Maintenance {
             Ok(true) => Ok(true),
             merged => match self.compact(all) {
                 Ok(true) => Ok(true),
-                compacted => condemned.and(merged).and(compacted),
+                compacted => {
+                    condemned.and(merged).and(compacted).and_then(|_| self.rewrite_unindexed())
+                }
             },
         }
     }
@@ -50,6 +52,18 @@ impl Maintenance {
         let set = self.shared.files.now();
         let is_due = |sealed: &&Arc<Sealed>| {
             self.shared.condemned.contains(&sealed.path) && self.damages.is_intact(&sealed.path)
+        };
+        match set.sealed.iter().find(is_due) {
+            Some(sealed) => self.replace(&set, std::slice::from_ref(sealed)),
+            None => Ok(false),
+        }
+    }
+
+    /// Rewrites a file whose event index a reader found to be missing or damaged.
+    fn rewrite_unindexed(&self) -> Result<bool, JournalError> {
+        let set = self.shared.files.now();
+        let is_due = |sealed: &&Arc<Sealed>| {
+            self.damages.is_intact(&sealed.path) && sealed.event_index.take_request()
         };
         match set.sealed.iter().find(is_due) {
             Some(sealed) => self.replace(&set, std::slice::from_ref(sealed)),

@@ -125,6 +125,11 @@ impl Trial<'_> {
                 }
                 Err(error) => self.expect_corruption(&error)?,
             }
+            match read::follow_agrees(journal, shard, expected).await {
+                Ok(true) => {}
+                Ok(false) => return violated(format!("a filtered read of {shard} differs")),
+                Err(error) => self.expect_corruption(&error)?,
+            }
         }
         Ok(())
     }
