@@ -93,6 +93,7 @@
 //! | attach a correlation id or a trace context to commands and events | [`Metadata`], [`Tracer`] |
 //! | list all entities of a kind | [`Node::keys`] |
 //! | build a read model over all entities of a kind | [`Projection`], [`NodeBuilder::projection`] |
+//! | keep the entities of different customers apart | [`Tenant`], [`Node::tenant`] |
 //! | run one task, or a fixed number of tasks, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
 //! | run a task on a schedule | [`NodeBuilder::scheduled`], [`Schedule`] |
 //! | run work only on the leader | [`Leader`], [`NodeBuilder::leader_handler`] |
@@ -205,6 +206,7 @@ pub use node::{
     events::{
         ClusterHealth, InvalidNodeEventId, NodeEvent, NodeEventId, NodeEventKind, NodeEvents,
     },
+    tenant::{TenantClient, TenantNode},
 };
 #[doc(hidden)]
 pub use runtime::backup_hooks::{BackupHooks, BackupReadings};
@@ -245,8 +247,8 @@ pub use duractor_derive::{Command, Event, Payload};
 #[doc(inline)]
 pub use duractor_journal::encryption;
 pub use duractor_journal::{
-    CommitStatus, EntityId, Env, Journal, JournalError, Member, NodeId, Position, RequestId, Seq,
-    ShardId, Timestamp, env::Clock,
+    CommitStatus, EntityId, Env, InvalidTenant, Journal, JournalError, Member, NodeId, Position,
+    RequestId, Seq, ShardId, Tenant, Timestamp, env::Clock,
 };
 pub use duractor_snapshot::SnapshotStore;
 

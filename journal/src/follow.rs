@@ -9,6 +9,7 @@ use crate::{
     error::JournalError,
     id::{EntityId, Position, Timestamp},
     record::EventRecord,
+    tenant::Tenant,
 };
 
 /// The conditions that a record must meet. The default matches every record.
@@ -51,6 +52,12 @@ pub enum TenantFilter {
     Default,
     /// The tenant with this name.
     Named(String),
+}
+
+impl From<&Tenant> for TenantFilter {
+    fn from(tenant: &Tenant) -> Self {
+        if tenant.is_default() { Self::Default } else { Self::Named(tenant.to_string()) }
+    }
 }
 
 impl Filter {

@@ -5,6 +5,7 @@
 
 use std::{
     fmt,
+    str::FromStr,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -16,6 +17,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const MAX_KIND_BYTES: usize = 64;
 /// Maximum length of an entity key, in UTF-8 bytes.
 pub const MAX_KEY_BYTES: usize = 255;
+/// Maximum length of a tenant's name, in bytes.
+pub const MAX_TENANT_BYTES: usize = 64;
 /// Maximum number of shards in a cluster.
 pub const MAX_SHARDS: u16 = 256;
 /// Default number of shards in a new cluster.
@@ -23,6 +26,9 @@ pub const DEFAULT_SHARDS: u16 = 12;
 
 /// Separates the tenant from the rest of a stored key. No other key can contain it.
 pub(crate) const TENANT_SEPARATOR: char = '\x1f';
+
+/// The name of the default tenant, which no stored key contains.
+pub(crate) const DEFAULT_TENANT: &str = "default";
 
 /// Seed of [`EntityId::hash64`]. Changing it would move every entity to another shard.
 const HASH_SEED: u64 = 0x6475_7261_6374_6f72; // "duractor"
@@ -76,6 +82,8 @@ pub(crate) fn hash_of(kind: &str, key: &str) -> Option<u64> {
 /// Both are UTF-8 without control characters. A kind has 1 to [`MAX_KIND_BYTES`] bytes and no `/`.
 /// A key has 1 to [`MAX_KEY_BYTES`] bytes. Cheap to clone.
 ///
+/// As text, an id is `kind/key`, or `/tenant/kind/key` in a named [tenant](crate::Tenant).
+///
 /// # Examples
 ///
 /// ```
@@ -92,10 +100,12 @@ pub struct EntityId {
     /// `kind/key`.
     text: Arc<str>,
     kind_len: u8,
+    /// The length of the key's tenant and separator, or 0 in the default tenant.
+    prefix_len: u8,
 }
 
 impl EntityId {
-    /// Creates an id from a kind and a key.
+    /// Creates the id of an entity of the default tenant.
     ///
     /// # Errors
     ///
@@ -103,18 +113,21 @@ impl EntityId {
     pub fn new(kind: &str, key: &str) -> Result<Self, InvalidId> {
         check("key", key, MAX_KEY_BYTES, char::is_control)
             .map_err(|it| check_kind(kind).err().unwrap_or(it))?;
-        Self::with_checked_key(kind, key)
+        Self::with_checked_key(kind, key, 0)
     }
 
-    /// Creates the id of an entity of a named tenant.
+    /// Creates the id of an entity of a tenant. The name `default` is the default tenant.
     ///
     /// # Errors
     ///
     /// Returns [`InvalidId`] like [`new`](Self::new). The tenant counts toward the key's length.
     pub fn in_tenant(tenant: &str, kind: &str, key: &str) -> Result<Self, InvalidId> {
-        check("tenant", tenant, MAX_KIND_BYTES, char::is_control)?;
+        if tenant == DEFAULT_TENANT {
+            return Self::new(kind, key);
+        }
+        check_tenant(tenant)?;
         check("key", key, MAX_KEY_BYTES - tenant.len() - 1, char::is_control)?;
-        Self::with_checked_key(kind, &format!("{tenant}{TENANT_SEPARATOR}{key}"))
+        Self::with_checked_key(kind, &format!("{tenant}{TENANT_SEPARATOR}{key}"), tenant.len() + 1)
     }
 
     /// Creates an id from a kind and the result of [`key`](Self::key), which may name a tenant.
@@ -123,19 +136,19 @@ impl EntityId {
     ///
     /// Returns [`InvalidId`] like [`new`](Self::new).
     pub fn from_stored(kind: &str, key: &str) -> Result<Self, InvalidId> {
-        match key.split_once(TENANT_SEPARATOR) {
-            Some((tenant, key)) => Self::in_tenant(tenant, kind, key),
-            None => Self::new(kind, key),
+        match split_stored_key(key) {
+            Some((tenant, key)) if tenant != DEFAULT_TENANT => Self::in_tenant(tenant, kind, key),
+            _ => Self::new(kind, key),
         }
     }
 
-    fn with_checked_key(kind: &str, key: &str) -> Result<Self, InvalidId> {
+    fn with_checked_key(kind: &str, key: &str, prefix_len: usize) -> Result<Self, InvalidId> {
         check_kind(kind)?;
         let mut text = String::with_capacity(kind.len() + 1 + key.len());
         text.push_str(kind);
         text.push('/');
         text.push_str(key);
-        Ok(Self { text: text.into(), kind_len: kind.len() as u8 })
+        Ok(Self { text: text.into(), kind_len: kind.len() as u8, prefix_len: prefix_len as u8 })
     }
 
     /// Returns the entity type.
@@ -144,7 +157,8 @@ impl EntityId {
         &self.text[..usize::from(self.kind_len)]
     }
 
-    /// Returns the key that identifies the entity within its kind.
+    /// Returns the stored key, which identifies the entity within its kind across all tenants. In a
+    /// named tenant it is the tenant's name, U+001F and the [`local_key`](Self::local_key).
     #[must_use]
     pub fn key(&self) -> &str {
         &self.text[usize::from(self.kind_len) + 1..]
@@ -153,13 +167,14 @@ impl EntityId {
     /// Returns the entity's tenant, or `None` for the default tenant.
     #[must_use]
     pub fn tenant(&self) -> Option<&str> {
-        Some(self.key().split_once(TENANT_SEPARATOR)?.0)
+        let length = self.prefix_len.checked_sub(1)?;
+        Some(&self.key()[..usize::from(length)])
     }
 
     /// Returns the key without the tenant. Entities of different tenants may have the same one.
     #[must_use]
     pub fn local_key(&self) -> &str {
-        self.key().split_once(TENANT_SEPARATOR).map_or(self.key(), |(_, key)| key)
+        &self.key()[usize::from(self.prefix_len)..]
     }
 
     /// Returns the entity's hash: xxh3_64 of the kind's length (one byte), the kind and the key,
@@ -186,6 +201,17 @@ pub fn check_kind(kind: &str) -> Result<(), InvalidId> {
     check("kind", kind, MAX_KIND_BYTES, |c| c == '/' || c.is_control())
 }
 
+pub(crate) fn check_tenant(name: &str) -> Result<(), InvalidId> {
+    let is_invalid = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_' | '.');
+    check("tenant", name, MAX_TENANT_BYTES, is_invalid)?;
+    check("tenant", &name[..1], 1, |c| !c.is_ascii_alphanumeric())
+}
+
+/// Splits a stored key into its tenant and the rest, if it has a tenant.
+pub(crate) fn split_stored_key(key: &str) -> Option<(&str, &str)> {
+    key.split_once(TENANT_SEPARATOR)
+}
+
 fn check(
     part: &'static str,
     text: &str,
@@ -206,13 +232,29 @@ fn check(
 
 impl fmt::Display for EntityId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        match self.tenant() {
+            // No kind is empty, so the leading slash is unambiguous.
+            Some(tenant) => write!(f, "/{tenant}/{}/{}", self.kind(), self.local_key()),
+            None => f.write_str(self.text.as_ref()),
+        }
     }
 }
 
 impl fmt::Debug for EntityId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Parses the text that `Display` writes.
+impl FromStr for EntityId {
+    type Err = InvalidId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidId> {
+        let named = text.strip_prefix('/').and_then(|rest| rest.split_once('/'));
+        let (tenant, rest) = named.unwrap_or((DEFAULT_TENANT, text));
+        let (kind, key) = rest.split_once('/').unwrap_or((rest, ""));
+        Self::in_tenant(tenant, kind, key)
     }
 }
 

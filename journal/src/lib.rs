@@ -56,6 +56,7 @@ mod scrub;
 #[doc(hidden)]
 pub mod spawn;
 mod stats;
+pub mod tenant;
 pub mod transport;
 #[doc(hidden)]
 pub mod wait;
@@ -84,6 +85,7 @@ pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};
 pub use scrub::ScrubStatus;
 pub use stats::{JournalStats, Lag, ReplicaStats};
+pub use tenant::{InvalidTenant, Tenant};
 pub use transport::{Member, NodeId, Transport};
 
 // Former names.

@@ -57,7 +57,7 @@ pub(crate) fn entity_of(key: &[u8]) -> Option<EntityId> {
     let (kind, rest) = rest.split_at_checked(len.into())?;
     let (&len, rest) = rest.split_first()?;
     let (name, _) = rest.split_at_checked(len.into())?;
-    EntityId::new(std::str::from_utf8(kind).ok()?, std::str::from_utf8(name).ok()?).ok()
+    EntityId::from_stored(std::str::from_utf8(kind).ok()?, std::str::from_utf8(name).ok()?).ok()
 }
 
 /// Returns the key of an entity's snapshot at `seq`.

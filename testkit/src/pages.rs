@@ -19,6 +19,7 @@ pages! {
     Deleting: "deleting.md",
     Erasure: "erasure.md",
     Export: "export.md",
+    Tenants: "tenants.md",
     Quarantine: "quarantine.md",
     Messages: "messages.md",
     Sagas: "sagas.md",

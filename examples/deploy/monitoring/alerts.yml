@@ -142,7 +142,7 @@ groups:
 
       - alert: DuractorCommandsFailing
         expr: |
-          sum by (job) (rate(duractor_rejections_total{reason!="revision_mismatch"}[5m]))
+          sum by (job) (rate(duractor_rejections_total{reason!~"revision_mismatch|rate_limited"}[5m]))
             > 0.05 * sum by (job) (rate(duractor_commands_accepted_total[5m]))
         for: 5m
         labels: {severity: warning}

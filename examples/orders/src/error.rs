@@ -59,7 +59,7 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let error = json!({ "error": { "code": self.code, "message": self.message } });
         let mut response = (self.status, Json(error)).into_response();
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+        if [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&self.status) {
             let seconds = header::HeaderValue::from_static(RETRY_AFTER_SECONDS);
             response.headers_mut().insert(header::RETRY_AFTER, seconds);
         }
@@ -107,6 +107,9 @@ impl From<AskError> for ApiError {
             }
             AskError::Busy { .. } | AskError::NodeBusy { .. } | AskError::Expired { .. } => {
                 Self::new(unavailable, "busy", error.to_string())
+            }
+            AskError::RateLimited { .. } => {
+                Self::new(StatusCode::TOO_MANY_REQUESTS, "rate-limited", error.to_string())
             }
             AskError::NotOwner { .. } => Self::new(unavailable, "not-owner", error.to_string()),
             _ if error.is_transient() => Self::new(unavailable, "unavailable", error.to_string()),

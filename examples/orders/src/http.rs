@@ -8,12 +8,12 @@ use axum::{
         DefaultBodyLimit, FromRequest, FromRequestParts, Path, Query, Request, State,
         rejection::QueryRejection,
     },
-    http::{HeaderName, HeaderValue, StatusCode, header, request::Parts},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts},
     middleware::map_request,
     response::{IntoResponse, Response},
     routing::{delete, get, post},
 };
-use duractor::{AskError, Command, EntityRef, Env, Handle, Metadata, Node, RequestId, Seq};
+use duractor::{AskError, Command, EntityRef, Env, Handle, Metadata, Node, RequestId, Seq, Tenant};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_128;
@@ -117,7 +117,7 @@ impl Target {
     }
 
     fn respond(&self, code: StatusCode, order: &Order) -> Response {
-        let mut response = view(code, self.order.id().key(), order);
+        let mut response = view(code, self.order.id().local_key(), order);
         if let Some(node) = self.order.owner() {
             response.headers_mut().insert(SERVED_BY, HeaderValue::from(node.0));
         }
@@ -141,7 +141,7 @@ impl FromRequestParts<Node> for Target {
         }
         let Path(Named { id }) = Path::from_request_parts(parts, node).await?;
         let key = Key::from_request_parts(parts, node).await?;
-        Ok(Target { order: node.entity(&id)?, key })
+        Ok(Target { order: node.tenant(key.tenant.clone()).entity(&id)?, key })
     }
 }
 
@@ -151,6 +151,8 @@ pub(crate) struct Key {
     id: Option<RequestId>,
     /// The trace context and the correlation id.
     pub(crate) metadata: Metadata,
+    /// The optional `X-Tenant` header. A real service takes the tenant from the credentials.
+    pub(crate) tenant: Tenant,
 }
 
 impl Key {
@@ -165,14 +167,29 @@ impl<S: Sync> FromRequestParts<S> for Key {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let metadata = metadata::of(&parts.headers)?;
+        let (metadata, tenant) = (metadata::of(&parts.headers)?, tenant_of(&parts.headers)?);
         let Some(value) = parts.headers.get("idempotency-key") else {
-            return Ok(Key { id: None, metadata });
+            return Ok(Key { id: None, metadata, tenant });
         };
         let text =
             value.to_str().map_err(|_| ApiError::bad_key("only visible ASCII is allowed"))?;
         let id = RequestId::new(text).map_err(|error| ApiError::bad_key(&error.to_string()))?;
-        Ok(Key { id: Some(id), metadata })
+        Ok(Key { id: Some(id), metadata, tenant })
+    }
+}
+
+/// Returns the tenant that a request names, or else the default tenant.
+pub(crate) fn tenant_of(headers: &HeaderMap) -> Result<Tenant, ApiError> {
+    let invalid = |why: String| {
+        ApiError::new(StatusCode::BAD_REQUEST, "bad-tenant", format!("X-Tenant: {why}"))
+    };
+    match headers.get_all("x-tenant").iter().collect::<Vec<_>>()[..] {
+        [] => Ok(Tenant::DEFAULT),
+        [name] => {
+            let tenant = String::from_utf8_lossy(name.as_bytes()).parse::<Tenant>();
+            tenant.map_err(|error| invalid(error.to_string()))
+        }
+        _ => Err(invalid("send the header only once".to_owned())),
     }
 }
 
@@ -195,7 +212,7 @@ async fn place(
     Body(place): Body<Place>,
 ) -> Result<Response, ApiError> {
     let id = new_id(&key);
-    let target = Target { order: node.entity(&id)?, key };
+    let target = Target { order: node.tenant(key.tenant.clone()).entity(&id)?, key };
     let order = target.ask(place).await?;
     let location = [(header::LOCATION, format!("/orders/{id}"))];
     Ok((location, target.respond(StatusCode::CREATED, &order)).into_response())
@@ -326,7 +343,7 @@ async fn history(
         // Distinguish a missing order from an empty page.
         target.ask(Read).await?;
     }
-    Ok(Json(History { id: id.key(), events }).into_response())
+    Ok(Json(History { id: id.local_key(), events }).into_response())
 }
 
 /// `GET /alive`: the liveness probe, which reports whether this process should be restarted. It

@@ -60,6 +60,7 @@ where
     C: Command,
 {
     Ok(node
+        .tenant(key.tenant.clone())
         .entity::<E>(id)?
         .ask(command)
         .request_id(key.request()?)
@@ -95,7 +96,8 @@ async fn invoice(
     key: Key,
 ) -> Result<Json<Value>, ApiError> {
     let none = || ApiError::new(StatusCode::NOT_FOUND, "no-book", "no invoice book is configured");
-    let book = book.ok_or_else(none)?;
+    // The book is one file, which belongs to the default tenant.
+    let book = book.filter(|_| key.tenant.is_default()).ok_or_else(none)?;
     if ask::<Orders, _>(&node, &id, key, Read).await??.status != Status::Shipped {
         let text = "only shipped orders have an invoice";
         return Err(ApiError::new(StatusCode::CONFLICT, "not-shipped", text));

@@ -31,9 +31,11 @@ async function send(path, options) {
   throw new Error(body?.message ?? `the server responded with status ${response.status}`);
 }
 
+/** Encodes the parameters that have a value. */
+const search = (parameters) => new URLSearchParams(Object.entries(parameters).filter(([, it]) => it != null));
+
 async function get(path, parameters = {}) {
-  const query = new URLSearchParams(Object.entries(parameters).filter(([, it]) => it != null));
-  const response = await send(`${path}?${query}`, { signal: AbortSignal.timeout(10_000) });
+  const response = await send(`${path}?${search(parameters)}`, { signal: AbortSignal.timeout(10_000) });
   return JSON.parse(await response.text(), exact);
 }
 
@@ -128,10 +130,12 @@ function toast(message) {
   setTimeout(() => text.remove(), 6000);
 }
 
-const link = (page, parameters) => `#${page}?${new URLSearchParams(parameters)}`;
+const link = (page, parameters) => `#${page}?${search(parameters)}`;
 
-const entityLink = ({ kind, key }) =>
-  h("a", { href: link("entities", { kind, key }) }, h("code", null, `${kind}/${key}`));
+const entityName = ({ tenant, kind, key }) => `${tenant ? `/${tenant}/` : ""}${kind}/${key}`;
+
+const entityLink = ({ tenant, kind, key }) =>
+  h("a", { href: link("entities", { tenant, kind, key }) }, h("code", null, entityName({ tenant, kind, key })));
 
 /** Lists the nodes or shards that are missing from a result. */
 const missing = (list = []) => list.map(({ node, shard, message }) =>

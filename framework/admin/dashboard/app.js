@@ -2,16 +2,21 @@
 
 const PAGES = new Map(Object.entries({
   overview: overviewPage, shards: shardsPage, entities: entitiesPage, problems: problemsPage,
-  projections: projectionsPage, backups: backupsPage, encryption: encryptionPage, audit: auditPage,
+  projections: projectionsPage, tenants: tenantsPage, backups: backupsPage,
+  encryption: encryptionPage, audit: auditPage,
 }));
+/** The pages of a user who is limited to a tenant. */
+const TENANT_PAGES = new Map(Object.entries({ entities: entitiesPage, tenants: tenantsPage }));
 const HEALTH_TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const POLL_MS = 1000;
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
+const pages = () => (state.user?.tenant ? TENANT_PAGES : PAGES);
+
 function route() {
   const [name, query] = location.hash.slice(1).split("?");
-  const page = PAGES.get(name) ?? overviewPage;
+  const page = pages().get(name) ?? [...pages().values()][0];
   return { page, parameters: Object.fromEntries(new URLSearchParams(query)) };
 }
 
@@ -45,13 +50,13 @@ function signOut() {
 function shell() {
   const { page, parameters } = route();
   const { status, data, user } = state;
-  const links = [...PAGES].map(([name, it]) => h("a", { href: `#${name}`, "aria-current": it === page && "page" },
+  const links = [...pages()].map(([name, it]) => h("a", { href: `#${name}`, "aria-current": it === page && "page" },
     h("svg", { viewBox: "0 0 24 24" }, h("path", { d: it.icon })), it.title,
     it === problemsPage && status?.problems.length > 0 && h("span.end", null, pill("warn", status.problems.length))));
-  const footer = h("footer", null, h("span", null, user.name, h("span.muted", null, ` · ${user.role}`)),
+  const footer = h("footer", null, h("span", null, user.name, h("span.muted", null, ` · ${user.role}${user.tenant ? ` of ${user.tenant}` : ""}`)),
     h("div.row", null, h("button", { onclick: toggleTheme }, "Theme"), h("button", { onclick: signOut }, "Sign out")));
   const health = state.error ? pill("bad", "no connection") : status && pill(HEALTH_TONES[status.health], status.health);
-  const isLoaded = status && (!page.load || (data.page === page && data.value));
+  const isLoaded = (status || user.tenant) && (!page.load || (data.page === page && data.value));
   return h("div.shell", null, h("aside", null, h("nav", null, brand(), links, footer)),
     h("main", null,
       h("header.row", null, h("h1", null, page.title), h("span.end"),
@@ -111,10 +116,10 @@ function navigate() {
   return load();
 }
 
-/** Runs `work` again and again while a signed-in user can see the page. */
+/** Runs `work` again and again while a user who may read the cluster's state can see the page. */
 async function repeat(work) {
   for (;;) {
-    const isActive = state.user && !document.hidden;
+    const isActive = state.user && !state.user.tenant && !document.hidden;
     if (isActive) await work();
     await sleep(isActive ? POLL_MS : 100);
   }

@@ -3,22 +3,22 @@
 /** Returns a request's result, or `{ error }`, so that one failure does not hide the rest. */
 const attempt = (request) => request.catch((error) => ({ error: error.message }));
 
-const releaseButton = ({ kind, key }) =>
-  action("Release", `Release ${kind}/${key}`,
+const releaseButton = ({ tenant, kind, key }) =>
+  action("Release", `Release ${entityName({ tenant, kind, key })}`,
     "The entity tries to recover again. If the cause remains, it is quarantined again.",
     async (reason) =>
-      (await post(`${entityPath(kind)}/release?${new URLSearchParams({ key })}`, { reason })).message);
+      (await post(`${entityPath(kind)}/release?${search({ tenant, key })}`, { reason })).message);
 
-const deleteButton = ({ kind, key }) =>
-  action("Delete", `Delete ${kind}/${key}`,
+const deleteButton = ({ tenant, kind, key }) =>
+  action("Delete", `Delete ${entityName({ tenant, kind, key })}`,
     "The entity loses its state and reminders, and leaves the list of keys. This cannot be undone.",
     async (reason) =>
-      (await post(`${entityPath(kind)}/delete?${new URLSearchParams({ key })}`, { reason })).message);
+      (await post(`${entityPath(kind)}/delete?${search({ tenant, key })}`, { reason })).message);
 
-const eraseButton = ({ kind, key }) => action("Erase", `Erase ${kind}/${key}`,
+const eraseButton = ({ tenant, kind, key }) => action("Erase", `Erase ${entityName({ tenant, kind, key })}`,
   "This destroys the entity's data on every node, and its key can never be used again. It cannot be undone.",
   async (reason) => {
-    await post(`${entityPath(kind)}/erase?${new URLSearchParams({ key })}`, { reason });
+    await post(`${entityPath(kind)}/erase?${search({ tenant, key })}`, { reason });
     return "The entity is erased. The nodes are removing its data.";
   }, "admin");
 
@@ -32,10 +32,10 @@ const erasureTable = (erasures, ifEmpty) => table(["Erasure", "Stage", "Requeste
     it.waiting_for ?? it.pending_nodes.map(({ node, message }) => h("div", null, `Node ${node}: ${message}`)),
   ]), ifEmpty);
 
-/** Returns a button that downloads the events of a kind. */
-function exportButton(kind) {
+/** Returns a button that downloads a tenant's events of a kind. */
+function exportButton(tenant, kind) {
   const download = async () => {
-    const file = await (await send(`/export?${new URLSearchParams({ kind })}`)).blob();
+    const file = await (await send(`/export?${search({ tenant: tenant ?? state.user.tenant ?? "default", kind })}`)).blob();
     if (!(await file.slice(-64).text()).includes('{"export":"end"')) throw new Error("it is incomplete");
     const href = URL.createObjectURL(file);
     h("a", { href, download: `${kind}.jsonl` }).click();
@@ -49,7 +49,9 @@ function exportButton(kind) {
 }
 
 function keyList({ kinds, kind, keys }, parameters) {
-  const open = (target) => { location.hash = link("entities", target); };
+  const { tenant } = parameters;
+  const to = (target) => link("entities", { tenant, ...target });
+  const open = (target) => { location.hash = to(target); };
   const onsubmit = (event) => {
     event.preventDefault();
     open({ kind, key: event.target.elements.key.value });
@@ -57,15 +59,16 @@ function keyList({ kinds, kind, keys }, parameters) {
   const options = kinds.map((it) => h("option", { selected: it.kind === kind }, it.kind));
   const page = parameters.after ? { kind, after: parameters.after } : { kind };
   const links = (keys.keys ?? []).map((key) => h("a", {
-    href: link("entities", { ...page, key }), title: key, "aria-current": key === parameters.key && "true",
+    href: to({ ...page, key }), title: key, "aria-current": key === parameters.key && "true",
   }, key));
   const paging = [
-    parameters.after && h("a", { href: link("entities", { kind }) }, "First"),
-    keys.next != null && h("a", { href: link("entities", { kind, after: keys.next }) }, "Next"),
-    kind != null && state.user.payloads && exportButton(kind),
+    parameters.after && h("a", { href: to({ kind }) }, "First"),
+    keys.next != null && h("a", { href: to({ kind, after: keys.next }) }, "Next"),
+    kind != null && state.user.payloads && exportButton(tenant, kind),
   ];
   return card("Keys", paging,
     h("form.body", { onsubmit },
+      tenant && h("span.muted", null, "Tenant ", h("code", null, tenant), " · ", h("a", { href: "#tenants" }, "Change")),
       h("select", { "aria-label": "Kind", onchange: (e) => open({ kind: kinds[e.target.selectedIndex].kind }) }, options),
       h("input", { name: "key", required: true, placeholder: "Go to key", "aria-label": "Key", autocomplete: "off" }),
       keys.error && notice("bad", keys.error)),
@@ -103,7 +106,7 @@ function entityDetail({ entity, current, events }, parameters) {
     ...entity.reminders.map((it) => [pill("", "reminder"), it.command, it.name, time(it.due_ms)]),
   ];
   return h("div.stack", null,
-    card(h("code", null, `${entity.kind}/${entity.key}`),
+    card(h("code", null, entityName(entity)),
       [facts.map((fact) => pill("", fact)), entity.active && pill("good", "in memory"),
         entity.quarantine && releaseButton(entity),
         entity.deleted ? pill("warn", "deleted") : entity.registered && deleteButton(entity), eraseButton(entity)],
@@ -123,17 +126,17 @@ const entitiesPage = {
   async load(parameters) {
     const { kinds } = await get("/entities");
     const busiest = kinds.toSorted((a, b) => b.active - a.active)[0];
-    const { kind = busiest?.kind, key, after, before } = parameters;
+    const { tenant, kind = busiest?.kind, key, after, before } = parameters;
     if (kind == null) return { kinds, keys: {} };
     const [path, { payloads }, isChosen] = [entityPath(kind), state.user, key != null];
-    const page = { key, limit: 50, ...(before ? { before } : { newest: true }) };
+    const page = { tenant, key, limit: 50, ...(before ? { before } : { newest: true }) };
     const [keys, entity, current, events] = await Promise.all([
-      attempt(get(`/entities/${encodeURIComponent(kind)}`, { after })),
-      isChosen && attempt(get(path, { key })),
-      isChosen && payloads && attempt(get(`${path}/state`, { key })),
+      attempt(get(`/entities/${encodeURIComponent(kind)}`, { tenant, after })),
+      isChosen && attempt(get(path, { tenant, key })),
+      isChosen && payloads && attempt(get(`${path}/state`, { tenant, key })),
       isChosen && attempt(get(`${path}/${payloads ? "events" : "timeline"}`, page)),
     ]);
-    if (entity && !entity.kind) entity.erasure = await attempt(get(`${path}/erasure`, { key }));
+    if (entity && !entity.kind) entity.erasure = await attempt(get(`${path}/erasure`, { tenant, key }));
     return { kinds, kind, keys, entity, current, events };
   },
   render: (data, parameters) =>

@@ -1,8 +1,8 @@
 // Problems, quarantined entities, pending erasures and abandoned deliveries.
 
-const retryButton = ({ from: { kind, key }, number, needs_force: risk }) =>
+const retryButton = ({ from: { tenant, kind, key }, number, needs_force: risk }) =>
   action("Retry", `Retry delivery ${number}`, risk ?? "The command is delivered again.", async (reason) => {
-    const path = `${entityPath(kind)}/deliveries/retry?${new URLSearchParams({ key })}`;
+    const path = `${entityPath(kind)}/deliveries/retry?${search({ tenant, key })}`;
     return (await post(path, { reason, number, force: risk != null })).message;
   });
 

@@ -347,6 +347,14 @@ impl Inner {
                 problems.push(format!("the admin API keeps its previous certificates: {error}"));
             }
         }
+        // Until the node is attached, the change stays pending.
+        if let Some(node) = self.context.node.get() {
+            let limits = config.merge_reloadable(wanted, Reloadable::TenantLimits);
+            if !limits.is_empty() {
+                node.set_tenant_limits(&config.tenants);
+            }
+            changed.extend(limits);
+        }
         if !changed.is_empty() {
             tracing::info!(keys = changed.join(", "), "reloaded settings");
         }

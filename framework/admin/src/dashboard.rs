@@ -24,6 +24,7 @@ const SCRIPT: &str = concat!(
     include_str!("../dashboard/entities.js"),
     include_str!("../dashboard/problems.js"),
     include_str!("../dashboard/projections.js"),
+    include_str!("../dashboard/tenants.js"),
     include_str!("../dashboard/backups.js"),
     include_str!("../dashboard/encryption.js"),
     include_str!("../dashboard/audit.js"),

@@ -133,7 +133,8 @@ impl From<ClusterError> for ErrorBody {
 impl From<AskError> for ErrorBody {
     fn from(error: AskError) -> Self {
         let code = match &error {
-            AskError::InvalidId(_) => ErrorCode::InvalidRequest,
+            AskError::InvalidId(_) | AskError::InvalidTenant(_) => ErrorCode::InvalidRequest,
+            AskError::RateLimited { .. } => ErrorCode::RateLimited,
             AskError::NotRegistered { .. } | AskError::Erased { .. } => ErrorCode::NotFound,
             _ if error.commit_status() == CommitStatus::None && !error.is_transient() => {
                 ErrorCode::Rejected

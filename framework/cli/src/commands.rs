@@ -30,6 +30,7 @@ use crate::{
         paging::Paging,
         projections::ProjectionsCommand,
         stuck::{DeliveriesCommand, QuarantineCommand},
+        tenants::TenantsCommand,
         work::WorkCommand,
     },
 };
@@ -253,6 +254,12 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<EntitiesCommand>,
     },
+    /// List the tenants, or erase one
+    #[command(alias = "tenant")]
+    Tenants {
+        #[command(subcommand)]
+        command: Option<TenantsCommand>,
+    },
     /// List the erasures that are not yet complete, oldest first
     Erasures {
         /// The maximum number of erasures [default: 100]
@@ -374,6 +381,7 @@ impl ApiCommand {
             Self::Scrub { command } => remote.scrub(command).await,
             Self::LogLevel { filter, node, why } => remote.log_level(filter, node, why).await,
             Self::Entities { command } => remote.entities(command).await,
+            Self::Tenants { command } => remote.tenants(command).await,
             Self::Erasures { limit } => remote.erasures(limit).await,
             Self::Projections { command } => remote.projections(command).await,
             Self::Quarantine { command } => remote.quarantine(command).await,

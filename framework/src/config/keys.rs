@@ -1,6 +1,6 @@
 //! The configuration keys, with their descriptions, defaults and allowed values.
 
-use super::kind::Kind;
+use super::{kind::Kind, tenants::MAX_RATE};
 use crate::net::link::FIRST_CLIENT;
 
 /// The general form of a key's values. [`Key::range`] describes them exactly.
@@ -328,6 +328,19 @@ pub const KEYS: &[Key] = &[
         Number(0, 315_360_000_000),
         "Longest time that an event is kept from deletion for a projection that has not read it",
     ),
+    key(
+        "tenants.commands_per_s",
+        "0",
+        Number(0, MAX_RATE as u64),
+        "Commands per second that this node admits for each named tenant; 0 for no limit",
+    ),
+    key(
+        "tenants.burst_ms",
+        "1000",
+        Number(1, 3_600_000),
+        "How much of its rate a tenant can save up and use at once",
+    ),
+    key("tenants.overrides", "", Names, "Rate limits of individual tenants, such as acme=500"),
 ];
 
 impl Key {
@@ -366,6 +379,7 @@ impl Key {
             (Kind::Quantity(unit), Number(min, max)) => format!("{min} to {max}{}", unit.suffix()),
             (_, Number(min, max)) => format!("{min} to {max}"),
             (Kind::NodeNumbers, _) => "a list of node numbers".into(),
+            (Kind::TenantLimits, _) => "a list of TENANT=COMMANDS_PER_SECOND".into(),
             (Kind::Fingerprints, _) => "a list of SHA-256 fingerprints".into(),
             (Kind::Token, _) => "printable ASCII characters without spaces, or empty".into(),
             (Kind::Url, _) => "an HTTP or HTTPS URL, or empty".into(),

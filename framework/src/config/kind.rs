@@ -24,6 +24,8 @@ pub(super) enum Kind {
     Compression,
     /// The URL of a backup location.
     Location,
+    /// A list of tenants with their rate limits.
+    TenantLimits,
 }
 
 impl Kind {
@@ -44,6 +46,7 @@ impl Kind {
             "encryption.key_env" => Self::Variable,
             "log.compression" => Self::Compression,
             "admin.webhook_url" => Self::Url,
+            "tenants.overrides" => Self::TenantLimits,
             "backup.url" => Self::Location,
             _ if is_number => {
                 let unit = UNITS.iter().find(|(suffix, _)| name.ends_with(suffix));

@@ -46,6 +46,7 @@ mod resolve;
 mod sections;
 mod sources;
 mod suggest;
+mod tenants;
 mod value;
 mod variables;
 mod version;
@@ -65,5 +66,6 @@ pub use sections::{
     ClusterSection, Config, DenySection, DiscoverySection, LogSection, NetSection, NodeSection,
     RecoverySection, ScrubSection, Setting, TimingSection, TlsSection,
 };
+pub use tenants::{TenantLimit, TenantsSection};
 pub use version::Version;
 pub use watcher::Watcher;

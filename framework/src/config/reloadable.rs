@@ -19,6 +19,8 @@ pub enum Reloadable {
     AdminUsers,
     /// The paths of the admin server's certificate, key and client CA.
     AdminCertificates,
+    /// The rate limits of tenants, which a node with an admin API reloads.
+    TenantLimits,
 }
 
 /// A key that can change.
@@ -48,6 +50,7 @@ const ENTRIES: &[Entry] = entries! {
     AdminLimits: admin.open_metrics, admin.max_body_bytes, admin.max_page, admin.requests_per_s;
     AdminUsers: admin.token, admin.users_file;
     AdminCertificates: admin.tls_cert, admin.tls_key, admin.client_ca;
+    TenantLimits: tenants.commands_per_s, tenants.burst_ms, tenants.overrides;
 };
 
 impl Entry {

@@ -15,6 +15,7 @@ use super::{
     keys::{KEYS, Key},
     projections::ProjectionsSection,
     sources::{PROGRAM, Provenance},
+    tenants::TenantsSection,
 };
 
 /// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`] returns the
@@ -72,6 +73,9 @@ pub struct Config {
     /// `None` if the configuration was deserialized.
     #[serde(skip)]
     pub(super) provenance: Option<Arc<Provenance>>,
+    /// The rate limits of tenants.
+    #[serde(default)]
+    pub tenants: TenantsSection,
 }
 
 /// An effective setting. Returned by [`Config::settings`].

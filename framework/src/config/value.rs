@@ -8,6 +8,7 @@ use super::{
     keys::{Allowed, Key},
     kind::Kind,
     quantity::Unit,
+    tenants::TenantLimit,
     version::Version,
 };
 use crate::net::link::FIRST_CLIENT;
@@ -122,6 +123,7 @@ fn element(key: &Key, text: &str) -> Result<String, String> {
     }
     let checked = match (key.kind(), key.allowed) {
         (Kind::Fingerprints, _) => return fingerprint(text),
+        (Kind::TenantLimits, _) => return text.parse::<TenantLimit>().map(String::from),
         _ if key.is_list() && text.contains([' ', ';']) => {
             Err("separate the elements with commas".into())
         }

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use duractor_journal::{EntityId, RequestId, Seq, Timestamp};
+use duractor_journal::{EntityId, RequestId, Seq, Tenant, Timestamp};
 
 use crate::entity::{metadata::Metadata, system_state::Origin};
 
@@ -33,10 +33,16 @@ impl Context {
         &self.entity
     }
 
-    /// Returns the entity's key.
+    /// Returns the entity's key within its tenant.
     #[must_use]
     pub fn key(&self) -> &str {
-        self.entity.key()
+        self.entity.local_key()
+    }
+
+    /// Returns the entity's tenant. Every key that the handler's effect names is in this tenant.
+    #[must_use]
+    pub fn tenant(&self) -> Tenant {
+        Tenant::of(&self.entity)
     }
 
     /// Returns the revision of the state that the handler sees: the sequence number of its newest
@@ -79,10 +85,16 @@ impl Context {
     /// The key is the [request id](Self::request_id) or, for a delivery or a reminder, is derived
     /// from its unique identity. It is at most 400 bytes long. Returns `None` if the command has
     /// neither, because a retry is then indistinguishable from a new command.
+    ///
+    /// In a named tenant, the key includes the tenant, because tenants may choose the same request
+    /// ids.
     #[must_use]
     pub fn idempotency_key(&self) -> Option<String> {
         if let Some(id) = &self.request_id {
-            return Some(id.as_str().to_owned());
+            return Some(match self.entity.tenant() {
+                Some(tenant) => format!("request {} of tenant {tenant}", id.as_str()),
+                None => id.as_str().to_owned(),
+            });
         }
         let entity = &self.entity;
         Some(match self.origin.as_deref()? {
@@ -151,6 +163,12 @@ impl SideEffectContext {
     #[must_use]
     pub fn id(&self) -> &EntityId {
         &self.entity
+    }
+
+    /// Returns that entity's tenant.
+    #[must_use]
+    pub fn tenant(&self) -> Tenant {
+        Tenant::of(&self.entity)
     }
 
     /// Returns the entity's revision after that command.

@@ -44,6 +44,8 @@ pub(crate) struct Options {
     pub(crate) reported: bool,
     /// Whether it is a timer's command.
     pub(crate) timer: bool,
+    /// Whether a client sent it, so that no node has counted it against its tenant's rate limit.
+    pub(crate) from_client: bool,
     /// The command's source, if that is not a caller.
     pub(crate) origin: Option<Box<Origin>>,
     pub(crate) metadata: Metadata,

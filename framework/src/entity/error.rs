@@ -1,9 +1,10 @@
 //! Command and node errors, and whether a failed operation may have taken effect.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use duractor_journal::{
-    CommitStatus, EntityId, InvalidId, JournalError, Member, Seq, ShardId, record::InvalidRequestId,
+    CommitStatus, EntityId, InvalidId, InvalidTenant, JournalError, Member, Seq, ShardId, Tenant,
+    record::InvalidRequestId,
 };
 
 use crate::codec::CodecError;
@@ -239,6 +240,20 @@ pub enum AskError {
         /// The entity.
         entity: EntityId,
     },
+    /// The tenant has exceeded its [rate limit](crate::config::TenantsSection). Retry later.
+    #[error("the tenant {tenant} has exceeded its rate limit; retry in {retry_after:.0?}")]
+    RateLimited {
+        /// The tenant.
+        tenant: Tenant,
+        /// How long it takes until the tenant's next command is admitted.
+        retry_after: Duration,
+    },
+    /// A string is not the name of a [`Tenant`].
+    #[error(transparent)]
+    InvalidTenant(#[from] InvalidTenant),
+    /// An imported delivery addresses another tenant's entity, or the framework itself.
+    #[error("a delivery must address an application entity of its sender's tenant")]
+    DeliveryForbidden,
 }
 
 impl AskError {
@@ -314,6 +329,7 @@ impl AskError {
         match self {
             AskError::Busy { .. }
             | AskError::NodeBusy { .. }
+            | AskError::RateLimited { .. }
             | AskError::Timeout { .. }
             | AskError::Expired { .. }
             | AskError::Aborted { .. }

@@ -20,11 +20,12 @@ pub(crate) enum Rejection {
     Unavailable,
     OutcomeUnknown,
     Stopping,
+    RateLimited,
 }
 
 impl Rejection {
     /// All reasons in their order of declaration, with their label values.
-    pub(crate) const ALL: [(Self, &str); 13] = [
+    pub(crate) const ALL: [(Self, &str); 14] = [
         (Self::Busy, "busy"),
         (Self::NodeBusy, "node_busy"),
         (Self::DiskFull, "disk_full"),
@@ -38,6 +39,7 @@ impl Rejection {
         (Self::Unavailable, "unavailable"),
         (Self::OutcomeUnknown, "outcome_unknown"),
         (Self::Stopping, "stopping"),
+        (Self::RateLimited, "rate_limited"),
     ];
 
     pub(crate) fn of(error: &AskError) -> Self {
@@ -60,6 +62,7 @@ impl Rejection {
             AskError::NotOwner { .. } | AskError::Unavailable { .. } => Self::Unavailable,
             AskError::OutcomeUnknown { .. } | AskError::Lost { .. } => Self::OutcomeUnknown,
             AskError::ShuttingDown | AskError::NodeFailed { .. } => Self::Stopping,
+            AskError::RateLimited { .. } => Self::RateLimited,
             _ => Self::Invalid,
         }
     }

@@ -262,6 +262,13 @@ impl Host for CommandDispatcher {
         if let Err(error) = shared.check_accepts(shard) {
             return inbound.reply.send(Err(error));
         }
+        let admitted = match inbound.options.from_client {
+            true => shared.admit_caller(&inbound.entity, 1),
+            false => Ok(()),
+        };
+        if let Err(error) = admitted {
+            return inbound.reply.send(Err(error));
+        }
         if inbound.command == DoTogether::NAME {
             return single_shard::inbound(shared, self.kinds.clone(), inbound);
         }

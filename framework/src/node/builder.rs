@@ -25,7 +25,7 @@ use crate::{
         restoring::{Restorer, restore_if_empty},
     },
     codec::event::Event,
-    config::{Config, ErasureSection, ProjectionsSection},
+    config::{Config, ErasureSection, ProjectionsSection, TenantsSection},
     entity::{
         erased::{BoxEntity, erase},
         event_sourced::EventSourced,
@@ -80,6 +80,7 @@ impl Node {
             projections: Vec::new(),
             projection_settings: None,
             erasure: None,
+            tenants: None,
             session: SessionOptions::default(),
             handlers: Vec::new(),
             forward: None,
@@ -115,6 +116,7 @@ pub struct NodeBuilder {
     projections: Vec<Plan>,
     projection_settings: Option<ProjectionsSection>,
     erasure: Option<ErasureSection>,
+    tenants: Option<TenantsSection>,
     session: SessionOptions,
     handlers: Vec<AddHandler>,
     forward: Option<Arc<dyn Forward>>,
@@ -207,10 +209,11 @@ impl NodeBuilder {
         self
     }
 
-    /// Applies a configuration's `encryption`, `erasure`, `log` and `scrub` settings to a standalone
-    /// node. A cluster node takes them from its cluster's configuration.
+    /// Applies a configuration's `encryption`, `erasure`, `log`, `scrub` and `tenants` settings to a
+    /// standalone node. A cluster node takes them from its cluster's configuration.
     pub fn storage(mut self, config: &Config) -> Self {
         self.storage.configure(config);
+        self.tenants.get_or_insert_with(|| config.tenants.clone());
         self.erasure(config.erasure.clone()).projection_settings(config.projections.clone())
     }
 
@@ -218,6 +221,12 @@ impl NodeBuilder {
     /// of the cluster's configuration, or to their defaults.
     pub fn erasure(self, settings: ErasureSection) -> Self {
         Self { erasure: Some(settings), ..self }
+    }
+
+    /// Sets the rate limits of [tenants](crate::Tenant). Defaults to the `tenants.*` keys of the
+    /// configuration, or to no limits.
+    pub fn tenant_limits(self, limits: TenantsSection) -> Self {
+        Self { tenants: Some(limits), ..self }
     }
 
     /// Sets the journal. Defaults to one in the node's data directory.
@@ -475,6 +484,10 @@ impl NodeBuilder {
         let readers = self.projections.iter().map(|plan| plan.reader.clone()).collect();
         shared.observed.readers.set_up(settings.unwrap_or_default(), readers);
         lease_manager.attach(&shared);
+        let configured = self.cluster.as_ref().map(|cluster| &cluster.config().tenants);
+        if let Some(limits) = self.tenants.as_ref().or(configured) {
+            shared.tenant_limiter.configure(limits);
+        }
         let erasure =
             self.erasure.or_else(|| Some(self.cluster.as_ref()?.config().erasure.clone()));
         shared.observed.erasure.set_up(erasure.unwrap_or_default());

@@ -13,7 +13,9 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, Env, Member, RequestId, Seq, ShardId, env::Entropy, wait::Boxed};
+use duractor_journal::{
+    EntityId, Env, Member, RequestId, Seq, ShardId, Tenant, env::Entropy, wait::Boxed,
+};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -177,7 +179,15 @@ impl Client {
     ///
     /// Returns [`AskError::InvalidId`] if the kind and `key` do not form a valid entity id.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<ClientRef<E>, AskError> {
-        let id = EntityId::new(E::KIND, key)?;
+        self.entity_in(&Tenant::DEFAULT, key)
+    }
+
+    pub(super) fn entity_in<E: EventSourced>(
+        &self,
+        tenant: &Tenant,
+        key: &str,
+    ) -> Result<ClientRef<E>, AskError> {
+        let id = tenant.entity_id(E::KIND, key)?;
         Ok(ClientRef { inner: self.inner.clone(), id, kind: PhantomData })
     }
 
@@ -191,7 +201,17 @@ impl Client {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<String>, AskError> {
-        let mut search = Search::begin(E::KIND, after, max, self.inner.shards)?;
+        self.keys_in(&Tenant::DEFAULT, E::KIND, after, max).await
+    }
+
+    pub(super) async fn keys_in(
+        &self,
+        tenant: &Tenant,
+        kind: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<String>, AskError> {
+        let mut search = Search::begin(tenant, kind, after, max, self.inner.shards)?;
         let options = Options::default();
         while let Some((wakeup_index, question)) = search.next_request()? {
             let payload = question.encode().map_err(AskError::Codec)?;

@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use duractor_journal::EntityId;
+use duractor_journal::{EntityId, Timestamp};
 use tokio::time::sleep;
 
 use super::Node;
@@ -10,7 +10,7 @@ use crate::{
     entity::error::AskError,
     runtime::mailbox::EntityRegistry,
     services::{
-        erasure::{EraseError, ErasureStatus, caller},
+        erasure::{EraseError, ErasureStatus, caller, tenant},
         erasure_notice as notice,
         inspect::Listed,
     },
@@ -85,6 +85,15 @@ impl Node {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns whether every erasure that was committed by a time is complete on every member.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::Unavailable`] if a shard's owner does not reply.
+    pub async fn is_purged(&self, committed: Timestamp) -> Result<bool, AskError> {
+        tenant::is_purged(&self.shared, committed).await
     }
 
     /// Lists the oldest `limit` incomplete erasures of the whole cluster.

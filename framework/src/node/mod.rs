@@ -19,12 +19,13 @@ mod parts;
 mod projections;
 mod query;
 mod storage;
+pub(crate) mod tenant;
 
 pub use builder::NodeBuilder;
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{ShardId, wait::Boxed};
+use duractor_journal::{ShardId, Tenant, wait::Boxed};
 use tokio::time::Instant;
 
 use crate::{
@@ -100,12 +101,14 @@ impl Node {
     /// Returns a reference to the entity of kind `E` with this key. The entity need not exist; one
     /// without events has the default state.
     ///
+    /// The entity belongs to the default tenant. Use [`tenant`](Self::tenant) for other tenants.
+    ///
     /// # Errors
     ///
     /// - [`AskError::NotRegistered`] if the kind is not registered on this node.
     /// - [`AskError::InvalidId`] if the key is invalid.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
-        EntityRef::find(&self.kinds, key)
+        EntityRef::find(&self.kinds, key).map(EntityRef::limited)
     }
 
     /// Returns one page of the keys of a kind's entities, starting after the key `after`, or from
@@ -148,8 +151,20 @@ impl Node {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<String>, AskError> {
-        let mut search = Search::begin(E::KIND, after, max, self.shared.journal.shards())?;
+        self.keys_in(&Tenant::DEFAULT, E::KIND, after, max).await
+    }
+
+    async fn keys_in(
+        &self,
+        tenant: &Tenant,
+        kind: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<String>, AskError> {
+        self.shared.admit_tenant(tenant, 1)?;
+        let mut search = Search::begin(tenant, kind, after, max, self.shared.journal.shards())?;
         while let Some((wakeup_index, question)) = search.next_request()? {
+            self.shared.check_tenant(&wakeup_index)?;
             let tries = (true, deadline(REQUEST_TIMEOUT));
             search.add_page(dispatch::ask(&self.shared, &wakeup_index, &question, tries).await?);
         }

@@ -16,7 +16,7 @@ use crate::{
         erased_effect::Options,
         error::AskError,
         metadata::Metadata,
-        system_state::{Call, Origin},
+        system_state::{Call, Origin, is_reserved},
     },
     runtime::node_context::NodeContext,
     sharding::router::{InboundCommand, Outgoing, Route},
@@ -49,9 +49,22 @@ pub(crate) async fn dispatch(
     from: (Option<Origin>, Metadata),
     (repeatable, deadline): (bool, Instant),
 ) -> Result<Bytes, AskError> {
+    if let Some(Origin::Delivery { from: sender, .. }) = &from.0 {
+        check_delivery(sender, to, call)?;
+    }
     let (reply, _) =
         EncodedCommand::new(shared, to, call, from, (repeatable, deadline)).run().await?;
     Ok(reply)
+}
+
+/// Rejects a delivery that no handler can have made. An import can store one, and the user who may
+/// import into one tenant must not reach others through it.
+fn check_delivery(from: &EntityId, to: &EntityId, call: &Call) -> Result<(), AskError> {
+    let is_internal = is_reserved(to.kind()) || is_reserved(&call.command);
+    if from.tenant() != to.tenant() || (is_internal && !is_reserved(from.kind())) {
+        return Err(AskError::DeliveryForbidden);
+    }
+    Ok(())
 }
 
 /// Sends one of the framework's own commands, like [`dispatch`], and decodes the reply.

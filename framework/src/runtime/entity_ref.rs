@@ -3,7 +3,7 @@
 use std::{any::TypeId, future::IntoFuture, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, NodeId, RequestId, Seq, ShardId, env::Entropy};
+use duractor_journal::{EntityId, NodeId, RequestId, Seq, ShardId, Tenant, env::Entropy};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::oneshot,
@@ -46,20 +46,40 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 pub struct EntityRef<E: EventSourced> {
     pub(crate) kind: Arc<EntityRegistry>,
     pub(crate) id: EntityId,
+    /// Whether its commands are new work, which counts against the tenant's rate limit.
+    is_limited: bool,
     entity: PhantomData<fn() -> E>,
 }
 
 impl<E: EventSourced> Clone for EntityRef<E> {
     fn clone(&self) -> Self {
-        Self { kind: self.kind.clone(), id: self.id.clone(), entity: PhantomData }
+        Self { kind: self.kind.clone(), id: self.id.clone(), ..*self }
     }
 }
 
 impl<E: EventSourced> EntityRef<E> {
-    /// Returns a reference to the entity of kind `E` with this key.
+    /// Returns a reference to the default tenant's entity of kind `E` with this key.
     pub(crate) fn find(kinds: &Kinds, key: &str) -> Result<Self, AskError> {
-        let kind = find_kind::<E>(kinds)?;
-        Ok(Self { kind, id: EntityId::new(E::KIND, key)?, entity: PhantomData })
+        Self::find_in(kinds, &Tenant::DEFAULT, key)
+    }
+
+    /// Returns a reference to a tenant's entity of kind `E` with this key.
+    pub(crate) fn find_in(kinds: &Kinds, tenant: &Tenant, key: &str) -> Result<Self, AskError> {
+        let (kind, id) = (find_kind::<E>(kinds)?, tenant.entity_id(E::KIND, key)?);
+        Ok(Self { kind, id, is_limited: false, entity: PhantomData })
+    }
+
+    /// Makes the reference's commands count against the tenant's rate limit.
+    pub(crate) fn limited(self) -> Self {
+        Self { is_limited: true, ..self }
+    }
+
+    /// Admits one request. This happens before it is routed, so that no retry is rejected.
+    pub(crate) fn admit(&self) -> Result<(), AskError> {
+        match self.is_limited {
+            true => self.kind.shared.admit_caller(&self.id, 1),
+            false => self.kind.shared.check_tenant(&self.id),
+        }
     }
 
     /// Returns the entity's id.
@@ -150,6 +170,7 @@ impl<E: EventSourced> EntityRef<E> {
         E: Handle<C>,
     {
         check_known::<E, C>()?;
+        self.admit()?;
         let shard = self.id.shard(self.kind.shared.journal.shards());
         let away = self.kind.shared.router.as_ref().filter(|_| !self.kind.owns(shard));
         let Some(router) = away else {
@@ -163,6 +184,7 @@ impl<E: EventSourced> EntityRef<E> {
         let _runtime = no_runtime.then(|| self.kind.shared.runtime.enter());
         let mut ask = self.ask(command);
         ask.options.reported = true;
+        ask.entity.is_limited = false;
         send_in_background::<C>(self.id.clone(), ask.into_future(), unattended);
         Ok(())
     }
@@ -213,6 +235,7 @@ impl<E: EventSourced> EntityRef<E> {
     /// Returns the records behind [`history`](Self::history), from the local replica if it catches
     /// up soon and otherwise from the owner.
     async fn newest_records(&self, from: Seq) -> Result<Records, AskError> {
+        self.admit()?;
         let (shared, ask_timeout) = (&self.kind.shared, self.kind.settings().ask_timeout);
         if shared.router.is_none() {
             return self.records(from).await;
@@ -313,6 +336,7 @@ impl<E: EventSourced> EntityRef<E> {
         from: Seq,
         max: u64,
     ) -> Result<Vec<RecordedEvent<E::Event>>, AskError> {
+        self.admit()?;
         read(records(self.kind.shared.journal.as_ref(), &self.id, from), max).await
     }
 }
@@ -425,6 +449,9 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
 
     /// Sends the command and returns a future that waits for the reply.
     fn into_future(self) -> Self::IntoFuture {
+        if let Err(error) = self.entity.admit() {
+            return Box::pin(std::future::ready(Err(error)));
+        }
         let Ask { entity: EntityRef { kind, id, .. }, command, timeout, mut options } = self;
         let deadline = deadline_from(*options.arrived.insert(Instant::now()), timeout);
         options.deadline = Some(deadline);
@@ -476,11 +503,12 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
+        let admitted = self.ask.entity.admit();
         let Ask { entity: EntityRef { kind, id, .. }, command, timeout, options } = self.ask;
         let deadline = deadline(timeout);
         Box::pin(async move {
             check_known::<E, C>()?;
-            kind.shared.check_open()?;
+            admitted.and_then(|()| kind.shared.check_open())?;
             let shard = id.shard(kind.shared.journal.shards());
             if !kind.shared.journal.has_replica(shard) {
                 let reason = "this node has no replica of the shard".to_owned();
@@ -628,7 +656,8 @@ impl Routed {
 }
 
 impl SideEffectContext {
-    /// Returns a reference to an entity, like [`Node::entity`](crate::Node::entity).
+    /// Returns a reference to an entity of the same tenant, like
+    /// [`Node::entity`](crate::Node::entity).
     ///
     /// # Errors
     ///
@@ -636,7 +665,7 @@ impl SideEffectContext {
     /// node has been dropped.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
         let kinds = self.kinds.upgrade().ok_or(AskError::ShuttingDown)?;
-        EntityRef::find(&kinds, key)
+        EntityRef::find_in(&kinds, &self.tenant(), key)
     }
 }
 

@@ -30,5 +30,6 @@ pub(crate) mod remote_inspect;
 pub(crate) mod replica_cache;
 pub(crate) mod supervisor;
 pub(crate) mod system_commands;
+pub(crate) mod tenant_limiter;
 pub(crate) mod wakeups;
 pub(crate) mod watchdog;

@@ -11,7 +11,7 @@ use std::{
 };
 
 use duractor_journal::{
-    EntityId, Env, Journal, JournalError, Limits, Member, ShardId, Term, Timestamp,
+    EntityId, Env, Journal, JournalError, Limits, Member, ShardId, Tenant, Term, Timestamp,
 };
 use duractor_snapshot::SnapshotStore;
 use futures_util::future::BoxFuture;
@@ -35,13 +35,14 @@ use crate::{
         erased_effect::{Completion, Options},
         error::{AskError, has_stopped},
         pending_work::PendingWork,
+        system_state::is_reserved,
         trace::Tracer,
         txn::RawStep,
     },
     runtime::{
         backup_hooks::BackupHooks, clock_watch::ClockWatch, command_counters::CommandCounters,
         lineage_watch::LineageWatch, observed::Observed, quarantine_log::QuarantineLog,
-        readers::Reader, watchdog::Watchdog,
+        readers::Reader, tenant_limiter::TenantLimiter, watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -54,6 +55,9 @@ use crate::{
 
 /// How long commands wait for this node to claim a shard that it leads.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The cluster level at which every member can read the keys of named tenants.
+pub(crate) const TENANT_LEVEL: u16 = 5;
 
 /// Returns the error for a command that timed out waiting for the claim.
 pub(crate) fn not_claimed(shard: ShardId) -> AskError {
@@ -291,6 +295,9 @@ pub(crate) struct NodeContext {
     /// Set if the node's data is encrypted.
     pub(crate) keyring: OnceLock<duractor_journal::encryption::Keyring>,
     pub(crate) quarantine_log: QuarantineLog,
+    pub(crate) tenant_limiter: TenantLimiter,
+    /// Whether a named tenant has been used on this node.
+    has_tenants: AtomicBool,
     status: Status,
     /// The number of entities in memory plus the tasks that work for them.
     busy: AtomicUsize,
@@ -347,6 +354,8 @@ impl NodeContext {
             tracer: OnceLock::new(),
             keyring: OnceLock::new(),
             quarantine_log: QuarantineLog::default(),
+            tenant_limiter: TenantLimiter::default(),
+            has_tenants: AtomicBool::new(false),
             status: Status::default(),
             busy: AtomicUsize::new(0),
             quiet: Notify::new(),
@@ -392,6 +401,40 @@ impl NodeContext {
              level {supported}; upgrade or remove that member"
         );
         Err(AskError::Unavailable { shard: ShardId(0), reason })
+    }
+
+    /// Checks that every member supports the entity's tenant.
+    ///
+    /// Once a named tenant is in use, the check stays passed. A joining member has level 1 until its
+    /// own is recorded, and commands must not fail meanwhile.
+    pub(crate) fn check_tenant(&self, entity: &EntityId) -> Result<(), AskError> {
+        if entity.tenant().is_some() && !self.has_tenants.load(SeqCst) {
+            self.check_level(TENANT_LEVEL)?;
+            self.has_tenants.store(true, SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Admits a caller's commands for an entity, and counts them against its tenant's rate limit.
+    pub(crate) fn admit_caller(&self, entity: &EntityId, commands: u32) -> Result<(), AskError> {
+        self.check_tenant(entity)?;
+        if !self.tenant_limiter.may_limit(entity.tenant()) || is_reserved(entity.kind()) {
+            return Ok(());
+        }
+        self.admit_tenant(&Tenant::of(entity), commands)
+    }
+
+    /// Counts a caller's commands against a tenant's rate limit.
+    pub(crate) fn admit_tenant(&self, tenant: &Tenant, commands: u32) -> Result<(), AskError> {
+        let name = tenant.as_str();
+        if !self.tenant_limiter.may_limit((!tenant.is_default()).then_some(name)) {
+            return Ok(());
+        }
+        self.tenant_limiter.admit(name, commands, Instant::now()).map_err(|retry_after| {
+            let error = AskError::RateLimited { tenant: tenant.clone(), retry_after };
+            self.counters.refuse(&error);
+            error
+        })
     }
 
     /// Checks that the node accepts commands for the shard's entities.

@@ -18,7 +18,7 @@ pub(super) fn entity_of(erasure: Erasure, shards: u16) -> Result<EntityId, Inval
     entity_in(KIND, &format!("{erasure}@"), erasure.shard, shards)
 }
 
-/// Returns the only event of a notice. Its payload is `kind/key`.
+/// Returns the only event of a notice. Its payload is the entity's id as text.
 pub(super) fn event(entity: &EntityId) -> NewEvent {
     NewEvent::new(EVENT, 1, entity.to_string())
 }
@@ -26,6 +26,5 @@ pub(super) fn event(entity: &EntityId) -> NewEvent {
 /// Returns the entity whose erasure a record announces, if it is a notice.
 pub(crate) fn entity(record: &EventRecord) -> Option<EntityId> {
     let notice = Some(&record.event.payload).filter(|_| record.entity.kind() == KIND)?;
-    let (kind, key) = std::str::from_utf8(notice).ok()?.split_once('/')?;
-    EntityId::from_stored(kind, key).ok()
+    std::str::from_utf8(notice).ok()?.parse().ok()
 }

@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, InvalidId, Position, ShardId, Term, Timestamp};
+use duractor_journal::{EntityId, InvalidId, Position, ShardId, Tenant, Term, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, sleep};
 
@@ -358,8 +358,21 @@ impl Singleton {
     /// Fails like [`Node::entity`](crate::Node::entity), or with [`AskError::ShuttingDown`] if the
     /// node has been dropped.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
+        self.entity_in(&Tenant::DEFAULT, key)
+    }
+
+    /// Returns a reference to a tenant's entity. Its commands are not rate limited.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`entity`](Self::entity).
+    pub fn entity_in<E: EventSourced>(
+        &self,
+        tenant: &Tenant,
+        key: &str,
+    ) -> Result<EntityRef<E>, AskError> {
         let kinds = self.kinds.upgrade().ok_or(AskError::ShuttingDown)?;
-        EntityRef::find(&kinds, key)
+        EntityRef::find_in(&kinds, tenant, key)
     }
 }
 

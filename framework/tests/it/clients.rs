@@ -182,6 +182,30 @@ async fn stop(members: Vec<Member>) {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn client_of_a_tenant_is_isolated_and_rate_limited() {
+    let site = Site::new();
+    let members = site.members(2).await;
+    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    let tenant = duractor::Tenant::new("acme").unwrap();
+    let acme = client.tenant(tenant.clone());
+    for key in ["a", "b", "c", "d"] {
+        assert_eq!(acme.entity::<Counter>(key).unwrap().ask(Add { by: 2 }).await.unwrap(), 2);
+        assert_eq!(client.entity::<Counter>(key).unwrap().ask(Get).await.unwrap(), 0);
+    }
+    assert_eq!(acme.keys::<Counter>(None, 9).await.unwrap().len(), 4);
+    assert_eq!(client.keys::<Counter>(None, 9).await.unwrap(), [""; 0]);
+
+    let limits = duractor::config::TenantsSection::per_second(1);
+    members.iter().for_each(|member| member.node.set_tenant_limits(&limits));
+    let entity = acme.entity::<Counter>("a").unwrap();
+    let replies = futures_util::future::join_all((0..50).map(|_| entity.ask(Get).into_future()));
+    let error = replies.await.into_iter().find_map(Result::err).unwrap();
+    assert!(matches!(&error, AskError::RateLimited { tenant: it, .. } if *it == tenant), "{error}");
+    client.shutdown().await;
+    stop(members).await;
+}
+
 /// Client load on one entity. Each addition must take effect exactly once, despite failures.
 struct Load {
     running: Arc<AtomicBool>,

@@ -51,6 +51,7 @@ mod singletons;
 mod snapshots;
 mod stored_data;
 mod suspend;
+mod tenants;
 mod tls_provider;
 mod transactions;
 mod undecodable;

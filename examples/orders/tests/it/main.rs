@@ -16,4 +16,5 @@ mod operator;
 mod otlp;
 mod schemas;
 mod servers;
+mod tenants;
 mod timeline;

@@ -1,9 +1,11 @@
 //! Who may do what, and how often.
 
 mod rate;
+pub(crate) mod scope;
 mod users;
 
 pub(crate) use rate::RateLimiter;
+pub(crate) use scope::Scope;
 pub(crate) use users::Users;
 
 use crate::{
@@ -39,7 +41,7 @@ impl Access {
         }
     }
 
-    pub(crate) fn check(self, User { name, role, payloads }: &User) -> Result<(), ApiError> {
+    pub(crate) fn check(self, User { name, role, payloads, .. }: &User) -> Result<(), ApiError> {
         let needed = match self {
             Self::Payloads if !payloads => {
                 return Err(Forbidden.because(format!("{name} lacks the `payloads` permission")));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::{header::AUTHORIZATION, request::Parts};
-use duractor::config::AdminSection;
+use duractor::{Tenant, config::AdminSection};
 use serde::Deserialize;
 
 use crate::{
@@ -34,6 +34,7 @@ struct Entry {
     token: Option<toml::Value>,
     token_sha256: Option<String>,
     certificate: Option<String>,
+    tenant: Option<String>,
 }
 
 /// What identifies a user.
@@ -65,9 +66,8 @@ impl Users {
         if !settings.token.is_empty() {
             let credential = Credential::token(settings.token.expose())
                 .map_err(|why| AdminError::Setting { key: "admin.token", reason: why.into() })?;
-            users
-                .0
-                .insert(credential, User { name: ROOT.into(), role: Role::Admin, payloads: true });
+            let root = User { name: ROOT.into(), role: Role::Admin, payloads: true, tenant: None };
+            users.0.insert(credential, root);
         }
         let path = &settings.users_file;
         if !path.as_os_str().is_empty() {
@@ -120,7 +120,9 @@ impl Users {
         if credentials.is_empty() {
             return Err("set token, token_sha256 or certificate".into());
         }
-        let user = User { name: name.to_owned(), role, payloads: entry.payloads };
+        let tenant = entry.tenant.map(|name| name.trim().parse::<Tenant>()).transpose();
+        let tenant = tenant.map_err(|error| error.to_string())?;
+        let user = User { name: name.to_owned(), role, payloads: entry.payloads, tenant };
         for credential in credentials {
             match self.0.insert(credential, user.clone()) {
                 Some(other) if other != user => {

@@ -1,5 +1,6 @@
 //! Types that several routes share.
 
+use duractor::Tenant;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -92,4 +93,8 @@ pub struct User {
     pub role: Role,
     /// Whether the user may read the payloads of events and states. No role includes this.
     pub payloads: bool,
+    /// The only tenant that the user may access, if the user is limited to one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }

@@ -7,6 +7,7 @@
 //! | `GET /schedules` | | [`Schedules`] |
 //! | `GET /transactions` | `limit` | [`Transactions`] |
 
+use duractor::Tenant;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -40,6 +41,10 @@ pub struct LockStatus {
     pub holders: Vec<LockHolder>,
     /// The number of waiters.
     pub waiters: u64,
+    /// The tenant, unless it is the default tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }
 
 /// A holder of a lock, or of permits of a semaphore.

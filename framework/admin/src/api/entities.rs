@@ -21,10 +21,14 @@
 //! which overrides it, as in `/entities/file/-/events?key=..`, because HTTP clients remove `.` and
 //! `..` from paths.
 //!
+//! The routes under `/entities` take the parameter `tenant`, which defaults to the user's own tenant,
+//! or else to the default tenant.
+//!
 //! Pass a page's `next` as `after` to get the following page, until `next` is null.
 
 use std::collections::BTreeMap;
 
+use duractor::Tenant;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -117,6 +121,10 @@ pub struct KeyPage {
     pub keys: Vec<String>,
     /// The `after` of the next page, or null if this is the last.
     pub next: Option<String>,
+    /// The tenant, unless it is the default tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }
 
 /// The name of an entity.
@@ -127,6 +135,10 @@ pub struct EntityName {
     pub kind: String,
     /// The key.
     pub key: String,
+    /// The tenant, unless it is the default tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }
 
 /// What is known about an entity, without payloads.
@@ -168,6 +180,10 @@ pub struct EntitySummary {
     /// Whether the entity is deleted.
     #[serde(default)]
     pub deleted: bool,
+    /// The tenant, unless it is the default tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }
 
 /// A quarantined entity.
@@ -188,6 +204,10 @@ pub struct Quarantined {
     pub reason: String,
     /// Whether the reason was shortened, because the user lacks the `payloads` permission.
     pub redacted: bool,
+    /// The tenant, unless it is the default tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }
 
 /// One page of the quarantined entities, ordered by kind and key.
@@ -335,6 +355,10 @@ pub struct EntityState {
     /// Why the state is missing or is not the current one. For a quarantined entity, `state` is the
     /// last state that can be recovered.
     pub error: Option<String>,
+    /// The tenant, unless it is the default tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }
 
 /// One page of an entity's events, oldest first.
@@ -355,6 +379,10 @@ pub struct EntityEvents {
     pub next: Option<u64>,
     /// The `before` of the page of older events, or null if there are none.
     pub previous: Option<u64>,
+    /// The tenant, unless it is the default tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }
 
 /// A stored event. The timeline omits the fields from `metadata` onwards.

@@ -1,6 +1,6 @@
 //! Cluster events, as sent by `GET /api/v1/events` and to the webhook.
 
-use duractor::{ClusterHealth, NodeEventKind};
+use duractor::{ClusterHealth, NodeEventKind, Tenant};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -50,6 +50,10 @@ pub struct NodeEvent {
     /// For `missed`: the number of events, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
+    /// For `entity-quarantined`: the entity's tenant, unless it is the default tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tenant: Option<Tenant>,
 }
 
 /// The type of a [`NodeEvent`].
@@ -96,6 +100,7 @@ impl NodeEvent {
             kind: None,
             key: None,
             count: None,
+            tenant: None,
         };
         json.event_type = match &event.kind {
             NodeEventKind::LeaderChanged { shard, term, previous } => {
@@ -111,7 +116,9 @@ impl NodeEvent {
                 EventType::HealthChanged
             }
             NodeEventKind::EntityQuarantined { entity } => {
-                (json.kind, json.key) = (Some(entity.kind().into()), Some(entity.key().into()));
+                (json.kind, json.key) =
+                    (Some(entity.kind().into()), Some(entity.local_key().into()));
+                json.tenant = entity.tenant().map(|_| Tenant::of(entity));
                 EventType::EntityQuarantined
             }
             NodeEventKind::DiskFull => EventType::DiskFull,

@@ -20,6 +20,7 @@ mod projections;
 mod replication;
 mod stats;
 mod status;
+mod tenants;
 
 pub use audit::*;
 pub use backup::*;
@@ -38,3 +39,4 @@ pub use projections::*;
 pub use replication::*;
 pub use stats::*;
 pub use status::*;
+pub use tenants::*;

@@ -3,7 +3,7 @@
 use axum::{
     body::Bytes,
     extract::{self, FromRequest, FromRequestParts, Request},
-    http::request::Parts,
+    http::{Uri, request::Parts},
 };
 use serde::de::DeserializeOwned;
 
@@ -21,6 +21,10 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T>
     }
 }
 
+/// The name of a query parameter that has already been read, and that [`Query`] leaves out.
+#[derive(Clone, Copy)]
+pub(crate) struct Consumed(pub(crate) &'static str);
+
 /// The parameters in the query string.
 pub(crate) struct Query<T>(pub(crate) T);
 
@@ -28,7 +32,13 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let found = extract::Query::try_from_uri(&parts.uri);
+        let mut uri = parts.uri.clone();
+        if let (Some(Consumed(name)), Some(query)) = (parts.extensions.get(), parts.uri.query()) {
+            let rest = query.split('&').filter(|pair| pair.split('=').next() != Some(*name));
+            let rest = format!("/?{}", rest.collect::<Vec<_>>().join("&"));
+            uri = rest.parse::<Uri>().map_err(|error| InvalidRequest.because(error))?;
+        }
+        let found = extract::Query::try_from_uri(&uri);
         found.map(|query| Self(query.0)).map_err(|error| InvalidRequest.because(error.body_text()))
     }
 }

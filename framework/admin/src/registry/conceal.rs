@@ -8,7 +8,7 @@ use axum::{
 };
 use duractor::{EntityId, erasure::Erasure};
 
-use crate::audit::Change;
+use crate::{access::Scope, audit::Change};
 
 /// Replacing a shorter key in a reason would also replace ordinary words and numbers.
 const MIN_KEY_BYTES: usize = 6;
@@ -22,8 +22,11 @@ pub(super) async fn conceal_key(change: &mut Change, request: &mut Parts) {
     let id = entity.as_ref().map_or("-".to_owned(), |it| Erasure::of(it, 1).to_string());
     // The query can name the key too.
     change.action = format!("{} {base}/entities/{kind}/{id}/{action}", request.method);
-    if let Some(entity) = entity.filter(|it| it.key().len() >= MIN_KEY_BYTES) {
-        change.reason = change.reason.replace(entity.key(), "<key>");
+    if let Some(tenant) = entity.as_ref().and_then(EntityId::tenant) {
+        change.action += &format!("?tenant={tenant}");
+    }
+    if let Some(entity) = entity.filter(|it| it.local_key().len() >= MIN_KEY_BYTES) {
+        change.reason = change.reason.replace(entity.local_key(), "<key>");
     }
 }
 
@@ -31,5 +34,6 @@ async fn entity(request: &mut Parts) -> Option<EntityId> {
     type Fields = BTreeMap<String, String>;
     let Path(path) = Path::<Fields>::from_request_parts(request, &()).await.ok()?;
     let Query(query) = Query::<Fields>::try_from_uri(&request.uri).ok()?;
-    EntityId::new(path.get("kind")?, query.get("key").or(path.get("key"))?).ok()
+    let tenant = request.extensions.get::<Scope>().map(Scope::or_default).unwrap_or_default();
+    tenant.entity_id(path.get("kind")?, query.get("key").or(path.get("key"))?).ok()
 }

@@ -16,24 +16,36 @@ use tokio::time::Instant;
 
 use super::conceal::conceal_key;
 use crate::{
-    access::Access,
+    access::{Access, Scope, scope},
     api::{AuditOutcome, ErrorCode, User},
     audit::Change,
     context::{Context, Shared},
     error::ApiError,
-    http::{extract::parse, within},
+    http::{
+        extract::{Consumed, parse},
+        within,
+    },
 };
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_REASON_CHARS: usize = 1000;
 
+/// Whose data a route serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// That of any tenant, or of the cluster. Users who are limited to a tenant are denied.
+    Cluster,
+    /// Only that of the request's [`Scope`].
+    Tenant,
+}
+
 pub(super) async fn guard(
-    State((context, access)): State<(Shared, Access)>,
+    State((context, access, reach)): State<(Shared, Access, Reach)>,
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = handle(context, access, request, next).await.into_response();
+    let mut response = handle(context, (access, reach), request, next).await.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -42,7 +54,7 @@ pub(super) async fn guard(
 
 async fn handle(
     context: Shared,
-    access: Access,
+    (access, reach): (Access, Reach),
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -53,6 +65,15 @@ async fn handle(
     let (mut parts, body) = request.into_parts();
     let user = admit(&context, &parts)?;
     access.check(&user)?;
+    if reach == Reach::Tenant {
+        parts.extensions.insert(Scope::of(&user, &parts.uri)?);
+        parts.extensions.insert(Consumed(scope::PARAMETER));
+    } else if let Some(tenant) = &user.tenant {
+        return Err(ErrorCode::Forbidden.because(format!(
+            "{} is limited to the tenant {tenant}, and this concerns the whole cluster",
+            user.name
+        )));
+    }
     let name = user.name.clone();
     parts.extensions.insert(user);
     let request = Request::from_parts(parts, body);

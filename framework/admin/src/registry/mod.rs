@@ -9,17 +9,19 @@ use duractor::Node;
 use utoipa::{
     PartialSchema, ToSchema,
     openapi::{
-        ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, ResponseBuilder,
+        ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, Required,
+        ResponseBuilder,
         extensions::ExtensionsBuilder,
-        path::Operation,
+        path::{Operation, ParameterBuilder, ParameterIn},
         security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme},
     },
 };
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
+use self::guard::Reach;
 pub(crate) use self::guard::{admit, observed};
 use crate::{
-    access::Access,
+    access::{Access, scope},
     api::{ErrorBody, ErrorCode},
     context::{Answer, Shared},
 };
@@ -40,20 +42,32 @@ impl Registry {
             InfoBuilder::new().title("Duractor admin API").version(env!("CARGO_PKG_VERSION"));
         let info = info.description(Some(
             "Any node answers for the whole cluster. `x-access` names the role or permission that \
-             an operation requires.",
+             an operation requires. A user who is limited to a tenant may call only the operations \
+             that have `x-tenant`.",
         ));
         let router = OpenApiRouter::with_openapi(OpenApiBuilder::new().info(info).build());
         Self { context, router, queries: Vec::new() }
     }
 
-    /// Adds a route. Every request other than `GET` and `HEAD` is a change, and is audited.
+    /// Adds a route. Every request other than `GET` and `HEAD` is a change, and is audited. Users who
+    /// are limited to a tenant are denied.
     pub(crate) fn add(&mut self, access: Access, route: UtoipaMethodRouter<Shared>) {
+        self.insert((access, Reach::Cluster), route);
+    }
+
+    /// Adds a route that takes the parameter `tenant`, and that users who are limited to a tenant may
+    /// call. Its handler must stay within the [`Scope`](crate::access::Scope).
+    pub(crate) fn add_for_tenants(&mut self, access: Access, route: UtoipaMethodRouter<Shared>) {
+        self.insert((access, Reach::Tenant), route);
+    }
+
+    fn insert(&mut self, (access, reach): (Access, Reach), route: UtoipaMethodRouter<Shared>) {
         let (schemas, mut paths, handler) = route;
         for item in paths.paths.values_mut() {
             let operations = [&mut item.get, &mut item.post, &mut item.put, &mut item.delete];
-            operations.into_iter().flatten().for_each(|operation| describe(operation, access));
+            operations.into_iter().flatten().for_each(|it| describe(it, access, reach));
         }
-        let guard = from_fn_with_state((self.context.clone(), access), guard::guard);
+        let guard = from_fn_with_state((self.context.clone(), access, reach), guard::guard);
         let route = (schemas, paths, handler.route_layer(guard));
         self.router = std::mem::take(&mut self.router).routes(route);
     }
@@ -80,8 +94,22 @@ impl Registry {
 }
 
 /// Adds an operation's access requirement and error response.
-fn describe(operation: &mut Operation, access: Access) {
-    operation.extensions = Some(ExtensionsBuilder::new().add("x-access", access.name()).build());
+fn describe(operation: &mut Operation, access: Access, reach: Reach) {
+    let mut extensions = ExtensionsBuilder::new().add("x-access", access.name());
+    if reach == Reach::Tenant {
+        extensions = extensions.add("x-tenant", true);
+        let parameters = operation.parameters.get_or_insert_default();
+        if !parameters.iter().any(|it| matches!(it, RefOr::T(it) if it.name == scope::PARAMETER)) {
+            let tenant = ParameterBuilder::new()
+                .name(scope::PARAMETER)
+                .parameter_in(ParameterIn::Query)
+                .required(Required::False)
+                .description(Some("The tenant. Defaults to the user's own, if there is one."))
+                .schema(Some(String::schema()));
+            parameters.push(RefOr::T(tenant.build()));
+        }
+    }
+    operation.extensions = Some(extensions.build());
     if access == Access::Open {
         return;
     }

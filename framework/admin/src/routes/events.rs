@@ -82,7 +82,7 @@ impl Subscription {
         loop {
             let received = timeout(CHECK_INTERVAL, self.events.recv()).await;
             let policy = self.context.policy();
-            policy.users.authenticate(&self.request).ok()?;
+            policy.users.authenticate(&self.request).ok().filter(|user| user.tenant.is_none())?;
             // The application's server may wait for its responses before it stops the node.
             if self.context.stopping.get().is_some() {
                 return None;

@@ -13,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use duractor::{
-    AskError, CommitStatus, Timestamp,
+    AskError, CommitStatus, Tenant, Timestamp,
     export::{Import, ImportBatch, ImportError, ImportStep, Marker, Selection},
 };
 use futures_util::{
@@ -26,7 +26,7 @@ use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use crate::{
-    access::Access,
+    access::{Access, Scope},
     api::{ErrorCode, Imported, User},
     context::Shared,
     error::{ApiError, ApiResult},
@@ -38,11 +38,11 @@ use crate::{
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 pub(super) fn register(registry: &mut Registry) {
-    registry.add(Access::Payloads, routes!(export));
-    registry.add(Access::Upload, routes!(import));
+    registry.add_for_tenants(Access::Payloads, routes!(export));
+    registry.add_for_tenants(Access::Upload, routes!(import));
 }
 
-/// Streams the events of the whole cluster as JSON lines.
+/// Streams the events of one tenant, or else of all, as JSON lines.
 ///
 /// The export is complete only if its last line starts with `{"export":"end"`.
 #[utoipa::path(get, path = "/api/v1/export", tag = "entities",
@@ -56,17 +56,19 @@ pub(super) fn register(registry: &mut Registry) {
 async fn export(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
+    Extension(scope): Extension<Scope>,
     Query(parameters): Query<Vec<(String, String)>>,
     request: Parts,
 ) -> Result<Response, ApiError> {
-    let selection = parameters.into_iter().try_fold(Selection::default(), select)?;
+    let selection = scope.tenant.into_iter().fold(Selection::default(), Selection::tenant);
+    let selection = parameters.into_iter().try_fold(selection, select)?;
     let chunks = context.node()?.export(selection).await.map_err(|error| match error {
         AskError::UnknownCommand { kind, .. } => ErrorCode::NotFound
             .because(format!("the application has no kind {kind:?} that can be exported")),
         error => error.into(),
     })?;
     tracing::info!(user = user.name, "exporting events");
-    let download = Download { context, request, chunks: Some(chunks) };
+    let download = Download { context, request, limited_to: user.tenant, chunks: Some(chunks) };
     let body = stream::try_unfold(download, |mut download| async move {
         Ok::<_, io::Error>(download.next().await?.map(|chunk| (chunk, download)))
     });
@@ -81,13 +83,15 @@ fn select(selection: Selection, (name, value): (String, String)) -> Result<Selec
         "key" => Ok(selection.key(&value)),
         "since_ms" => Ok(selection.since(time()?)),
         "until_ms" => Ok(selection.until(time()?)),
-        _ => Err(invalid("is not one of the parameters kind, key, since_ms and until_ms")),
+        _ => Err(invalid("is not one of the parameters tenant, kind, key, since_ms and until_ms")),
     }
 }
 
 struct Download {
     context: Shared,
     request: Parts,
+    /// The tenant to which the user was limited when the export began.
+    limited_to: Option<Tenant>,
     /// `None` after a failure.
     chunks: Option<BoxStream<'static, Result<Bytes, AskError>>>,
 }
@@ -104,7 +108,7 @@ impl Download {
         let started = Instant::now();
         let error = loop {
             let user = self.context.policy().users.authenticate(&self.request);
-            if !user.is_ok_and(|user| user.payloads) {
+            if !user.is_ok_and(|user| user.payloads && user.tenant == self.limited_to) {
                 break "the credentials were revoked".to_owned();
             }
             if self.context.stopping.get().is_some() {
@@ -142,25 +146,31 @@ struct ImportParams {
 
 /// Imports a file of JSON lines, of at most 36 MiB.
 ///
-/// Every line is checked before any is written. Events that are already stored are skipped.
+/// Every line is checked before any is written. Events that are already stored are skipped. With a
+/// tenant, all lines are imported into it, and must not name another.
 #[utoipa::path(post, path = "/api/v1/import", tag = "entities", params(ImportParams),
     request_body(content = String, content_type = "application/x-ndjson"),
     responses((status = OK, description = "The result", body = Imported)))]
 async fn import(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Query(params): Query<ImportParams>,
     body: Bytes,
 ) -> ApiResult<Imported> {
     let (node, dry_run) = (context.node()?, params.dry_run == Some(true));
     let report = match (params.step, params.after) {
         (Some(step), after) if !dry_run => {
-            node.import_batch(ImportBatch::new(step, after.unwrap_or(0), body.into())).await?
+            let mut batch = ImportBatch::new(step, after.unwrap_or(0), body.into());
+            batch.tenant = scope.tenant;
+            node.import_batch(batch).await?
         }
         (None, None) => {
             // The body is small, and a file would have its payloads without encryption.
             let read = move || Import::read(&body[..], || Ok(Cursor::new(Vec::<u8>::new())));
             let import = context.env.offload(read).await.ok_or(AskError::ShuttingDown)?;
-            node.import(import.map_err(failure)?.dry_run(dry_run)).await.map_err(failure)?
+            let import = import.map_err(failure)?.dry_run(dry_run);
+            let import = scope.tenant.into_iter().fold(import, Import::into_tenant);
+            node.import(import).await.map_err(failure)?
         }
         _ => {
             let why = "`after` needs `step`, and `dry_run` cannot be combined with it";

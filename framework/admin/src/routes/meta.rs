@@ -10,8 +10,8 @@ use crate::{access::Access, api::User, registry::Registry};
 pub(crate) struct Document(pub(crate) Bytes);
 
 pub(super) fn register(registry: &mut Registry) {
-    registry.add(Access::Viewer, routes!(openapi));
-    registry.add(Access::Viewer, routes!(whoami));
+    registry.add_for_tenants(Access::Viewer, routes!(openapi));
+    registry.add_for_tenants(Access::Viewer, routes!(whoami));
 }
 
 /// Returns this document.

@@ -14,4 +14,5 @@ mod metrics;
 mod reload;
 mod start;
 mod support;
+mod tenants;
 mod tls;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::Args;
-use duractor::{EntityId, ShardId, StoredSchemas};
+use duractor::{EntityId, ShardId, StoredSchemas, Tenant};
 use duractor_journal::{EventRecord, JournalError, LogReader};
 use serde::Serialize;
 use serde_json::Value;
@@ -22,6 +22,9 @@ const INTERNAL: &str = "duractor.";
 pub(crate) struct Dump {
     /// The node's data directory
     dir: PathBuf,
+    /// Only entities of this tenant [default: all tenants; with --key, the default tenant]
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<Tenant>,
     /// Only entities of this kind
     #[arg(long)]
     kind: Option<String>,
@@ -39,6 +42,8 @@ pub(crate) struct Dump {
 /// One line of the output.
 #[derive(Serialize)]
 struct Line<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<&'a str>,
     kind: &'a str,
     key: &'a str,
     seq: u64,
@@ -109,8 +114,8 @@ impl Dump {
     fn chunks<'a>(&self, log: &'a LogReader) -> Result<Chunks<'a>> {
         Ok(match (&self.kind, &self.key) {
             (Some(kind), Some(key)) => {
-                let entity =
-                    EntityId::new(kind, key).map_err(|error| Exit::Usage.because(error))?;
+                let entity = self.tenant.clone().unwrap_or_default().entity_id(kind, key);
+                let entity = entity.map_err(|error| Exit::Usage.because(error))?;
                 Box::new(log.entity(&entity))
             }
             _ => Box::new((0..log.shards()).flat_map(|shard| log.shard(ShardId(shard)))),
@@ -122,7 +127,11 @@ impl Dump {
             Some(kind) => kind == entity.kind(),
             None => self.internal || !entity.kind().starts_with(INTERNAL),
         };
-        of_kind && self.key.as_ref().is_none_or(|key| key == entity.key())
+        let of_tenant = match &self.tenant {
+            Some(tenant) => tenant.owns(entity),
+            None => self.key.is_none() || entity.tenant().is_none(),
+        };
+        of_kind && of_tenant && self.key.as_ref().is_none_or(|key| key == entity.local_key())
     }
 }
 
@@ -130,8 +139,9 @@ fn line<'a>(record: &'a EventRecord, shards: u16, schemas: Option<&StoredSchemas
     let (entity, event) = (&record.entity, &record.event);
     let payload = schemas.and_then(|schemas| schemas.event_json(record).ok());
     Line {
+        tenant: entity.tenant(),
         kind: entity.kind(),
-        key: entity.key(),
+        key: entity.local_key(),
         seq: record.seq.0,
         shard: entity.shard(shards).0,
         position: record.position.to_u64(),

@@ -2,6 +2,7 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use clap::{Args, ValueEnum};
+use duractor::Tenant;
 use serde::Serialize;
 use serde_json::json;
 
@@ -22,6 +23,9 @@ pub(crate) struct NewUser {
     /// Also let the user read the payloads of events and states
     #[arg(long)]
     payloads: bool,
+    /// Limit the user to the entities of this tenant
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<Tenant>,
 }
 
 #[derive(Clone, Copy, ValueEnum, Serialize)]
@@ -47,7 +51,9 @@ impl NewUser {
         let quote = |text: &str| escape_json(&json!(text).to_string());
         let (user, role, value) = (quote(&self.name), name(self.role), quote(value));
         let payloads = if self.payloads { "payloads = true\n" } else { "" };
-        format!("[[user]]\nname = {user}\nrole = \"{role}\"\n{payloads}{credential} = {value}\n")
+        let tenant = self.tenant.as_ref().map(|tenant| format!("tenant = \"{tenant}\"\n"));
+        let rights = format!("role = \"{role}\"\n{payloads}{}", tenant.unwrap_or_default());
+        format!("[[user]]\nname = {user}\n{rights}{credential} = {value}\n")
     }
 
     /// Prints the entry on standard output and the token on standard error, so that the output can

@@ -127,6 +127,7 @@ fn redact_audit(json: &str) -> Result<String> {
         }
         entry.action = match route.splitn(4, '/').collect::<Vec<_>>()[..] {
             ["entities", kind, _, rest] => {
+                let rest = rest.split_once("?tenant=").map_or(rest, |(action, _)| action);
                 format!("POST /api/v1/entities/{kind}/{REDACTED}/{rest}")
             }
             _ => REDACTED.to_owned(),

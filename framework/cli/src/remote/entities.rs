@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, stdin};
 
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
+use duractor::Tenant;
 use duractor_admin::api::{
     Deleted, EntityEvents, EntityName, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
 };
@@ -30,6 +31,8 @@ pub(crate) enum EntitiesCommand {
     Keys {
         #[command(flatten)]
         kind: Kind,
+        #[command(flatten)]
+        scope: InTenant,
         #[command(flatten)]
         paging: Paging,
     },
@@ -75,12 +78,21 @@ pub(crate) struct Kind {
 }
 
 #[derive(Args)]
+pub(crate) struct InTenant {
+    /// The tenant [default: the token's tenant, or the default tenant]
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<Tenant>,
+}
+
+#[derive(Args)]
 pub(crate) struct Entity {
     #[command(flatten)]
     kind: Kind,
     /// The entity's key; put `--` before one that starts with `-`
     #[arg(value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     entity_key: String,
+    #[command(flatten)]
+    scope: InTenant,
 }
 
 #[derive(Args)]
@@ -107,7 +119,8 @@ impl Entity {
         let dots = Some(&self.entity_key).filter(|key| matches!(key.as_str(), "." | ".."));
         let key = if dots.is_some() { "-" } else { &self.entity_key };
         let entity = Route::api("entities").segment(&self.kind.kind).segment(key);
-        below.iter().fold(entity, |route, segment| route.segment(segment)).query("key", dots)
+        let route = below.iter().fold(entity, |route, segment| route.segment(segment));
+        route.query("key", dots).query("tenant", self.scope.tenant.as_ref())
     }
 }
 
@@ -140,15 +153,17 @@ impl Remote<'_> {
             EntitiesCommand::Schemas(Kind { kind }) => {
                 self.show(Route::api("schemas").segment(&kind), show_schemas).await
             }
-            EntitiesCommand::Keys { kind: Kind { kind }, paging } => {
-                self.show_pages(Route::api("entities").segment(&kind), paging, show_keys).await
+            EntitiesCommand::Keys { kind: Kind { kind }, scope, paging } => {
+                let route = Route::api("entities").segment(&kind).query("tenant", scope.tenant);
+                self.show_pages(route, paging, show_keys).await
             }
             EntitiesCommand::Show(entity) => self.show(entity.route(&[]), show_summary).await,
             EntitiesCommand::State(entity) => self.show(entity.route(&["state"]), show_state).await,
             EntitiesCommand::Events(range) => self.entity_events(range, true).await,
             EntitiesCommand::Timeline(range) => self.entity_events(range, false).await,
             EntitiesCommand::Delete { entity, flags } => {
-                let name = format!("{}/{}", entity.kind.kind, entity.entity_key);
+                let tenant = entity.scope.tenant.as_ref();
+                let name = full_name(tenant, &entity.kind.kind, &entity.entity_key);
                 let warning = format!("Deleting {name} cannot be undone.");
                 // Scripts are not asked.
                 self.out.confirm(flags.yes || !stdin().is_terminal(), &warning, "yes")?;
@@ -182,7 +197,20 @@ impl Remote<'_> {
 }
 
 pub(super) fn entity_name(entity: &EntityName) -> String {
-    format!("{}/{}", entity.kind, entity.key)
+    full_name(entity.tenant.as_ref(), &entity.kind, &entity.key)
+}
+
+/// Formats an entity like its `EntityId`.
+fn full_name(tenant: Option<&Tenant>, kind: &str, key: &str) -> String {
+    match tenant.filter(|tenant| !tenant.is_default()) {
+        Some(tenant) => format!("/{tenant}/{kind}/{key}"),
+        None => format!("{kind}/{key}"),
+    }
+}
+
+/// Formats the tenant of an entity in a response.
+pub(super) fn tenant_name(tenant: Option<&Tenant>) -> &str {
+    tenant.map_or("default", Tenant::as_str)
 }
 
 fn show_kinds(out: &Output, kinds: &Kinds) {
@@ -211,6 +239,7 @@ fn show_summary(out: &Output, it: &EntitySummary) {
     let quarantine = quarantine.map(|it| format!("since {}: {}", time(it.since_ms), it.reason));
     out.fields([
         ("Entity", format!("{}/{}", it.kind, it.key)),
+        ("Tenant", tenant_name(it.tenant.as_ref()).to_owned()),
         ("Shard", format!("{}, on node {}", it.shard, it.owner)),
         ("Deleted", yes_no(it.deleted).to_owned()),
         ("In memory", yes_no(it.active).to_owned()),

@@ -36,7 +36,7 @@ pub(crate) struct Erase {
 pub(crate) struct UntilGone {
     /// Wait until the data is gone from every node, for up to this long [default: 1h]
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "1h", value_parser = parse_duration)]
-    wait: Option<Duration>,
+    pub(super) wait: Option<Duration>,
 }
 
 impl Remote<'_> {

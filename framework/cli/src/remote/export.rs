@@ -10,7 +10,7 @@ use std::{
 use axum::body::Body;
 use clap::Args;
 use duractor::{
-    EntityId,
+    Tenant,
     export::{MAX_LINE_BYTES, Marker},
 };
 use flate2::{Compression, write::GzEncoder};
@@ -32,6 +32,9 @@ const STEPS: u64 = 256;
 
 #[derive(Args)]
 pub(crate) struct Export {
+    /// Only entities of this tenant [default: all tenants; with a key, the default tenant]
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<Tenant>,
     /// Only entities of this kind; can be repeated
     #[arg(long)]
     kind: Vec<String>,
@@ -81,7 +84,7 @@ impl Export {
         }
         let route =
             self.kind.iter().fold(Route::api("export"), |it, kind| it.query("kind", Some(kind)));
-        let route = route.query("key", key);
+        let route = route.query("key", key).query("tenant", self.tenant.as_ref());
         let route = route.query("since_ms", self.since).query("until_ms", self.until);
         match self.output.as_deref().filter(|path| *path != Path::new("-")) {
             Some(path) => self.save(&remote, route, path).await,
@@ -223,8 +226,10 @@ fn position(line: &[u8], shards: u16) -> Option<u64> {
     struct Named {
         kind: String,
         key: String,
+        #[serde(default)]
+        tenant: Tenant,
     }
-    let Named { kind, key } = serde_json::from_slice(line).ok()?;
-    let entity = EntityId::new(&kind, &key).ok()?;
+    let Named { kind, key, tenant } = serde_json::from_slice(line).ok()?;
+    let entity = tenant.entity_id(&kind, &key).ok()?;
     Some(u64::from(entity.shard(shards).0) * STEPS + entity.hash64() / (u64::MAX / STEPS))
 }

@@ -9,7 +9,11 @@ use std::{
 
 use axum::body::Bytes;
 use clap::Args;
-use duractor::export::{Import, ImportBatch, ImportError, ImportReport, ImportStep};
+use duractor::{
+    Tenant,
+    export::{Import, ImportBatch, ImportError, ImportReport, ImportStep},
+};
+use duractor_admin::api::User;
 use flate2::read::MultiGzDecoder;
 use indicatif::ProgressBar;
 use tokio::time::sleep;
@@ -29,6 +33,9 @@ const RETRIES: usize = 2;
 pub(crate) struct ImportFile {
     /// The JSON lines, optionally compressed with gzip; - for standard input
     file: PathBuf,
+    /// Import all lines into this tenant; they must not name another
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<Tenant>,
     /// Check every line and say what would be written, but write nothing
     #[arg(long)]
     dry_run: bool,
@@ -61,14 +68,18 @@ impl ImportFile {
 impl Remote<'_> {
     pub(crate) async fn import(&self, command: ImportFile) -> Result {
         // Fail before a large file has been sorted if the node or the user cannot import.
-        self.send_batch(ImportBatch::new(ImportStep::Check, 0, Vec::new()), &command.why, 0)
-            .await?;
+        let user: User = self.client.get(Route::api("whoami")).await?.value;
+        let tenant = command.tenant.clone().or(user.tenant);
+        let mut empty = ImportBatch::new(ImportStep::Check, 0, Vec::new());
+        empty.tenant.clone_from(&tenant);
+        self.send_batch(empty, &command.why, 0).await?;
         let bar = progress_bar(!self.out.json);
         bar.set_message("reading");
         let input = command.open(&bar).map_err(|error| Failure::file(&command.file, error))?;
         let dir = command.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
         let result = match Import::read(input, || tempfile::tempfile_in(&dir)) {
             Ok(import) => {
+                let import = tenant.into_iter().fold(import, Import::into_tenant);
                 self.send_all(import.dry_run(command.dry_run), &command.why, &bar).await?
             }
             Err(error) => Err(error),
@@ -117,7 +128,8 @@ impl Remote<'_> {
         retries: usize,
     ) -> Result<ImportReport> {
         let (step, text, mut retries) = (batch.step, Bytes::from(batch.text), 0..retries);
-        let route = Route::api("import").query("step", Some(name(step)));
+        let route =
+            Route::api("import").query("step", Some(name(step))).query("tenant", batch.tenant);
         let route = route.query("after", Some(batch.after)).query("reason", why.reason.as_ref());
         loop {
             let failure = match self.client.upload(&route, text.clone()).await {

@@ -18,6 +18,7 @@ mod services;
 mod stats;
 mod status;
 pub(crate) mod stuck;
+pub(crate) mod tenants;
 pub(crate) mod work;
 
 use clap::Args;

@@ -5,6 +5,7 @@ use duractor_admin::api::{LockPage, Schedules, ShardProblem, Singletons, Transac
 use super::{
     Remote,
     entities::entity_name,
+    entities::tenant_name,
     paging::{Page, Paging, note_skipped},
 };
 use crate::{
@@ -39,9 +40,17 @@ impl Remote<'_> {
                 });
                 let what = if lock.semaphore { "semaphore" } else { "lock" };
                 let held = format!("{held} of {}", lock.permits);
-                row![lock.name, what, held, lock.waiters, list(holders)]
+                row![
+                    tenant_name(lock.tenant.as_ref()),
+                    lock.name,
+                    what,
+                    held,
+                    lock.waiters,
+                    list(holders)
+                ]
             });
-            out.table(["NAME", "TYPE", "HELD", "WAITERS", "HOLDERS"], rows, "No lock is in use.");
+            let header = ["TENANT", "NAME", "TYPE", "HELD", "WAITERS", "HOLDERS"];
+            out.table(header, rows, "No lock is in use.");
         })
         .await
     }

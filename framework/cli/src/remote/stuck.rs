@@ -7,7 +7,7 @@ use duractor_admin::api::{
 
 use super::{
     Confirmed, Remote, Why,
-    entities::{Entity, entity_name},
+    entities::{Entity, entity_name, tenant_name},
     paging::{Page, Paging},
 };
 use crate::{
@@ -117,16 +117,21 @@ impl Remote<'_> {
 
 fn show_quarantine(out: &Output, pages: &[QuarantinePage]) {
     let rows = pages.iter().flat_map(|page| &page.entities);
-    let rows = rows.map(|it| row![it.kind, it.key, it.node, time(it.since_ms), it.reason]);
-    out.table(["KIND", "KEY", "NODE", "SINCE", "REASON"], rows, "No entity is quarantined.");
+    let rows = rows.map(|it| {
+        let tenant = tenant_name(it.tenant.as_ref());
+        row![tenant, it.kind, it.key, it.node, time(it.since_ms), it.reason]
+    });
+    let header = ["TENANT", "KIND", "KEY", "NODE", "SINCE", "REASON"];
+    out.table(header, rows, "No entity is quarantined.");
 }
 
 fn show_abandoned(out: &Output, pages: &[AbandonedPage]) {
     let rows = pages.iter().flat_map(|page| &page.deliveries).map(|it| {
         let force = it.needs_force.as_ref().map(|why| format!(" (needs --force: {why})"));
         let (to, reason) = (entity_name(&it.to), it.reason.clone() + &force.unwrap_or_default());
-        row![it.from.kind, it.from.key, it.number, to, it.command, time(it.since_ms), reason]
+        let (from, tenant) = (&it.from, tenant_name(it.from.tenant.as_ref()));
+        row![tenant, from.kind, from.key, it.number, to, it.command, time(it.since_ms), reason]
     });
-    let header = ["KIND", "KEY", "NUMBER", "TO", "COMMAND", "CREATED", "REASON"];
+    let header = ["TENANT", "KIND", "KEY", "NUMBER", "TO", "COMMAND", "CREATED", "REASON"];
     out.table(header, rows, "No abandoned deliveries.");
 }

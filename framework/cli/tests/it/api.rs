@@ -57,6 +57,8 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("entity show notes doomed", 5, "was erased"),
     ("entity delete notes doomed", 5, "was erased"),
     ("erasures", 0, "No erasure is pending"),
+    ("tenants", 0, "default"),
+    ("tenant erase nobody --yes --wait 1m", 0, "has no entities"),
     ("backup status", 0, "Backups are off"),
     ("backup create", 5, "set backup.url"),
     ("backup take-over --yes", 5, "set backup.url"),

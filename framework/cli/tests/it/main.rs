@@ -11,4 +11,5 @@ mod export;
 mod projections;
 mod stopped;
 mod support;
+mod tenants;
 mod work;

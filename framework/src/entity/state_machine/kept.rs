@@ -1,6 +1,6 @@
 //! Handling of an entity's system state while a command is decided.
 
-use duractor_journal::{JournalError, NewEvent, Request, Timestamp, check::bytes_of};
+use duractor_journal::{EntityId, JournalError, NewEvent, Request, Timestamp, check::bytes_of};
 
 use super::{Halt, Rules, StateMachine, crash, pipeline::ReplyKind, reject};
 use crate::{
@@ -47,11 +47,19 @@ impl StateMachine {
         &mut self,
         rules: &Rules,
         now: Timestamp,
-        requests: Vec<SystemRequest>,
+        mut requests: Vec<SystemRequest>,
         is_accepted: bool,
     ) -> Result<Vec<Reserved>, Halt> {
         if requests.is_empty() {
             return Ok(Vec::new());
+        }
+        // An effect is built without its context, so it names receivers by kind and key only.
+        if let Some(tenant) = self.context.entity.tenant() {
+            for request in &mut requests {
+                let SystemRequest::Deliver { to, .. } = request else { continue };
+                let receiver = EntityId::in_tenant(tenant, to.kind(), to.key());
+                *to = receiver.map_err(|error| Halt::Refuse(error.into()))?;
+            }
         }
         let limits = (!is_accepted).then_some(&rules.settings);
         #[cfg(feature = "planted")]

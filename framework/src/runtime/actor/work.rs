@@ -166,7 +166,10 @@ pub(super) async fn deliver(
         if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
-        let is_final = matches!(error, AskError::Forgotten { .. } | AskError::Erased { .. });
+        let is_final = matches!(
+            error,
+            AskError::Forgotten { .. } | AskError::Erased { .. } | AskError::DeliveryForbidden
+        );
         // During an upgrade, another node's release may know the command, or the receiver's soon
         // will.
         let waits = is_unreadable(&error) && mailbox.kind.shared.mixed_versions.load(Relaxed);

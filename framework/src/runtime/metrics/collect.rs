@@ -78,6 +78,9 @@ pub(super) fn all(
     out.labels.extend(shared.router.as_ref().map(|router| ("node", router.me().to_string())));
     commands(&mut out, traffic(shared, kinds));
     entities(&mut out, shared, kinds);
+    for (tenant, count) in shared.tenant_limiter.rejections() {
+        out.with("tenant", tenant, |out| out.counter(names::TENANT_RATE_LIMITED, count));
+    }
     out.counter(names::EXPORTED, shared.observed.exported.load(Relaxed));
     out.counter(names::IMPORTED, shared.observed.imported.load(Relaxed));
     out.counter(names::QUERY_YIELDED, shared.observed.query_yielded.load(Relaxed));

@@ -19,6 +19,8 @@ names! {
     OPEN = "duractor_commands_open": "Accepted commands that have no reply yet.";
     REJECTIONS = "duractor_rejections_total":
         "Commands that failed, whether or not they were accepted, by reason.";
+    TENANT_RATE_LIMITED = "duractor_tenant_rate_limited_total":
+        "Requests that were rejected because their tenant exceeded its rate limit.";
     COMMAND_DURATION = "duractor_command_duration_seconds":
         "Time from a command's arrival on the node to its reply.";
     SHARD_RATE = "duractor_shard_commands_per_second": "Command rate of a shard on this node.";

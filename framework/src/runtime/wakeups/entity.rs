@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duractor_journal::{EntityId, InvalidId, Seq, ShardId, Timestamp};
+use duractor_journal::{EntityId, InvalidId, Seq, ShardId, Tenant, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -35,9 +35,29 @@ pub(crate) fn entity_in(
     shard: ShardId,
     shards: u16,
 ) -> Result<EntityId, InvalidId> {
+    tenant_entity_in(&Tenant::DEFAULT, kind, prefix, shard, shards)
+}
+
+/// Returns the address for a tenant's requests about a whole shard, from which the shard's owner
+/// takes the tenant. For the default tenant, it is the shard's wakeup index.
+pub(crate) fn shard_address(
+    tenant: &Tenant,
+    shard: ShardId,
+    shards: u16,
+) -> Result<EntityId, InvalidId> {
+    tenant_entity_in(tenant, KIND, "", shard, shards)
+}
+
+fn tenant_entity_in(
+    tenant: &Tenant,
+    kind: &str,
+    prefix: &str,
+    shard: ShardId,
+    shards: u16,
+) -> Result<EntityId, InvalidId> {
     let mut n = 0_u64;
     loop {
-        let id = EntityId::new(kind, &format!("{prefix}{}-{n}", shard.0))?;
+        let id = tenant.entity_id(kind, &format!("{prefix}{}-{n}", shard.0))?;
         if id.shard(shards) == shard {
             return Ok(id);
         }

@@ -36,7 +36,7 @@ use self::{
     scheduler::WakeupQueue,
 };
 pub(crate) use self::{
-    entity::{WakeupIndex, entity_in, wakeup_index_of},
+    entity::{WakeupIndex, entity_in, shard_address, wakeup_index_of},
     forget::forget_erased,
     task::{empty_index_epoch, run_wakeups},
 };

@@ -78,14 +78,14 @@ enum Attempt {
 
 impl<F: Flavor> PermitHandle<F> {
     pub(super) fn new(session: &Session, name: &str, of: u32) -> Result<Self, CoordinationError> {
-        let entity = session.inner.entity::<Permits<F>>(name)?;
+        let entity = session.inner.entity_in::<Permits<F>>(&session.tenant, name)?;
         let shared = session.inner.shared.upgrade().ok_or(AskError::ShuttingDown)?;
         let shard = entity.id().shard(shared.journal.shards());
         Ok(Self { session: session.clone(), entity, shard, of })
     }
 
     pub(super) fn name(&self) -> &str {
-        self.entity.id().key()
+        self.entity.id().local_key()
     }
 
     pub(super) fn id(&self) -> &EntityId {
@@ -190,7 +190,7 @@ impl<F: Flavor> PermitHandle<F> {
         if F::KIND != Locks::KIND || !self.session.inner.deadlocks {
             return std::future::pending().await;
         }
-        detect_deadlock(&self.session.inner, self.name(), ticket, since_ms).await
+        detect_deadlock(&self.session.inner, self.id().key(), ticket, since_ms).await
     }
 
     async fn ask(
@@ -291,7 +291,7 @@ impl Guard {
     /// Returns the name of the lock or semaphore.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.entity.key()
+        self.entity.local_key()
     }
 
     /// Returns the fencing token, which is at least 1. Every later holder, in any session on any

@@ -296,7 +296,7 @@ impl Session {
             let (name, reason) = (name.to_owned(), "a barrier must have 1 to 1000 parties");
             return Err(CoordinationError::Invalid { name, wanted: parties, reason });
         }
-        let entity = self.inner.entity::<Barriers>(name)?;
+        let entity = self.inner.entity_in::<Barriers>(&self.tenant, name)?;
         let shared = self.inner.shared.upgrade().ok_or(AskError::ShuttingDown)?;
         let shard = entity.id().shard(shared.journal.shards());
         Ok(Barrier { session: self.clone(), entity, shard, parties })
@@ -307,7 +307,7 @@ impl Barrier {
     /// Returns the barrier's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.entity.id().key()
+        self.entity.id().local_key()
     }
 
     /// Arrives at the barrier and waits until all parties have arrived. Returns the generation,

@@ -15,6 +15,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use duractor_journal::Tenant;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -75,7 +76,7 @@ pub(super) async fn detect_deadlock(
 fn describe(step: &Step) -> String {
     let Step { lock, holder, label, .. } = step;
     let name = if label.is_empty() { holder.session.to_string() } else { label.clone() };
-    format!("{name} holds {lock:?}")
+    format!("{name} holds {:?}", Tenant::split_key(lock).1)
 }
 
 /// Returns whether this session, the last holder in `steps`, was the last in the cycle to begin

@@ -92,7 +92,7 @@ impl Handle<Renew> for Leases {
     fn handle(&self, (): &(), renew: Renew, cx: &Context) -> Effect<Self, LeaseStatus> {
         let Renew { session, era, ttl_ms, next, wanted, waits } = renew;
         let wait = |(kind, key, ticket, since_ms): Waits| {
-            let entity = EntityId::new(&kind, &key).ok()?;
+            let entity = EntityId::from_stored(&kind, &key).ok()?;
             Some(Wait { entity, ticket, since_ms })
         };
         let renewal = Renewal {

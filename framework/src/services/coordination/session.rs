@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{CommitStatus, EntityId, ShardId, env::Clock};
+use duractor_journal::{CommitStatus, EntityId, ShardId, Tenant, env::Clock};
 use tokio::{
     runtime::Handle,
     sync::Notify,
@@ -57,6 +57,8 @@ const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Clone)]
 pub struct Session {
     pub(super) inner: Arc<Inner>,
+    /// The tenant in which this handle looks up names.
+    pub(super) tenant: Tenant,
 }
 
 pub(crate) struct Inner {
@@ -108,7 +110,12 @@ impl Session {
             loss: Notify::new(),
             ended: AtomicBool::new(false),
         };
-        Self { inner: Arc::new(inner) }
+        Self { inner: Arc::new(inner), tenant: Tenant::DEFAULT }
+    }
+
+    /// Returns a handle to the same session for the locks, semaphores and barriers of a tenant.
+    pub(crate) fn in_tenant(&self, tenant: &Tenant) -> Self {
+        Self { inner: self.inner.clone(), tenant: tenant.clone() }
     }
 
     /// Returns the session's id, as shown in holder information.
@@ -211,9 +218,19 @@ impl Inner {
         is_transient && self.shared.upgrade().is_some_and(|shared| shared.check_open().is_ok())
     }
 
-    pub(super) fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
+    /// Returns the entity with a stored key, which may name a tenant.
+    pub(super) fn entity<E: EventSourced>(&self, stored: &str) -> Result<EntityRef<E>, AskError> {
+        let (tenant, key) = Tenant::split_key(stored);
+        self.entity_in(&tenant, key)
+    }
+
+    pub(super) fn entity_in<E: EventSourced>(
+        &self,
+        tenant: &Tenant,
+        key: &str,
+    ) -> Result<EntityRef<E>, AskError> {
         let kinds = self.kinds.upgrade().ok_or(AskError::ShuttingDown)?;
-        EntityRef::find(&kinds, key)
+        EntityRef::find_in(&kinds, tenant, key)
     }
 
     fn leases(&self, shard: ShardId) -> Result<EntityRef<Leases>, AskError> {

@@ -81,6 +81,9 @@ pub(crate) fn erase<'a>(
     entity: &EntityId,
     force: bool,
 ) -> BoxFuture<'a, Result<ErasureStatus, EraseError>> {
+    if let Err(error) = shared.check_tenant(entity) {
+        return std::future::ready(Err(error.into())).boxed();
+    }
     let (shard, entity) = (entity.shard(shared.journal.shards()), entity.clone());
     let request = Request::Erase { entity: entity.clone(), force };
     let response = ask(shared, shard, request, ERASE_TIMEOUT);

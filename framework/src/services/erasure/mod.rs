@@ -11,6 +11,7 @@
 // | `register` | the events of a shard's register, and their sum in memory |
 // | `service` | a node's state |
 // | `request`, `caller` | committing an erasure on the owner, and asking for it |
+// | `tenant` | erasing all entities of a tenant |
 // | `references` | removing the key from wakeup indexes and transaction coordinators |
 // | `owner` | taking a shard's erasures through their stages |
 // | `purge` | removing the data from this node's files |
@@ -24,7 +25,8 @@ mod register;
 pub(crate) mod request;
 pub(crate) mod service;
 pub(crate) mod task;
+pub(crate) mod tenant;
 pub(crate) mod wire;
 
 pub use duractor_journal::erasure::{Erasure, is_erased, record, record_all};
-pub use model::{EraseError, ErasureStage, ErasureStatus, PendingNode};
+pub use model::{EraseError, ErasureStage, ErasureStatus, PendingNode, TenantErasure};

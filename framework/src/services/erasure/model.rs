@@ -1,6 +1,6 @@
 //! The status of an erasure, and the reasons why one cannot begin.
 
-use duractor_journal::{CommitStatus, EntityId, NodeId, Timestamp, erasure::Erasure};
+use duractor_journal::{CommitStatus, EntityId, NodeId, Tenant, Timestamp, erasure::Erasure};
 use serde::{Deserialize, Serialize};
 
 use crate::entity::error::AskError;
@@ -52,6 +52,19 @@ pub struct PendingNode {
     pub reason: String,
 }
 
+/// The result of erasing a tenant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TenantErasure {
+    /// The number of entities that this call erased.
+    pub erased: u64,
+    /// Whether the tenant has no entities left. It is false only if a time limit ended the call.
+    pub is_finished: bool,
+    /// A time by which all of the erasures were committed. See
+    /// [`Node::is_purged`](crate::Node::is_purged).
+    pub committed: Timestamp,
+}
+
 /// The reason why an entity was not erased.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
@@ -87,6 +100,18 @@ pub enum EraseError {
     /// The request failed like a command. It is safe to repeat.
     #[error(transparent)]
     Ask(#[from] AskError),
+    /// A tenant still has entities after several passes, because it is in use. It is safe to repeat.
+    #[error(
+        "the tenant {tenant} is partly erased, but its entities are still being created or are \
+         locked; stop its traffic and repeat the erasure"
+    )]
+    TenantInUse {
+        /// The tenant.
+        tenant: Tenant,
+    },
+    /// A tenant's erasure failed after it may have erased some entities. It is safe to repeat.
+    #[error("the tenant may be partly erased; repeat the erasure: {0}")]
+    Interrupted(#[source] AskError),
 }
 
 impl EraseError {
@@ -95,6 +120,7 @@ impl EraseError {
     pub fn commit_status(&self) -> CommitStatus {
         match self {
             Self::Ask(error) => error.commit_status(),
+            Self::TenantInUse { .. } | Self::Interrupted(_) => CommitStatus::Unknown,
             _ => CommitStatus::None,
         }
     }

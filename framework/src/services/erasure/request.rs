@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{AppendBatch, EntityId, Head, Seq, ShardId, erasure::Erasure};
+use duractor_journal::{AppendBatch, EntityId, Head, Seq, ShardId, Tenant, erasure::Erasure};
 use futures_util::FutureExt;
 use tokio::{
     sync::oneshot,
@@ -13,7 +13,7 @@ use super::{
     references,
     register::{self, HAS_NOTICE, NO_TRANSACTIONS, Register},
     service::{COMMIT_TIMEOUT, Digests, Erasures},
-    wire::{AskErasure, Request, Response},
+    wire::{AskErasure, Request, Response, Swept},
 };
 use crate::{
     codec::{
@@ -35,6 +35,9 @@ const LEVEL: u16 = 4;
 /// How long a request waits for an entity's transaction and deliveries, and how often it checks.
 const PATIENCE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The entities that one step of a tenant's erasure lists, and how long it starts erasures.
+const SWEEP_ENTITIES: usize = 4096;
+const SWEEP_TIME: Duration = Duration::from_secs(2);
 
 /// Handles a request for a shard that this node owns.
 pub(crate) fn inbound(service: Arc<Erasures>, inbound: InboundCommand) {
@@ -55,6 +58,7 @@ async fn answer(
     service.shared.confirm(shard).await?;
     match request {
         Request::Erase { entity, force } => erase(service, shard, &entity, force).await,
+        Request::EraseTenant { tenant, after } => sweep(service, shard, &tenant, after).await,
         Request::Status { digest } => status(service, Erasure { shard, digest }).await,
         Request::Pending { limit } => {
             let register = service.register(shard).await?;
@@ -67,6 +71,37 @@ async fn answer(
             references::redact_coordinators(service, shard, &erased, after).await
         }
     }
+}
+
+/// Erases a tenant's entities among the next ones of a shard. Their pending deliveries are
+/// discarded, because the receivers are erased too.
+async fn sweep(
+    service: &Erasures,
+    shard: ShardId,
+    tenant: &Tenant,
+    after: Option<EntityId>,
+) -> Result<Response, AskError> {
+    let (shared, until) = (&service.shared, deadline(SWEEP_TIME));
+    let listed = shared.journal.entities(shard, after.as_ref(), SWEEP_ENTITIES).await;
+    let listed = listed.map_err(AskError::journal)?;
+    let next = listed.last().filter(|_| listed.len() == SWEEP_ENTITIES).cloned();
+    let mut swept = Swept { next, ..Swept::default() };
+    for entity in listed {
+        if !tenant.owns(&entity) || is_reserved(entity.kind()) {
+            continue;
+        }
+        swept.found += 1;
+        match erase(service, shard, &entity, true).await? {
+            Response::Status(_) => swept.erased += 1,
+            unsupported @ Response::Unsupported(_) => return Ok(unsupported),
+            _ => {}
+        }
+        if Instant::now() >= until {
+            swept.next = Some(entity);
+            break;
+        }
+    }
+    Ok(Response::Swept(Swept { at: shared.env.clock.now(), ..swept }))
 }
 
 async fn status(service: &Erasures, erasure: Erasure) -> Result<Response, AskError> {

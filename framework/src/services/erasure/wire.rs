@@ -1,6 +1,6 @@
 //! The messages of erasure. They are JSON, so give any field that you add a `#[serde(default)]`.
 
-use duractor_journal::{EntityId, Seq, ShardId};
+use duractor_journal::{EntityId, Seq, ShardId, Tenant, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::model::ErasureStatus;
@@ -33,6 +33,23 @@ pub(super) enum Request {
         digests: Vec<[u8; 32]>,
         after: Option<EntityId>,
     },
+    /// Erases a tenant's entities among the next ones of the shard. Needs cluster level 5.
+    EraseTenant {
+        tenant: Tenant,
+        after: Option<EntityId>,
+    },
+}
+
+/// What one step of a tenant's erasure did.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Swept {
+    /// The tenant's entities that it found, and those of them that it erased.
+    pub(super) found: u64,
+    pub(super) erased: u64,
+    /// The owner's time after the last erasure.
+    pub(super) at: Timestamp,
+    /// The entity after which to continue, unless the shard has no more.
+    pub(super) next: Option<EntityId>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -52,6 +69,7 @@ pub(crate) enum Response {
         next: Option<EntityId>,
         needs: Seq,
     },
+    Swept(Swept),
 }
 
 /// Asks a member how far it has purged some shards, and makes it purge up to these events of their
@@ -76,6 +94,11 @@ mod tests {
     /// Other releases rely on this text. Never change the expected values.
     #[test]
     fn messages_match_golden_text() {
+        let sweep = Request::EraseTenant { tenant: Tenant::new("t").unwrap(), after: None };
+        assert_eq!(
+            serde_json::to_string(&(sweep, Response::Swept(Swept::default()))).unwrap(),
+            r#"[{"erase-tenant":{"tenant":"t","after":null}},{"swept":{"found":0,"erased":0,"at":0,"next":null}}]"#
+        );
         let erase = Request::Erase { entity: EntityId::new("order", "17").unwrap(), force: true };
         let redacted = Response::Redacted { next: None, needs: Seq(4) };
         let progress = Progress { needs: vec![(ShardId(2), Seq(3))] };

@@ -124,7 +124,7 @@ struct Splitter {
 
 impl Splitter {
     fn add(&mut self, batch: &ImportBatch, number: u64, text: &str) -> Result<(), String> {
-        let Parsed::Line(line) = parse(text)? else { return Ok(()) };
+        let Parsed::Line(line) = parse(text, batch.tenant.as_ref())? else { return Ok(()) };
         let after = match &self.previous {
             None => batch.after,
             Some((entity, seq, _)) if *entity == line.entity => *seq,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, ShardId, Timestamp, id::check_kind};
+use duractor_journal::{EntityId, ShardId, Tenant, Timestamp, id::check_kind};
 use futures_util::{StreamExt, stream, stream::BoxStream};
 
 use super::{
@@ -19,17 +19,17 @@ use super::{
 use crate::{
     codec::CodecError,
     entity::{error::AskError, system_state::is_reserved},
-    runtime::node_context::NodeContext,
+    runtime::node_context::{NodeContext, TENANT_LEVEL},
     services::{inspect::registry, schemas::StoredSchemas},
 };
 
 /// How long a shard has to reply, which includes time for an election.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The events to export. The default is all events of the application's kinds.
+/// The events to export. The default is all events of the application's kinds, in all tenants.
 #[derive(Debug, Clone, Default)]
 #[must_use]
-pub struct Selection(Filter);
+pub struct Selection(Filter, Option<Tenant>);
 
 impl Selection {
     /// Selects the entities of this kind, in addition to other selected kinds.
@@ -38,7 +38,14 @@ impl Selection {
         self
     }
 
-    /// Selects only the entities with this key.
+    /// Selects only the entities of this tenant.
+    pub fn tenant(mut self, tenant: Tenant) -> Self {
+        self.1 = Some(tenant);
+        self
+    }
+
+    /// Selects only the entities with this key in the selected [`tenant`](Self::tenant), or else in
+    /// the default tenant.
     pub fn key(mut self, key: impl Into<String>) -> Self {
         self.0.key = Some(key.into());
         self
@@ -61,6 +68,7 @@ struct Exporter {
     shared: Arc<NodeContext>,
     schemas: Arc<StoredSchemas>,
     filter: Filter,
+    tenant: Option<Tenant>,
     /// The shard to scan next, and the entity after which to continue.
     scan: Option<(ShardId, Option<EntityId>)>,
     /// The pieces that have been read but not yet returned.
@@ -72,9 +80,13 @@ struct Exporter {
 /// Starts an export. See [`Node::export`](crate::Node::export).
 pub(crate) async fn export(
     shared: Arc<NodeContext>,
-    Selection(mut filter): Selection,
+    Selection(mut filter, tenant): Selection,
 ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
     let schemas = Arc::new(StoredSchemas::read(&*shared.journal).await?);
+    let tenant = tenant.or_else(|| filter.key.as_ref().map(|_| Tenant::DEFAULT));
+    if tenant.as_ref().is_some_and(|tenant| !tenant.is_default()) {
+        shared.check_level(TENANT_LEVEL)?;
+    }
     filter.kinds.sort();
     filter.kinds.dedup();
     let mut pieces = VecDeque::new();
@@ -85,15 +97,15 @@ pub(crate) async fn export(
             let (kind, command) = (kind.clone(), "(export)".to_owned());
             return Err(AskError::UnknownCommand { kind, command });
         }
-        if let Some(key) = &filter.key {
-            let entity = EntityId::new(kind, key)?;
+        if let (Some(tenant), Some(key)) = (&tenant, &filter.key) {
+            let entity = tenant.entity_id(kind, key)?;
             pieces.push_back(Piece { entity, items: Vec::new(), rest: Some(WHOLE) });
         }
     }
     let (at_ms, shards) = (shared.env.clock.now().0, shared.journal.shards());
     let start = Bytes::from(Marker::Start { format: FORMAT, at_ms, shards }.to_line());
     let scan = pieces.is_empty().then_some((ShardId(0), None));
-    let exporter = Exporter { shared, schemas, filter, scan, pieces, lines: Some(0) };
+    let exporter = Exporter { shared, schemas, filter, tenant, scan, pieces, lines: Some(0) };
     let rest = stream::try_unfold(exporter, |mut exporter| async move {
         Ok::<_, AskError>(exporter.next().await?.map(|chunk| (chunk, exporter)))
     });
@@ -114,12 +126,20 @@ impl Exporter {
                 }
             }
             (None, Some((shard, after))) => {
-                let query = Query::Scan { filter, after };
+                let query = match self.tenant.clone() {
+                    Some(tenant) if self.shared.check_level(TENANT_LEVEL).is_ok() => {
+                        Query::ScanTenant { filter, after, tenant }
+                    }
+                    _ => Query::Scan { filter, after },
+                };
                 let reply = ask(&self.shared, shard, query, TIMEOUT).await?;
                 let (pieces, after): (Vec<Piece>, Option<EntityId>) = decode(&reply)?;
                 let shard = ShardId(shard.0 + u16::from(after.is_none()));
                 self.scan = (shard.0 < shards).then_some((shard, after));
                 self.pieces = pieces.into();
+                if let Some(tenant) = &self.tenant {
+                    self.pieces.retain(|piece| tenant.owns(&piece.entity));
+                }
             }
             (None, None) => {
                 self.lines = None;
@@ -163,9 +183,10 @@ fn format(
     item: &Item,
     out: &mut Vec<u8>,
 ) -> Result<(), AskError> {
-    let (kind, key, version) = (entity.kind(), entity.key(), item.version);
+    let (kind, key, version) = (entity.kind(), entity.local_key(), item.version);
     let mut line =
         Exported { kind, key, seq: item.seq.0, at_ms: item.at.0, version, ..Exported::default() };
+    line.tenant = entity.tenant();
     if let Some(event) = &item.event {
         let shape = schemas.event_shape(kind, &event.name, version);
         line.name = Some(&event.name);

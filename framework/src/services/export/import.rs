@@ -6,7 +6,7 @@ use std::{
     mem,
 };
 
-use duractor_journal::EntityId;
+use duractor_journal::{EntityId, Tenant};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -49,13 +49,15 @@ pub struct ImportBatch {
     pub after: u64,
     /// The lines.
     pub text: Vec<u8>,
+    /// The tenant that receives all lines. See [`Import::into_tenant`].
+    pub tenant: Option<Tenant>,
 }
 
 impl ImportBatch {
     /// Creates a batch.
     #[must_use]
     pub fn new(step: ImportStep, after: u64, text: Vec<u8>) -> Self {
-        Self { step, after, text }
+        Self { step, after, text, tenant: None }
     }
 }
 
@@ -81,6 +83,9 @@ pub struct Import {
     has_system_lines: bool,
     /// A problem that is reported only if the check finds no other, which would explain it better.
     shortfall: Option<BadLine>,
+    tenant: Option<Tenant>,
+    /// The first line whose tenant differs from that of the line before it.
+    mixed_at: Option<u64>,
     dry_run: bool,
     step: ImportStep,
     /// The last line that this step has put in a batch.
@@ -117,7 +122,8 @@ impl Import {
 
     fn read_erased(input: &mut dyn Read, scratch: NewScratch<'_>) -> Result<Self, ImportError> {
         let (mut sorter, mut report) = (Sorter::new(scratch), ImportReport::default());
-        let shortfall = collect(input, &mut sorter, &mut report)?;
+        let mut mixed_at = None;
+        let shortfall = collect(input, &mut sorter, &mut report, &mut mixed_at)?;
         if !report.bad_lines.is_empty() {
             return Err(ImportError::BadLines(report.bad_lines));
         }
@@ -149,6 +155,8 @@ impl Import {
             duplicates,
             has_system_lines,
             shortfall,
+            tenant: None,
+            mixed_at,
             dry_run: false,
             step: ImportStep::Check,
             previous: None,
@@ -161,6 +169,17 @@ impl Import {
     #[must_use]
     pub fn dry_run(self, dry_run: bool) -> Self {
         Self { dry_run, ..self }
+    }
+
+    /// Imports all lines into one tenant. Either they all name that tenant, or none names any.
+    /// Otherwise the import fails with [`ImportError::BadLines`].
+    #[must_use]
+    pub fn into_tenant(mut self, tenant: Tenant) -> Self {
+        if let Some(line) = self.mixed_at.take() {
+            let reason = format!("the file has several tenants, but the import is into {tenant}");
+            self.report.reject(line, reason);
+        }
+        Self { tenant: Some(tenant), ..self }
     }
 
     /// Returns the number of lines that the current step has put in batches, and the total.
@@ -198,6 +217,7 @@ impl Import {
 
     fn fill(&mut self) -> io::Result<Option<ImportBatch>> {
         let mut batch = ImportBatch::new(self.step, 0, Vec::new());
+        batch.tenant.clone_from(&self.tenant);
         self.numbers.clear();
         while batch.text.len() < BATCH_BYTES
             && self.numbers.len() < BATCH_LINES
@@ -252,10 +272,12 @@ fn collect(
     input: &mut dyn Read,
     sorter: &mut Sorter<'_>,
     report: &mut ImportReport,
+    mixed_at: &mut Option<u64>,
 ) -> Result<Option<BadLine>, ImportError> {
     let mut lines = Lines::new(input).map_err(|source| ImportError::Input { line: 1, source })?;
     // Markers are only counted, because exports may have been concatenated, and lines reordered.
     let (mut starts, mut ends, mut expected, mut found) = (0_u64, 0_u64, 0_u64, 0_u64);
+    let mut first_tenant = None;
     loop {
         if report.is_full() {
             return Ok(None);
@@ -269,7 +291,7 @@ fn collect(
                 report.reject(line, too_long());
                 return Ok(None);
             }
-            Next::Text(text) => match parse(text) {
+            Next::Text(text) => match parse(text, None) {
                 Err(reason) => report.reject(line, reason),
                 Ok(Parsed::Marker(Marker::Start { format: FORMAT, .. })) => starts += 1,
                 Ok(Parsed::Marker(Marker::Start { format, .. })) => {
@@ -283,6 +305,10 @@ fn collect(
                 Ok(Parsed::Line(_)) if !report.bad_lines.is_empty() => {}
                 Ok(Parsed::Line(parsed)) => {
                     found += 1;
+                    let first = first_tenant.get_or_insert_with(|| Tenant::of(&parsed.entity));
+                    if !first.owns(&parsed.entity) {
+                        mixed_at.get_or_insert(line);
+                    }
                     sorter.push(place(*parsed, line), text)?;
                 }
             },

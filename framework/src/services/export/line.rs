@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
-use duractor_journal::{EntityId, RequestId};
+use duractor_journal::{EntityId, RequestId, Tenant};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, value::RawValue};
 
@@ -56,6 +56,8 @@ impl Marker {
 /// An event or snapshot as it is exported.
 #[derive(Serialize, Default)]
 pub(super) struct Exported<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tenant: Option<&'a str>,
     pub(super) kind: &'a str,
     pub(super) key: &'a str,
     pub(super) seq: u64,
@@ -90,6 +92,7 @@ pub(super) struct Fields<'a> {
     #[serde(borrow)]
     kind: Option<&'a RawValue>,
     key: Option<&'a RawValue>,
+    tenant: Option<&'a RawValue>,
     seq: Option<&'a RawValue>,
     deleted_to: Option<&'a RawValue>,
     at_ms: Option<&'a RawValue>,
@@ -132,8 +135,9 @@ pub(super) enum Parsed<'a> {
     Marker(Marker),
 }
 
-/// Parses a line without surrounding whitespace.
-pub(super) fn parse(text: &str) -> Result<Parsed<'_>, String> {
+/// Parses a line without surrounding whitespace. With `into`, the line belongs to that tenant, and
+/// must not name another.
+pub(super) fn parse<'a>(text: &'a str, into: Option<&Tenant>) -> Result<Parsed<'a>, String> {
     if !text.starts_with('{') {
         let hint = if text.starts_with('[') { "; convert an array with `jq -c '.[]'`" } else { "" };
         return Err(format!("expected one JSON object, but found {}{hint}", shorten(text)));
@@ -148,7 +152,14 @@ pub(super) fn parse(text: &str) -> Result<Parsed<'_>, String> {
     };
     let kind: String = typed(fields.kind, "kind", "a string")?.ok_or("`kind` is missing")?;
     let key = identifier(fields.key, "key")?.ok_or("`key` is missing")?;
-    let entity = EntityId::new(&kind, &key).map_err(|error| error.to_string())?;
+    let tenant = match (identifier(fields.tenant, "tenant")?, into) {
+        (Some(name), _) => name.parse::<Tenant>().map_err(|error| error.to_string())?,
+        (None, into) => into.cloned().unwrap_or_default(),
+    };
+    if let Some(into) = into.filter(|into| **into != tenant) {
+        return Err(format!("the line is of the tenant {tenant}, but the import is into {into}"));
+    }
+    let entity = tenant.entity_id(&kind, &key).map_err(|error| error.to_string())?;
     let seq = number(fields.seq, "seq", (1, MAX_SEQ))?;
     let name = typed(fields.name, "name", "a string")?;
     let of_event = [fields.name, fields.payload, fields.payload_hex];
@@ -174,7 +185,7 @@ fn syntax(error: &serde_json::Error, text: &str) -> String {
     if let Some((unknown, _)) = message.rsplit_once(", expected one of `kind`") {
         return format!(
             "{}; an event has `kind`, `key`, `name` and `payload`, and may have `seq`, `at_ms` or \
-             `time`, `version`, `tags`, `metadata` and `request_id`",
+             `time`, `version`, `tags`, `metadata`, `request_id` and `tenant`",
             shorten(unknown)
         );
     }

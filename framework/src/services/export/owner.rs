@@ -42,7 +42,10 @@ async fn answer(
     shared.confirm(shard).await?;
     let report = match query {
         Query::Scan { filter, after } => {
-            return encode(&read::scan(shared, shard, &filter, after).await?);
+            return encode(&read::scan(shared, shard, &filter, None, after).await?);
+        }
+        Query::ScanTenant { filter, after, tenant } => {
+            return encode(&read::scan(shared, shard, &filter, Some(tenant), after).await?);
         }
         Query::Read { filter, entity, range } => {
             return encode(&read::piece(shared, &filter, entity, range, READ_BYTES).await?);

@@ -44,6 +44,7 @@ impl Preparer {
     /// Returns the item of a line, or the reason why the line is rejected.
     pub(super) fn prepare(&mut self, line: &Line<'_>, seq: Seq) -> Result<(Item, Given), String> {
         let kind = self.kind(line.entity.kind())?;
+        self.shared.check_tenant(&line.entity).map_err(|error| error.to_string())?;
         let at = line.fields.at_ms()?.map(Timestamp);
         let mut given = Given { seq: line.seq.is_some(), at: at.is_some(), ..Given::default() };
         let place = (seq, at.unwrap_or(self.now));

@@ -1,6 +1,6 @@
 //! Reading the entities of an export on their shard's owner.
 
-use duractor_journal::{EntityId, Head, ReplayRange, Seq, ShardId, Timestamp};
+use duractor_journal::{EntityId, Head, ReplayRange, Seq, ShardId, Tenant, Timestamp};
 use duractor_snapshot::{Criteria, Snapshot};
 use futures_util::{FutureExt, StreamExt, stream};
 
@@ -26,7 +26,7 @@ impl Filter {
     fn has_entity(&self, entity: &EntityId) -> bool {
         !is_reserved(entity.kind())
             && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == entity.kind()))
-            && self.key.as_ref().is_none_or(|key| key == entity.key())
+            && self.key.as_ref().is_none_or(|key| key == entity.local_key())
     }
 
     fn has_time(&self, at: Timestamp) -> bool {
@@ -40,6 +40,7 @@ pub(super) async fn scan(
     shared: &NodeContext,
     shard: ShardId,
     filter: &Filter,
+    tenant: Option<Tenant>,
     after: Option<EntityId>,
 ) -> Result<(Vec<Piece>, Option<EntityId>), AskError> {
     let listed = shared.journal.entities(shard, after.as_ref(), SCAN_ENTITIES).await;
@@ -47,7 +48,7 @@ pub(super) async fn scan(
     let last = listed.last().filter(|_| listed.len() == SCAN_ENTITIES).cloned();
     let mut reads = Vec::new();
     for entity in listed {
-        if filter.has_entity(&entity) {
+        if filter.has_entity(&entity) && tenant.as_ref().is_none_or(|it| it.owns(&entity)) {
             reads.push(piece(shared, filter, entity, WHOLE, FIRST_PIECE_BYTES).boxed());
         }
     }

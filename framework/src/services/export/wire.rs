@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{
-    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, ShardId, Term, Timestamp,
+    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, ShardId, Tenant, Term,
+    Timestamp,
 };
 use duractor_snapshot::Snapshot;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -44,6 +45,8 @@ pub(super) enum Query {
     Write(Vec<Stream>),
     /// An `ImportReport` as JSON.
     Wake(Vec<EntityId>),
+    /// Like `Scan`, for one tenant. Needs cluster level 5.
+    ScanTenant { filter: Filter, after: Option<EntityId>, tenant: Tenant },
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -226,6 +229,9 @@ mod tests {
         let entries = vec![Entry { line: 5, item, given: Given { at: true, ..Given::default() } }];
         let filter =
             Filter { kinds: vec!["k".into()], until: Some(Timestamp(4)), ..Filter::default() };
+        let (after, tenant) = (None, Tenant::new("t").unwrap());
+        let of_tenant = Query::ScanTenant { filter: filter.clone(), after, tenant };
+        assert_eq!(encode(&of_tenant).unwrap(), &b"\x05\x01\x01k\0\0\x01\x04\0\x01t"[..]);
         let queries = [
             Query::Scan { filter: filter.clone(), after: None },
             Query::Read { filter, entity: entity(), range: (Seq(2), Seq(3)) },

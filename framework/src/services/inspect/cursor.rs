@@ -32,10 +32,7 @@ impl Cursor {
     fn parse(text: &str) -> Option<Self> {
         let (numbers, entity) = match text.split_once('/') {
             None => (text, None),
-            Some((numbers, entity)) => {
-                let (kind, key) = entity.split_once('/')?;
-                (numbers, Some(EntityId::new(kind, key).ok()?))
-            }
+            Some((numbers, entity)) => (numbers, Some(entity.parse().ok()?)),
         };
         let (shard, item) = match numbers.split_once('.') {
             None => (numbers, None),

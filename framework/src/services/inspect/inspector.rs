@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, Seq, ShardId, Timestamp, id::check_kind};
+use duractor_journal::{EntityId, Seq, ShardId, Tenant, Timestamp, id::check_kind};
 use duractor_snapshot::Snapshot;
 use tokio::time::timeout;
 
@@ -107,10 +107,26 @@ impl Inspector {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<String>, AskError> {
+        self.keys_in(&Tenant::DEFAULT, kind, after, limit).await
+    }
+
+    /// Returns one page of a tenant's keys, like [`keys`](Self::keys).
+    ///
+    /// # Errors
+    ///
+    /// The same as for `keys`.
+    pub async fn keys_in(
+        &self,
+        tenant: &Tenant,
+        kind: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<String>, AskError> {
         check_kind(kind)?;
         let limit = if is_reserved(kind) { 0 } else { limit };
-        let mut search = Search::begin(kind, after, limit, self.shards())?;
+        let mut search = Search::begin(tenant, kind, after, limit, self.shards())?;
         while let Some((index, request)) = search.next_request()? {
+            self.shared.check_tenant(&index)?;
             let found = dispatch::ask(&self.shared, &index, &request, (true, deadline(TIMEOUT)));
             search.add_page(found.await.map_err(|it| failed_read(self.shard_of(&index), it))?);
         }
@@ -302,6 +318,13 @@ impl Inspector {
     }
 
     async fn ask(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
+        if let Query::Entity { entity }
+        | Query::State { entity }
+        | Query::Events { entity, .. }
+        | Query::Retry { entity, .. } = &query
+        {
+            self.shared.check_tenant(entity)?;
+        }
         let (index, query) = (wakeup_index_of(shard, self.shards())?, Json(query));
         dispatch::ask(&self.shared, &index, &InspectShard { query }, (true, deadline(TIMEOUT)))
             .await

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duractor_journal::{EntityId, ShardId};
+use duractor_journal::{EntityId, ShardId, Tenant};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -53,7 +53,8 @@ impl Inspector {
         let Scanned { items, next, gaps } =
             self.scan((from, limit), |from, limit| Query::Locks { from, limit }).await;
         let info = |(entity, holding): (EntityId, Holding)| LockInfo {
-            name: entity.key().to_owned(),
+            name: entity.local_key().to_owned(),
+            tenant: Tenant::of(&entity),
             is_semaphore: entity.kind() == owner::SEMAPHORE,
             shard: self.shard_of(&entity),
             permits: holding.size,

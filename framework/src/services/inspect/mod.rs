@@ -13,6 +13,7 @@ mod redaction;
 mod scan;
 mod search;
 mod stored;
+mod tenants;
 mod wire;
 
 pub(crate) use self::stored::{registry, snapshot as newest_snapshot, system_state};
@@ -21,7 +22,7 @@ pub use self::{
     inspector::Inspector,
     model::{
         Abandoned, EntityInfo, EventContents, EventInfo, EventPage, EventRange, Gap, KindInfo,
-        Listed, LockInfo, Quarantine, Scanned, ScheduleInfo, SingletonInfo, StateInfo,
+        Listed, LockInfo, Quarantine, Scanned, ScheduleInfo, SingletonInfo, StateInfo, TenantInfo,
         TransactionInfo, WorkInfo,
     },
     redaction::redact,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Member, RequestId, Seq, ShardId, Timestamp};
+use duractor_journal::{EntityId, Member, RequestId, Seq, ShardId, Tenant, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -220,6 +220,8 @@ pub struct LockInfo {
     pub holders: Vec<HolderInfo>,
     /// The number of waiters.
     pub waiters: u64,
+    /// The tenant to which the name belongs.
+    pub tenant: Tenant,
 }
 
 /// A singleton, a worker, or the task that runs a projection or a schedule.
@@ -268,4 +270,14 @@ pub struct TransactionInfo {
     pub participants: Vec<EntityId>,
     /// When the first of them was prepared.
     pub since: Timestamp,
+}
+
+/// A tenant that has entities.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TenantInfo {
+    /// The tenant.
+    pub tenant: Tenant,
+    /// The number of its entities of the application's kinds, including deleted ones.
+    pub entities: u64,
 }

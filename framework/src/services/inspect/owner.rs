@@ -97,6 +97,7 @@ pub(super) async fn answer(
             let visit = |entity| abandoned(shared, entity);
             Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
         }
+        Query::Tenants { after } => Reply::of(&scan::count_tenants(journal, shard, after).await?),
         Query::Retry { entity, number, force } => {
             Reply::of(&retry(shared, shard, &entity, (number, force), until).await?)
         }

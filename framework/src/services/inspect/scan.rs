@@ -1,16 +1,17 @@
 //! One bounded step of a scan of a shard's entities, on the shard's owner.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use duractor_journal::{EntityId, Journal};
+use duractor_journal::{EntityId, Journal, ShardId, Tenant};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use tokio::time::{Instant, timeout};
 
 use super::{
     cursor::Cursor,
     model::{Gap, Scanned},
+    wire::TenantCounts,
 };
-use crate::entity::error::AskError;
+use crate::entity::{error::AskError, system_state::is_reserved};
 
 /// How long a step starts further reads.
 const STEP_TIME: Duration = Duration::from_millis(500);
@@ -76,4 +77,19 @@ pub(super) async fn step<'a, T: Send + 'a>(
             last => after = last,
         }
     }
+}
+
+/// Counts the next entities of the application's kinds by tenant.
+pub(super) async fn count_tenants(
+    journal: &dyn Journal,
+    shard: ShardId,
+    after: Option<EntityId>,
+) -> Result<TenantCounts, AskError> {
+    let max = 8 * BATCH;
+    let batch = journal.entities(shard, after.as_ref(), max).await.map_err(AskError::journal)?;
+    let mut counts = BTreeMap::new();
+    for entity in batch.iter().filter(|entity| !is_reserved(entity.kind())) {
+        *counts.entry(Tenant::of(entity)).or_default() += 1;
+    }
+    Ok(TenantCounts { counts, next: batch.last().filter(|_| batch.len() == max).cloned() })
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, RequestId, Seq, Timestamp};
+use duractor_journal::{EntityId, RequestId, Seq, Tenant, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{cursor::Cursor, model::EventRange};
@@ -50,6 +50,16 @@ pub(super) enum Query {
     Prepared,
     /// Whether the entity existed. Needs cluster level 4.
     Delete { entity: EntityId },
+    /// [`TenantCounts`].
+    Tenants { after: Option<EntityId> },
+}
+
+/// The number of each tenant's entities in a part of a shard.
+#[derive(Serialize, Deserialize)]
+pub(super) struct TenantCounts {
+    pub(super) counts: BTreeMap<Tenant, u64>,
+    /// The entity after which to continue, unless the shard has no more.
+    pub(super) next: Option<EntityId>,
 }
 
 /// The reply to a query. Exchanged between releases, so its fields must not change.

@@ -2,7 +2,7 @@
 
 use std::future::{Future, ready};
 
-use duractor_journal::{Position, Seq, ShardId, Timestamp};
+use duractor_journal::{Position, Seq, ShardId, Tenant, Timestamp};
 
 use crate::{
     entity::{erased_effect::BoxError, event_sourced::EventSourced},
@@ -198,7 +198,8 @@ pub struct Chunk<V> {
 /// same chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed<V> {
-    /// The key of the event's entity.
+    /// The stored key of the event's entity, which is unique across tenants. It equals the
+    /// [`local_key`](Self::local_key) in the default tenant.
     pub key: String,
     /// The event's sequence number. An entity's numbers increase, with gaps for the framework's own
     /// events.
@@ -224,11 +225,39 @@ pub struct Deletion {
     pub after: Position,
     /// The projection's position after this deletion.
     pub through: Position,
-    /// The key of the deleted entity.
+    /// The stored key of the deleted entity, as in [`Committed::key`].
     pub key: String,
     /// The deletion's sequence number. The entity's events have lower numbers before it, and
     /// higher ones if the key is used again.
     pub seq: Seq,
     /// When the entity was deleted, by the clock of the node that deleted it.
     pub timestamp: Timestamp,
+}
+
+impl<V> Committed<V> {
+    /// Returns the entity's tenant.
+    #[must_use]
+    pub fn tenant(&self) -> Tenant {
+        Tenant::split_key(&self.key).0
+    }
+
+    /// Returns the entity's key within its tenant.
+    #[must_use]
+    pub fn local_key(&self) -> &str {
+        Tenant::split_key(&self.key).1
+    }
+}
+
+impl Deletion {
+    /// Returns the entity's tenant.
+    #[must_use]
+    pub fn tenant(&self) -> Tenant {
+        Tenant::split_key(&self.key).0
+    }
+
+    /// Returns the entity's key within its tenant.
+    #[must_use]
+    pub fn local_key(&self) -> &str {
+        Tenant::split_key(&self.key).1
+    }
 }

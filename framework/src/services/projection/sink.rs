@@ -7,7 +7,7 @@ use std::{
 };
 
 use duractor_journal::{
-    Env, Position, ShardId,
+    Env, Position, ShardId, Tenant,
     encryption::{KeyUsage, Keyring},
 };
 
@@ -281,5 +281,18 @@ impl Worker {
     /// Fails like [`Singleton::entity`].
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
         self.singleton.entity(key)
+    }
+
+    /// Returns a reference to a tenant's entity, such as [that of a change](Change::tenant).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Singleton::entity`].
+    pub fn entity_in<E: EventSourced>(
+        &self,
+        tenant: &Tenant,
+        key: &str,
+    ) -> Result<EntityRef<E>, AskError> {
+        self.singleton.entity_in(tenant, key)
     }
 }

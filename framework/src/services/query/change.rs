@@ -1,6 +1,6 @@
 //! The items that event queries and projections deliver.
 
-use duractor_journal::{EntityId, Position, Seq, Timestamp};
+use duractor_journal::{EntityId, Position, Seq, Tenant, Timestamp};
 
 use crate::entity::metadata::Metadata;
 
@@ -42,6 +42,11 @@ pub enum Action<V> {
 }
 
 impl<V> Change<V> {
+    /// Returns the entity's tenant. [`EntityId::local_key`] is the entity's key within it.
+    pub fn tenant(&self) -> Tenant {
+        Tenant::of(&self.entity)
+    }
+
     /// Returns the event, or `None` for a deletion or an erasure.
     pub fn event(&self) -> Option<&V> {
         match &self.action {

@@ -50,6 +50,7 @@ impl<E: EventSourced> EntityRef<E> {
         &self,
         point: impl Into<AsOf>,
     ) -> Result<PastState<E::State>, QueryError> {
+        self.admit().map_err(QueryError::Failed)?;
         let (source, settings) = (Source::Node(self.kind.shared.clone()), self.kind.settings());
         let found = state(&source, &self.id, point.into(), settings.ask_timeout).await?;
         if found.version != settings.state_version {

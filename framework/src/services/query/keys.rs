@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, ListedEntity, ShardId};
+use duractor_journal::{EntityId, ListedEntity, ShardId, Tenant};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
         error::AskError,
         system_state::{deletion::is_marker, is_reserved},
     },
-    runtime::{node_context::NodeContext, wakeups::wakeup_index_of},
+    runtime::{node_context::NodeContext, wakeups::shard_address},
     sharding::router::InboundCommand,
 };
 
@@ -27,8 +27,8 @@ const SCAN_LIMIT: usize = 1024;
 /// The timeout for one request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Requests up to `max` further entities of a kind in one shard. It is addressed to the shard's
-/// wakeup index, the only entity known to be in every shard.
+/// Requests up to `max` further entities of a kind in one shard. It lists the tenant of
+/// the [address](shard_address) that it is sent to.
 #[derive(Command)]
 #[command(reply = Found, name = "duractor.keys")]
 pub(crate) struct Keys {
@@ -48,6 +48,7 @@ pub(crate) struct Found {
 
 /// A caller's progress through the shards.
 pub(crate) struct Search {
+    tenant: Tenant,
     kind: String,
     shards: u16,
     /// The current position.
@@ -65,15 +66,17 @@ impl Search {
     ///
     /// Returns [`AskError::InvalidId`] if `after` is not a valid key.
     pub(crate) fn begin(
+        tenant: &Tenant,
         kind: &str,
         after: Option<&str>,
         max: usize,
         shards: u16,
     ) -> Result<Self, AskError> {
-        let after = after.map(|key| EntityId::new(kind, key)).transpose();
+        let after = after.map(|key| tenant.entity_id(kind, key)).transpose();
         let after = after.map_err(AskError::InvalidId)?;
         let shard = after.as_ref().map_or(ShardId(0), |after| after.shard(shards));
-        Ok(Self { kind: kind.to_owned(), shards, shard, after, max, keys: Vec::new() })
+        let (tenant, kind) = (tenant.clone(), kind.to_owned());
+        Ok(Self { tenant, kind, shards, shard, after, max, keys: Vec::new() })
     }
 
     /// Returns the next request and the entity to send it to, or `None` if the search is complete.
@@ -82,9 +85,9 @@ impl Search {
         if missing == 0 || self.shard.0 >= self.shards {
             return Ok(None);
         }
-        let wakeup_index = wakeup_index_of(self.shard, self.shards).map_err(AskError::InvalidId)?;
+        let address = shard_address(&self.tenant, self.shard, self.shards)?;
         let (kind, after) = (self.kind.clone(), self.after.clone());
-        Ok(Some((wakeup_index, Keys { kind, after, max: missing as u64 })))
+        Ok(Some((address, Keys { kind, after, max: missing as u64 })))
     }
 
     /// Adds a page of results and advances the position.
@@ -100,15 +103,16 @@ impl Search {
 impl Found {
     /// Selects the undeleted entities of a kind from a scan of [`SCAN_LIMIT`] entities. A shorter
     /// scan marks the end of the shard.
-    fn among(entities: Vec<ListedEntity>, kind: &str, max: u64) -> Self {
+    fn among(entities: Vec<ListedEntity>, tenant: &Tenant, kind: &str, max: u64) -> Self {
         let is_end = entities.len() < SCAN_LIMIT;
         let mut found = Self::default();
         for (entity, last_event) in entities {
             if found.keys.len() as u64 >= max {
                 return found;
             }
-            if entity.kind() == kind && !last_event.is_some_and(|name| is_marker(&name)) {
-                found.keys.push(entity.key().to_owned());
+            let is_deleted = last_event.is_some_and(|name| is_marker(&name));
+            if entity.kind() == kind && tenant.owns(&entity) && !is_deleted {
+                found.keys.push(entity.local_key().to_owned());
             }
             found.next = Some(entity);
         }
@@ -124,12 +128,13 @@ pub(crate) fn arrived(shared: Arc<NodeContext>, arrived: InboundCommand) {
     tokio::spawn(async move {
         let InboundCommand { entity, version, payload, reply, .. } = arrived;
         let shard = entity.shard(shared.journal.shards());
-        reply.send(execute(&shared, shard, version, &payload).await);
+        reply.send(execute(&shared, &Tenant::of(&entity), shard, version, &payload).await);
     });
 }
 
 async fn execute(
     shared: &NodeContext,
+    tenant: &Tenant,
     shard: ShardId,
     version: u16,
     payload: &[u8],
@@ -142,7 +147,7 @@ async fn execute(
     shared.confirm(shard).await?;
     let entities =
         shared.journal.entities_with_last_event(shard, &kind, after.as_ref(), SCAN_LIMIT).await;
-    let found = Found::among(entities.map_err(AskError::Journal)?, &kind, max);
+    let found = Found::among(entities.map_err(AskError::Journal)?, tenant, &kind, max);
     encode_reply::<Keys>(&found).map_err(AskError::Codec)
 }
 
@@ -172,13 +177,13 @@ mod tests {
         (scanned[3], scanned[5]) = (id("k", "a"), id("k", "b"));
         let last = scanned[SCAN_LIMIT - 1].clone();
         let scanned: Vec<_> = scanned.into_iter().map(|entity| (entity, None)).collect();
-        let found = |max| Found::among(scanned.clone(), "k", max);
+        let found = |max| Found::among(scanned.clone(), &Tenant::DEFAULT, "k", max);
         assert_eq!(found(1), Found { keys: vec!["a".into()], next: Some(id("k", "a")) });
         assert_eq!(found(9), Found { keys: vec!["a".into(), "b".into()], next: Some(last) });
-        let end = Found::among(scanned[..9].to_vec(), "k", 9);
+        let end = Found::among(scanned[..9].to_vec(), &Tenant::DEFAULT, "k", 9);
         assert_eq!(end, Found { keys: vec!["a".into(), "b".into()], next: None });
 
-        let mut search = Search::begin("k", None, 5, 2).expect("valid");
+        let mut search = Search::begin(&Tenant::DEFAULT, "k", None, 5, 2).expect("valid");
         for (shard, missing, found) in [(0, 5, found(9)), (0, 3, end), (1, 1, found(1))] {
             let (wakeup_index, keys) = search.next_request().expect("valid").expect("not done");
             assert_eq!((wakeup_index.shard(2), keys.max), (ShardId(shard), missing));

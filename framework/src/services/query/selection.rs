@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use duractor_journal::{EntityId, EventRecord, NewEvent, Timestamp, follow::Filter};
+use duractor_journal::{EntityId, EventRecord, NewEvent, Tenant, Timestamp, follow::Filter};
 
 use super::change::{Action, Change};
 use crate::{
@@ -94,7 +94,14 @@ impl<V: 'static> EventQuery<V> {
         self
     }
 
-    /// Selects only the entities with this key.
+    /// Selects only the entities of one tenant, instead of those of all tenants.
+    #[must_use]
+    pub fn tenant(mut self, tenant: &Tenant) -> Self {
+        self.conditions.tenant = tenant.into();
+        self
+    }
+
+    /// Selects only the entities with this key within their tenant.
     #[must_use]
     pub fn key(mut self, key: impl Into<String>) -> Self {
         self.key = Some(key.into());

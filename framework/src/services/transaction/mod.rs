@@ -17,7 +17,7 @@ use std::{marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{
-    CommitStatus, EntityId, RequestId,
+    CommitStatus, EntityId, RequestId, Tenant,
     record::{MAX_REQUEST_ID_BYTES, MAX_TOGETHER},
     wait::Boxed,
 };
@@ -128,6 +128,8 @@ pub struct Transaction {
     /// Whether all of the entities deduplicate requests.
     all_deduplicate: bool,
     metadata: Metadata,
+    /// The tenant to which all of the entities must belong, if any.
+    tenant: Option<Tenant>,
 }
 
 /// Key for looking up the reply to one command of a transaction.
@@ -183,7 +185,13 @@ impl Transaction {
             once,
             all_deduplicate,
             metadata: Metadata::new(),
+            tenant: None,
         }
+    }
+
+    /// Restricts the transaction to one tenant's entities.
+    pub(crate) fn in_tenant(self, tenant: Tenant) -> Self {
+        Self { tenant: Some(tenant), ..self }
     }
 
     /// Adds a command for `entity` and returns the key for looking up its reply.
@@ -222,7 +230,8 @@ impl Transaction {
     /// or the coordinator therefore fails with [`TransactionError::OutcomeUnknown`]. Whatever the
     /// error, another run that is still in progress may yet commit. An invalid transaction, such as
     /// one with a command that its entity does not accept, is rejected before any entity is
-    /// contacted, and that error says nothing about other runs.
+    /// contacted, and that error says nothing about other runs. Neither does
+    /// [`AskError::RateLimited`].
     pub fn request_id(mut self, id: RequestId) -> Self {
         self.request_id = Some(id);
         self
@@ -287,6 +296,7 @@ impl Transaction {
 
     async fn run_inner(mut self) -> Result<TransactionReplies, TransactionError> {
         self.check()?;
+        admit(&self.shared, &self.parts)?;
         if let Some(tracer) = self.shared.tracer.get() {
             self.metadata.join_current_trace(&**tracer);
         }
@@ -356,6 +366,11 @@ impl Transaction {
             let count = self.parts.len();
             return invalid(format!("it has {count} commands, but must have 1 to {MAX_TOGETHER}"));
         }
+        if let Some(tenant) = &self.tenant
+            && let Some(part) = self.parts.iter().find(|part| !tenant.owns(&part.entity))
+        {
+            return invalid(format!("{} does not belong to the tenant {tenant}", part.entity));
+        }
         // A retry that adds the commands in a different order is the same transaction.
         self.parts.sort_by_cached_key(|part| part.entity.clone());
         if let Some(pair) = self.parts.windows(2).find(|pair| pair[0].entity == pair[1].entity) {
@@ -363,6 +378,19 @@ impl Transaction {
         }
         Ok(())
     }
+}
+
+/// Counts a transaction against the rate limits of its tenants. It is admitted as a whole, so that an
+/// overloaded tenant does not spend its rate on parts of transactions that then abort.
+fn admit(shared: &NodeContext, parts: &[Part]) -> Result<(), TransactionError> {
+    for (at, part) in parts.iter().enumerate() {
+        let is_of_tenant = |other: &&Part| other.entity.tenant() == part.entity.tenant();
+        if !parts[..at].iter().any(|other| is_of_tenant(&other)) {
+            let commands = parts.iter().filter(is_of_tenant).count() as u32;
+            shared.admit_caller(&part.entity, commands).map_err(|error| failed(part, error))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the key under which the entities and the coordinator record a transaction with a request
@@ -374,6 +402,11 @@ fn transaction_key(id: &RequestId, parts: &[Part]) -> String {
     // Kinds and keys cannot contain line feeds.
     let entities: Vec<String> = parts.iter().map(|part| part.entity.to_string()).collect();
     let name = format!("{}/{:032x}", id.as_str(), xxh3_128(entities.join("\n").as_bytes()));
+    // The hash does not resist deliberate collisions, so each tenant has keys of its own. No other
+    // key has this form.
+    if let Some(tenant) = parts.first().and_then(|part| part.entity.tenant()) {
+        return format!("{:032x}@{tenant}", xxh3_128(name.as_bytes()));
+    }
     // The result must be valid both as a request ID and as the coordinator's key.
     if name.len() <= MAX_REQUEST_ID_BYTES && !name.contains(char::is_control) {
         return name;

@@ -222,6 +222,15 @@ impl Router {
     ) -> Result<Bytes, AskError> {
         let Outgoing { entity, command, version, payload, options } = outgoing;
         let shard = entity.shard(self.shards);
+        // A client does not know the cluster level. That release would drop the frame as malformed.
+        if entity.tenant().is_some()
+            && is_client(self.me())
+            && self.transport.version(to) < ProtocolVersion::V2
+            && self.transport.peers().contains(&to)
+        {
+            let reason = format!("node {to} runs a release without tenants; finish the upgrade");
+            return Err(AskError::Unavailable { shard, reason });
+        }
         let full = |open: usize| AskError::NodeBusy { open: open as u64 };
         let mut request = self.pending.ask(to, MAX_WAITING).map_err(full)?;
         let left = deadline.saturating_duration_since(Instant::now());
@@ -338,6 +347,7 @@ impl Router {
             deadline: Some(until),
             reported: false,
             timer: false,
+            from_client: is_client(from),
             origin,
             metadata: std::mem::take(&mut ask.metadata),
         };
@@ -377,7 +387,8 @@ impl Router {
     }
 
     fn make_ready(self: &Arc<Self>, from: Member, id: u64, entities: Vec<(String, String)>) {
-        let ids = entities.iter().take(MAX_PRELOAD).map(|(kind, key)| EntityId::new(kind, key));
+        let ids =
+            entities.iter().take(MAX_PRELOAD).map(|(kind, key)| EntityId::from_stored(kind, key));
         let ids: Vec<_> = ids.flatten().collect();
         let (router, host) = (Arc::downgrade(self), self.host.get().cloned());
         tokio::spawn(async move {

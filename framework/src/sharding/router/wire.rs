@@ -4,8 +4,10 @@
 //! A command is sent as its stable name, version and encoded bytes, so that nodes of different
 //! releases can communicate. An error is sent as its meaning for the caller, not as its Rust type.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use duractor_journal::{CommitStatus, EntityId, Member, RequestId, Seq, Timestamp};
+use duractor_journal::{CommitStatus, EntityId, Member, RequestId, Seq, Tenant, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -93,6 +95,7 @@ pub(super) enum ErrorDetail {
     RequestIdReused { expected: String, found: String },
     UnknownVersion { version: u16, newest: u16 },
     Erased(EntityId),
+    RateLimited { retry_after_us: u64 },
 }
 
 impl ErrorDetail {
@@ -118,6 +121,9 @@ impl ErrorDetail {
                 ErrorDetail::Unavailable(short(error))
             }
             AskError::Lost { .. } => ErrorDetail::Lost,
+            AskError::RateLimited { retry_after, .. } => {
+                ErrorDetail::RateLimited { retry_after_us: retry_after.as_micros() as u64 }
+            }
             AskError::Erased { entity } => ErrorDetail::Erased(entity.clone()),
             AskError::LimitReached { what, limit, .. } => {
                 ErrorDetail::LimitReached { what: short(what), limit: *limit as u64 }
@@ -186,6 +192,10 @@ impl Rejection {
                 AskError::Unavailable { shard, reason: with_node(reason) }
             }
             ErrorDetail::Lost => AskError::Lost { entity },
+            ErrorDetail::RateLimited { retry_after_us } => AskError::RateLimited {
+                tenant: Tenant::of(&entity),
+                retry_after: Duration::from_micros(retry_after_us),
+            },
             ErrorDetail::Erased(entity) => AskError::Erased { entity },
             ErrorDetail::LimitReached { what, limit } => {
                 AskError::LimitReached { entity, what: what.into(), limit: limit as usize }
@@ -212,7 +222,8 @@ impl Ask {
 
     /// Returns the target entity and the request id. The error text is intended for the log.
     pub(super) fn target(&self) -> Result<(EntityId, Option<RequestId>), String> {
-        let entity = EntityId::new(&self.kind, &self.key).map_err(|error| error.to_string())?;
+        let entity =
+            EntityId::from_stored(&self.kind, &self.key).map_err(|error| error.to_string())?;
         let id = self.request_id.as_deref().map(RequestId::new).transpose();
         Ok((entity, id.map_err(|error| error.to_string())?))
     }
@@ -222,7 +233,7 @@ impl Sender {
     /// Converts this into a command origin. The error text is intended for the log.
     pub(super) fn origin(self) -> Result<Origin, String> {
         let Self { kind, key, number, since, wants_reply } = self;
-        let from = EntityId::new(&kind, &key).map_err(|error| error.to_string())?;
+        let from = EntityId::from_stored(&kind, &key).map_err(|error| error.to_string())?;
         Ok(Origin::Delivery { from, number, since: Timestamp(since), wants_reply })
     }
 }

@@ -65,7 +65,7 @@ impl Image {
 }
 
 fn entity(kind: &str, key: &str) -> Result<EntityId, String> {
-    EntityId::new(kind, key).map_err(|error| error.to_string())
+    EntityId::from_stored(kind, key).map_err(|error| error.to_string())
 }
 
 impl Frame {

@@ -1,6 +1,6 @@
 //! Routes for an entity's state and events.
 
-use axum::{Json, extract::State};
+use axum::{Extension, Json, extract::State};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use duractor::{
     EntityId, Seq,
@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 
 use super::{EntityPath, KeyParams, name, not_stored};
 use crate::{
-    access::Access,
+    access::{Access, Scope},
     api::{EntityEvent, EntityEvents, EntityName, EntityState, ErrorCode},
     context::Shared,
     error::{ApiError, ApiResult},
@@ -21,9 +21,9 @@ use crate::{
 };
 
 pub(super) fn register(registry: &mut Registry) {
-    registry.add(Access::Payloads, routes!(entity_state));
-    registry.add(Access::Payloads, routes!(entity_events));
-    registry.add(Access::Viewer, routes!(entity_timeline));
+    registry.add_for_tenants(Access::Payloads, routes!(entity_state));
+    registry.add_for_tenants(Access::Payloads, routes!(entity_events));
+    registry.add_for_tenants(Access::Viewer, routes!(entity_timeline));
 }
 
 /// Returns an entity's state as JSON.
@@ -32,13 +32,15 @@ pub(super) fn register(registry: &mut Registry) {
     responses((status = OK, description = "The state", body = EntityState)))]
 async fn entity_state(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
 ) -> ApiResult<EntityState> {
-    let id = path.id(key)?;
+    let id = path.id(&scope, key)?;
     let found = context.node()?.inspect().state(&id).await?.ok_or_else(|| not_stored(&id))?;
-    let (EntityName { kind, key }, state) = (name(&id), found.json.unwrap_or_default());
-    Ok(Json(EntityState { kind, key, revision: found.revision.0, state, error: found.error }))
+    let (EntityName { kind, key, tenant }, state) = (name(&id), found.json.unwrap_or_default());
+    let (revision, error) = (found.revision.0, found.error);
+    Ok(Json(EntityState { kind, key, revision, state, error, tenant }))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -76,11 +78,12 @@ impl EventParams {
     responses((status = OK, description = "The events", body = EntityEvents)))]
 async fn entity_events(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(params): Query<EventParams>,
 ) -> ApiResult<EntityEvents> {
     let (range, limit) = (params.range()?, context.page_size(params.limit)?);
-    let id = path.id(params.key)?;
+    let id = path.id(&scope, params.key)?;
     respond(&id, context.node()?.inspect().events(&id, range, limit).await?)
 }
 
@@ -90,11 +93,12 @@ async fn entity_events(
     responses((status = OK, description = "The events", body = EntityEvents)))]
 async fn entity_timeline(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(params): Query<EventParams>,
 ) -> ApiResult<EntityEvents> {
     let (range, limit) = (params.range()?, context.page_size(params.limit)?);
-    let id = path.id(params.key)?;
+    let id = path.id(&scope, params.key)?;
     respond(&id, context.node()?.inspect().timeline(&id, range, limit).await?)
 }
 
@@ -102,7 +106,7 @@ fn respond(id: &EntityId, page: Option<EventPage>) -> ApiResult<EntityEvents> {
     let EventPage { revision, deleted_to, events, .. } = page.ok_or_else(|| not_stored(id))?;
     let next = events.last().filter(|last| last.seq < revision).map(|last| last.seq.next().0);
     let previous = events.first().map(|first| first.seq).filter(|seq| *seq > deleted_to.next());
-    let EntityName { kind, key } = name(id);
+    let EntityName { kind, key, tenant } = name(id);
     Ok(Json(EntityEvents {
         kind,
         key,
@@ -111,6 +115,7 @@ fn respond(id: &EntityId, page: Option<EventPage>) -> ApiResult<EntityEvents> {
         events: events.into_iter().map(event).collect(),
         next,
         previous: previous.map(|seq| seq.0),
+        tenant,
     }))
 }
 

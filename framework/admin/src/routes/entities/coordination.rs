@@ -9,7 +9,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{PageParams, name, number_of, problems};
+use super::{PageParams, name, named, number_of, problems};
 use crate::{
     access::Access,
     api::{
@@ -53,6 +53,7 @@ async fn locks(
         permits: lock.permits,
         holders: lock.holders.into_iter().map(holder).collect(),
         waiters: lock.waiters,
+        tenant: named(lock.tenant),
     };
     Ok(Json(LockPage {
         locks: found.items.into_iter().map(lock).collect(),

@@ -6,7 +6,7 @@ use utoipa_axum::routes;
 
 use super::{EntityPath, KeyParams, not_stored, visible};
 use crate::{
-    access::Access,
+    access::{Access, Scope},
     api::{Deleted, ErrorCode, Reason, User},
     context::Shared,
     error::{ApiError, ApiResult},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 pub(super) fn register(registry: &mut Registry) {
-    registry.add(Access::Operator, routes!(delete_entity));
+    registry.add_for_tenants(Access::Operator, routes!(delete_entity));
 }
 
 /// Deletes an entity, even a quarantined one. Its key can be used again.
@@ -25,11 +25,12 @@ pub(super) fn register(registry: &mut Registry) {
 async fn delete_entity(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(_): JsonBody<Reason>,
 ) -> ApiResult<Deleted> {
-    let (id, inspector) = (path.id(key)?, context.node()?.inspect());
+    let (id, inspector) = (path.id(&scope, key)?, context.node()?.inspect());
     let deleted = inspector.delete(&id).await;
     if matches!(deleted, Ok(false) | Err(AskError::UnknownCommand { .. })) {
         let stored = inspector.timeline(&id, EventRange::From(Seq::MAX), 1).await?;

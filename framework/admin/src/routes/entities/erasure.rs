@@ -1,6 +1,6 @@
 //! Erasing an entity, and the progress of erasures.
 
-use axum::{Json, extract::State};
+use axum::{Extension, Json, extract::State};
 use duractor::erasure::{self, EraseError, ErasureStatus};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -8,7 +8,7 @@ use utoipa_axum::routes;
 
 use super::{EntityPath, KeyParams, problems};
 use crate::{
-    access::Access,
+    access::{Access, Scope},
     api::{EraseRequest, ErasureInfo, ErasureStage, Erasures, ErrorCode, Problem},
     context::Shared,
     error::ApiResult,
@@ -17,8 +17,8 @@ use crate::{
 };
 
 pub(super) fn register(registry: &mut Registry) {
-    registry.add(Access::Admin, routes!(erase_entity));
-    registry.add(Access::Viewer, routes!(erasure_status));
+    registry.add_for_tenants(Access::Admin, routes!(erase_entity));
+    registry.add_for_tenants(Access::Viewer, routes!(erasure_status));
     registry.add(Access::Viewer, routes!(pending_erasures));
 }
 
@@ -28,11 +28,12 @@ pub(super) fn register(registry: &mut Registry) {
     responses((status = OK, description = "The erasure is committed", body = ErasureInfo)))]
 async fn erase_entity(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(EraseRequest { force, .. }): JsonBody<EraseRequest>,
 ) -> ApiResult<ErasureInfo> {
-    let (id, node) = (path.id(key)?, context.node()?);
+    let (id, node) = (path.id(&scope, key)?, context.node()?);
     match if force { node.force_erase(&id).await } else { node.erase(&id).await } {
         Ok(status) => Ok(Json(info(status))),
         Err(EraseError::Ask(error)) => Err(error.into()),
@@ -47,10 +48,11 @@ async fn erase_entity(
     responses((status = OK, description = "The progress", body = ErasureInfo)))]
 async fn erasure_status(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
 ) -> ApiResult<ErasureInfo> {
-    let id = path.id(key)?;
+    let id = path.id(&scope, key)?;
     let status = context.node()?.erasure_status(&id).await?;
     let not_erased = || ErrorCode::NotFound.because(format!("{id} has not been erased"));
     status.map(info).map(Json).ok_or_else(not_erased)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::{Json, extract::State};
+use axum::{Extension, Json, extract::State};
 use duractor::{
     Node, StoredSchemas,
     cluster::NodeQuery,
@@ -11,9 +11,9 @@ use duractor::{
 use serde::{Deserialize, Serialize};
 use utoipa_axum::routes;
 
-use super::PageParams;
+use super::{PageParams, named};
 use crate::{
-    access::Access,
+    access::{Access, Scope},
     api::{ErrorCode, KeyPage, Kind, KindSchemas, KindShape, Kinds, ShapeSubject},
     context::{Answer, Shared},
     error::{ApiError, ApiResult},
@@ -22,16 +22,21 @@ use crate::{
 };
 
 pub(super) fn register(registry: &mut Registry) {
-    registry.add(Access::Viewer, routes!(kinds));
-    registry.add(Access::Viewer, routes!(schemas));
-    registry.add(Access::Viewer, routes!(keys));
+    registry.add_for_tenants(Access::Viewer, routes!(kinds));
+    registry.add_for_tenants(Access::Viewer, routes!(schemas));
+    registry.add_for_tenants(Access::Viewer, routes!(keys));
     registry.query::<GetKinds>();
 }
 
 /// Lists the application's entity kinds.
+///
+/// The counts are those of all tenants, and are 0 for a user who is limited to one.
 #[utoipa::path(get, path = "/api/v1/entities", tag = "entities",
     responses((status = OK, description = "The kinds", body = Kinds)))]
-async fn kinds(State(context): State<Shared>) -> ApiResult<Kinds> {
+async fn kinds(
+    State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
+) -> ApiResult<Kinds> {
     let unused = |kind: &str| Kind {
         kind: kind.to_owned(),
         registered: false,
@@ -48,8 +53,10 @@ async fn kinds(State(context): State<Shared>) -> ApiResult<Kinds> {
             let kind = kinds.entry(info.kind).or_insert_with_key(|kind| unused(kind));
             kind.registered = true;
             kind.registered_on.push(node);
-            kind.active += info.active as u64;
-            kind.quarantined += info.quarantined as u64;
+            if !scope.is_limited {
+                kind.active += info.active as u64;
+                kind.quarantined += info.quarantined as u64;
+            }
         }
     }
     Ok(Json(Kinds { kinds: kinds.into_values().collect(), unreachable: replies.unreachable }))
@@ -117,13 +124,15 @@ async fn schemas_with(node: &Node, kind: &str) -> Result<StoredSchemas, ApiError
 async fn keys(
     State(context): State<Shared>,
     Path(kind): Path<String>,
+    Extension(scope): Extension<Scope>,
     Query(page): Query<PageParams>,
 ) -> ApiResult<KeyPage> {
     let (limit, node) = (context.page_size(page.limit)?, context.node()?);
     schemas_with(node, &kind).await?;
-    let mut keys = node.inspect().keys(&kind, page.after(), limit + 1).await?;
+    let tenant = scope.or_default();
+    let mut keys = node.inspect().keys_in(&tenant, &kind, page.after(), limit + 1).await?;
     let has_more = keys.len() > limit;
     keys.truncate(limit);
     let next = keys.last().filter(|_| has_more).cloned();
-    Ok(Json(KeyPage { kind, keys, next }))
+    Ok(Json(KeyPage { kind, keys, next, tenant: named(tenant) }))
 }

@@ -7,10 +7,11 @@ mod erasure;
 mod kinds;
 mod projections;
 mod repair;
+mod tenants;
 
 use axum::{Extension, Json, extract::State};
 use duractor::{
-    EntityId, Member, Node, PendingDelivery,
+    EntityId, Member, Node, PendingDelivery, Tenant,
     inspect::{self, Cursor, Gap, WorkInfo, redact},
 };
 use serde::Deserialize;
@@ -18,7 +19,7 @@ use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use crate::{
-    access::Access,
+    access::{Access, Scope},
     api::{
         AbandonedDelivery, Delivery, EntityName, EntitySummary, ErrorCode, Quarantined, Reminder,
         ShardProblem, User,
@@ -30,7 +31,7 @@ use crate::{
 };
 
 pub(super) fn register(registry: &mut Registry) {
-    registry.add(Access::Viewer, routes!(entity));
+    registry.add_for_tenants(Access::Viewer, routes!(entity));
     contents::register(registry);
     coordination::register(registry);
     delete::register(registry);
@@ -38,6 +39,7 @@ pub(super) fn register(registry: &mut Registry) {
     kinds::register(registry);
     projections::register(registry);
     repair::register(registry);
+    tenants::register(registry);
 }
 
 /// Describes this node's quarantines as one problem, without their reasons.
@@ -79,9 +81,8 @@ struct PageParams {
 }
 
 impl EntityPath {
-    fn id(&self, key: Option<String>) -> Result<EntityId, ApiError> {
-        let id = EntityId::new(&self.kind, key.as_ref().unwrap_or(&self.key));
-        id.map_err(|error| ErrorCode::InvalidRequest.because(error))
+    fn id(&self, scope: &Scope, key: Option<String>) -> Result<EntityId, ApiError> {
+        scope.entity(&self.kind, key.as_ref().unwrap_or(&self.key))
     }
 }
 
@@ -111,10 +112,11 @@ fn not_stored(entity: &EntityId) -> ApiError {
 async fn entity(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
 ) -> ApiResult<EntitySummary> {
-    let (id, node) = (path.id(key)?, context.node()?);
+    let (id, node) = (path.id(&scope, key)?, context.node()?);
     let info = node.inspect().entity(&id).await?.ok_or_else(|| not_stored(&id))?;
     let error = info.work.as_ref().err().cloned();
     let work: WorkInfo = info.work.unwrap_or_default();
@@ -127,7 +129,8 @@ async fn entity(
     let reminders = work.reminders.into_iter();
     Ok(Json(EntitySummary {
         kind: id.kind().to_owned(),
-        key: id.key().to_owned(),
+        key: id.local_key().to_owned(),
+        tenant: named(Tenant::of(&id)),
         shard: info.shard.0,
         owner: number_of(info.owner),
         registered: info.registered,
@@ -149,7 +152,13 @@ async fn entity(
 }
 
 fn name(entity: &EntityId) -> EntityName {
-    EntityName { kind: entity.kind().to_owned(), key: entity.key().to_owned() }
+    let (kind, key) = (entity.kind().to_owned(), entity.local_key().to_owned());
+    EntityName { kind, key, tenant: named(Tenant::of(entity)) }
+}
+
+/// Returns a tenant unless it is the default tenant, which responses leave out.
+fn named(tenant: Tenant) -> Option<Tenant> {
+    (!tenant.is_default()).then_some(tenant)
 }
 
 /// Returns a member's node number. A standalone node is node 1.
@@ -169,11 +178,11 @@ fn visible(reason: &str, user: &User) -> (String, bool) {
 }
 
 fn quarantined(found: inspect::Quarantine, node: &Node, user: &User) -> Quarantined {
-    let (EntityName { kind, key }, (reason, redacted)) =
+    let (EntityName { kind, key, tenant }, (reason, redacted)) =
         (name(&found.entity), visible(&found.reason, user));
     let shard = found.entity.shard(node.journal().shards()).0;
     let (node, since_ms) = (number_of(found.owner), found.since.0);
-    Quarantined { kind, key, shard, node, since_ms, reason, redacted }
+    Quarantined { kind, key, shard, node, since_ms, reason, redacted, tenant }
 }
 
 fn abandoned(found: inspect::Abandoned, user: &User) -> AbandonedDelivery {

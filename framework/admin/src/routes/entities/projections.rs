@@ -8,7 +8,7 @@ use utoipa_axum::routes;
 
 use super::{EntityPath, KeyParams, name, visible};
 use crate::{
-    access::Access,
+    access::{Access, Scope},
     api::{
         DeadLetterInfo, DeadLetterRequest, DeadLetters, Done, ErrorCode, ProjectionInfo,
         ProjectionList, ProjectionPhase, ProjectionRequest, ProjectionWorker, User,
@@ -27,8 +27,8 @@ pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Admin, routes!(reset_projection));
     registry.add(Access::Viewer, routes!(dead_letters));
     registry.add(Access::Operator, routes!(retry_dead_letters));
-    registry.add(Access::Operator, routes!(retry_dead_letter));
-    registry.add(Access::Operator, routes!(discard_dead_letter));
+    registry.add_for_tenants(Access::Operator, routes!(retry_dead_letter));
+    registry.add_for_tenants(Access::Operator, routes!(discard_dead_letter));
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -153,11 +153,12 @@ async fn retry_dead_letters(
     responses((status = OK, description = "The retry is committed", body = Done)))]
 async fn retry_dead_letter(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(DeadLetterRequest { projection, version, .. }): JsonBody<DeadLetterRequest>,
 ) -> ApiResult<Done> {
-    let (entity, projections) = (path.id(key)?, context.node()?.projections());
+    let (entity, projections) = (path.id(&scope, key)?, context.node()?.projections());
     match projections.retry(target(&projection, version), Some(&entity)).await? {
         0 => Err(ProjectionError::NotParked { name: projection, entity }.into()),
         _ => done(format!("the parked events of {entity} will be retried")),
@@ -170,11 +171,12 @@ async fn retry_dead_letter(
     responses((status = OK, description = "The event is discarded", body = Done)))]
 async fn discard_dead_letter(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(DeadLetterRequest { projection, version, seq, .. }): JsonBody<DeadLetterRequest>,
 ) -> ApiResult<Done> {
-    let (entity, projections) = (path.id(key)?, context.node()?.projections());
+    let (entity, projections) = (path.id(&scope, key)?, context.node()?.projections());
     let seq = seq.ok_or_else(|| ErrorCode::InvalidRequest.because("the field `seq` is missing"))?;
     projections.discard_event(target(&projection, version), &entity, Seq(seq)).await?;
     done(format!("the projection {projection} skips event {seq} of {entity}"))

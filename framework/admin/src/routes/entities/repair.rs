@@ -12,7 +12,7 @@ use super::{
     visible,
 };
 use crate::{
-    access::Access,
+    access::{Access, Scope},
     api::{
         AbandonedPage, ErrorCode, QuarantinePage, Reason, Released, Retried, Retries, RetryRequest,
         User,
@@ -25,9 +25,9 @@ use crate::{
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(quarantine));
-    registry.add(Access::Operator, routes!(release));
+    registry.add_for_tenants(Access::Operator, routes!(release));
     registry.add(Access::Viewer, routes!(abandoned_deliveries));
-    registry.add(Access::Operator, routes!(retry_deliveries));
+    registry.add_for_tenants(Access::Operator, routes!(retry_deliveries));
 }
 
 /// Lists the quarantined entities.
@@ -39,7 +39,7 @@ async fn quarantine(
     Query(page): Query<PageParams>,
 ) -> ApiResult<QuarantinePage> {
     let (limit, node) = (context.page_size(page.limit)?, context.node()?);
-    let after = page.after().map(parse_id).transpose()?;
+    let after = page.after().map(str::parse::<EntityId>).transpose().map_err(invalid_after)?;
     let mut listed = node.inspect().quarantined(after.as_ref(), limit + 1).await;
     let has_more = listed.items.len() > limit;
     listed.items.truncate(limit);
@@ -52,22 +52,18 @@ async fn quarantine(
     }))
 }
 
-fn parse_id(text: &str) -> Result<EntityId, ApiError> {
-    let (kind, key) = text.split_once('/').ok_or_else(|| invalid_after("expected KIND/KEY"))?;
-    EntityId::new(kind, key).map_err(invalid_after)
-}
-
 /// Clears an entity's quarantine, so that its next command recovers it again.
 #[utoipa::path(post, path = "/api/v1/entities/{kind}/{key}/release", tag = "entities",
     params(EntityPath, KeyParams), request_body = Reason,
     responses((status = OK, description = "The entity is not quarantined", body = Released)))]
 async fn release(
     State(context): State<Shared>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(_): JsonBody<Reason>,
 ) -> ApiResult<Released> {
-    let (id, inspector) = (path.id(key)?, context.node()?.inspect());
+    let (id, inspector) = (path.id(&scope, key)?, context.node()?.inspect());
     let released = inspector.clear_quarantine(&id).await?;
     let message = if released {
         format!(
@@ -105,11 +101,12 @@ async fn abandoned_deliveries(
 async fn retry_deliveries(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
+    Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(RetryRequest { number: only, force, .. }): JsonBody<RetryRequest>,
 ) -> ApiResult<Retries> {
-    let id = path.id(key)?;
+    let id = path.id(&scope, key)?;
     let results = context.node()?.inspect().retry_deliveries(&id, only, force).await;
     let results = results.map_err(|error| failed_retry(&id, error, &user))?;
     let (mut retried, mut skipped) = (Vec::new(), Vec::new());

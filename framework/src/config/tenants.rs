@@ -1,0 +1,90 @@
+//! Settings of tenants.
+
+use std::{fmt, str::FromStr};
+
+use duractor_journal::Tenant;
+use serde::{Deserialize, Serialize};
+
+/// The highest rate limit.
+pub(super) const MAX_RATE: u32 = 100_000_000;
+
+/// The rate limits of [tenants](crate::Tenant).
+///
+/// Each node applies them to the commands of its own callers and of the clients that send to it.
+/// Deliveries, reminders, timers, side effects and singletons are never limited.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TenantsSection {
+    /// The commands per second of each named tenant that has no override, or 0 for no limit.
+    pub commands_per_s: u32,
+    /// How much of its rate a tenant can save up and use at once, in milliseconds.
+    pub burst_ms: u64,
+    /// The limits of individual tenants. Only an override limits the default tenant. If a tenant
+    /// has several, the last one applies.
+    pub overrides: Vec<TenantLimit>,
+}
+
+impl Default for TenantsSection {
+    fn default() -> Self {
+        Self { commands_per_s: 0, burst_ms: 1000, overrides: Vec::new() }
+    }
+}
+
+impl TenantsSection {
+    /// Creates settings that limit each named tenant to this rate.
+    #[must_use]
+    pub fn per_second(commands_per_s: u32) -> Self {
+        Self { commands_per_s, ..Self::default() }
+    }
+
+    /// Gives a tenant a limit of its own, or none if `commands_per_s` is 0.
+    #[must_use]
+    pub fn with_override(mut self, tenant: Tenant, commands_per_s: u32) -> Self {
+        self.overrides.push(TenantLimit { tenant, commands_per_s });
+        self
+    }
+}
+
+/// The rate limit of one tenant, written as `acme=500`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+#[non_exhaustive]
+pub struct TenantLimit {
+    /// The tenant.
+    pub tenant: Tenant,
+    /// Its commands per second, or 0 for no limit.
+    pub commands_per_s: u32,
+}
+
+impl FromStr for TenantLimit {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, rate) = text.split_once('=').ok_or("the rate is missing, as in acme=500")?;
+        let tenant = name.trim().parse::<Tenant>().map_err(|error| error.to_string())?;
+        let rate = rate.trim().trim_end_matches("/s").parse().ok().filter(|it| *it <= MAX_RATE);
+        let invalid = || format!("the rate must be a whole number from 0 to {MAX_RATE}");
+        Ok(Self { tenant, commands_per_s: rate.ok_or_else(invalid)? })
+    }
+}
+
+impl fmt::Display for TenantLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.tenant, self.commands_per_s)
+    }
+}
+
+impl TryFrom<String> for TenantLimit {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<TenantLimit> for String {
+    fn from(limit: TenantLimit) -> Self {
+        limit.to_string()
+    }
+}

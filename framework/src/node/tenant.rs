@@ -1,0 +1,248 @@
+//! Handles that reach the entities of only one tenant.
+
+use std::{fmt, time::Duration};
+
+use bytes::Bytes;
+use duractor_journal::{Tenant, wait::Boxed};
+use futures_util::stream::BoxStream;
+use tokio::time::Instant;
+
+use super::{
+    Node,
+    client::{Client, ClientRef},
+};
+use crate::{
+    config::TenantsSection,
+    entity::{error::AskError, event_sourced::EventSourced},
+    runtime::entity_ref::EntityRef,
+    services::{
+        coordination::{Barrier, CoordinationError, Lock, Semaphore, Session, SessionOptions},
+        erasure::{self, EraseError, TenantErasure},
+        export::{Import, ImportError, ImportReport, Selection},
+        query::{events::Events, selection::EventQuery},
+        transaction::Transaction,
+    },
+    support::task::deadline,
+};
+
+impl Node {
+    /// Returns a handle that reaches only the entities of one tenant.
+    ///
+    /// While a member of the cluster runs a release without tenants, the requests of a named tenant
+    /// fail with [`AskError::Unavailable`].
+    #[must_use]
+    pub fn tenant(&self, tenant: Tenant) -> TenantNode {
+        TenantNode { node: self.clone(), tenant }
+    }
+
+    /// Replaces the tenants' rate limits on this node.
+    pub fn set_tenant_limits(&self, limits: &TenantsSection) {
+        self.shared.tenant_limiter.configure(limits);
+    }
+}
+
+/// A node as one tenant sees it. Get it from [`Node::tenant`]. Cheap to clone.
+///
+/// Nothing that is obtained from this handle can read, list, query or message another tenant's
+/// entities, whatever its keys, prefixes, cursors and request ids contain. Keys are those within
+/// the tenant.
+#[derive(Clone)]
+pub struct TenantNode {
+    node: Node,
+    tenant: Tenant,
+}
+
+impl fmt::Debug for TenantNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("TenantNode").field(&self.tenant.as_str()).finish()
+    }
+}
+
+impl TenantNode {
+    /// Returns the tenant.
+    #[must_use]
+    pub fn tenant(&self) -> &Tenant {
+        &self.tenant
+    }
+
+    /// Returns a reference to the tenant's entity with this key, like [`Node::entity`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for `Node::entity`. A named tenant's keys have at most 254 bytes, less the length
+    /// of its name.
+    pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
+        EntityRef::find_in(&self.node.kinds, &self.tenant, key).map(EntityRef::limited)
+    }
+
+    /// Returns one page of the tenant's keys, like [`Node::keys`]. It scans the entities of all
+    /// tenants.
+    ///
+    /// # Errors
+    ///
+    /// The same as for `Node::keys`.
+    pub async fn keys<E: EventSourced>(
+        &self,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<String>, AskError> {
+        self.node.keys_in(&self.tenant, E::KIND, after, max).await
+    }
+
+    /// Streams the tenant's events that a query selects, like [`Node::events_of`]. This replaces
+    /// the query's own tenant.
+    pub fn events_of<V: 'static>(&self, query: EventQuery<V>) -> Events<V> {
+        self.node.events_of(query.tenant(&self.tenant))
+    }
+
+    /// Starts building a transaction, like [`Node::transaction`]. It fails with
+    /// [`Invalid`](crate::TransactionError::Invalid) if it names another tenant's entity.
+    pub fn transaction(&self) -> Transaction {
+        self.node.transaction().in_tenant(self.tenant.clone())
+    }
+
+    /// Opens a session for the tenant's locks, semaphores and barriers, like
+    /// [`Node::open_session`].
+    #[must_use]
+    pub fn open_session(&self, options: SessionOptions) -> Session {
+        self.node.open_session(options).in_tenant(&self.tenant)
+    }
+
+    /// Returns the tenant's lock with this name, like [`Node::lock`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Session::lock`].
+    pub fn lock(&self, name: &str) -> Result<Lock, CoordinationError> {
+        self.node.session().in_tenant(&self.tenant).lock(name)
+    }
+
+    /// Returns the tenant's semaphore with this name, like [`Node::semaphore`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Session::semaphore`].
+    pub fn semaphore(&self, name: &str, permits: u32) -> Result<Semaphore, CoordinationError> {
+        self.node.session().in_tenant(&self.tenant).semaphore(name, permits)
+    }
+
+    /// Returns the tenant's barrier with this name, like [`Node::barrier`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Session::barrier`].
+    pub fn barrier(&self, name: &str, parties: u32) -> Result<Barrier, CoordinationError> {
+        self.node.session().in_tenant(&self.tenant).barrier(name, parties)
+    }
+
+    /// Exports the tenant's events, like [`Node::export`]. This replaces the selection's tenant.
+    ///
+    /// # Errors
+    ///
+    /// The same as for `Node::export`.
+    pub async fn export(
+        &self,
+        selection: Selection,
+    ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
+        self.node.export(selection.tenant(self.tenant.clone())).await
+    }
+
+    /// Imports lines [into the tenant](Import::into_tenant), like [`Node::import`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for `Node::import`.
+    pub async fn import(&self, import: Import) -> Result<ImportReport, ImportError> {
+        self.node.import(import.into_tenant(self.tenant.clone())).await
+    }
+
+    /// [Erases](crate::erasure) all entities of the tenant, and discards their pending deliveries.
+    /// **This cannot be undone**, and their keys can never be used again in this tenant.
+    ///
+    /// Stop the tenant's traffic first, because commands with other keys create new entities. The
+    /// nodes remove the data in the background; see [`Node::is_purged`]. If the call fails or its
+    /// future is dropped, repeat it to erase the rest.
+    ///
+    /// # Errors
+    ///
+    /// - [`EraseError::Unsupported`] for the default tenant.
+    /// - [`EraseError::Ask`] if a member runs a release without tenants.
+    /// - [`EraseError::TenantInUse`] if new entities keep appearing.
+    /// - [`EraseError::Interrupted`] if a shard is unavailable.
+    pub async fn erase_all(&self) -> Result<TenantErasure, EraseError> {
+        self.erase_until(None).await
+    }
+
+    /// Like [`erase_all`](Self::erase_all), but returns after about this time if it has erased
+    /// anything. Repeat the call until the erasure [is finished](TenantErasure::is_finished).
+    ///
+    /// # Errors
+    ///
+    /// The same as for `erase_all`.
+    pub async fn erase_all_for(&self, time: Duration) -> Result<TenantErasure, EraseError> {
+        self.erase_until(Some(deadline(time))).await
+    }
+
+    #[inline(never)]
+    fn erase_until(&self, until: Option<Instant>) -> Boxed<'_, Result<TenantErasure, EraseError>> {
+        Boxed::new(erasure::tenant::erase(&self.node.shared, &self.tenant, until))
+    }
+}
+
+impl Client {
+    /// Returns a handle that reaches only the entities of one tenant.
+    #[must_use]
+    pub fn tenant(&self, tenant: Tenant) -> TenantClient {
+        TenantClient { client: self.clone(), tenant }
+    }
+}
+
+/// A client as one tenant sees it, with the same isolation as a [`TenantNode`]. Get it from
+/// [`Client::tenant`]. Cheap to clone.
+#[derive(Clone)]
+pub struct TenantClient {
+    client: Client,
+    tenant: Tenant,
+}
+
+impl fmt::Debug for TenantClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("TenantClient").field(&self.tenant.as_str()).finish()
+    }
+}
+
+impl TenantClient {
+    /// Returns the tenant.
+    #[must_use]
+    pub fn tenant(&self) -> &Tenant {
+        &self.tenant
+    }
+
+    /// Returns a reference to the tenant's entity with this key, like [`Client::entity`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for `Client::entity`.
+    pub fn entity<E: EventSourced>(&self, key: &str) -> Result<ClientRef<E>, AskError> {
+        self.client.entity_in(&self.tenant, key)
+    }
+
+    /// Returns one page of the tenant's keys, like [`Client::keys`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for `Client::keys`.
+    pub async fn keys<E: EventSourced>(
+        &self,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<String>, AskError> {
+        self.client.keys_in(&self.tenant, E::KIND, after, max).await
+    }
+
+    /// Streams the tenant's events that a query selects, like [`Client::events_of`]. This replaces
+    /// the query's own tenant.
+    pub fn events_of<V: 'static>(&self, query: EventQuery<V>) -> Events<V> {
+        self.client.events_of(query.tenant(&self.tenant))
+    }
+}
