@@ -1,5 +1,6 @@
 //! A cluster client, which sends commands to entities without being a member.
 
+mod projections;
 mod query;
 
 use std::{

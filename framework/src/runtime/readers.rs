@@ -7,12 +7,15 @@ use std::{
 };
 
 use duractor_journal::{
-    Member, Position, ShardId,
+    EntityId, Member, Position, Seq, ShardId, Timestamp,
     encryption::KeyUsage,
     follow::{Backlog, Filter},
 };
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, watch};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
 use crate::config::ProjectionsSection;
 
@@ -88,10 +91,21 @@ impl Report {
 /// A worker's report, with its projection's name and version, and its shard.
 pub(crate) type NamedReport = (String, u32, ShardId, Report);
 
+/// A deletion of events that waits for a projection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Deferred {
+    /// A snapshot on a quorum covers the events up to here.
+    pub(crate) to: Seq,
+    /// The position and the timestamp of the first unread event.
+    pub(crate) unread: (Position, Timestamp),
+    pub(crate) since: Instant,
+}
+
 #[derive(Default)]
 pub(crate) struct Readers {
     setup: OnceLock<(ProjectionsSection, Vec<Reader>)>,
     table: Mutex<Table>,
+    deferred: Mutex<BTreeMap<EntityId, Deferred>>,
     /// Notified when a report changes.
     pub(crate) progressed: Notify,
     /// Signals that the controls, an active version or a dead-letter queue may have changed.
@@ -114,6 +128,10 @@ struct Table {
 impl Readers {
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn deferred(&self) -> MutexGuard<'_, BTreeMap<EntityId, Deferred>> {
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the settings and the registered projections. Only the first call has an effect.

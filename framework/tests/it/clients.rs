@@ -492,6 +492,45 @@ async fn command_with_another_shape_is_not_sent() {
     stop(members).await;
 }
 
+/// The sum of all counters.
+#[derive(Clone, Default)]
+struct Sum(Arc<AtomicI64>);
+
+impl duractor::Sink<Counted> for Sum {
+    async fn apply(
+        &self,
+        batch: duractor::Batch<Counted>,
+        _: &duractor::Worker,
+    ) -> Result<(), duractor::SinkError> {
+        for Counted::Added { by } in batch.changes.iter().filter_map(|it| it.event()) {
+            self.0.fetch_add(*by, SeqCst);
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_reads_its_own_write() {
+    let (site, sum) = (Site::new(), Sum::default());
+    let spec =
+        duractor::ProjectionSpec::new("sum", duractor::EventQuery::of::<Counter>(), sum.clone());
+    let node = Node::clustered(site.node_config(1, &[], 4)).bootstrap(true).register(Counter);
+    let node = node.project(spec).start().await.unwrap();
+    let client = site.client("web", &[node.cluster().unwrap().address().to_owned()]).await.unwrap();
+    node.projections().pause("sum").await.unwrap();
+    let add = client.entity::<Counter>("a").unwrap().ask(Add { by: 3 });
+    let (_, token) = add.with_token().await.unwrap();
+    let paused = client.wait_for_projection("sum", &token, Duration::from_millis(50)).await;
+    assert!(matches!(paused, Err(duractor::ProjectionError::Timeout { .. })), "{paused:?}");
+    node.projections().resume("sum").await.unwrap();
+    client.wait_for_projection("sum", &token, TIMEOUT).await.unwrap();
+    assert_eq!(sum.0.load(SeqCst), 3);
+    let other = client.wait_for_projection("other", &token, TIMEOUT).await;
+    assert!(matches!(other, Err(duractor::ProjectionError::Unknown { .. })), "{other:?}");
+    client.shutdown().await;
+    node.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_from_a_client_is_stored() {
     let site = Site::new();

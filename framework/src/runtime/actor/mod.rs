@@ -13,6 +13,7 @@
 mod await_ownership;
 mod background;
 mod command_span;
+pub(crate) mod deferred;
 mod deletion;
 pub(crate) mod detached;
 mod fetch;

@@ -270,7 +270,7 @@ async fn replicate_snapshot(
     drop(sharing);
 }
 
-async fn delete_events(mailbox: &Mailbox, to: Seq, epoch: Term) {
+pub(super) async fn delete_events(mailbox: &Mailbox, to: Seq, epoch: Term) {
     if is_obsolete(&*mailbox.kind.shared.journal, &mailbox.id, to).await {
         return;
     }

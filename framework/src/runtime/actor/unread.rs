@@ -2,11 +2,14 @@
 
 use duractor_journal::{JournalError, ReplayRange, Seq};
 use futures_util::TryStreamExt;
+use tokio::time::Instant;
 
-use crate::runtime::mailbox::Mailbox;
+use crate::runtime::{mailbox::Mailbox, readers::Deferred};
 
-/// Returns up to where an entity's events can be deleted, which is at most `to`. The rest is deleted
-/// after a later snapshot.
+/// The most deferred deletions that a node remembers. Others wait for their entity's next snapshot.
+const MAX_DEFERRED: usize = 100_000;
+
+/// Returns up to where an entity's events can be deleted, which is at most `to`. The rest is deferred.
 pub(super) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>, JournalError> {
     let (node, entity) = (&mailbox.kind.shared, &mailbox.id);
     let readers = &node.observed.readers;
@@ -15,6 +18,7 @@ pub(super) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>,
     else {
         return Ok(Some(to));
     };
+    readers.deferred().remove(entity);
     let (now, max_delay) = (node.env.clock.now(), readers.max_deletion_delay());
     let mut records = node.journal.replay(entity, ReplayRange { to, ..ReplayRange::ALL });
     let (mut deletable, mut unread) = (None, 0_u64);
@@ -22,6 +26,11 @@ pub(super) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>,
         for record in chunk {
             if record.position > needs_after {
                 if now.since(record.timestamp) < max_delay {
+                    let (unread, since) = ((record.position, record.timestamp), Instant::now());
+                    let mut deferred = readers.deferred();
+                    if deferred.len() < MAX_DEFERRED {
+                        deferred.insert(entity.clone(), Deferred { to, unread, since });
+                    }
                     break 'records;
                 }
                 unread += 1;

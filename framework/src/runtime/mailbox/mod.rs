@@ -188,6 +188,13 @@ enum Phase {
 }
 
 impl EntityRegistry {
+    /// Returns the registry of the kind with this name.
+    pub(crate) fn named(shared: &NodeContext, kind: &str) -> Option<Arc<Self>> {
+        let kinds = shared.kinds.get()?.upgrade()?;
+        let mut all = kinds.values().filter_map(|it| it.clone().downcast::<Self>().ok());
+        all.find(|registry| registry.rules.entity.kind() == kind)
+    }
+
     pub(crate) fn new(entity: BoxEntity, shared: Arc<NodeContext>) -> Arc<Self> {
         let mut rules = Rules::new(entity, shared.limits);
         rules.backlogs = shared.backlogs.clone();

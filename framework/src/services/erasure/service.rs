@@ -84,9 +84,7 @@ impl Erasures {
 
     /// Returns the registry of a kind, if this node has registered it.
     pub(super) fn registry(&self, kind: &str) -> Option<Arc<EntityRegistry>> {
-        let kinds = self.shared.kinds.get()?.upgrade()?;
-        let mut all = kinds.values().filter_map(|it| it.clone().downcast::<EntityRegistry>().ok());
-        all.find(|registry| registry.rules.entity.kind() == kind)
+        EntityRegistry::named(&self.shared, kind)
     }
 
     /// Returns the epoch under which this node owns a shard.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
-    runtime::{node_context::NodeContext, readers::Report},
+    runtime::{actor::deferred::delete_deferred, node_context::NodeContext, readers::Report},
 };
 
 /// How often a node measures the lag for its metrics, and reads the controls in case it missed a
@@ -106,6 +106,12 @@ pub(super) async fn run(
             measure(shared).await;
         }
     };
+    let delete = async {
+        loop {
+            sleep(REFRESH_INTERVAL).await;
+            delete_deferred(shared).await;
+        }
+    };
     let follow_peers = async {
         let has_local = readers.all().iter().any(|reader| reader.is_local);
         let Some(cluster) = cluster.filter(|_| has_local) else {
@@ -125,6 +131,7 @@ pub(super) async fn run(
         biased;
         () = shared.closing() => {}
         () = refresh => {}
+        () = delete => {}
         () = follow_peers => {}
     }
 }

@@ -88,8 +88,7 @@ async fn deletion_waits_for_a_projection_within_the_limit() {
             node.projections().resume(NAME).await.unwrap();
             sleep(LONG).await;
             assert_eq!(model.of("a"), seen);
-            add_all(&node, &[("a", 5), ("a", 6)]).await;
-            assert!(world.journal.head(&id("a")).await.unwrap().deleted_to >= Seq(4));
+            assert_eq!(world.journal.head(&id("a")).await.unwrap().deleted_to, Seq(4));
             finish(node).await;
         }
     }

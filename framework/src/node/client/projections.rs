@@ -1,0 +1,71 @@
+//! Reading your own writes from a client.
+
+use std::time::Duration;
+
+use duractor_journal::ShardId;
+use futures_util::future::BoxFuture;
+
+use super::{Client, ClientAsk, Inner};
+use crate::{
+    codec::{command::Command, json::Json},
+    entity::{effect::Handle, erased_effect::Options, error::AskError},
+    runtime::wakeups::wakeup_index_of,
+    services::projection::{
+        ConsistencyToken, ProjectionError,
+        owner::REQUEST_TIMEOUT,
+        token::{Owners, token_of, wait_for},
+        wire::{AskProjection, Request, Response},
+    },
+    sharding::router::Outgoing,
+    support::task::deadline,
+};
+
+impl Client {
+    /// Waits until readers of a projection see the writes of a token, like
+    /// [`Projections::wait_for`](crate::Projections::wait_for).
+    ///
+    /// # Errors
+    ///
+    /// Fails like that method. A projection with a local sink is [`ProjectionError::Unknown`],
+    /// because a client has no copy of its read model.
+    pub async fn wait_for_projection(
+        &self,
+        name: &str,
+        token: &ConsistencyToken,
+        timeout: Duration,
+    ) -> Result<(), ProjectionError> {
+        wait_for(&*self.inner, name, token, timeout).await
+    }
+}
+
+impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
+    /// Sends the command, and returns its reply with a token, like
+    /// [`Ask::with_token`](crate::Ask::with_token).
+    ///
+    /// # Errors
+    ///
+    /// Fails exactly if the command does.
+    pub async fn with_token(self) -> Result<(C::Reply, ConsistencyToken), AskError> {
+        let entity = self.entity.clone();
+        let reply = self.await?;
+        Ok((reply, token_of(&*entity.inner, &entity.id).await))
+    }
+}
+
+impl Owners for Inner {
+    fn shards(&self) -> u16 {
+        self.shards
+    }
+
+    fn ask(&self, shard: ShardId, request: Request) -> BoxFuture<'_, Result<Response, AskError>> {
+        Box::pin(async move {
+            let (entity, options) = (&wakeup_index_of(shard, self.shards)?, &Options::default());
+            let payload =
+                &AskProjection { request: Json(request) }.encode().map_err(AskError::Codec)?;
+            let (command, version) = (AskProjection::NAME, AskProjection::VERSION);
+            let outgoing = Outgoing { entity, command, version, payload, options };
+            let tries = (true, deadline(REQUEST_TIMEOUT));
+            Ok(Inner::ask::<AskProjection>(self, &outgoing, None, tries).await?.0)
+        })
+    }
+}
