@@ -44,6 +44,7 @@ const CRATES: &[&str] = &[
     "framework/src",
     "framework/backup/src",
     "framework/derive/src",
+    "framework/sinks/src",
     "testkit/src",
     "testkit/src/bin/bench",
     "testkit/src/bin/crash",
