@@ -15,6 +15,8 @@ mod config_error;
 pub mod embedded;
 #[cfg(feature = "postgres")]
 pub mod postgres;
+#[cfg(feature = "valkey")]
+pub mod valkey;
 
 #[cfg(any(feature = "postgres", feature = "valkey"))]
 pub use config_error::ConfigError;

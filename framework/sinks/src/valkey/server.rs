@@ -1,0 +1,150 @@
+//! The connection to a server.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use duractor::SinkError;
+use redis::{
+    AsyncConnectionConfig, Client, ClientTlsConfig, Cmd, ConnectionInfo, FromRedisValue,
+    RedisResult, ScriptInvocation, TlsCertificates, aio::MultiplexedConnection,
+};
+use tokio::{sync::Mutex, time::timeout};
+
+use crate::ConfigError;
+
+/// The reason that a cache could not be read. It never contains a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CacheError {
+    /// The server is unreachable, or refused the request.
+    #[error("Valkey: {0}")]
+    Unavailable(String),
+    /// The cached JSON does not fit the state's type, which another release may have changed.
+    #[error("cannot decode the cached state: {0}")]
+    Decode(String),
+}
+
+impl From<CacheError> for SinkError {
+    fn from(error: CacheError) -> Self {
+        Self::unavailable(error)
+    }
+}
+
+/// A Valkey or Redis server, from which [caches](Self::cache) are created. Clones share one
+/// connection, which is opened on first use and again after a failure.
+#[derive(Clone)]
+pub struct Valkey {
+    client: Client,
+    timeout: Duration,
+    connection: Arc<Mutex<Option<MultiplexedConnection>>>,
+}
+
+impl Valkey {
+    /// Parses a URL such as `redis://USER:PASSWORD@HOST:PORT/DATABASE`. With `rediss://`, the
+    /// connection uses TLS and the system's root certificates. It does not connect.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ConfigError::Address`] if the URL is malformed.
+    pub fn new(url: &str) -> Result<Self, ConfigError> {
+        Client::open(parse(url)?).map(Self::with_client).map_err(ConfigError::address)
+    }
+
+    /// Like [`new`](Self::new), but trusts only the certificates in `roots`. `identity` is a client
+    /// certificate and its key. All are PEM.
+    ///
+    /// # Errors
+    ///
+    /// - [`ConfigError::Address`] if the URL is malformed.
+    /// - [`ConfigError::Tls`] if the URL does not use TLS, or a certificate or key is malformed.
+    pub fn with_certificates(
+        url: &str,
+        roots: &[u8],
+        identity: Option<(&[u8], &[u8])>,
+    ) -> Result<Self, ConfigError> {
+        let client_tls = identity.map(|(certificate, key)| ClientTlsConfig {
+            client_cert: certificate.to_vec(),
+            client_key: key.to_vec(),
+        });
+        let certificates = TlsCertificates { client_tls, root_cert: Some(roots.to_vec()) };
+        let client = Client::build_with_tls(parse(url)?, certificates);
+        client.map(Self::with_client).map_err(ConfigError::tls)
+    }
+
+    fn with_client(client: Client) -> Self {
+        Self { client, timeout: Duration::from_secs(5), connection: Arc::default() }
+    }
+
+    /// Sets the time limit of a request, including the time to connect. Defaults to 5 seconds.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    pub(super) async fn invoke<T: FromRedisValue>(
+        &self,
+        script: &ScriptInvocation<'_>,
+    ) -> Result<T, CacheError> {
+        self.request(|mut to| async move { script.invoke_async(&mut to).await }).await
+    }
+
+    pub(super) async fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, CacheError> {
+        self.request(|mut to| async move { command.query_async(&mut to).await }).await
+    }
+
+    /// Sends a request that is safe to repeat. It is sent again once if the connection was closed.
+    pub(super) async fn request<T, F: Future<Output = RedisResult<T>>>(
+        &self,
+        send: impl Fn(MultiplexedConnection) -> F,
+    ) -> Result<T, CacheError> {
+        let attempts = async {
+            let first = send(self.connect().await?).await;
+            match first {
+                Err(error) if error.is_connection_dropped() => {}
+                result => return result,
+            }
+            self.disconnect().await;
+            send(self.connect().await?).await
+        };
+        let reason = match timeout(self.timeout, attempts).await {
+            Ok(Ok(reply)) => return Ok(reply),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no reply within {:?}", self.timeout),
+        };
+        // After a failover, the address leads to another server. If the lock is held, a new
+        // connection is already being opened.
+        if let Ok(mut connection) = self.connection.try_lock() {
+            *connection = None;
+        }
+        Err(CacheError::Unavailable(reason))
+    }
+
+    async fn connect(&self) -> RedisResult<MultiplexedConnection> {
+        let mut slot = self.connection.lock().await;
+        if let Some(connection) = &*slot {
+            return Ok(connection.clone());
+        }
+        let config =
+            AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        let connection = self.client.get_multiplexed_async_connection_with_config(&config).await?;
+        Ok(slot.insert(connection).clone())
+    }
+
+    pub(super) async fn disconnect(&self) {
+        *self.connection.lock().await = None;
+    }
+}
+
+fn parse(url: &str) -> Result<ConnectionInfo, ConfigError> {
+    url.parse().map_err(|_| {
+        ConfigError::address(
+            "expected redis://USER:PASSWORD@HOST:PORT/DATABASE, or rediss:// for TLS, with special \
+             characters percent-encoded",
+        )
+    })
+}
+
+impl fmt::Debug for Valkey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Valkey").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}
