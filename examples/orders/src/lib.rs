@@ -28,6 +28,7 @@ pub mod operator;
 #[cfg(feature = "otlp")]
 pub mod otlp;
 pub mod outbox;
+mod reporting;
 mod serve;
 pub mod shop;
 pub mod web;

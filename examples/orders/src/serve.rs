@@ -49,7 +49,7 @@ use crate::{
     invoices::{Book, LEASE},
     leader::{self, HttpForward, who_leads},
     outbox::{Outbox, mail},
-    shop, web,
+    reporting, shop, web,
 };
 
 /// Time allowed for in-flight requests after a shutdown signal.
@@ -86,6 +86,8 @@ pub struct Outside {
     /// balancer can stop sending requests first.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = humantime::parse_duration)]
     shutdown_delay: Duration,
+    #[command(flatten)]
+    reporting: reporting::Options,
 }
 
 fn peer(text: &str) -> Result<(u32, SocketAddr), String> {
@@ -106,6 +108,7 @@ impl Outside {
             .leader_handler(who_leads(number))
             .session(session)
             .singleton("mailer", move |mailer| mail(mailer, receiver.clone(), pool.clone()));
+        let builder = self.reporting.add(builder);
         #[cfg(feature = "otlp")]
         let builder = builder.tracer(crate::otlp::OpenTelemetry);
         if self.peers.is_empty() {

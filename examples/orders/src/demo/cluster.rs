@@ -18,7 +18,7 @@ use super::{
     load::{Outcome, Work, check_all, never_placed, place_all, requests},
     nodes::{Nodes, OLD},
     receiver::Receiver,
-    rolling,
+    reporting, rolling,
 };
 
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
@@ -77,6 +77,8 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
         println!("  node {number} has {} orders with {} events", here.orders, here.events);
         found.add(here);
     }
+    reporting::check(options, orders.iter().map(|done| &done.expected).collect(), &mut found)
+        .await?;
     facts.faults().into_iter().for_each(|fault| found.wrong(fault));
     print_checkouts(&facts, &receiver);
     nodes.one_leader(&mut found).await?;

@@ -147,7 +147,7 @@ impl Drill {
             found.wrong(format!("a restore to {} ms gave the state at {} ms", time.0, point.0));
         }
         let variables: Vec<_> = self.encryption().collect();
-        let server = Server::start_alone(&self.dir.join("earlier"), &variables).await?;
+        let server = Server::start_alone(&self.dir.join("earlier"), &[], &variables).await?;
         let client = Client::new(vec![server.address]);
         let (kept, later) = self.compare(options, &client, point, found).await?;
         println!(

@@ -6,7 +6,7 @@ use duractor::Env;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::{Options, client::Client, nodes::Nodes, plan::steps, server::Server};
+use super::{Options, client::Client, nodes::Nodes, plan::steps, reporting, server::Server};
 use crate::serve::stop;
 
 const CLIENTS: u32 = 4;
@@ -22,7 +22,9 @@ pub(super) async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
     let variables = [("DURACTOR_ADMIN_LISTEN", "127.0.0.1:0"), ("DURACTOR_ADMIN_TOKEN", &token)];
     let work = async {
         let mut servers = match options.nodes {
-            1 => vec![Server::start_alone(dir.path(), &variables).await?],
+            1 => vec![
+                Server::start_alone(dir.path(), &reporting::arguments(options), &variables).await?,
+            ],
             _ => Nodes::start(dir.path(), options, &[], &variables).await?.into_servers(),
         };
         describe(&mut servers, &token).await?;

@@ -22,6 +22,7 @@ use super::{
     check::{Actual, Expected, Found},
     client::Client,
     plan::{Step, steps},
+    reporting,
     server::Server,
     timeline::Timeline,
 };
@@ -44,7 +45,7 @@ pub(crate) struct Outcome {
 pub(crate) struct Done {
     /// The order's number, or `None` if it was never placed.
     number: Option<u32>,
-    expected: Expected,
+    pub(crate) expected: Expected,
     /// How many of its requests were acknowledged.
     pub(crate) steps: u64,
     /// A valid request that was rejected. No further requests were sent.
@@ -54,7 +55,7 @@ pub(crate) struct Done {
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let dir = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
     let dir = dir.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let server = Server::start_alone(dir.path(), &[]).await?;
+    let server = Server::start_alone(dir.path(), &reporting::arguments(options), &[]).await?;
     let client = Client::new(vec![server.address]);
     println!("  server started, data in {}", dir.path().display());
 
@@ -69,11 +70,14 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
 
     // Kill the server once more, so that nothing that is checked can come from its memory.
     let last = "the last request, so that the check reads from disk";
-    let server = kill(server, dir.path(), &client, last, &mut back).await?;
+    let server = kill(options, server, dir.path(), &client, last, &mut back).await?;
     if options.plant == Some(Plant::Lost) {
         orders.push(never_placed(options.orders));
     }
-    let found = check_all(options, &client, &Arc::new(orders), false).await?;
+    let orders = Arc::new(orders);
+    let mut found = check_all(options, &client, &orders, false).await?;
+    reporting::check(options, orders.iter().map(|done| &done.expected).collect(), &mut found)
+        .await?;
     let killed = server.kill().await;
     killed.map_err(|error| format!("cannot kill the server: {error}"))?;
     Ok(Outcome { sent, acknowledged, took, back, found })
@@ -222,13 +226,14 @@ async fn kill_meanwhile(
     for count in 1..=options.kills {
         work.wait_completed(between).await?;
         let when = format!("{} requests", count * between);
-        server = kill(server, dir, &work.client, &when, back).await?;
+        server = kill(options, server, dir, &work.client, &when, back).await?;
     }
     Ok(server)
 }
 
 /// Kills the server, starts a new one in the same directory, and waits for its first response.
 async fn kill(
+    options: &Options,
     server: Server,
     dir: &Path,
     client: &Client,
@@ -237,7 +242,7 @@ async fn kill(
 ) -> Result<Server, String> {
     let start = Instant::now();
     server.kill().await.map_err(|error| format!("cannot kill the server: {error}"))?;
-    let server = Server::start_alone(dir, &[]).await?;
+    let server = Server::start_alone(dir, &reporting::arguments(options), &[]).await?;
     client.set_address(server.address);
     client.request(&Method::GET, "/health", None, &Value::Null).await?;
     let took = start.elapsed();

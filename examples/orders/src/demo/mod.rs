@@ -13,6 +13,7 @@
 //! | `keep` | servers that stay up under light load, for trying the dashboard |
 //! | `rolling` | a rolling restart that clients must not notice |
 //! | `disaster` | the loss of all disks, and a restore from the backups |
+//! | `reporting` | the check of the table in PostgreSQL |
 //! | [`timeline`] | which requests a restore must contain |
 //! | [`receiver`] | the external service that receives the mailer's notices |
 //! | [`audit`] | consistency checks of money, stock, notices and invoices |
@@ -28,6 +29,7 @@ mod load;
 mod nodes;
 pub mod plan;
 pub mod receiver;
+mod reporting;
 mod rolling;
 mod server;
 pub mod timeline;
@@ -37,7 +39,10 @@ use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
 use clap::{Args, ValueEnum};
 
 use self::load::Outcome;
-use crate::serve::stop;
+use crate::{
+    reporting::{Address, AddressParser},
+    serve::stop,
+};
 
 /// Options of the demo.
 #[derive(Args, Debug, Clone)]
@@ -83,6 +88,10 @@ pub struct Options {
     /// With --disaster: encrypt the data and the backups with the key in this file.
     #[arg(long, value_name = "FILE", requires = "disaster")]
     key_file: Option<PathBuf>,
+    /// Also keep the table orders_demo.orders in this PostgreSQL database, and check it. The
+    /// schemas orders_demo and orders_demo_v1 are dropped first.
+    #[arg(long, value_name = "URL", value_parser = AddressParser, conflicts_with = "from")]
+    postgres: Option<Address>,
     /// Inject a fault, to show that the check detects it.
     #[arg(long, value_name = "FAULT", hide = true)]
     plant: Option<Plant>,
@@ -105,6 +114,7 @@ pub(crate) enum Plant {
 /// Returns an error if the server fails to start or stops responding, or if the demo is
 /// interrupted.
 pub async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
+    reporting::prepare(options).await?;
     if options.keep {
         return keep::run(options).await;
     }

@@ -16,6 +16,7 @@ use super::{
     Options,
     check::Found,
     client::{Client, Reply},
+    reporting,
     server::Server,
 };
 use crate::{
@@ -55,6 +56,7 @@ impl Nodes {
         variables: &[(&'static str, &str)],
     ) -> Result<Self, String> {
         let (count, old) = (options.nodes, options.from.clone());
+        let reporting = reporting::arguments(options);
         let ports = free_addresses(2 * usize::from(count)).map_err(|error| error.to_string())?;
         let (links, addresses) = ports.split_at(usize::from(count));
         let options = certs::Options {
@@ -66,7 +68,7 @@ impl Nodes {
         let configs = certs::write(&options, links).map_err(|error| error.to_string())?;
         let peers =
             (1..).zip(addresses).map(|(number, address)| format!("--peer={number}={address}"));
-        let outside = outside.iter().cloned().chain(peers).collect();
+        let outside = outside.iter().cloned().chain(peers).chain(reporting).collect();
         let addresses = addresses.to_vec();
         let variables =
             variables.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();

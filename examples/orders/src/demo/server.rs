@@ -89,11 +89,12 @@ impl Server {
     /// Starts the service as a single node on a free port.
     pub(crate) async fn start_alone(
         data: &Path,
+        more: &[String],
         variables: &[(&str, &str)],
     ) -> Result<Self, String> {
         let data = data.display().to_string();
         let arguments = ["--listen", "127.0.0.1:0", "--data", &data].map(str::to_owned);
-        Self::start(None, &arguments, variables).await
+        Self::start(None, &[&arguments, more].concat(), variables).await
     }
 
     /// Returns the URL of the admin API, which the server must have. Call it only once.

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod dashboard;
+mod postgres;
 mod prometheus;
 mod s3;
 mod schemathesis;
@@ -34,45 +35,64 @@ pub(crate) struct Cluster {
     /// Each node's admin address.
     pub(crate) admin: Vec<SocketAddr>,
     pub(crate) dir: TempDir,
+    commands: Vec<Command>,
 }
 
 impl Cluster {
     /// Starts the nodes with these additional variables, and waits until every shard has its
     /// replicas.
     pub(crate) async fn start(count: u16, variables: &[(&str, &str)]) -> Self {
+        Self::start_with(count, variables, &[]).await
+    }
+
+    /// Like [`start`](Self::start), with additional arguments.
+    pub(crate) async fn start_with(count: u16, variables: &[(&str, &str)], more: &[&str]) -> Self {
         let (dir, n) = (tempfile::tempdir().unwrap(), usize::from(count));
         let ports = free_addresses(3 * n).unwrap();
         let (service, admin) = (ports[n..2 * n].to_vec(), ports[2 * n..].to_vec());
         let (path, cluster) = (dir.path().to_owned(), "orders".to_owned());
         let options = certs::Options { dir: path, cluster, nodes: count, first_port: 0 };
-        let spawn = |(at, config): (usize, &PathBuf)| {
-            Command::new(env!("CARGO_BIN_EXE_orders"))
+        let command = |(at, config): (usize, &PathBuf)| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
+            command
                 .args(["serve", "--listen", &service[at].to_string()])
                 .args(["--admin", &admin[at].to_string()])
                 .args((at == 0).then_some("--bootstrap"))
                 .arg("--config")
                 .arg(config)
+                .args(more)
                 .env("RUST_LOG", "error,openraft=off,ractor_cluster=off")
                 .env("DURACTOR_ADMIN_TOKEN", TOKEN)
                 .env("DURACTOR_CLUSTER_SHARDS", "6")
                 .env("DURACTOR_TIMING_SETTLE_MS", "200")
                 .envs(variables.iter().copied())
                 .stdout(Stdio::null())
-                .kill_on_drop(true)
-                .spawn()
-                .unwrap()
+                .kill_on_drop(true);
+            command
         };
         let configs = certs::write(&options, &ports[..n]).unwrap();
-        let processes = configs.iter().enumerate().map(spawn).collect();
-        let cluster = Self { processes, service, admin, dir };
+        let mut commands: Vec<_> = configs.iter().enumerate().map(command).collect();
+        let processes = commands.iter_mut().map(|command| command.spawn().unwrap()).collect();
+        let cluster = Self { processes, service, admin, dir, commands };
+        cluster.wait_healthy().await;
+        cluster
+    }
+
+    /// Starts the process at this index again, after it has exited.
+    pub(crate) fn restart(&mut self, at: usize) {
+        self.processes[at] = self.commands[at].spawn().unwrap();
+    }
+
+    /// Waits until every node is ready and every shard has its replicas.
+    pub(crate) async fn wait_healthy(&self) {
+        let n = self.processes.len();
         let is_complete = async || {
-            let (_, status) = cluster.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
+            let (_, status) = self.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
             let ready = status["nodes"].as_array()?.iter().filter(|node| node["ready"] == true);
-            let is_replicated = status["failures_survived"] == (count.min(3) - 1) / 2;
+            let is_replicated = status["failures_survived"] == (n.min(3) - 1) / 2;
             (status["health"] == "healthy" && ready.count() == n && is_replicated).then_some(())
         };
         eventually("the cluster is healthy", is_complete).await;
-        cluster
     }
 
     /// Sends a request without a body to node 1's admin API.
