@@ -29,6 +29,7 @@ pages! {
     Leader: "leader.md",
     Locks: "locks.md",
     Projections: "projections.md",
+    Sinks: "sinks.md",
     Testing: "testing.md",
     ProcessTests: "process-tests.md",
     ContractSuites: "contract-suites.md",
