@@ -32,7 +32,7 @@ pub enum ReadError {
     /// A page cursor is malformed, or belongs to another query.
     #[error("the page cursor is malformed or belongs to another query")]
     InvalidCursor,
-    /// A row, a key or a tenant's name cannot be encoded.
+    /// A row or a key cannot be encoded.
     #[error("invalid value: {reason}")]
     #[non_exhaustive]
     InvalidValue {

@@ -2,7 +2,7 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-use duractor::{EntityId, SinkError};
+use duractor::{SinkError, Tenant};
 use tokio::time::sleep;
 
 use super::{
@@ -29,7 +29,7 @@ impl ReadModel {
         let build_timeout = DEFAULT_BUILD_TIMEOUT;
         Self(Reader {
             versions: Arc::default(),
-            tenant: None,
+            tenant: Tenant::DEFAULT,
             build_timeout,
             allows_incomplete: false,
         })
@@ -77,13 +77,9 @@ impl ReadModel {
     }
 
     /// Returns a reader that sees only this tenant's rows and totals.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`ReadError::InvalidValue`] if `name` is not a valid name of a tenant.
-    pub fn tenant(&self, name: &str) -> Result<Reader> {
-        EntityId::in_tenant(name, "kind", "key").map_err(ReadError::invalid)?;
-        Ok(Reader { tenant: Some(name.into()), ..self.0.clone() })
+    #[must_use]
+    pub fn tenant(&self, tenant: Tenant) -> Reader {
+        Reader { tenant, ..self.0.clone() }
     }
 
     /// Returns the named tenants that have rows, in order.
@@ -91,7 +87,7 @@ impl ReadModel {
     /// # Errors
     ///
     /// Fails like [`Reader::read`].
-    pub async fn tenants(&self) -> Result<Vec<String>> {
+    pub async fn tenants(&self) -> Result<Vec<Tenant>> {
         self.read(View::tenants).await
     }
 }

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use duractor::Tenant;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -52,7 +53,7 @@ impl Versions {
 #[derive(Clone)]
 pub struct Reader {
     pub(super) versions: Arc<Versions>,
-    pub(super) tenant: Option<Arc<str>>,
+    pub(super) tenant: Tenant,
     pub(super) build_timeout: Duration,
     pub(super) allows_incomplete: bool,
 }

@@ -13,10 +13,7 @@ use std::{
 };
 
 use duractor::{Env, Worker, encryption::KeyUsage};
-use tokio::{
-    sync::OwnedMutexGuard,
-    time::{Instant, sleep_until},
-};
+use tokio::{sync::OwnedMutexGuard, time::Instant};
 
 use super::{
     directory::{Directory, Kind},
@@ -29,9 +26,8 @@ use super::{
 
 /// Changes of this size start a round, and batches wait at twice the size.
 const ROUND_BYTES: usize = 16 << 20;
-/// The pause after a round, as a multiple of its duration. The workers' flushes then share rounds.
-const PAUSE_FACTOR: u32 = 8;
-const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// The delay before a failed change of the key is retried.
+const REKEY_DELAY: Duration = Duration::from_secs(10);
 const STOPPED: &str = "the node has shut down";
 
 pub(super) struct Store {
@@ -41,7 +37,6 @@ pub(super) struct Store {
     state: Mutex<State>,
     /// A blocking job holds this, so that it stays locked if the caller is cancelled.
     writer: Arc<tokio::sync::Mutex<Writer>>,
-    pause_until: Mutex<Instant>,
     /// The version that was active when this one started.
     first_active: OnceLock<u32>,
     is_active: AtomicBool,
@@ -60,7 +55,6 @@ impl Store {
             writer: Arc::new(Writer::new(site.clone()).into()),
             site,
             name: worker.name(),
-            pause_until: Mutex::new(Instant::now()),
             first_active: OnceLock::new(),
             is_active: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
@@ -127,12 +121,6 @@ impl Store {
         if self.state().is_durable(revision)? {
             return Ok(());
         }
-        // A worker applies nothing while it waits for an erasure or a reset.
-        let is_urgent = self.state().needs_copy();
-        let until = *self.pause_until();
-        if !is_urgent && until > Instant::now() {
-            sleep_until(until).await;
-        }
         self.with_writer(move |store, writer| {
             let is_durable = store.state().is_durable(revision)?;
             if is_durable { Ok(()) } else { store.round(writer) }
@@ -154,8 +142,10 @@ impl Store {
             };
             return self.with_writer(relieve).await;
         }
-        if (bytes >= ROUND_BYTES || (!is_rekeyed && *self.pause_until() <= Instant::now()))
+        if (bytes >= ROUND_BYTES || !is_rekeyed)
             && let Ok(writer) = self.writer.clone().try_lock_owned()
+            && (bytes >= ROUND_BYTES
+                || writer.failed_at.is_none_or(|at| at.elapsed() > REKEY_DELAY))
         {
             // A failure is reported by the next flush.
             drop(self.offload(writer, Self::round));
@@ -164,7 +154,7 @@ impl Store {
     }
 
     fn round(&self, writer: &mut Writer) -> Result<()> {
-        let (began, round) = (Instant::now(), self.state().begin_round()?);
+        let round = self.state().begin_round()?;
         let Site { directory, version, .. } = &self.site;
         let has_current_key = self.site.has_current_key(&round.snapshot.base.file);
         let base = if round.purges || !has_current_key || writer.needs_copy {
@@ -175,14 +165,9 @@ impl Store {
         } else {
             writer.update(&round.snapshot)
         };
-        let pause = (began.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
-        *self.pause_until() = Instant::now() + pause;
+        writer.failed_at = base.is_err().then(Instant::now);
         let previous = self.state().end_round(&round, base?);
         previous.map(drop)
-    }
-
-    fn pause_until(&self) -> MutexGuard<'_, Instant> {
-        self.pause_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes this version the one that readers see.

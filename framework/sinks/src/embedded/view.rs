@@ -5,6 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use duractor::Tenant;
+
 use super::{
     error::Result,
     key,
@@ -20,7 +22,7 @@ pub struct View {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) schema: Arc<Schema>,
     pub(super) version: u32,
-    pub(super) tenant: Option<Arc<str>>,
+    pub(super) tenant: Tenant,
 }
 
 impl View {
@@ -114,7 +116,7 @@ impl View {
     }
 
     /// Returns the named tenants that have rows, in order.
-    pub(super) fn tenants(&self) -> Result<Vec<String>> {
+    pub(super) fn tenants(&self) -> Result<Vec<Tenant>> {
         let mut tenants = Vec::new();
         for table in self.schema.tables() {
             let (mut previous, high) = (None, (table + 1).to_be_bytes());
@@ -131,11 +133,11 @@ impl View {
         }
         tenants.sort_unstable();
         tenants.dedup();
-        Ok(tenants)
+        tenants.iter().map(|name| Tenant::new(name).map_err(|_| layout::malformed())).collect()
     }
 
     fn tenant(&self) -> Option<&str> {
-        self.tenant.as_deref()
+        Some(self.tenant.as_str()).filter(|_| !self.tenant.is_default())
     }
 
     fn scan(&self, plan: &Plan, visit: &mut Visit<'_>) -> Result<()> {

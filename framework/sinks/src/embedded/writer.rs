@@ -10,6 +10,7 @@ use std::{
 use duractor::{ShardId, encryption::Keyring};
 use duractor_journal::disk::DiskLock;
 use duractor_snapshot::redb_file::{OpenError, RedbFile};
+use tokio::time::Instant;
 
 use super::{
     directory::{Directory, Kind},
@@ -54,11 +55,20 @@ pub(super) struct Writer {
     pub(super) needs_copy: bool,
     /// Whether the file has been opened before.
     pub(super) was_open: bool,
+    /// When the latest round failed, if it did.
+    pub(super) failed_at: Option<Instant>,
 }
 
 impl Writer {
     pub(super) fn new(site: Site) -> Self {
-        Self { site, lock: None, failed_reads: 0, needs_copy: false, was_open: false }
+        Self {
+            site,
+            lock: None,
+            failed_reads: 0,
+            needs_copy: false,
+            was_open: false,
+            failed_at: None,
+        }
     }
 
     pub(super) fn unlock(&mut self) {

@@ -215,7 +215,13 @@ impl<'a> Session<'a> {
             self.plan.sink.flush(self.worker).await?;
         }
         self.scanned = self.scanned.max(through);
-        self.save_at.get_or_insert_with(|| Instant::now() + SAVE_AFTER);
+        self.save_at.get_or_insert_with(|| match self.plan.reader.is_local {
+            // All shards flush at the same time, so that they can share a commit.
+            true => {
+                self.shared.start + Duration::from_secs(self.shared.start.elapsed().as_secs() + 1)
+            }
+            false => Instant::now() + SAVE_AFTER,
+        });
         self.report(|report| (report.applied, report.error) = (report.applied + count, None));
         Ok(())
     }

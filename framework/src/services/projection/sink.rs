@@ -65,8 +65,8 @@ pub trait Sink<V>: Send + Sync + 'static {
         worker: &Worker,
     ) -> impl Future<Output = Result<(), SinkError>> + Send;
 
-    /// Makes the applied batches durable, if [`apply`](Self::apply) does not. It is called about a
-    /// second after a batch, before the worker stops, and before the cluster relies on a position.
+    /// Makes the applied batches durable, if [`apply`](Self::apply) does not. It is called within
+    /// a second of a batch, before the worker stops, and before the cluster relies on a position.
     /// The worker of a local sink continues with its other calls during the first kind.
     ///
     /// # Errors
