@@ -13,7 +13,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{delete, get, post},
 };
-use duractor::{AskError, Command, EntityRef, Env, Handle, Metadata, Node, RequestId, Seq, Tenant};
+use duractor::{
+    Ask, AskError, Command, EntityRef, Env, Handle, Metadata, Node, RequestId, Seq, Tenant,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_128;
@@ -44,6 +46,9 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Response header with the number of the cluster node that ran the order.
 pub const SERVED_BY: HeaderName = HeaderName::from_static("served-by");
+
+/// Response header of a write, which a later request for the list of orders can send to see it.
+pub const CONSISTENCY_TOKEN: HeaderName = HeaderName::from_static("consistency-token");
 
 /// Returns all routes. They are served by orders on this node or, in a cluster, on any node. `more`
 /// adds the routes that are not about orders.
@@ -80,7 +85,7 @@ async fn with_body_timeout(request: Request) -> Request {
 
 /// JSON representation of an order.
 #[derive(Serialize)]
-struct View<'a> {
+pub(crate) struct View<'a> {
     id: &'a str,
     customer: &'a str,
     status: Status,
@@ -88,10 +93,11 @@ struct View<'a> {
     total_cents: u64,
 }
 
-fn view(code: StatusCode, id: &str, order: &Order) -> Response {
-    let Order { customer, status, lines } = order;
-    let total_cents = order.total_cents();
-    (code, Json(View { id, customer, status: *status, lines, total_cents })).into_response()
+impl<'a> View<'a> {
+    pub(crate) fn of(id: &'a str, order: &'a Order) -> Self {
+        let Order { customer, status, lines } = order;
+        Self { id, customer, status: *status, lines, total_cents: order.total_cents() }
+    }
 }
 
 /// The order that a request targets, and the request's idempotency key.
@@ -101,23 +107,38 @@ struct Target {
 }
 
 impl Target {
-    /// Sends a command to the order.
+    /// Prepares a command to the order.
     ///
     /// The framework executes it once per key. A retry, whether by the client or by the framework
     /// after a node failure, gets the original reply.
-    async fn ask<C>(&self, command: C) -> Result<Order, ApiError>
+    fn ask<C>(&self, command: C) -> Result<Ask<Orders, C>, ApiError>
     where
         C: Command<Reply = OrderReply>,
         Orders: Handle<C>,
     {
         let id = self.key.request()?;
         let ask = self.order.ask(command).request_id(id).metadata(self.key.metadata.clone());
+        Ok(ask.timeout(COMMAND_TIMEOUT))
+    }
+
+    async fn read(&self) -> Result<Order, ApiError> {
         // There are two kinds of failure: a framework error, and a rejection by the order.
-        Ok(ask.timeout(COMMAND_TIMEOUT).await??)
+        Ok(self.ask(Read)?.await??)
+    }
+
+    /// Changes the order, and responds with it and with a token for reading the change.
+    async fn write<C>(&self, code: StatusCode, command: C) -> Result<Response, ApiError>
+    where
+        C: Command<Reply = OrderReply>,
+        Orders: Handle<C>,
+    {
+        let (order, token) = self.ask(command)?.with_token().await?;
+        Ok(([(CONSISTENCY_TOKEN, token.to_string())], self.respond(code, &order?)).into_response())
     }
 
     fn respond(&self, code: StatusCode, order: &Order) -> Response {
-        let mut response = view(code, self.order.id().local_key(), order);
+        let mut response =
+            (code, Json(View::of(self.order.id().local_key(), order))).into_response();
         if let Some(node) = self.order.owner() {
             response.headers_mut().insert(SERVED_BY, HeaderValue::from(node.0));
         }
@@ -213,9 +234,8 @@ async fn place(
 ) -> Result<Response, ApiError> {
     let id = new_id(&key);
     let target = Target { order: node.tenant(key.tenant.clone()).entity(&id)?, key };
-    let order = target.ask(place).await?;
     let location = [(header::LOCATION, format!("/orders/{id}"))];
-    Ok((location, target.respond(StatusCode::CREATED, &order)).into_response())
+    Ok((location, target.write(StatusCode::CREATED, place).await?).into_response())
 }
 
 /// Returns the ID for a new order.
@@ -241,7 +261,7 @@ where
     C: Command<Reply = OrderReply> + DeserializeOwned,
     Orders: Handle<C>,
 {
-    respond(target, command).await
+    target.write(StatusCode::OK, command).await
 }
 
 /// `DELETE /orders/{id}/lines/{sku}`
@@ -249,21 +269,13 @@ async fn remove_line(
     target: Target,
     Path((_, sku)): Path<(String, String)>,
 ) -> Result<Response, ApiError> {
-    respond(target, RemoveLine { sku }).await
+    target.write(StatusCode::OK, RemoveLine { sku }).await
 }
 
 /// `GET /orders/{id}`. Reads go through the entity too, so they see every previously acknowledged
 /// write.
 async fn read(target: Target) -> Result<Response, ApiError> {
-    respond(target, Read).await
-}
-
-async fn respond<C>(target: Target, command: C) -> Result<Response, ApiError>
-where
-    C: Command<Reply = OrderReply>,
-    Orders: Handle<C>,
-{
-    let order = target.ask(command).await?;
+    let order = target.read().await?;
     Ok(target.respond(StatusCode::OK, &order))
 }
 
@@ -341,7 +353,7 @@ async fn history(
     let id = target.order.id().clone();
     if events.is_empty() && !local {
         // Distinguish a missing order from an empty page.
-        target.ask(Read).await?;
+        target.read().await?;
     }
     Ok(Json(History { id: id.local_key(), events }).into_response())
 }

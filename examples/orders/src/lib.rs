@@ -4,6 +4,8 @@
 //! it over HTTP, [`serve()`] runs it on a single node or in a cluster, and [`demo`] kills it and
 //! checks that nothing is lost.
 //!
+//! [`listing`] queries orders through a read model, and [`feed`] streams their events.
+//!
 //! [`checkout`] is a saga over several entities: a customer's [`account`], the order and the
 //! [`depot`]. It ends with a notice in the [`outbox`], which a cluster singleton sends to an
 //! external service. [`invoices`] is a file protected by a lock, [`leader`] contains the work that
@@ -20,9 +22,11 @@ pub mod demo;
 pub mod depot;
 pub mod domain;
 pub mod error;
+pub mod feed;
 pub mod http;
 pub mod invoices;
 pub mod leader;
+pub mod listing;
 mod metadata;
 pub mod operator;
 #[cfg(feature = "otlp")]

@@ -22,10 +22,11 @@ use axum::{
 use clap::Args;
 use duractor::{
     Env, Node, NodeBuilder, SessionOptions, ShardId,
-    cluster::{Cluster, ClusterError},
+    cluster::{Cluster, ClusterComponents, ClusterError},
     config::{Config, Loader},
 };
 use duractor_admin::Admin;
+use duractor_sinks::embedded::ReadModel;
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -45,9 +46,11 @@ use crate::{
     depot::Depots,
     domain::Orders,
     error::ApiError,
+    feed,
     http::router,
     invoices::{Book, LEASE},
     leader::{self, HttpForward, who_leads},
+    listing,
     outbox::{Outbox, mail},
     reporting, shop, web,
 };
@@ -118,7 +121,7 @@ impl Outside {
         builder.leader_forward(Arc::new(HttpForward { nodes, pool: web::pool() }))
     }
 
-    /// Returns all routes. `more` adds those that only a cluster node has.
+    /// Returns all routes, including `more`.
     fn routes(&self, node: &Node, more: Router) -> Router {
         let book = self.invoices.clone().map(Book::new);
         let mut more = shop::routes(node.clone(), book).merge(more);
@@ -221,20 +224,19 @@ pub async fn serve_configured(
                                start from another working directory or give an absolute path"
         );
     }
-    // A restore at startup happens while the cluster forms, so the builder must start the cluster.
-    let (restores, number) = (config.backup.restore_if_empty, config.node.number);
-    let builder = admin.prepare(match mode {
-        Mode::Standalone => Node::builder(data).storage(&config),
-        _ if restores => Node::clustered(config.clone()).bootstrap(mode == Mode::Bootstrap),
-        _ => Node::builder(data),
-    })?;
+    let (model, number) = (ReadModel::new(), config.node.number);
+    let builder = match mode {
+        Mode::Standalone => admin.prepare(Node::builder(data).storage(&config))?,
+        Mode::Member | Mode::Bootstrap => Node::builder(data),
+    };
+    let builder = listing::register(builder, &model);
+    let restorer = if mode == Mode::Standalone { None } else { admin.restorer()? };
     let start = async {
-        match mode {
-            _ if restores => Ok(None),
-            Mode::Standalone => Ok(None),
-            Mode::Member => Cluster::start(config, Env::production()).await.map(Some),
-            Mode::Bootstrap => Cluster::bootstrap(config, Env::production()).await.map(Some),
+        if mode == Mode::Standalone {
+            return Ok(None);
         }
+        let parts = ClusterComponents::configured(config, Env::production())?;
+        Cluster::start_or_restore(parts, mode == Mode::Bootstrap, restorer).await.map(Some)
     };
     let Some(cluster) = unless_stopped(&stop, start).await.transpose()? else { return Ok(()) };
     let served = async {
@@ -247,7 +249,7 @@ pub async fn serve_configured(
         let Some(node) = unless_stopped(&stop, start).await.transpose()? else { return Ok(()) };
         admin.attach(&node);
         let ready = |service| ready(Listening { service, admin: admin_address });
-        let served = run(&node, &admin, listen, outside, stop, ready).await;
+        let served = run(&node, model, &admin, listen, outside, stop, ready).await;
         // Finish accepted commands and save due snapshots, even if binding the port failed.
         node.shutdown().await;
         served
@@ -287,6 +289,7 @@ async fn status(State(cluster): State<Cluster>) -> Json<Value> {
 /// Serves a running node's routes until `stop`.
 async fn run(
     node: &Node,
+    model: ReadModel,
     admin: &Admin,
     listen: SocketAddr,
     outside: &Outside,
@@ -314,9 +317,12 @@ async fn run(
     admin.set_ready(true);
     ready(listener.local_addr()?);
     let stopping = Arc::new(AtomicBool::new(false));
-    let routes = outside.routes(node, more);
+    let delay = outside.shutdown_delay;
+    let feeds = feed::routes(node.clone(), stop.clone().then(move |()| sleep(delay)));
+    let routes =
+        outside.routes(node, more.merge(feeds).merge(listing::routes(node.clone(), model)));
     let routes = routes.layer(from_fn_with_state(stopping.clone(), reject_when_stopping));
-    let (stop_signal, admin, delay) = (stop.clone(), admin.clone(), outside.shutdown_delay);
+    let (stop_signal, admin) = (stop.clone(), admin.clone());
     let stop_requested = async move {
         stop_signal.await;
         admin.announce_stop();

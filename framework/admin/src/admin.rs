@@ -15,6 +15,7 @@ use axum::{
 use duractor::{
     Env, Node, NodeBuilder,
     config::{Config, Loader, Reloadable, Watcher},
+    restore::Restorer,
 };
 use duractor_backup::{Backup, BackupSetup};
 use futures_util::{FutureExt, future::BoxFuture};
@@ -208,6 +209,17 @@ impl Admin {
     /// Fails if the configured encryption key cannot be loaded.
     pub fn prepare(&self, builder: NodeBuilder) -> Result<NodeBuilder, AdminError> {
         Ok(self.0.backups.prepare(builder)?)
+    }
+
+    /// Returns the restorer that `backup.restore_if_empty` asks for. An application that starts the
+    /// cluster itself passes it to
+    /// [`Cluster::start_or_restore`](duractor::cluster::Cluster::start_or_restore).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configured encryption key cannot be loaded.
+    pub fn restorer(&self) -> Result<Option<Arc<dyn Restorer>>, AdminError> {
+        Ok(self.0.backups.restorer()?)
     }
 
     /// Returns the node's backups, if `backup.url` is set and the node is attached.

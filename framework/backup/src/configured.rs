@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duractor::{Node, NodeBuilder, config::Config};
+use duractor::{Node, NodeBuilder, config::Config, restore::Restorer};
 use duractor_journal::Env;
 
 use crate::{archive::Backup, error::BackupError, location::Location, restore::Target};
@@ -54,16 +54,29 @@ impl BackupSetup {
     ///
     /// Fails if the configured encryption key cannot be loaded.
     pub fn prepare(&self, builder: NodeBuilder) -> Result<NodeBuilder, BackupError> {
+        Ok(match self.restorer()? {
+            Some(restorer) => builder.restore_if_empty(restorer),
+            None => builder,
+        })
+    }
+
+    /// Returns the restorer that `backup.restore_if_empty` asks for, to pass to
+    /// [`Cluster::start_or_restore`](duractor::cluster::Cluster::start_or_restore).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configured encryption key cannot be loaded.
+    pub fn restorer(&self) -> Result<Option<Arc<dyn Restorer>>, BackupError> {
         let settings = &self.config.backup;
         let Some(mut location) = self.location.clone().filter(|_| settings.restore_if_empty) else {
-            return Ok(builder);
+            return Ok(None);
         };
         location.keyring = self.config.encryption.keyring(&location.env).map_err(|source| {
             BackupError::Encryption { object: location.name().to_owned(), source }
         })?;
         let restore = location.restore(Target::Latest).paused(settings.restore_paused);
         let restore = restore.segment_bytes(self.config.log_config().segment_bytes);
-        Ok(builder.restore_if_empty(Arc::new(restore)))
+        Ok(Some(Arc::new(restore)))
     }
 
     /// Starts backing up a node, encrypted with the node's keys if it has any.

@@ -115,7 +115,7 @@ async fn rejections_have_specific_status_codes() {
     assert_eq!(code(&service.get("/elsewhere").await), (404, "not-found"));
     let method = service.send("PUT", "/orders", None, "").await;
     assert_eq!(code(&method), (405, "method-not-allowed"));
-    assert_eq!(method.header("allow"), Some("POST"));
+    assert_eq!(method.header("allow"), Some("POST,GET,HEAD"));
     service.stop().await;
 }
 

@@ -8,8 +8,10 @@ mod common;
 mod demo;
 mod domain;
 mod error;
+mod feed;
 mod http;
 mod invoices;
+mod listing;
 mod metadata;
 mod operator;
 #[cfg(feature = "otlp")]

@@ -2,10 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::net::SocketAddr;
+use std::{future::pending, net::SocketAddr, time::Duration};
 
 use duractor::Node;
-use orders::{http::router, invoices::Book, kinds, leader::who_leads, shop};
+use duractor_sinks::embedded::ReadModel;
+use orders::{feed, http::router, invoices::Book, kinds, leader::who_leads, listing, shop};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
@@ -17,11 +18,11 @@ use tokio::{
 pub(crate) struct Service {
     pub(crate) node: Node,
     dir: TempDir,
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     server: JoinHandle<()>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
     pub(crate) json: Value,
@@ -45,11 +46,14 @@ impl Service {
 
     async fn open(dir: TempDir) -> Self {
         let node = kinds(Node::builder(dir.path())).leader_handler(who_leads(1));
-        let node = node.start().await.unwrap();
+        let model = ReadModel::new().build_timeout(Duration::from_secs(30));
+        let node = listing::register(node, &model).start().await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let book = Book::new(dir.path().join("invoices.txt"));
-        let app = router(node.clone(), shop::routes(node.clone(), Some(book)));
+        let more =
+            shop::routes(node.clone(), Some(book)).merge(listing::routes(node.clone(), model));
+        let app = router(node.clone(), more.merge(feed::routes(node.clone(), pending())));
         let server = tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
         Self { node, dir, address, server }
     }
@@ -92,6 +96,15 @@ impl Service {
         let json = serde_json::from_str(body)
             .unwrap_or_else(|_| panic!("the body is not JSON: {response}"));
         Reply { status, json, head: head.join("\n") }
+    }
+}
+
+/// A retry's token may differ, because it covers the later writes of the shard too.
+impl PartialEq for Reply {
+    fn eq(&self, other: &Self) -> bool {
+        let is_stable = |line: &&str| !line.starts_with("consistency-token:");
+        (self.status, &self.json) == (other.status, &other.json)
+            && self.head.lines().filter(is_stable).eq(other.head.lines().filter(is_stable))
     }
 }
 
