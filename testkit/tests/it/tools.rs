@@ -130,6 +130,17 @@ fn bench_backup_compares_setups_and_restores() {
 }
 
 #[test]
+fn bench_project_measures_delay_and_queries() {
+    let line = "project --parts delay,query --events 3000 --entities 20 --callers 4 --seconds 0.2";
+    let rows = bench(line, 3, "ratio");
+    let [delay, written, merged] = &rows[..] else { panic!("{rows:?}") };
+    assert!(written["matches"] == 3 && merged["matches"] == 3, "{rows:?}");
+    for value in [&delay["max_per_s"], &merged["speedup"], &merged["range_ms"]] {
+        assert!(value.as_f64() > Some(0.0), "{rows:?}");
+    }
+}
+
+#[test]
 fn prints_table_without_json() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let line = "append --writers 1,2 --seconds 0.05 --probe-seconds 0.02";

@@ -28,6 +28,7 @@ const FULL: &[&str] = &[
     "idle",
     "admin",
     "backup",
+    "project --parts delay,query,memory",
 ];
 
 const QUICK: &[&str] = &[
@@ -49,6 +50,7 @@ const QUICK: &[&str] = &[
     "idle --seconds 0.5",
     "admin --pairs 2 --window-seconds 0.2",
     "backup --rounds 2 --window-seconds 0.2 --events 20000",
+    "project --parts delay,query,memory --events 20000 --entities 100 --seconds 0.5",
 ];
 
 pub(crate) async fn run(run: &Run, args: &All) -> Result<(), Failure> {

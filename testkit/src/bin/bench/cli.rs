@@ -58,6 +58,7 @@ pub(crate) enum Benchmark {
     Idle(Idle),
     Admin(Admin),
     Backup(Backup),
+    Project(Project),
     All(All),
     Chart(Chart),
     /// Takes one measurement in a separate process. Started by the other benchmarks.
@@ -513,6 +514,72 @@ pub(crate) struct Backup {
     pub events: Vec<usize>,
 }
 
+/// One measurement of `project`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Part {
+    /// A rebuild through the PostgreSQL sink against plain batched upserts.
+    Postgres,
+    /// The delay from a commit to the embedded read model.
+    Delay,
+    /// A rare tag and a short time range against a full scan.
+    Query,
+    /// Peak memory while a read model is built.
+    Memory,
+}
+
+/// The read side: event queries and projections, on one node.
+///
+/// `postgres`: a projection upserts one row per stored event. `over_upserts` is its rate, including
+/// the node's start, divided by that of the same statement without Duractor.
+///
+/// `delay`: `max_per_s` is measured without a projection. A node with an embedded read model then
+/// gets half of that rate. `p50_ms` and `p99_ms` run from a command's reply until the read model has
+/// its event, and `from_send_p99_ms` from when it was sent. The commit lies between the two.
+///
+/// `query`: `speedup` is the time of a query for all events divided by that of a query for a tag that
+/// one in 1,000 has. `range_ms` is for a time range with as many events. Both are measured with the
+/// log as written and after maintenance (`clustered`), from the page cache.
+///
+/// `memory`: a separate process builds the embedded read model and queries the tag, from a tenth of
+/// `--events` and from all. `growth` is the second peak divided by the first.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Project {
+    /// The parts to run, separated by commas. Defaults to all.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    pub parts: Option<Vec<Part>>,
+    /// The database for the part `postgres`, which is skipped without it. The benchmark creates and
+    /// drops schemas whose names start with `duractor_bench_`.
+    #[arg(long, value_name = "URL")]
+    pub postgres: Option<String>,
+    /// Number of events for `postgres`.
+    #[arg(long, default_value_t = 500_000, value_parser = count)]
+    pub postgres_events: usize,
+    /// Number of events for `query` and `memory`.
+    #[arg(long, default_value_t = 5_000_000, value_parser = count)]
+    pub events: usize,
+    /// Number of entities.
+    #[arg(long, default_value_t = 10_000, value_parser = count)]
+    pub entities: usize,
+    /// Event payload size in bytes.
+    #[arg(long, default_value_t = 100)]
+    pub event_bytes: usize,
+    /// Stored events per append.
+    #[arg(long, default_value_t = 1, value_parser = count)]
+    pub batch: usize,
+    /// Also give every stored event a tag of its own.
+    #[arg(long)]
+    pub unique_tags: bool,
+    /// Encrypt the data and compress sealed files.
+    #[arg(long)]
+    pub encrypt: bool,
+    /// Number of concurrent callers for `delay`.
+    #[arg(long, default_value_t = 256, value_parser = count)]
+    pub callers: usize,
+    /// Duration of each of the two loads of `delay`, in seconds.
+    #[arg(long, default_value_t = 10.0, value_parser = seconds)]
+    pub seconds: f64,
+}
+
 /// Runs every benchmark in sequence, with its default sizes.
 ///
 /// `open` includes a log of 10 million events, and `soak` takes 5 minutes.
@@ -543,6 +610,7 @@ pub(crate) enum Child {
     Spawn { folder: PathBuf, entities: usize },
     Open { folder: PathBuf },
     Restore { folder: PathBuf },
+    Project { folder: PathBuf, events: usize, entities: usize, encrypt: u8 },
 }
 
 fn nodes(text: &str) -> Result<u32, String> {

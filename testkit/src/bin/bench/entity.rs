@@ -18,7 +18,7 @@ use crate::{
 /// The event that `Note` persists.
 #[derive(Event)]
 pub(crate) struct Noted {
-    data: Bytes,
+    pub data: Bytes,
 }
 
 /// Persists the data `times` times.

@@ -127,7 +127,8 @@ pub(crate) async fn fill(
     Ok(())
 }
 
-async fn settle(log: &Log) {
+/// Waits until background maintenance has finished.
+pub(crate) async fn settle(log: &Log) {
     let (mut quiet, mut before) = (0, log.journal.usage());
     while quiet < SETTLED_TICKS {
         sleep(SETTLE_TICK).await;

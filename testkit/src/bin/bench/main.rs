@@ -13,7 +13,7 @@
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak`, `admin`, `backup` | one benchmark each |
+//! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak`, `admin`, `backup`, `project/` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
@@ -33,6 +33,7 @@ mod latency;
 mod load;
 mod open;
 mod probe;
+mod project;
 mod recover;
 mod replay;
 mod report;
@@ -122,6 +123,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Soak(args) => soak::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,
         Benchmark::Backup(args) => backup::run(run, args).await,
+        Benchmark::Project(args) => project::run(run, args).await,
         Benchmark::All(args) => all::run(run, args).await,
         Benchmark::Failover(args) => cluster::failover::run(run, args).await,
         Benchmark::Handoff(args) => cluster::handoff::run(run, args).await,
@@ -136,6 +138,9 @@ async fn measure_as_child(child: &Child) -> Result<(), Failure> {
     match child {
         Child::Spawn { folder: dir, entities } => spawn::child(dir, *entities).await,
         Child::Restore { folder: dir } => backup::child(dir).await,
+        Child::Project { folder: dir, events, entities, encrypt } => {
+            project::child(dir, (*events, *entities), *encrypt != 0).await
+        }
         Child::Open { folder: dir } => open::child(dir).await,
     }
 }

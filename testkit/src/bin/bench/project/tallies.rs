@@ -1,0 +1,28 @@
+//! The embedded read model that the benchmark projects into.
+
+use duractor::{EventQuery, EventSourced, NodeBuilder, ProjectionSpec};
+use duractor_sinks::embedded::{Index, ReadModel};
+use serde::{Deserialize, Serialize};
+
+use super::history::NAME;
+use crate::{entity::Notes, run::Failure};
+
+/// The embedded read model's row for one entity.
+#[derive(Default, Serialize, Deserialize)]
+struct Tally {
+    count: u64,
+}
+
+const BY_COUNT: Index<Tally, u64> = Index::new("by-count", |tally| tally.count);
+
+/// Adds a projection in which each event changes a row of `model` and its index entry.
+pub(super) fn with_tallies(builder: NodeBuilder, model: &ReadModel) -> NodeBuilder {
+    let sink = model.sink(|rows, _| rows.upsert(|tally: &mut Tally| tally.count += 1));
+    builder.project(ProjectionSpec::new(NAME, EventQuery::of::<Notes>(), sink.index(BY_COUNT)))
+}
+
+/// Returns the number of events that the read model has counted for an entity.
+pub(super) async fn tally(model: &ReadModel, key: usize) -> Result<u64, Failure> {
+    let row = model.get::<Tally>(Notes::KIND, &key.to_string()).await?;
+    Ok(row.map_or(0, |tally| tally.count))
+}
