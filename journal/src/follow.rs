@@ -36,8 +36,7 @@ pub struct Filter {
     pub since: Option<Timestamp>,
     /// The timestamp is before this time.
     pub until: Option<Timestamp>,
-    /// Events with one of these names match regardless of all other conditions. The index is used
-    /// only if each name starts with `duractor.` or is [`ERASED`](crate::erasure::ERASED).
+    /// Events with one of these names match regardless of all other conditions.
     pub always: Vec<String>,
 }
 

@@ -1,16 +1,12 @@
 //! Labels: the hashes under which the event index lists a batch.
 //!
 //! A batch has a label for its kind, its key within its tenant, its tenant if that is named, each of
-//! its tags, and each reserved event name. Different texts may share a label, so readers check
-//! every record.
+//! its tags, and each event name. Different texts may share a label, so readers check every record.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::codec::Reader;
-use crate::{erasure::ERASED, id::TENANT_SEPARATOR};
-
-/// The prefix of the names of the framework's own events.
-const RESERVED: &[u8] = b"duractor.";
+use crate::id::TENANT_SEPARATOR;
 
 /// A 30-bit hash, followed by two bits that say what was hashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +33,8 @@ impl Label {
         Self::new(3, 0, tenant)
     }
 
-    /// Returns the label of an event name, or `None` if the name is not indexed.
-    pub(crate) fn name(name: &[u8]) -> Option<Self> {
-        (name.starts_with(RESERVED) || name == ERASED.as_bytes()).then(|| Self::new(3, 1, name))
+    pub(crate) fn name(name: &[u8]) -> Self {
+        Self::new(3, 1, name)
     }
 }
 
@@ -75,16 +70,27 @@ impl<'a> Outline<'a> {
     /// it. Returns `None` if an event is malformed.
     pub(crate) fn labels(mut self, out: &mut Vec<(Label, u32)>) -> Option<()> {
         out.clear();
-        // Until they are counted, labels are paired with the number of their event.
-        for n in 0..self.count {
-            let name = self.next_event(|tag| out.push((Label::tag(tag), n)))?;
-            out.extend(Label::name(name).map(|label| (label, n)));
+        // The previous event's name, and the number of consecutive events that have it.
+        let (mut name, mut run) = (&[][..], 0);
+        for _ in 0..self.count {
+            let start = out.len();
+            let next = self.next_event(|tag| out.push((Label::tag(tag), 1)))?;
+            out[start..].sort_unstable();
+            // An event counts once, even if it repeats a tag.
+            for n in start + 1..out.len() {
+                out[n].1 = u32::from(out[n].0 != out[n - 1].0);
+            }
+            if run > 0 && next != name {
+                out.push((Label::name(name), std::mem::take(&mut run)));
+            }
+            (name, run) = (next, run + 1);
         }
+        out.push((Label::name(name), run));
         out.sort_unstable();
-        out.dedup();
-        out.iter_mut().for_each(|(_, events)| *events = 1);
         out.dedup_by(|next, kept| {
-            kept.1 += u32::from(next.0 == kept.0);
+            if next.0 == kept.0 {
+                kept.1 += next.1;
+            }
             next.0 == kept.0
         });
         let mut key = self.key;
@@ -120,7 +126,7 @@ mod tests {
             events: vec![
                 event("placed", &["eu", "big", "eu"]),
                 event("paid", &["eu"]),
-                event("duractor.deleted", &[]),
+                event("placed", &[]),
             ],
         });
         let mut found = Vec::new();
@@ -128,7 +134,8 @@ mod tests {
         let mut expected = [
             (Label::tag(b"eu"), 2),
             (Label::tag(b"big"), 1),
-            (Label::name(b"duractor.deleted").expect("reserved"), 1),
+            (Label::name(b"placed"), 2),
+            (Label::name(b"paid"), 1),
             (Label::tenant(b"acme"), 3),
             (Label::kind(b"order"), 3),
             (Label::key(b"17"), 3),

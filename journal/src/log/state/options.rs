@@ -44,7 +44,7 @@ pub struct LogConfig {
     /// merge. Defaults to 512 MiB, and must be at most 2 GiB.
     ///
     /// With the defaults, files stop growing at about 256 MiB, because four of those exceed the
-    /// limit. Merging uses about 64 bytes of memory per batch and 16 per entity, up to about 60 MB.
+    /// limit. Merging uses about 72 bytes of memory per batch and 16 per entity, up to about 60 MB.
     pub merged_bytes: u64,
     /// The number of adjacent, similar-sized files that are merged at once. Defaults to 4. A lower
     /// value speeds up reads of cold entities but increases write amplification.
@@ -62,7 +62,7 @@ pub struct LogConfig {
     /// release their entries. Defaults to 4.
     ///
     /// With two more than this, appends wait for any segments that can be sealed. Each segment
-    /// keeps its index in memory, at 90 to 170 bytes per event. Lagging replicas catch up from
+    /// keeps its index in memory, at 100 to 190 bytes per event. Lagging replicas catch up from
     /// these segments if they are no further behind, and while a live replica is doing so, four
     /// times as many may wait.
     pub unsealed_segments: usize,

@@ -225,7 +225,8 @@ async fn only_matching_batches_are_read() {
     }
     assert_eq!(follow(&journal, tagged("rare")).await.unwrap(), rare(6_000));
     assert_eq!(follow(&journal, between(0, 1_000)).await.unwrap(), rare(6_000));
-    let absent = Filter { kinds: vec!["absent".into()], ..Filter::default() };
+    let (kinds, always) = (vec!["absent".into()], vec!["unused".into()]);
+    let absent = Filter { kinds, always, ..Filter::default() };
     assert_eq!(follow(&journal, absent).await.unwrap(), [0; 0]);
     let absent = Filter { entity: EntityId::new("payment", "3").ok(), ..Filter::default() };
     assert_eq!(follow(&journal, absent).await.unwrap(), [0; 0]);

@@ -54,11 +54,6 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn new(filter: &Filter) -> Self {
-        let names = filter.always.iter().map(|name| Label::name(name.as_bytes()));
-        let Some(always) = names.collect::<Option<Vec<_>>>() else {
-            // Any batch may have an event whose name is not indexed.
-            return Self { conditions: Vec::new(), always: Vec::new() };
-        };
         let mut conditions = Vec::new();
         if filter.since.is_some() || filter.until.is_some() {
             let since = filter.since.map_or(0, |time| time.0);
@@ -86,7 +81,8 @@ impl Plan {
             let labels = filter.kinds.iter().map(|kind| Label::kind(kind.as_bytes()));
             conditions.push(Condition::OneOf(keys(labels)));
         }
-        Self { conditions, always: keys(always) }
+        let names = filter.always.iter().map(|name| Label::name(name.as_bytes()));
+        Self { conditions, always: keys(names) }
     }
 
     /// Returns whether the index can exclude any batch.
