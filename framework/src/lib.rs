@@ -91,6 +91,7 @@
 //! | send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
 //! | send commands from a process outside the cluster | [`Client`] |
 //! | attach a correlation id or a trace context to commands and events | [`Metadata`], [`Tracer`] |
+//! | keep values by key, without events | [`store::Store`] |
 //! | list all entities of a kind | [`Node::keys`] |
 //! | build a read model over all entities of a kind | [`Projection`], [`NodeBuilder::projection`] |
 //! | keep the entities of different customers apart | [`Tenant`], [`Node::tenant`] |
@@ -169,7 +170,8 @@ pub use cluster::model::load;
 #[doc(inline)]
 pub use codec::{command, event, json};
 pub use net::link;
-pub use services::export;
+pub use node::client::transaction::ClientTransaction;
+pub use services::{batch::AskBatch, export, store};
 pub use services::{erasure, inspect, restore};
 #[cfg(feature = "planted")]
 #[doc(hidden)]
@@ -247,8 +249,8 @@ pub use duractor_derive::{Command, Event, Payload};
 #[doc(inline)]
 pub use duractor_journal::encryption;
 pub use duractor_journal::{
-    CommitStatus, EntityId, Env, InvalidTenant, Journal, JournalError, Member, NodeId, Position,
-    RequestId, Seq, ShardId, Tenant, Timestamp, env::Clock,
+    Ack, CommitStatus, EntityId, Env, InvalidTenant, Journal, JournalError, Member, NodeId,
+    Position, RequestId, Seq, ShardId, Tenant, Timestamp, env::Clock,
 };
 pub use duractor_snapshot::SnapshotStore;
 

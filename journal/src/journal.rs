@@ -458,6 +458,33 @@ pub trait Journal: Send + Sync + 'static {
         Box::pin(import::import(self, records, epoch))
     }
 
+    /// Like [`submit`](Journal::submit), and calls `on_disk` at the point at which [`Ack::Leader`]
+    /// would acknowledge the batch. `done` still reports whether it commits.
+    ///
+    /// `on_disk` may never be called, and the default never calls it. The rules of [`AppendDone`]
+    /// apply to it.
+    fn submit_early(
+        &self,
+        batch: AppendBatch,
+        on_disk: Box<dyn FnOnce() + Send>,
+        done: AppendDone,
+    ) {
+        drop(on_disk);
+        self.submit(batch, done);
+    }
+
+    /// Waits, without a time limit, until all voters of a shard have on disk what this node had
+    /// applied before the call. The default returns immediately, which suits a single-node journal.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`JournalError::OutcomeUnknown`] or [`JournalError::NotLeader`] if this node does not
+    /// lead the shard until then.
+    fn on_all_voters(&self, shard: ShardId) -> BoxFuture<'static, Result<(), JournalError>> {
+        let _ = shard;
+        Box::pin(future::ready(Ok(())))
+    }
+
     /// Queues the writes to a shard that this node owns, instead of proposing them, until the hold
     /// ends. Writes that are already proposed continue.
     ///

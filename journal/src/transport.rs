@@ -148,8 +148,10 @@ impl ProtocolVersion {
     pub const V1: Self = Self(1);
     /// Adds the messages that compare and repair replicas.
     pub const V2: Self = Self(2);
+    /// Adds the acknowledgement mode of a routed command.
+    pub const V3: Self = Self(3);
     /// The highest version that this release supports.
-    pub const CURRENT: Self = Self::V2;
+    pub const CURRENT: Self = Self::V3;
 }
 
 /// The reason that a frame was not accepted. The frame was not sent.

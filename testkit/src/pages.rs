@@ -24,6 +24,7 @@ pages! {
     Messages: "messages.md",
     Sagas: "sagas.md",
     Transactions: "transactions.md",
+    Stores: "store.md",
     Coordination: "coordination.md",
     Schedules: "schedules.md",
     Leader: "leader.md",

@@ -5,7 +5,7 @@ use postcard::{
     de_flavors::{self, Slice},
     ser_flavors::Flavor,
 };
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::stack::{self, Stack};
 
@@ -124,5 +124,41 @@ impl Flavor for Buffer {
 
     fn finalize(self) -> postcard::Result<Bytes> {
         Ok(self.into_bytes())
+    }
+}
+
+/// Returns whether a value's encoding has more than `limit` bytes. It stops at the limit, and
+/// allocates nothing.
+pub(crate) fn is_longer_than<T: Serialize>(value: &T, limit: usize) -> bool {
+    let mut out = postcard::Serializer { output: Counter { len: 0, limit, stack: Stack::here() } };
+    // Encoding the value reports any other error.
+    let _ = value.serialize(&mut out);
+    out.output.len > limit
+}
+
+/// A postcard output that only counts.
+struct Counter {
+    len: usize,
+    limit: usize,
+    stack: Stack,
+}
+
+impl Flavor for Counter {
+    type Output = ();
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+        self.len += data.len();
+        if self.len > self.limit {
+            return Err(postcard::Error::SerializeBufferFull);
+        }
+        check(self.stack)
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
     }
 }

@@ -29,8 +29,11 @@ use std::fmt;
 
 use duractor_journal::{CommitStatus, record::MAX_NAME_BYTES};
 
-pub(crate) use self::fields::{read_state, write_state};
 use self::shape::layout::Fields;
+pub(crate) use self::{
+    binary::is_longer_than,
+    fields::{read_state, write_state},
+};
 pub use self::{
     error::CodecError,
     fields::{Decoder, Encoder},

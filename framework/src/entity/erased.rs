@@ -39,6 +39,8 @@ pub(crate) trait DynEntity: Any + Send + Sync {
 
     fn default_state(&self) -> BoxState;
 
+    fn first_needed_event(&self) -> Option<fn(&[u8]) -> Seq>;
+
     /// Decodes a state and returns the remaining bytes. With `limit_depth`, rejects a state that is
     /// nested too deeply, as [`read_state`] does.
     fn decode_state<'a>(
@@ -126,6 +128,10 @@ impl<E: EventSourced> DynEntity for TypedEntity<E> {
 
     fn door(&self, command: &str) -> Option<Box<dyn Any>> {
         E::Commands::door(command)
+    }
+
+    fn first_needed_event(&self) -> Option<fn(&[u8]) -> Seq> {
+        E::FIRST_NEEDED_EVENT
     }
 
     fn default_state(&self) -> BoxState {

@@ -3,7 +3,7 @@
 use std::{any::Any, error::Error, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{RequestId, Seq};
+use duractor_journal::{Ack, RequestId, Seq};
 use futures_util::future::BoxFuture;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::Span;
@@ -49,6 +49,8 @@ pub(crate) struct Options {
     /// The command's source, if that is not a caller.
     pub(crate) origin: Option<Box<Origin>>,
     pub(crate) metadata: Metadata,
+    /// When the reply to a write is sent.
+    pub(crate) ack: Ack,
 }
 
 impl Options {

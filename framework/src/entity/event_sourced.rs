@@ -67,6 +67,11 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
         let _ = (version, bytes);
         None
     }
+
+    /// Finds, in an encoded state, the oldest event that must not be deleted although a snapshot of
+    /// that state covers it. Only stores use this.
+    #[doc(hidden)]
+    const FIRST_NEEDED_EVENT: Option<fn(&[u8]) -> Seq> = None;
 }
 
 /// The set of commands that an entity accepts: a tuple of up to 24 command types.

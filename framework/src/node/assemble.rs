@@ -28,6 +28,7 @@ use crate::{
         txn::DoTogether,
     },
     runtime::{
+        all_voters,
         error::NodeError,
         handoff::Entities,
         mailbox::EntityRegistry,
@@ -51,7 +52,7 @@ use crate::{
             keys::{self, Keys},
         },
         schemas,
-        transaction::single_shard,
+        transaction::{self, remote::Transact, single_shard},
     },
     sharding::{
         ownership::ShardOwnership,
@@ -262,6 +263,9 @@ impl Host for CommandDispatcher {
         if let Err(error) = shared.check_accepts(shard) {
             return inbound.reply.send(Err(error));
         }
+        if inbound.command == Transact::NAME {
+            return transaction::remote::inbound(shared, inbound);
+        }
         let admitted = match inbound.options.from_client {
             true => shared.admit_caller(&inbound.entity, 1),
             false => Ok(()),
@@ -296,7 +300,7 @@ impl Host for CommandDispatcher {
             Some(kind) if remote_inspect::is_known(&inbound.command) => {
                 remote_inspect::inbound(shared, kind.clone(), inbound);
             }
-            Some(kind) => kind.clone().inbound(inbound),
+            Some(kind) => kind.clone().inbound(all_voters::hold_reply(&shared, inbound)),
             None => {
                 let (kind, command) = (inbound.entity.kind().to_owned(), inbound.command);
                 inbound.reply.send(Err(AskError::UnknownCommand { kind, command }));

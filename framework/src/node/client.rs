@@ -2,6 +2,8 @@
 
 mod projections;
 mod query;
+mod store;
+pub(crate) mod transaction;
 
 use std::{
     collections::BTreeMap,
@@ -14,9 +16,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{
-    EntityId, Env, Member, RequestId, Seq, ShardId, Tenant, env::Entropy, wait::Boxed,
-};
+use duractor_journal::{Ack, EntityId, Env, Member, RequestId, Seq, ShardId, Tenant, wait::Boxed};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -29,7 +29,10 @@ use crate::{
         event_sourced::EventSourced, metadata::Metadata, trace::Tracer,
     },
     net::link::Certificates,
-    runtime::entity_ref::{generate_request_id, send_in_background},
+    runtime::{
+        entity_ref::{generate_request_id, send_in_background},
+        stores::Stores,
+    },
     services::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
         schemas::client::ClientShapes,
@@ -111,7 +114,8 @@ struct Inner {
     shards: u16,
     shapes: ClientShapes,
     closed: AtomicBool,
-    entropy: Arc<dyn Entropy>,
+    env: Env,
+    stores: Arc<Stores>,
     tracer: OnceLock<Box<dyn Tracer>>,
 }
 
@@ -154,12 +158,20 @@ impl Client {
         let env = parts.env.clone();
         let (connection, shards) = ClientConnection::begin(parts).await?;
         let router = Router::start(connection.transport(), shards, &env);
-        let (closed, entropy) = (AtomicBool::new(false), env.entropy);
+        let (closed, stores) = (AtomicBool::new(false), Arc::default());
         let shapes = ClientShapes::new(router.clone(), shards);
         // If this fails, the first command tries again.
         let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
-        let inner =
-            Inner { connection, router, shards, shapes, closed, entropy, tracer: OnceLock::new() };
+        let inner = Inner {
+            connection,
+            router,
+            shards,
+            shapes,
+            closed,
+            env,
+            stores,
+            tracer: OnceLock::new(),
+        };
         let client = Self { inner: Arc::new(inner) };
         tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
         Ok(client)
@@ -333,7 +345,7 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
     /// [`Ask::with_generated_request_id`](crate::Ask::with_generated_request_id). The command takes
     /// effect once, however often it is retried within its timeout.
     pub fn with_generated_request_id(mut self) -> Self {
-        self.options.request_id = generate_request_id(&*self.entity.inner.entropy);
+        self.options.request_id = generate_request_id(&*self.entity.inner.env.entropy);
         self
     }
 
@@ -352,6 +364,12 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
     /// Attaches metadata to the command. See [`Ask::metadata`](crate::Ask::metadata).
     pub fn metadata(mut self, metadata: Metadata) -> Self {
         self.options.metadata = metadata;
+        self
+    }
+
+    /// Sets when the reply is sent. See [`Ask::ack`](crate::Ask::ack).
+    pub fn ack(mut self, ack: Ack) -> Self {
+        self.options.ack = ack;
         self
     }
 

@@ -19,6 +19,7 @@ mod parts;
 mod projections;
 mod query;
 mod storage;
+mod store;
 pub(crate) mod tenant;
 
 pub use builder::NodeBuilder;

@@ -26,14 +26,15 @@ impl Node {
 
 impl<E: Handle<C>, C: Command> Ask<E, C> {
     /// Sends the command, and returns its reply with a token for [`Projections::wait_for`]. The
-    /// token costs one more request to the shard's owner.
+    /// token costs one more request to the shard's owner. It needs the commit, so
+    /// [`Ack::Leader`](crate::Ack::Leader) is treated as `Quorum`.
     ///
     /// # Errors
     ///
     /// Fails exactly if the command does.
     pub async fn with_token(self) -> Result<(C::Reply, ConsistencyToken), AskError> {
         let (shared, id) = (self.entity.kind.shared.clone(), self.entity.id.clone());
-        let reply = self.await?;
+        let reply = self.committed().await?;
         Ok((reply, token_of(&shared, &id).await))
     }
 }

@@ -20,6 +20,7 @@ use crate::{
         erasure::{self, EraseError, TenantErasure},
         export::{Import, ImportError, ImportReport, Selection},
         query::{events::Events, selection::EventQuery},
+        store::{Storable, Store},
         transaction::Transaction,
     },
     support::task::deadline,
@@ -93,6 +94,15 @@ impl TenantNode {
     /// the query's own tenant.
     pub fn events_of<V: 'static>(&self, query: EventQuery<V>) -> Events<V> {
         self.node.events_of(query.tenant(&self.tenant))
+    }
+
+    /// Returns the store of this type with the tenant's keys, like [`Node::store`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Node::store`].
+    pub fn store<T: Storable>(&self) -> Result<Store<T>, AskError> {
+        self.node.store_in(self.tenant.clone())
     }
 
     /// Starts building a transaction, like [`Node::transaction`]. It fails with
@@ -244,5 +254,11 @@ impl TenantClient {
     /// the query's own tenant.
     pub fn events_of<V: 'static>(&self, query: EventQuery<V>) -> Events<V> {
         self.client.events_of(query.tenant(&self.tenant))
+    }
+
+    /// Returns the store of this type with the tenant's keys, like [`Client::store`].
+    #[must_use]
+    pub fn store<T: Storable>(&self) -> Store<T> {
+        self.client.store_in(self.tenant.clone())
     }
 }

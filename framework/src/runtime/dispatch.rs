@@ -67,6 +67,24 @@ fn check_delivery(from: &EntityId, to: &EntityId, call: &Call) -> Result<(), Ask
     Ok(())
 }
 
+/// Sends a command that is safe to repeat, like [`dispatch`], with a caller's options.
+///
+/// # Errors
+///
+/// Fails like an ask.
+pub(crate) async fn repeat(
+    shared: &Arc<NodeContext>,
+    to: &EntityId,
+    call: &Call,
+    options: Options,
+    deadline: Instant,
+) -> Result<Bytes, AskError> {
+    let mut command =
+        EncodedCommand::new(shared, to, call, (None, Metadata::new()), (true, deadline));
+    command.options = Options { deadline: Some(deadline), ..options };
+    Ok(command.run().await?.0)
+}
+
 /// Sends one of the framework's own commands, like [`dispatch`], and decodes the reply.
 ///
 /// # Errors

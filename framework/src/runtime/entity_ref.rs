@@ -3,7 +3,7 @@
 use std::{any::TypeId, future::IntoFuture, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, NodeId, RequestId, Seq, ShardId, Tenant, env::Entropy};
+use duractor_journal::{Ack, EntityId, NodeId, RequestId, Seq, ShardId, Tenant, env::Entropy};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::oneshot,
@@ -25,6 +25,7 @@ use crate::{
         system_state::is_reserved,
     },
     runtime::{
+        all_voters,
         history::{RecordedEvent, Records, read, read_with_metadata, records},
         mailbox::{EntityRegistry, Mailbox},
         remote_inspect,
@@ -426,6 +427,27 @@ impl<E: Handle<C>, C: Command> Ask<E, C> {
         self
     }
 
+    /// Sets when the reply is sent. Defaults to [`Ack::Quorum`]. It has no effect on a standalone
+    /// node.
+    ///
+    /// - [`Ack::Leader`] replies once the events are on the owner's disk. They are **lost** if the
+    ///   owner fails before it has replicated them. Only this reply is early: side effects,
+    ///   snapshots, reads and the replies to duplicate requests still wait for a quorum.
+    /// - [`Ack::All`] replies once every voter has the events on disk. While one is down, the
+    ///   command commits, but the caller receives [`AskError::Timeout`]. No other command waits.
+    ///
+    /// An owner that runs an older release treats `Leader` as `Quorum`, and is not sent a command
+    /// with `All`, which then fails with [`AskError::Unavailable`].
+    pub fn ack(mut self, ack: Ack) -> Self {
+        self.options.ack = ack;
+        self
+    }
+
+    /// Makes sure that the command's events are committed when its reply arrives.
+    pub(crate) fn committed(self) -> Self {
+        if self.options.ack == Ack::Leader { self.ack(Ack::Quorum) } else { self }
+    }
+
     /// Reads from this node's own replica of the shard, regardless of which node owns it.
     ///
     /// The reply may be stale, and comes with the revision that it reflects. Nothing is sent to
@@ -634,7 +656,11 @@ impl Routed {
         sent: Result<ReplyReceiver<C>, AskError>,
     ) -> Result<C::Reply, AskError> {
         self.way.try_local();
-        await_reply(sent?, &self.id, self.deadline).await
+        let reply = await_reply(sent?, &self.id, self.deadline).await?;
+        if self.options.ack == Ack::All {
+            all_voters::wait(&self.kind.shared, &self.id, self.deadline).boxed().await?;
+        }
+        Ok(reply)
     }
 
     /// Makes another attempt on the node that currently runs the entity.

@@ -5,6 +5,7 @@
 //! the shard.
 
 pub(crate) mod actor;
+pub(crate) mod all_voters;
 pub(crate) mod backup_hooks;
 pub(crate) mod clock_watch;
 pub(crate) mod command_counters;
@@ -28,6 +29,7 @@ pub(crate) mod readers;
 pub(crate) mod registry;
 pub(crate) mod remote_inspect;
 pub(crate) mod replica_cache;
+pub(crate) mod stores;
 pub(crate) mod supervisor;
 pub(crate) mod system_commands;
 pub(crate) mod tenant_limiter;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     entity::txn::TxId,
-    runtime::{erasure_state::ErasureState, readers::Readers},
+    runtime::{erasure_state::ErasureState, readers::Readers, stores::Stores},
     support::listing::{Listed, Listing},
 };
 
@@ -32,6 +32,7 @@ pub(crate) struct Observed {
     pub(crate) query_sent: AtomicU64,
     /// The number of times that an entity was quarantined.
     pub(crate) quarantines: AtomicU64,
+    pub(crate) stores: Arc<Stores>,
     /// The number of deliveries that were abandoned.
     pub(crate) abandoned: AtomicU64,
     pub(crate) erasure: ErasureState,

@@ -1,5 +1,6 @@
 //! Layer 9: features built on entities, such as transactions, locks, singletons and projections.
 
+pub(crate) mod batch;
 pub(crate) mod coordination;
 pub mod erasure;
 pub(crate) mod erasure_notice;
@@ -13,4 +14,5 @@ pub mod restore;
 pub(crate) mod schedule;
 pub(crate) mod schemas;
 pub(crate) mod singleton;
+pub mod store;
 pub(crate) mod transaction;

@@ -49,6 +49,7 @@ mod schedules;
 mod schemas;
 mod singletons;
 mod snapshots;
+mod store;
 mod stored_data;
 mod suspend;
 mod tenants;

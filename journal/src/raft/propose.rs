@@ -51,6 +51,9 @@ pub(crate) struct Write {
     /// The encoded frame, with space reserved for its header.
     pub frame: Vec<u8>,
     pub ack: Ack,
+    /// With [`Ack::Leader`], receives the early acknowledgement in place of `done`, which then
+    /// waits for the commit.
+    pub on_disk: Option<Box<dyn FnOnce() + Send>>,
     /// For a batch, its entity and expected sequence number.
     pub batch: Option<(EntityId, Seq)>,
     /// The batches of an atomic append, or the placeholder of a skip. They follow this write in the same entry.
@@ -82,6 +85,7 @@ impl Write {
 /// A write that has been proposed.
 struct Proposed {
     ack: Ack,
+    on_disk: Option<Box<dyn FnOnce() + Send>>,
     /// The offset of its last record in the entry.
     last_offset: u32,
     prediction: Prediction,
@@ -390,6 +394,7 @@ impl Proposals {
             }
             proposed.push(Proposed {
                 ack: write.ack,
+                on_disk: write.on_disk,
                 last_offset,
                 prediction,
                 entity: write.batch.map(|(entity, _)| entity),
@@ -404,18 +409,20 @@ impl Proposals {
     /// Acknowledges the leader-only writes of the entry with this tag, which has become locally
     /// durable.
     pub(crate) fn durable(&self, tag: u64, index: u64) {
-        let mut ready = Vec::new();
+        let (mut ready, mut on_disk) = (Vec::new(), Vec::new());
         let mut state = self.lock();
         let Some(proposed) = state.proposed.get_mut(&tag) else { return };
         for write in proposed {
-            if let Some(last_seq) = write.prediction.early
-                && let Some(done) = write.done.take()
-            {
+            let Some(last_seq) = write.prediction.early.take() else { continue };
+            if let Some(notify) = write.on_disk.take() {
+                on_disk.push(notify);
+            } else if let Some(done) = write.done.take() {
                 let position = Position::new(index, write.last_offset as u16);
                 ready.push((done, Outcome::Appended(Appended { last_seq, position })));
             }
         }
         drop(state);
+        on_disk.into_iter().for_each(|notify| notify());
         for (done, outcome) in ready {
             done(Ok(outcome));
         }

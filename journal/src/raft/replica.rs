@@ -335,6 +335,27 @@ impl Replica {
         }
     }
 
+    /// See [`Journal::on_all_voters`](crate::Journal::on_all_voters).
+    pub(crate) async fn on_all_voters(&self) -> Result<(), JournalError> {
+        let applied = self.log.state().applied.map(|id| id.index);
+        let mut metrics = self.raft.metrics();
+        loop {
+            let status = self.status();
+            if status.role != Role::Leader {
+                break;
+            }
+            let mut others = status.voters.iter().filter(|voter| **voter != self.me());
+            if others.all(|voter| status.replicated.get(voter).copied().flatten() >= applied) {
+                return Ok(());
+            }
+            if metrics.changed().await.is_err() {
+                break;
+            }
+        }
+        let reason = "committed, but not known to be on all replicas".into();
+        Err(JournalError::OutcomeUnknown { shard: self.shard, reason })
+    }
+
     /// See [`Journal::is_confirmed`](crate::Journal::is_confirmed).
     pub(crate) fn is_confirmed(&self, epoch: Term) -> bool {
         self.lease.is_cached_lease_valid(self.lease_limit.get())

@@ -25,7 +25,7 @@ use std::{
 
 use bytes::Bytes;
 use duractor_journal::{
-    Backpressure, EntityId, JournalError, Limits, NewEvent, Request, Seq, Timestamp,
+    Ack, Backpressure, EntityId, JournalError, Limits, NewEvent, Request, Seq, Timestamp,
     record::MAX_NAME_BYTES,
 };
 use tokio::time::Instant;
@@ -119,6 +119,8 @@ pub(crate) struct PendingBatch {
     pub(crate) events: Vec<NewEvent>,
     /// When the entity next has background work due, as of this batch.
     pub(crate) due: Option<Timestamp>,
+    /// Whether the caller accepts a reply before the commit.
+    pub(crate) early: bool,
 }
 
 /// The result of handling a command.
@@ -496,8 +498,9 @@ impl StateMachine {
             snapshot = self.snapshot_after_marker(rules, &mut effect).or(snapshot);
         }
         self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
-        let due = self.meta.due();
-        let draft = PendingBatch { expected, last, timestamp: now, request, events: encoded, due };
+        let (due, early) = (self.meta.due(), envelope.options().ack == Ack::Leader);
+        let draft =
+            PendingBatch { expected, last, timestamp: now, request, events: encoded, due, early };
         Ok(Outcome { draft: Some((draft, bytes)), effect, snapshot })
     }
 

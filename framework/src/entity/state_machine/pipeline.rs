@@ -202,6 +202,17 @@ impl Pipeline {
         }
     }
 
+    /// Takes the reply of the uncommitted batch that ends with `last`, to be sent early. Its entry
+    /// stays, so that everything else still waits for the commit.
+    pub(crate) fn take_early(&mut self, last: Seq) -> Option<BoxEnvelope> {
+        if self.has_rejected_batch() {
+            return None;
+        }
+        let at = self.entries.partition_point(|held| held.until < last);
+        let held = self.entries.get_mut(at).filter(|held| held.until == last)?;
+        if matches!(held.what, ReplyKind::Write(_)) { held.envelope.take() } else { None }
+    }
+
     /// Removes and returns the next reply if it is ready.
     pub(crate) fn pop(&mut self) -> Option<Released> {
         match self.entries.front()?.what {

@@ -170,6 +170,7 @@ impl StateMachine {
             request: request.clone(),
             events: encoded,
             due,
+            early: false,
         });
         let held =
             TentativeCommand { events, deletion, request, at: now, reply: reply.clone(), envelope };
@@ -372,6 +373,7 @@ impl StateMachine {
             request: None,
             events: encoded,
             due,
+            early: false,
         })
     }
 

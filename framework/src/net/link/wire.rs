@@ -371,8 +371,8 @@ mod tests {
         };
         let mut sent = Vec::new();
         send_message(&mut sent, &message).await.ok().unwrap();
-        assert_eq!(sent, golden(2), "{message:?}");
-        for (highest, agreed) in [(1, 1), (2, 2), (9, 2)] {
+        assert_eq!(sent, golden(3), "{message:?}");
+        for (highest, agreed) in [(1, 1), (2, 2), (3, 3), (9, 3)] {
             let read = read_message::<_, M>(&mut golden(highest).as_slice()).await.ok().unwrap();
             assert_eq!((&read.0, read.1), (&message, ProtocolVersion(agreed)));
         }

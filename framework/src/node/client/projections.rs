@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duractor_journal::ShardId;
+use duractor_journal::{Ack, ShardId};
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientAsk, Inner};
@@ -45,7 +45,11 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
     /// # Errors
     ///
     /// Fails exactly if the command does.
-    pub async fn with_token(self) -> Result<(C::Reply, ConsistencyToken), AskError> {
+    pub async fn with_token(mut self) -> Result<(C::Reply, ConsistencyToken), AskError> {
+        // The token covers only what is committed.
+        if self.options.ack == Ack::Leader {
+            self.options.ack = Ack::Quorum;
+        }
         let entity = self.entity.clone();
         let reply = self.await?;
         Ok((reply, token_of(&*entity.inner, &entity.id).await))

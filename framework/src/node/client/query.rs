@@ -109,7 +109,7 @@ impl<E: EventSourced> ClientRef<E> {
     }
 }
 
-fn source(inner: &Arc<Inner>, shapes: Vec<Declared>) -> Source {
+pub(super) fn source(inner: &Arc<Inner>, shapes: Vec<Declared>) -> Source {
     Source::Client(Arc::new(Reads { inner: inner.clone(), shapes }))
 }
 

@@ -67,6 +67,19 @@ pub(super) async fn reclaimable(mailbox: &Mailbox, obsolete_to: Option<Seq>) -> 
     (head.deleted_to < to).then_some(to)
 }
 
+/// Returns up to where events can be deleted, which is at most `to`, if the snapshot's state refers
+/// to some of them. Later states refer only to the same or to newer events.
+pub(super) fn spare_needed(mailbox: &Mailbox, snapshot: &Snapshot, to: Seq) -> Option<Seq> {
+    let Some(first_needed) = mailbox.kind.rules.entity.first_needed_event() else {
+        return Some(to);
+    };
+    let parts = image::split(image::generation(&snapshot.state).1).ok()?;
+    let meta = SystemState::unpack(parts.system).ok()?;
+    let deletion = meta.last_deletion().filter(|_| meta.is_deleted(snapshot.seq));
+    let first = deletion.map_or_else(|| first_needed(parts.state), |deletion| deletion.at);
+    Some(to.min(Seq(first.0.saturating_sub(1)))).filter(|to| *to > Seq::ZERO)
+}
+
 /// What a deletion changes about the saving of a snapshot.
 #[derive(Default)]
 pub(super) struct Cleanup {

@@ -45,12 +45,19 @@ impl Incarnation {
     }
 
     pub(super) fn write(&mut self, draft: PendingBatch) {
+        // A permanent owner has no replicas to wait for.
+        let early = draft.early && !self.ownership_epoch.permanent;
         let (last, batch) = (draft.last, self.batch(draft));
         let shared = &self.mailbox.kind.shared;
         let (mailbox, generation) = (self.mailbox.clone(), self.generation);
         let done = move |result: Result<Appended, _>| {
             mailbox.notice(generation, Notice::Batch { last, result: result.map(|_| ()) });
         };
+        if early {
+            let mailbox = self.mailbox.clone();
+            let on_disk = move || mailbox.notice(generation, Notice::OnDisk { last });
+            return shared.journal.submit_early(batch, Box::new(on_disk), Box::new(done));
+        }
         shared.journal.submit(batch, Box::new(done));
     }
 
@@ -64,6 +71,12 @@ impl Incarnation {
                         self.mailbox.kind.shared.on_journal_error(error);
                     }
                     core.resolve(last, result);
+                }
+                Notice::OnDisk { last } => {
+                    if let Some(envelope) = core.pipeline().take_early(last) {
+                        self.reset_failures();
+                        self.mailbox.finish(envelope);
+                    }
                 }
                 Notice::Confirmed { round, result } => core.pipeline().confirmed(round, result),
                 Notice::Entered(result) => self.entered(result),

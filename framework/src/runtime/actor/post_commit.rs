@@ -264,7 +264,9 @@ async fn replicate_snapshot(
         }
     };
     let all = mailbox.kind.settings().delete_events;
-    if let Some(to) = cleanup.delete_to((snapshot.seq, covered), all) {
+    if let Some(to) = cleanup.delete_to((snapshot.seq, covered), all)
+        && let Some(to) = super::deletion::spare_needed(mailbox, &snapshot, to)
+    {
         delete_events(mailbox, to, epoch).await;
     }
     drop(sharing);

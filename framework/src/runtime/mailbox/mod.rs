@@ -85,6 +85,8 @@ pub(crate) enum WorkOutcome {
 pub(crate) enum Notice {
     /// The outcome of the batch whose last event has this sequence number.
     Batch { last: Seq, result: Result<(), JournalError> },
+    /// The batch whose last event has this sequence number is on this node's disk.
+    OnDisk { last: Seq },
     /// The outcome of a confirmation round that reads are waiting for.
     Confirmed { round: u64, result: Result<(), JournalError> },
     /// The outcome of a registration in the wakeup index.

@@ -94,6 +94,13 @@ pub(super) fn all(
     out.counter(names::PURGES, shared.observed.erasure.purges.load(Relaxed));
     out.counter(names::DELETIONS, shared.observed.deletions.load(Relaxed));
     out.counter(names::RECLAIMED, shared.observed.reclaimed.load(Relaxed));
+    let stores = &shared.observed.stores;
+    out.counter(names::CACHE_HITS, stores.hits.load(Relaxed));
+    out.counter(names::CACHE_MISSES, stores.misses.load(Relaxed));
+    out.counter(names::CACHE_INVALIDATIONS, stores.invalidations.load(Relaxed));
+    out.counter(names::CACHE_EVICTIONS, stores.evictions.load(Relaxed));
+    out.gauge(names::CACHE_ENTRIES, stores.entries.load(Relaxed));
+    out.gauge(names::CACHE_BYTES, stores.bytes.load(Relaxed));
     out.gauge(names::NODE_FAILED, shared.has_failed());
     let lineage = shared.lineage.state();
     out.gauge(names::LINEAGE, lineage.lineage.number());

@@ -34,6 +34,15 @@ names! {
     QUERY_SENT = "duractor_query_served_records_total":
         "Records that this node has served as a shard's owner to queries and projections.";
     ACTIVE = "duractor_entities_active": "Entities in memory.";
+    CACHE_HITS = "duractor_store_cache_hits_total": "Reads that the caches of stores served.";
+    CACHE_MISSES = "duractor_store_cache_misses_total":
+        "Reads of cached stores that went to the key's owner.";
+    CACHE_INVALIDATIONS = "duractor_store_cache_invalidations_total":
+        "Cache entries that were removed because their key changed.";
+    CACHE_EVICTIONS = "duractor_store_cache_evictions_total":
+        "Cache entries that were removed to make space.";
+    CACHE_ENTRIES = "duractor_store_cache_entries": "Keys in the caches of stores.";
+    CACHE_BYTES = "duractor_store_cache_bytes": "Encoded size of the cached keys and values.";
     QUARANTINED = "duractor_entities_quarantined": "Entities that are quarantined.";
     QUARANTINES = "duractor_quarantines_total": "Times that an entity was quarantined.";
     ABANDONED = "duractor_deliveries_abandoned_total": "Deliveries that were abandoned.";

@@ -79,7 +79,7 @@ impl NodeQuery for Gather {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sharding::router::wire::PROJECTION_COMMAND;
+    use crate::sharding::router::PROJECTION_COMMAND;
 
     /// Other releases rely on this text. Never change the expected values.
     #[test]

@@ -55,6 +55,17 @@ impl Mark {
 }
 
 impl EventCursor {
+    /// Returns whether this cursor is at or after `other` in every shard.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        let (Place::At { lineage, marks }, Place::At { lineage: of_other, marks: ends }) =
+            (&self.0, &other.0)
+        else {
+            return false;
+        };
+        lineage == of_other
+            && marks.iter().zip(ends).all(|(it, end)| it.complete() >= end.complete())
+    }
+
     /// Returns the number of the cursor's [lineage](crate::Lineage), or `None` if its stream had
     /// not started.
     #[must_use]

@@ -143,6 +143,11 @@ impl Merge {
         }
     }
 
+    /// Looks up the cursor after everything that was acknowledged before the future is first polled.
+    pub(crate) fn end(&self) -> BoxFuture<'static, Result<EventCursor, QueryError>> {
+        self.look_up().map(|place| place.map(EventCursor)).boxed()
+    }
+
     fn look_up(&self) -> Lookup {
         let timeout = self.timeout.or(Some(DEFAULT_TIMEOUT));
         let ends = (0..self.source.shards()).map(ShardId).map(|shard| {

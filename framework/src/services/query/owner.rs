@@ -8,6 +8,7 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{
     EntityId, EventRecord, NewEvent, Position, ReplayRange, ShardId,
+    erasure::Erasure,
     follow::{Filter, Page},
 };
 use futures_util::{FutureExt, TryStreamExt};
@@ -137,6 +138,8 @@ async fn page(
 ) -> Result<Page, AskError> {
     let is_visible = |record: &EventRecord| {
         !is_client
+            // A store's cache needs these. They name the entity only by its digest.
+            || Erasure::recorded_by(record, shared.journal.shards()).is_some()
             || !is_reserved(record.entity.kind())
                 && (!is_reserved(&record.event.name) || is_deletion(record))
     };

@@ -37,7 +37,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    pub(super) fn shards(&self) -> u16 {
+    pub(crate) fn shards(&self) -> u16 {
         match self {
             Self::Node(shared) => shared.journal.shards(),
             Self::Client(client) => client.shards(),
@@ -52,7 +52,7 @@ impl Source {
     }
 
     /// Returns why this node or client can no longer read, if that is so.
-    pub(super) fn closed_error(&self) -> Option<AskError> {
+    pub(crate) fn closed_error(&self) -> Option<AskError> {
         match self {
             Self::Node(shared) => shared.closed_error(),
             Self::Client(client) => client.is_closed().then_some(AskError::ShuttingDown),

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`error`] | transaction errors |
+//! | [`remote`] | the transactions of clients, which a node drives for them |
 //! | [`single_shard`] | single-shard transactions: one log entry, written by the shard's owner |
 //! | [`two_phase`] | cross-shard transactions: two-phase commit, decided by a [coordinator](crate::entity::txn_coordinator) |
 //!
@@ -10,6 +11,7 @@
 //! are in `txn/`. See `docs/transactions.md` for guarantees and limits.
 
 mod error;
+pub(crate) mod remote;
 pub(crate) mod single_shard;
 mod two_phase;
 

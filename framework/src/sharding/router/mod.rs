@@ -33,7 +33,7 @@ use std::{
 
 use bytes::Bytes;
 use duractor_journal::{
-    CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, Transport,
+    Ack, CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, Transport,
     buggify::buggify,
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
@@ -44,7 +44,7 @@ use self::{
     deferred_replies::RETRY_INTERVAL,
     relay::{Relay, mark, unmark},
     retry::{Next, RetryState},
-    wire::{Ask, ErrorDetail, Frame, Sender},
+    wire::{Ask, ErrorDetail, Frame, Sender, TRANSACT_COMMAND},
 };
 pub(crate) use self::{
     deferred_replies::{DeferredReplies, class_of},
@@ -236,7 +236,20 @@ impl Router {
         let left = deadline.saturating_duration_since(Instant::now());
         let has_metadata =
             !options.metadata.is_empty() && self.transport.version(to) >= ProtocolVersion::V2;
+        let ack = match options.ack {
+            Ack::Quorum => Ack::Quorum,
+            ack if self.transport.version(to) >= ProtocolVersion::V3 => ack,
+            // A quorum is the stronger guarantee.
+            Ack::Leader => Ack::Quorum,
+            Ack::All => {
+                let reason = format!(
+                    "node {to} is not connected, or its release does not support `Ack::All`"
+                );
+                return Err(AskError::Unavailable { shard, reason });
+            }
+        };
         let ask = Ask {
+            ack,
             id: request.id,
             kind: entity.kind().to_owned(),
             key: entity.key().to_owned(),
@@ -324,7 +337,9 @@ impl Router {
         let back = (from, ask.id, until);
         // Clients must not send system commands, because the entities behind locks and transactions
         // trust them. They may only query, list entity keys and read the recorded shapes.
-        let is_system = is_reserved(entity.kind()) || is_reserved(&ask.command);
+        // The driver of a client's transaction applies the same rule to each of its commands.
+        let is_system = is_reserved(entity.kind())
+            || (is_reserved(&ask.command) && ask.command != TRANSACT_COMMAND);
         if is_client(from)
             && is_system
             && ![KEYS_COMMAND, PROJECTION_COMMAND, QUERY_COMMAND, SCHEMAS_COMMAND]
@@ -350,6 +365,7 @@ impl Router {
             from_client: is_client(from),
             origin,
             metadata: std::mem::take(&mut ask.metadata),
+            ack: ask.ack,
         };
         let Ask { command, version, payload, .. } = ask;
         let relay = pass_on.then(|| {
@@ -547,6 +563,28 @@ mod tests {
             let outgoing = Outgoing { entity, command: "Add", version: 1, payload, options };
             router.ask(PEER, &outgoing, false, Instant::now()).await.expect_err("not connected");
             assert_eq!(*link.1.lock().expect("lock"), [kind]);
+        }
+    }
+
+    #[tokio::test]
+    async fn acknowledgement_mode_is_never_weakened_for_an_older_peer() {
+        let (old, new) = (ProtocolVersion::V2, ProtocolVersion::V3);
+        let cases: [(_, _, &[u8]); 4] = [
+            (new, Ack::Leader, &[7]),
+            (new, Ack::All, &[8]),
+            (old, Ack::Leader, &[1]),
+            (old, Ack::All, &[]),
+        ];
+        for (version, ack, kinds) in cases {
+            let link = Wire::new(Recording(version, Default::default()));
+            let router = Router::start(link.clone(), 1, &Env::production());
+            let (payload, options) = (&Bytes::new(), &Options { ack, ..Options::default() });
+            let entity = &EntityId::new("order", "1").expect("valid");
+            let outgoing = Outgoing { entity, command: "Add", version: 1, payload, options };
+            let error =
+                router.ask(PEER, &outgoing, false, Instant::now()).await.expect_err("unsent");
+            assert_eq!(error.commit_status(), CommitStatus::None);
+            assert_eq!(*link.1.lock().expect("lock"), kinds);
         }
     }
 

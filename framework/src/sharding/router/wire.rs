@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duractor_journal::{CommitStatus, EntityId, Member, RequestId, Seq, Tenant, Timestamp};
+use duractor_journal::{Ack, CommitStatus, EntityId, Member, RequestId, Seq, Tenant, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -23,11 +23,17 @@ pub(crate) const KEYS_COMMAND: &str = "duractor.keys";
 /// The name of the request for a projection's progress, which clients may send too.
 pub(crate) const PROJECTION_COMMAND: &str = "duractor.projection";
 pub(crate) const SCHEMAS_COMMAND: &str = "duractor.schemas.read";
+/// The command that carries a client's transaction.
+pub(super) const TRANSACT_COMMAND: &str = "duractor.transact";
 
 const VERSION: u8 = 1;
 /// The kind of a frame that has a command's metadata, followed by the command's own kind and
 /// fields. Needs protocol version 2.
 const WITH_METADATA: u8 = 6;
+/// The kinds of a frame that has the acknowledgement mode `Leader` or `All`, followed by the
+/// command's own kind and fields. They need protocol version 3.
+const ACK_LEADER: u8 = 7;
+const ACK_ALL: u8 = 8;
 
 /// A message between nodes about commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +68,9 @@ pub(super) struct Ask {
     /// Encoded in front of the command.
     #[serde(skip)]
     pub(super) metadata: Metadata,
+    /// Encoded in front of the metadata.
+    #[serde(skip)]
+    pub(super) ack: Ack,
 }
 
 /// The entity that delivers a command, and the data that identifies duplicates.
@@ -153,7 +162,7 @@ impl From<&AskError> for Rejection {
 
 impl Rejection {
     /// Converts this into the error for a caller that contacted `node`.
-    pub(super) fn ask_error(
+    pub(crate) fn ask_error(
         self,
         node: Member,
         entity: &EntityId,
@@ -215,8 +224,16 @@ impl Ask {
     /// Encodes a frame of this kind that contains the command.
     fn pack(&self, kind: u8, fields: &impl Serialize) -> Result<Bytes, String> {
         match self.metadata.is_empty() {
-            true => pack(VERSION, kind, fields),
-            false => pack(VERSION, WITH_METADATA, &(self.metadata.entries(), kind, fields)),
+            true => self.pack_ack(kind, fields),
+            false => self.pack_ack(WITH_METADATA, &(self.metadata.entries(), kind, fields)),
+        }
+    }
+
+    fn pack_ack(&self, kind: u8, fields: &impl Serialize) -> Result<Bytes, String> {
+        match self.ack {
+            Ack::Quorum => pack(VERSION, kind, fields),
+            Ack::Leader => pack(VERSION, ACK_LEADER, &(kind, fields)),
+            Ack::All => pack(VERSION, ACK_ALL, &(kind, fields)),
         }
     }
 
@@ -250,7 +267,18 @@ impl Frame {
 
     /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
-        let (what, fields) = open(VERSION, frame)?;
+        let (ack, what, fields) = match open(VERSION, frame)? {
+            (ACK_LEADER, [what, fields @ ..]) => (Ack::Leader, *what, fields),
+            (ACK_ALL, [what, fields @ ..]) => (Ack::All, *what, fields),
+            (what, fields) => return Self::with_metadata(what, fields),
+        };
+        match Self::with_metadata(what, fields)? {
+            Frame::Ask(ask) => Ok(Frame::Ask(Ask { ack, ..ask })),
+            _ => Err(format!("frame kind {what} cannot have an acknowledgement mode")),
+        }
+    }
+
+    fn with_metadata(what: u8, fields: &[u8]) -> Result<Self, String> {
         if what != WITH_METADATA {
             return Self::of_kind(what, fields);
         }
@@ -329,7 +357,24 @@ mod tests {
             payload: Bytes::from_static(b"\x2a"),
             lease_read: false,
             metadata: Metadata::new(),
+            ack: Ack::Quorum,
         }
+    }
+
+    #[test]
+    fn acknowledgement_mode_precedes_the_frame() {
+        let metadata = Metadata::new().with("k", "v").unwrap();
+        for plain in [ask(), Ask { metadata, ..ask() }] {
+            let bytes = Frame::Ask(plain.clone()).encode().unwrap();
+            for (ack, prefix) in [(Ack::Leader, b"\x01\x07"), (Ack::All, b"\x01\x08")] {
+                let frame = Frame::Ask(Ask { ack, ..plain.clone() });
+                let expected = [prefix, &bytes[1..]].concat();
+                assert_eq!(frame.encode().unwrap(), expected);
+                assert_eq!(Frame::decode(&expected), Ok(frame));
+            }
+        }
+        assert!(Frame::decode(b"\x01\x07").is_err());
+        assert!(Frame::decode(b"\x01\x07\x02\x07\x00\x01\x02").is_err());
     }
 
     /// Nodes of different releases exchange these frames, so the bytes must never change.

@@ -56,6 +56,8 @@ pub struct View {
     pub confirms: AtomicUsize,
     /// Whether the view reports every epoch as already confirmed.
     pub sure: AtomicBool,
+    /// Whether writes reach a quorum, but not all voters.
+    pub voter_is_down: AtomicBool,
 }
 
 #[derive(Default)]
@@ -138,6 +140,7 @@ impl View {
             claims: AtomicUsize::new(0),
             confirms: AtomicUsize::new(0),
             sure: AtomicBool::new(false),
+            voter_is_down: AtomicBool::new(false),
         })
     }
 
@@ -264,6 +267,23 @@ impl Journal for View {
     fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
         if let Some(done) = self.admit_write(batch.entity.shard(SHARDS), done) {
             self.group.memory.submit(batch, done);
+        }
+    }
+
+    fn submit_early(
+        &self,
+        batch: AppendBatch,
+        on_disk: Box<dyn FnOnce() + Send>,
+        done: AppendDone,
+    ) {
+        self.submit(batch, done);
+        on_disk();
+    }
+
+    fn on_all_voters(&self, _: ShardId) -> BoxFuture<'static, Result<(), JournalError>> {
+        match self.voter_is_down.load(SeqCst) {
+            true => Box::pin(std::future::pending()),
+            false => Box::pin(std::future::ready(Ok(()))),
         }
     }
 

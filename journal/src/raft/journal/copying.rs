@@ -47,6 +47,7 @@ impl LogJournal {
             records: 1,
             frame: encode_delete(entity, to),
             ack: Ack::Quorum,
+            on_disk: None,
             batch: None,
             linked: vec![LinkedBatch {
                 epoch,

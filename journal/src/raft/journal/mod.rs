@@ -498,6 +498,7 @@ impl LogJournal {
             records: 1,
             frame,
             ack: Ack::Quorum,
+            on_disk: None,
             batch: None,
             linked: Vec::new(),
             done,

@@ -39,6 +39,42 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long shutdown waits for the replicas to stop before it stops the log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
+impl LogJournal {
+    fn submit_batch(
+        &self,
+        batch: AppendBatch,
+        ack: Ack,
+        on_disk: Option<Box<dyn FnOnce() + Send>>,
+        done: AppendDone,
+    ) {
+        if let Err(error) = check_batch(&batch, &self.log.config().limits) {
+            return done(Err(error));
+        }
+        let shard = batch.entity.shard(self.shards());
+        let write = Write {
+            kind: Kind::Batch,
+            epoch: batch.epoch,
+            records: batch.events.len() as u32,
+            frame: encode_batch(&batch),
+            ack,
+            on_disk,
+            batch: Some((batch.entity, batch.expected_seq)),
+            linked: Vec::new(),
+            done: Box::new(move |result| {
+                done(match result {
+                    Ok(Outcome::Appended(appended)) => Ok(appended),
+                    Ok(_) => Err(JournalError::OutcomeUnknown {
+                        shard,
+                        reason: "the outcome is not that of an append".into(),
+                    }),
+                    Err(error) => Err(error),
+                });
+            }),
+        };
+        self.propose(shard, write);
+    }
+}
+
 impl Journal for LogJournal {
     fn limits(&self) -> Limits {
         self.log.config().limits
@@ -77,30 +113,21 @@ impl Journal for LogJournal {
     }
 
     fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone) {
-        if let Err(error) = check_batch(&batch, &self.log.config().limits) {
-            return done(Err(error));
-        }
-        let shard = batch.entity.shard(self.shards());
-        let write = Write {
-            kind: Kind::Batch,
-            epoch: batch.epoch,
-            records: batch.events.len() as u32,
-            frame: encode_batch(&batch),
-            ack,
-            batch: Some((batch.entity, batch.expected_seq)),
-            linked: Vec::new(),
-            done: Box::new(move |result| {
-                done(match result {
-                    Ok(Outcome::Appended(appended)) => Ok(appended),
-                    Ok(_) => Err(JournalError::OutcomeUnknown {
-                        shard,
-                        reason: "the outcome is not that of an append".into(),
-                    }),
-                    Err(error) => Err(error),
-                });
-            }),
-        };
-        self.propose(shard, write);
+        self.submit_batch(batch, ack, None, done);
+    }
+
+    fn submit_early(
+        &self,
+        batch: AppendBatch,
+        on_disk: Box<dyn FnOnce() + Send>,
+        done: AppendDone,
+    ) {
+        self.submit_batch(batch, Ack::Leader, Some(on_disk), done);
+    }
+
+    fn on_all_voters(&self, shard: ShardId) -> BoxFuture<'static, Result<(), JournalError>> {
+        let replica = self.replica(shard);
+        Box::pin(async move { replica?.on_all_voters().await })
     }
 
     fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
@@ -126,6 +153,7 @@ impl Journal for LogJournal {
             records: 1,
             frame: encode_together(linked.len()),
             ack: Ack::Quorum,
+            on_disk: None,
             batch: None,
             linked,
             done: Box::new(move |result| {

@@ -274,6 +274,32 @@ async fn appends_are_readable_on_all_replicas_after_barrier() {
 }
 
 #[tokio::test]
+async fn early_notice_and_wait_for_all_voters_are_separate_from_the_commit() {
+    let cluster = Cluster::of_three().await;
+    let owner = cluster.owner().await;
+    let epoch = owner.claim(SHARD).await.expect("claims");
+    let leader = owner.group(SHARD).leader.expect("known");
+    let follower = (1..=3).map(member).find(|it| *it != leader).expect("one");
+    cluster.net.cut.lock().expect("lock").insert(follower);
+    owner.append(batch(epoch, 0, "a")).await.expect("has a quorum");
+    let mut on_all = owner.on_all_voters(SHARD);
+    owner.append(batch(epoch, 1, "b")).await.expect("has a quorum");
+    assert!(futures_util::poll!(&mut on_all).is_pending());
+    cluster.net.cut.lock().expect("lock").clear();
+    on_all.await.expect("the follower catches up");
+
+    cluster.net.cut.lock().expect("lock").insert(leader);
+    let ((on_disk, early), (done, outcome)) =
+        (tokio::sync::oneshot::channel(), tokio::sync::oneshot::channel());
+    let on_disk = Box::new(move || on_disk.send(()).expect("awaited"));
+    owner.submit_early(batch(epoch, 2, "lost"), on_disk, Box::new(|it| drop(done.send(it))));
+    early.await.expect("needs no quorum");
+    assert!(outcome.await.expect("reported").is_err(), "the batch did not commit");
+    cluster.net.cut.lock().expect("lock").clear();
+    cluster.end().await;
+}
+
+#[tokio::test]
 async fn partitioned_leader_is_replaced_and_fenced() {
     let cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;

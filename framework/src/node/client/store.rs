@@ -1,0 +1,102 @@
+//! A client's stores.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use bytes::Bytes;
+use duractor_journal::{EntityId, Env, Tenant};
+use futures_util::future::BoxFuture;
+
+use super::{Client, query};
+use crate::{
+    entity::{erased_effect::Options, error::AskError, system_state::Call},
+    runtime::stores::Stores,
+    services::{
+        query::source::Source,
+        store::{
+            Storable, Store,
+            backend::{Backend, Target},
+        },
+        transaction::{TransactionError, TransactionReplies, remote::Plan},
+    },
+    sharding::router::{Outgoing, Route},
+    support::task::deadline,
+};
+
+impl Client {
+    /// Returns the store of this type, like [`Node::store`](crate::Node::store). If the type differs
+    /// from the one that the cluster recorded, its operations fail with [`AskError::Codec`].
+    #[must_use]
+    pub fn store<T: Storable>(&self) -> Store<T> {
+        self.store_in(Tenant::DEFAULT)
+    }
+
+    pub(in crate::node) fn store_in<T: Storable>(&self, tenant: Tenant) -> Store<T> {
+        Store::new(Arc::new(ClientBackend(self.clone())), tenant)
+    }
+}
+
+struct ClientBackend(Client);
+
+impl Backend for ClientBackend {
+    fn env(&self) -> &Env {
+        &self.0.inner.env
+    }
+
+    fn shared(&self) -> &Arc<Stores> {
+        &self.0.inner.stores
+    }
+
+    fn source(&self) -> Source {
+        // Every command checks the shape of the values.
+        query::source(&self.0.inner, Vec::new())
+    }
+
+    fn admit(&self, _: &EntityId) -> Result<(), AskError> {
+        Ok(())
+    }
+
+    fn send<'a>(
+        &'a self,
+        target: &'a Target<'a>,
+        Call { command, version, payload }: &'a Call,
+        mut options: Options,
+    ) -> BoxFuture<'a, Result<Bytes, AskError>> {
+        let (inner, entity, until) = (&*self.0.inner, target.entity, deadline(target.timeout));
+        if let Some(tracer) = inner.tracer.get() {
+            options.metadata.join_current_trace(&**tracer);
+        }
+        Box::pin(async move {
+            let closed = || inner.closed.load(Relaxed).then_some(AskError::ShuttingDown);
+            closed().map_or(Ok(()), Err)?;
+            let outgoing =
+                Outgoing { entity, command, version: *version, payload, options: &options };
+            let shard = entity.shard(inner.shards);
+            let mut way = Route::new(Some(inner.router.clone()), shard, true, until);
+            loop {
+                let attempt = async {
+                    if let Some((kind, layout)) = &target.shape {
+                        inner.shapes.check((*kind, shard), layout, until).await?;
+                    }
+                    way.try_remote(&outgoing, None).await
+                };
+                match attempt.await {
+                    Ok((_, reply)) => return Ok(reply),
+                    Err(error) => way.failed(error, closed).await?,
+                }
+            }
+        })
+    }
+
+    fn keys<'a>(
+        &'a self,
+        (tenant, kind): (&'a Tenant, &'a str),
+        after: Option<&'a str>,
+        max: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>, AskError>> {
+        Box::pin(self.0.keys_in(tenant, kind, after, max))
+    }
+
+    fn transact(&self, plan: Plan) -> BoxFuture<'_, Result<TransactionReplies, TransactionError>> {
+        self.0.run_plan(plan)
+    }
+}

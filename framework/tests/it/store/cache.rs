@@ -1,0 +1,68 @@
+//! The read cache.
+
+use std::time::Duration;
+
+use duractor::{monitoring::Value, store::CacheOptions};
+use tokio::time::sleep;
+
+use super::{Three, note, settle, text};
+
+#[tokio::test(start_paused = true)]
+async fn cache_serves_preloaded_keys_until_they_change() {
+    let three = Three::start().await;
+    let writer = three.store(0);
+    writer.save_many([("a/1", note("1")), ("a/2", note("2")), ("b", note("3"))]).await;
+    let cached = three.store(1).cached(CacheOptions::default().preload("a/")).await.unwrap();
+    let counts = || cached.cache_stats().map(|it| (it.hits, it.misses, it.entries)).unwrap();
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(text(&cached, "a/1").await.unwrap(), "1");
+    assert_eq!(counts(), (1, 2, 2));
+
+    assert_eq!(text(&cached, "new").await, None);
+    writer.save("new", note("4")).await.unwrap();
+    writer.save("a/1", note("5")).await.unwrap();
+    writer.delete("a/2").await.unwrap();
+    settle().await;
+    assert_eq!(text(&cached, "new").await.unwrap(), "4");
+    assert_eq!((text(&cached, "a/1").await, text(&cached, "a/2").await), (Some("5".into()), None));
+    let metrics = three.nodes[1].metrics();
+    let metric = metrics.iter().find(|it| it.name == "duractor_store_cache_invalidations_total");
+    assert!(matches!(metric.unwrap().value, Value::Counter(3)));
+
+    // The handle reads its own writes, however far behind the stream is.
+    three.views[1].leave();
+    sleep(Duration::from_secs(10)).await;
+    for n in 0..5 {
+        let value = note(&n.to_string());
+        match n % 2 {
+            0 => drop(cached.save("a/1", value.clone()).await),
+            _ => drop(cached.transaction().with(cached.save("a/1", value.clone())).commit().await),
+        }
+        assert_eq!(text(&cached, "a/1").await.unwrap(), value.text);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn partitioned_cache_stops_serving_at_its_bound() {
+    let three = Three::start().await;
+    three.views[1].leave();
+    let (writer, bound) = (three.store(0), Duration::from_secs(3));
+    writer.save("a", note("old")).await.unwrap();
+    let cached = three.store(1).cached(CacheOptions::default().max_staleness(bound)).await.unwrap();
+    assert_eq!(text(&cached, "a").await.unwrap(), "old");
+    sleep(2 * bound).await;
+
+    three.wires.lose();
+    writer.save("a", note("new")).await.unwrap();
+    assert_eq!(text(&cached, "a").await.unwrap(), "old");
+    sleep(bound).await;
+    assert!(cached.get("a").await.unwrap_err().is_transient());
+
+    three.wires.heal();
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(text(&cached, "a").await.unwrap(), "new");
+    sleep(2 * bound).await;
+    let hits = cached.cache_stats().unwrap().hits;
+    text(&cached, "a").await;
+    assert_eq!(cached.cache_stats().unwrap().hits, hits + 1, "the cache is confirmed again");
+}

@@ -1,0 +1,163 @@
+//! A real client of three real nodes, over mutual TLS on loopback.
+
+use std::{path::Path, time::Duration};
+
+use duractor::{
+    Ack, AskError, Client, Context, Effect, EntityId, Env, EventSourced, Handle, Node,
+    TransactionError,
+    cluster::Cluster,
+    config::Loader,
+    link::{TlsFiles, dev::DevCa},
+    store::{CacheOptions, Storable, StoreError},
+};
+use duractor_journal::{Role, ShardId};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::{Note, large, note, text};
+use crate::common::{
+    purse::{Changed, Look, Move, Purse},
+    request,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const SHARDS: u16 = 2;
+
+/// A client's imitation of one of the framework's own kinds.
+struct Internal;
+
+impl EventSourced for Internal {
+    const KIND: &'static str = "duractor.transaction";
+    type State = ();
+    type Event = Changed;
+    type Commands = (Look,);
+
+    fn apply((): &mut (), _: &Changed) {}
+}
+
+impl Handle<Look> for Internal {
+    fn handle(&self, (): &(), _: Look, _: &Context) -> Effect<Self, i64> {
+        Effect::reply(0)
+    }
+}
+
+/// A client's outdated idea of a note.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Number(u8);
+
+impl Storable for Number {
+    const KIND: &'static str = "note";
+}
+
+fn config(files: &TlsFiles, seed: &str) -> Loader {
+    let text = |path: &Path| path.display().to_string();
+    Loader::new()
+        .set("cluster.name", "test")
+        .set("cluster.shards", SHARDS.to_string())
+        .set("net.listen", "127.0.0.1:0")
+        .set("tls.ca", text(&files.ca))
+        .set("tls.cert", text(&files.certificate))
+        .set("tls.key", text(&files.key))
+        .set("discovery.seeds", seed)
+        .set("timing.settle_ms", "200")
+}
+
+async fn until(mut done: impl AsyncFnMut() -> bool) {
+    let poll = async {
+        while !done().await {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, poll).await.unwrap();
+}
+
+async fn start(home: &Path) -> (Vec<(Cluster, Node)>, Client) {
+    let (ca, mut seed) = (DevCa::create(home.join("ca"), "test").unwrap(), String::new());
+    let mut members: Vec<(Cluster, Node)> = Vec::new();
+    for number in 1..=3 {
+        let dir = home.join(format!("node-{number}"));
+        let config =
+            config(&ca.node(number).unwrap(), &seed).set("node.number", number.to_string());
+        let config = config.set("node.data_dir", dir.display().to_string()).load().unwrap();
+        let cluster = match number {
+            1 => Cluster::bootstrap(config, Env::production()).await.unwrap(),
+            _ => Cluster::start(config, Env::production()).await.unwrap(),
+        };
+        let builder = Node::builder(dir).cluster(&cluster).store::<Note>();
+        let node = builder.register(Purse::default()).start().await.unwrap();
+        cluster.wait_ready(TIMEOUT).await.unwrap();
+        seed = cluster.address().to_owned();
+        members.push((cluster, node));
+    }
+    let is_settled = |shard| {
+        let mut groups = members.iter().map(|(cluster, _)| cluster.groups().group(ShardId(shard)));
+        groups.any(|group| group.role == Role::Leader && group.voters.len() == 3 && !group.changing)
+    };
+    until(async || (0..SHARDS).all(is_settled)).await;
+    let config = config(&ca.client("web").unwrap(), &seed).load().unwrap();
+    (members, Client::connect(config, Env::production()).await.unwrap())
+}
+
+async fn transactions(client: &Client) {
+    let purse = |n: i64| client.entity::<Purse>(&n.to_string()).unwrap();
+    let deposit = |n| purse(n).ask(Move { by: n }).with_generated_request_id().ack(Ack::All);
+    let deposits = client.ask_all((0..8).map(deposit)).await;
+    assert!(deposits.into_iter().map(|reply| reply.unwrap().unwrap()).eq(0..8));
+    // Some of these pairs share a shard, and some do not. Each is sent twice.
+    for n in (1..8).flat_map(|n| [n, n]) {
+        let mut transfer = client.transaction().request_id(request(&format!("t-{n}")));
+        let withdrawal = transfer.ask(&purse(n), Move { by: -1 });
+        transfer.ask(&purse(0), Move { by: 1 });
+        let replies = transfer.timeout(TIMEOUT).run().await.unwrap();
+        assert_eq!(replies.reply(&withdrawal).unwrap(), Ok(n - 1));
+    }
+
+    let mut overdraft = client.transaction();
+    overdraft.ask(&purse(0), Move { by: 100 });
+    overdraft.ask(&purse(2), Move { by: -100 });
+    let Err(TransactionError::Vetoed(veto)) = overdraft.run().await else { panic!() };
+    assert_eq!(veto.reply::<Move>(), Some(Err(1)));
+
+    let mut internal = client.transaction();
+    internal.ask(&purse(0), Move { by: 100 });
+    internal.ask(&client.entity::<Internal>("t").unwrap(), Look {});
+    let Err(TransactionError::Failed { error, .. }) = internal.run().await else { panic!() };
+    assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
+    assert_eq!(purse(0).ask(Move { by: 1 }).ack(Ack::Leader).await.unwrap(), Ok(8));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_has_stores_batches_and_transactions() {
+    let home = tempfile::tempdir().unwrap();
+    let (mut members, client) = start(home.path()).await;
+    transactions(&client).await;
+
+    let notes = client.store::<Note>().with_timeout(TIMEOUT);
+    let both = notes.transaction().with(notes.save("a", large('a', 900)));
+    both.with(notes.save("b", note("b"))).commit().await.unwrap();
+    let cached = notes.cached(CacheOptions::default().preload("")).await.unwrap();
+    assert_eq!(cached.cache_stats().unwrap().entries, 2);
+    let outdated = client.store::<Number>().get("b").await;
+    assert!(matches!(outdated, Err(StoreError::Ask(AskError::Codec(_)))), "{outdated:?}");
+
+    members[0].1.erase(&EntityId::new("note", "a").unwrap()).await.unwrap();
+    until(async || text(&cached, "a").await.is_none()).await;
+    assert_eq!(cached.cache_stats().unwrap().invalidations, 1);
+
+    // The key's owner dies during the upload, or just before it.
+    let shard = EntityId::new("note", "b").unwrap().shard(SHARDS);
+    let leads = |(cluster, _): &(Cluster, Node)| cluster.groups().group(shard).role == Role::Leader;
+    let (cluster, node) = members.remove(members.iter().position(leads).unwrap_or(0));
+    let save = tokio::spawn(notes.save("b", large('b', 3000)).into_future());
+    node.kill().await;
+    cluster.shutdown().await;
+    let version = save.await.unwrap().unwrap();
+    until(async || cached.get("b").await.is_ok_and(|it| it.unwrap().version == version)).await;
+    assert!(text(&notes, "b").await.unwrap() == large('b', 3000).text);
+
+    client.shutdown().await;
+    for (cluster, node) in members {
+        node.kill().await;
+        cluster.shutdown().await;
+    }
+}
