@@ -29,6 +29,7 @@ pages! {
     Schedules: "schedules.md",
     Leader: "leader.md",
     Locks: "locks.md",
+    EventQueries: "event-queries.md",
     Projections: "projections.md",
     Sinks: "sinks.md",
     Testing: "testing.md",
