@@ -1,8 +1,8 @@
 // Sign-in, navigation and polling.
 
 const PAGES = new Map(Object.entries({
-  overview: overviewPage, shards: shardsPage, entities: entitiesPage, problems: problemsPage,
-  projections: projectionsPage, tenants: tenantsPage, backups: backupsPage,
+  overview: overviewPage, shards: shardsPage, entities: entitiesPage, events: eventsPage,
+  problems: problemsPage, projections: projectionsPage, tenants: tenantsPage, backups: backupsPage,
   encryption: encryptionPage, audit: auditPage,
 }));
 /** The pages of a user who is limited to a tenant. */

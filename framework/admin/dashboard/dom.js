@@ -72,6 +72,9 @@ function time(ms) {
   return h("time", { title: date.toISOString() }, isToday ? text.slice(11) : text);
 }
 
+/** Converts the value of a `datetime-local` input to milliseconds. */
+const millis = (text) => (text ? new Date(text).getTime() : null);
+
 const pill = (tone, text) => h(`span.pill.${tone}`, null, text);
 const notice = (tone, text) => h(`p.notice.${tone}`, null, text);
 const empty = (text) => h("p.empty", null, text);

@@ -93,6 +93,20 @@ function timeline({ events = [], previous, error }, parameters) {
     : empty("No events are stored."));
 }
 
+/** Returns a form that shows the state as of a sequence number or a time. */
+function asOfForm({ seq, at, ...parameters }) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    const entered = [...new FormData(event.target)].filter(([, value]) => value !== "");
+    location.hash = link("entities", { ...parameters, ...Object.fromEntries(entered) });
+  };
+  return h("form.row", { onsubmit },
+    h("label", null, "As of event", h("input", { name: "seq", type: "number", min: 0, value: seq })),
+    h("label", null, "or time", h("input", { name: "at", type: "datetime-local", step: 1, value: at })),
+    h("button", null, "Show"),
+    (seq ?? at) != null && h("a", { href: link("entities", parameters) }, "Current state"));
+}
+
 function entityDetail({ entity, current, events }, parameters) {
   const isLoading = state.data.hash !== location.hash;
   if (isLoading) return h("div.card", null, h("header"), empty("Loading…"));
@@ -114,7 +128,8 @@ function entityDetail({ entity, current, events }, parameters) {
         entity.quarantine && notice("bad", `Quarantined: ${entity.quarantine.reason}`),
         [entity.error, current?.error].filter(Boolean).map((error) => notice("warn", error)),
         !current && h("p.muted", null, "Reading states and payloads needs the payloads permission."),
-        current?.state !== undefined && json(current.state))),
+        current?.state !== undefined && json(current.state),
+        current && asOfForm(parameters))),
     work.length > 0 && card("Pending work", null, table(["Type", "Command", "For", "Time"], work)),
     timeline(events, parameters));
 }
@@ -126,14 +141,14 @@ const entitiesPage = {
   async load(parameters) {
     const { kinds } = await get("/entities");
     const busiest = kinds.toSorted((a, b) => b.active - a.active)[0];
-    const { tenant, kind = busiest?.kind, key, after, before } = parameters;
+    const { tenant, kind = busiest?.kind, key, after, before, seq, at } = parameters;
     if (kind == null) return { kinds, keys: {} };
     const [path, { payloads }, isChosen] = [entityPath(kind), state.user, key != null];
     const page = { tenant, key, limit: 50, ...(before ? { before } : { newest: true }) };
     const [keys, entity, current, events] = await Promise.all([
       attempt(get(`/entities/${encodeURIComponent(kind)}`, { tenant, after })),
       isChosen && attempt(get(path, { tenant, key })),
-      isChosen && payloads && attempt(get(`${path}/state`, { tenant, key })),
+      isChosen && payloads && attempt(get(`${path}/state`, { tenant, key, seq, at_ms: millis(at) })),
       isChosen && attempt(get(`${path}/${payloads ? "events" : "timeline"}`, page)),
     ]);
     if (entity && !entity.kind) entity.erasure = await attempt(get(`${path}/erasure`, { tenant, key }));

@@ -22,6 +22,7 @@ const SCRIPT: &str = concat!(
     include_str!("../dashboard/overview.js"),
     include_str!("../dashboard/shards.js"),
     include_str!("../dashboard/entities.js"),
+    include_str!("../dashboard/query.js"),
     include_str!("../dashboard/problems.js"),
     include_str!("../dashboard/projections.js"),
     include_str!("../dashboard/tenants.js"),

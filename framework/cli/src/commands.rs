@@ -29,6 +29,7 @@ use crate::{
         operations::RebalanceCommand,
         paging::Paging,
         projections::ProjectionsCommand,
+        query::Query,
         stuck::{DeliveriesCommand, QuarantineCommand},
         tenants::TenantsCommand,
         work::WorkCommand,
@@ -71,6 +72,10 @@ enum Command {
     /// Needs the payloads permission. Each entity is read at one revision, but different entities
     /// at different times; use a backup for a consistent copy.
     Export(Export),
+    /// List or follow the events of many entities, by kind, tag, key and time
+    ///
+    /// Needs the payloads permission, unless you give --timeline.
+    Query(Query),
     /// Show the nodes' configuration, or check a file
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -327,6 +332,7 @@ impl Cli {
             Command::Restore(restore) => restore.run(out).await,
             Command::Audit(command) => command.run(&connection, out).await,
             Command::Export(export) => export.run(connection, out).await,
+            Command::Query(query) => query.run(connection, out).await,
             Command::Config(ConfigCommand::Show { changed }) => remote()?.config(changed).await,
             Command::Config(ConfigCommand::Check(check)) => check.run(out),
             Command::Certs(command) => command.run(out),

@@ -6,7 +6,7 @@
 //! | `GET /schemas/{kind}` | | [`KindSchemas`] |
 //! | `GET /entities/{kind}` | `after`, `limit` | [`KeyPage`] |
 //! | `GET /entities/{kind}/{key}` | | [`EntitySummary`] |
-//! | `GET /entities/{kind}/{key}/state` | | [`EntityState`] |
+//! | `GET /entities/{kind}/{key}/state` | `seq` or `at_ms` | [`EntityState`] |
 //! | `GET /entities/{kind}/{key}/events` | `from`, `before` or `newest=true`; `limit` | [`EntityEvents`] |
 //! | `GET /entities/{kind}/{key}/timeline` | as for `events` | [`EntityEvents`] |
 //! | `POST /entities/{kind}/{key}/release` | [`Reason`](super::Reason) | [`Released`] |

@@ -23,7 +23,7 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
             &["none", "wrong", "viewer", "payloads", "operator", "admin"]
         }
         "get" if ends_with(&["{key}/state", "{key}/events"]) => &["payloads"],
-        "get" if ends_with(&["/export"]) => &["payloads"],
+        "get" if ends_with(&["/export", "/query/events"]) => &["payloads"],
         "post" if ends_with(&["/import"]) => &["admin"],
         "get" => &["viewer", "payloads", "operator", "admin"],
         _ if ends_with(&["/erase", "/reset", "/take-over"]) => &["admin"],

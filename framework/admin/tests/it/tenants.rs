@@ -28,7 +28,7 @@ async fn start() -> Served {
 /// Returns whether a tenant's user may call a route. This is written independently of the document.
 fn is_tenant_aware(path: &str) -> bool {
     let path = path.trim_start_matches("/api/v1");
-    ["/entities", "/schemas/", "/tenants"].iter().any(|start| path.starts_with(start))
+    ["/entities", "/query/", "/schemas/", "/tenants"].iter().any(|start| path.starts_with(start))
         || ["/export", "/import", "/whoami", "/openapi.json"].contains(&path)
 }
 

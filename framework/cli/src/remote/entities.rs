@@ -5,7 +5,8 @@ use std::io::{IsTerminal, stdin};
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use duractor::Tenant;
 use duractor_admin::api::{
-    Deleted, EntityEvents, EntityName, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
+    Deleted, EntityEvent, EntityEvents, EntityName, EntityState, EntitySummary, KeyPage,
+    KindSchemas, Kinds,
 };
 
 use super::{
@@ -18,7 +19,7 @@ use crate::{
     client::Route,
     failure::Result,
     output::{Output, row},
-    text::{escape_json, list, name, optional, time, yes_no},
+    text::{escape_json, list, name, optional, parse_time, time, yes_no},
 };
 
 #[derive(Subcommand)]
@@ -39,7 +40,16 @@ pub(crate) enum EntitiesCommand {
     /// Show where an entity runs, and its pending deliveries and reminders
     Show(Entity),
     /// Print an entity's state as JSON; needs the payloads permission
-    State(Entity),
+    State {
+        #[command(flatten)]
+        entity: Entity,
+        /// Print the state just after the event with this sequence number
+        #[arg(long)]
+        seq: Option<u64>,
+        /// Print the state at this time, such as 2025-03-01T12:00:00Z
+        #[arg(long, conflicts_with = "seq", value_parser = parse_time)]
+        time: Option<u64>,
+    },
     /// List an entity's events; needs the payloads permission
     Events(Range),
     /// List an entity's events without their payloads
@@ -158,7 +168,16 @@ impl Remote<'_> {
                 self.show_pages(route, paging, show_keys).await
             }
             EntitiesCommand::Show(entity) => self.show(entity.route(&[]), show_summary).await,
-            EntitiesCommand::State(entity) => self.show(entity.route(&["state"]), show_state).await,
+            EntitiesCommand::State { entity, seq, time } => {
+                let route = entity.route(&["state"]).query("seq", seq).query("at_ms", time);
+                self.show(route, |out, it: &EntityState| {
+                    show_state(out, it);
+                    if seq.or(time).is_some() {
+                        out.note(format!("This is the state after event {}.", it.revision));
+                    }
+                })
+                .await
+            }
             EntitiesCommand::Events(range) => self.entity_events(range, true).await,
             EntitiesCommand::Timeline(range) => self.entity_events(range, false).await,
             EntitiesCommand::Delete { entity, flags } => {
@@ -279,17 +298,21 @@ fn show_state(out: &Output, state: &EntityState) {
     state.error.iter().for_each(|error| out.note(format!("warning: {error}")));
 }
 
+/// Formats an event's payload, or else its size.
+pub(super) fn payload(event: &EntityEvent) -> String {
+    match (&event.payload, &event.error) {
+        (_, Some(error)) => format!("({} bytes: {error})", event.payload_bytes),
+        (Some(payload), None) => payload.to_string(),
+        (None, None) => event.payload_bytes.to_string(),
+    }
+}
+
 fn show_events(out: &Output, pages: &[EntityEvents], payloads: bool) {
     let rows = pages.iter().flat_map(|page| &page.events).map(|it| {
         let metadata = it.metadata.iter().flatten().map(|(key, value)| format!("{key}={value}"));
         let request = it.request_id.iter().map(|id| format!("request={id}"));
-        let payload = match (&it.payload, &it.error) {
-            (_, Some(error)) => format!("({} bytes: {error})", it.payload_bytes),
-            (Some(payload), None) => payload.to_string(),
-            (None, None) => it.payload_bytes.to_string(),
-        };
         let (event, context) = (format!("{} v{}", it.name, it.version), request.chain(metadata));
-        row![it.seq, time(it.at_ms), event, list(context), payload]
+        row![it.seq, time(it.at_ms), event, list(context), payload(it)]
     });
     let last = if payloads { "PAYLOAD" } else { "BYTES" };
     out.table(["SEQ", "TIME", "EVENT", "CONTEXT", last], rows, "No events.");

@@ -14,6 +14,7 @@ pub(crate) mod nodes;
 pub(crate) mod operations;
 pub(crate) mod paging;
 pub(crate) mod projections;
+pub(crate) mod query;
 mod services;
 mod stats;
 mod status;

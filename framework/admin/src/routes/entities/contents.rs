@@ -3,14 +3,14 @@
 use axum::{Extension, Json, extract::State};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use duractor::{
-    EntityId, Seq,
+    AsOf, EntityId, Seq, Timestamp,
     inspect::{EventContents, EventInfo, EventPage, EventRange},
 };
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{EntityPath, KeyParams, name, not_stored};
+use super::{EntityPath, name, not_stored};
 use crate::{
     access::{Access, Scope},
     api::{EntityEvent, EntityEvents, EntityName, EntityState, ErrorCode},
@@ -26,18 +26,48 @@ pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Viewer, routes!(entity_timeline));
 }
 
-/// Returns an entity's state as JSON.
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct StateParams {
+    /// Overrides the key in the path. HTTP clients remove the keys `.` and `..` from paths.
+    key: Option<String>,
+    /// Returns the state just after the event with this sequence number.
+    seq: Option<u64>,
+    /// Returns the state at this time.
+    at_ms: Option<u64>,
+}
+
+impl StateParams {
+    fn point(&self) -> Result<Option<AsOf>, ApiError> {
+        match (self.seq.map(Seq), self.at_ms.map(Timestamp)) {
+            (Some(_), Some(_)) => Err(ErrorCode::InvalidRequest
+                .because("give only one of the parameters `seq` and `at_ms`")),
+            (seq, time) => Ok(seq.map(AsOf::Seq).or(time.map(AsOf::Time))),
+        }
+    }
+}
+
+/// Returns an entity's current or earlier state as JSON.
 #[utoipa::path(get, path = "/api/v1/entities/{kind}/{key}/state", tag = "entities",
-    params(EntityPath, KeyParams),
+    params(EntityPath, StateParams),
     responses((status = OK, description = "The state", body = EntityState)))]
 async fn entity_state(
     State(context): State<Shared>,
     Extension(scope): Extension<Scope>,
     Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Query(params): Query<StateParams>,
 ) -> ApiResult<EntityState> {
-    let id = path.id(&scope, key)?;
-    let found = context.node()?.inspect().state(&id).await?.ok_or_else(|| not_stored(&id))?;
+    let (point, id) = (params.point()?, path.id(&scope, params.key)?);
+    let inspector = context.node()?.inspect();
+    let found = match point {
+        None => inspector.state(&id).await?.ok_or_else(|| not_stored(&id))?,
+        Some(point) => {
+            let newest = inspector.timeline(&id, EventRange::Before(Seq::MAX), 1).await?;
+            newest.ok_or_else(|| not_stored(&id))?;
+            inspector.state_as_of(&id, point).await?
+        }
+    };
     let (EntityName { kind, key, tenant }, state) = (name(&id), found.json.unwrap_or_default());
     let (revision, error) = (found.revision.0, found.error);
     Ok(Json(EntityState { kind, key, revision, state, error, tenant }))
@@ -119,7 +149,7 @@ fn respond(id: &EntityId, page: Option<EventPage>) -> ApiResult<EntityEvents> {
     }))
 }
 
-fn event(info: EventInfo) -> EntityEvent {
+pub(super) fn event(info: EventInfo) -> EntityEvent {
     let mut event = EntityEvent {
         seq: info.seq.0,
         at_ms: info.timestamp.0,

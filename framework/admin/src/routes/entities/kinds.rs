@@ -108,7 +108,7 @@ fn shape(StoredShape { of, version, shape, .. }: StoredShape) -> Option<KindShap
 }
 
 /// Returns the stored schemas, provided that the kind is stored or registered.
-async fn schemas_with(node: &Node, kind: &str) -> Result<StoredSchemas, ApiError> {
+pub(super) async fn schemas_with(node: &Node, kind: &str) -> Result<StoredSchemas, ApiError> {
     let (stored, registered) = (node.stored_schemas().await?, node.inspect().local_kinds());
     if stored.kinds().contains(&kind) || registered.iter().any(|it| it.kind == kind) {
         return Ok(stored);

@@ -6,6 +6,7 @@ mod delete;
 mod erasure;
 mod kinds;
 mod projections;
+mod query;
 mod repair;
 mod tenants;
 
@@ -38,6 +39,7 @@ pub(super) fn register(registry: &mut Registry) {
     erasure::register(registry);
     kinds::register(registry);
     projections::register(registry);
+    query::register(registry);
     repair::register(registry);
     tenants::register(registry);
 }

@@ -2,6 +2,7 @@
 
 mod contents;
 mod coordination;
+mod query;
 mod repair;
 
 use std::time::Duration;
