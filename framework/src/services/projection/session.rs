@@ -315,7 +315,21 @@ async fn resume(
         )
         .into());
     }
-    if is_new {
+    // A shared read model is marked before its first batch, so a position without the mark is not
+    // from this cluster. A `Projection` may have stored one under a release without marks.
+    let needs_mark = !plan.is_chunked && !plan.reader.is_local;
+    let is_unmarked = match resume {
+        Resume::After(_) if needs_mark && !is_new => read().await? == Position::ZERO,
+        _ => false,
+    };
+    if is_unmarked && resume != Resume::After(Position::ZERO) {
+        return Err(format!(
+            "the read model of the projection {projection:?} was built from another cluster's \
+             events; clear it together with its positions, or use another one"
+        )
+        .into());
+    }
+    if is_new || is_unmarked {
         reach(shared, cursor, shard, reset_mark()).await?;
     }
     match resume {

@@ -111,6 +111,20 @@ async fn read_model_of_another_cluster_is_not_continued() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn foreign_position_is_rejected_even_within_the_log() {
+    let (world, model) = (World::new(), Model::default());
+    let before = world.start().await;
+    add_all(&before, &[("a", 1); 10]).await;
+    before.kill().await;
+    model.tables().positions.insert((1, id("a").shard(4)), (0, Position::new(5, 0)));
+    let node = builder(&world).project(model.spec()).start().await.unwrap();
+    sleep(LONG).await;
+    let error = status(&node, 1).await.workers.into_iter().find_map(|it| it.error).unwrap();
+    assert!(error.contains("another cluster") && model.of("a").is_empty(), "{error}");
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn bad_definitions_names_and_tokens_are_rejected() {
     let [model, local] = Model::both();
     let start = |specs: Vec<_>| {
