@@ -395,7 +395,7 @@ mod tests {
 
         let mut sent = Vec::new();
         send_rejection(&mut sent, &Rejection::new(ConnectionRejectReason::Cluster, "no")).await;
-        assert_eq!(sent, b"DURALINK\x05\x01\x00\x02\x00\x04\x00\x09\x02no");
+        assert_eq!(sent, b"DURALINK\x05\x01\x00\x03\x00\x04\x00\x09\x02no");
     }
 
     #[test]

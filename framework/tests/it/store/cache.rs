@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use duractor::{monitoring::Value, store::CacheOptions};
+use duractor::{Ack, monitoring::Value, store::CacheOptions};
+use futures_util::future::join;
 use tokio::time::sleep;
 
 use super::{Three, note, settle, text};
@@ -29,17 +30,11 @@ async fn cache_serves_preloaded_keys_until_they_change() {
     let metric = metrics.iter().find(|it| it.name == "duractor_store_cache_invalidations_total");
     assert!(matches!(metric.unwrap().value, Value::Counter(3)));
 
-    // The handle reads its own writes, however far behind the stream is.
-    three.views[1].leave();
-    sleep(Duration::from_secs(10)).await;
-    for n in 0..5 {
-        let value = note(&n.to_string());
-        match n % 2 {
-            0 => drop(cached.save("a/1", value.clone()).await),
-            _ => drop(cached.transaction().with(cached.save("a/1", value.clone())).commit().await),
-        }
-        assert_eq!(text(&cached, "a/1").await.unwrap(), value.text);
-    }
+    // This write returns before the stream can have it.
+    three.group.memory.hold();
+    cached.save("a/1", note("own")).ack(Ack::Leader).await.unwrap();
+    let (read, ()) = join(text(&cached, "a/1"), async { three.group.memory.release() }).await;
+    assert_eq!(read.unwrap(), "own");
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Note, large, note, text};
 use crate::common::{
-    purse::{Changed, Look, Move, Purse},
+    purse::{Changed, Move, Purse},
     request,
 };
 
@@ -25,6 +25,11 @@ const SHARDS: u16 = 2;
 
 /// A client's imitation of one of the framework's own kinds.
 struct Internal;
+
+/// Its read-only command.
+#[derive(duractor::Command)]
+#[command(reply = (), name = "look")]
+struct Look {}
 
 impl EventSourced for Internal {
     const KIND: &'static str = "duractor.transaction";
@@ -36,8 +41,8 @@ impl EventSourced for Internal {
 }
 
 impl Handle<Look> for Internal {
-    fn handle(&self, (): &(), _: Look, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(0)
+    fn handle(&self, (): &(), _: Look, _: &Context) -> Effect<Self, ()> {
+        Effect::reply(())
     }
 }
 
@@ -132,13 +137,13 @@ async fn client_has_stores_batches_and_transactions() {
     let (mut members, client) = start(home.path()).await;
     transactions(&client).await;
 
+    let outdated = client.store::<Number>().get("b").await;
+    assert!(matches!(outdated, Err(StoreError::Ask(AskError::Codec(_)))), "{outdated:?}");
     let notes = client.store::<Note>().with_timeout(TIMEOUT);
     let both = notes.transaction().with(notes.save("a", large('a', 900)));
     both.with(notes.save("b", note("b"))).commit().await.unwrap();
     let cached = notes.cached(CacheOptions::default().preload("")).await.unwrap();
     assert_eq!(cached.cache_stats().unwrap().entries, 2);
-    let outdated = client.store::<Number>().get("b").await;
-    assert!(matches!(outdated, Err(StoreError::Ask(AskError::Codec(_)))), "{outdated:?}");
 
     members[0].1.erase(&EntityId::new("note", "a").unwrap()).await.unwrap();
     until(async || text(&cached, "a").await.is_none()).await;
