@@ -77,6 +77,8 @@ struct Seen {
     mute: bool,
     /// Whether the node has no replicas.
     outside: bool,
+    /// Whether its replicas receive nothing.
+    stalled: bool,
 }
 
 impl Group {
@@ -201,6 +203,11 @@ impl View {
 
     pub fn mute_writes(&self) {
         self.seen().mute = true;
+    }
+
+    /// Makes new readers of this node's replicas wait forever.
+    pub fn stall(&self) {
+        self.seen().stalled = true;
     }
 
     /// Removes this node's replicas of all shards.
@@ -380,7 +387,17 @@ impl Journal for View {
     }
 
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        if self.seen().stalled {
+            return stream::pending().boxed();
+        }
         self.group.memory.follow(shard, filter, after)
+    }
+
+    fn barrier(&self, _: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
+        match self.seen().stalled {
+            true => Box::pin(std::future::pending()),
+            false => Box::pin(std::future::ready(Ok(Position::ZERO))),
+        }
     }
 
     fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {

@@ -1,18 +1,39 @@
 //! Queries on nodes that do not own the shards.
 
+use std::sync::Arc;
+
 use super::*;
 use crate::common::group::{Group, View, Wires};
 
-#[tokio::test(start_paused = true)]
-async fn streams_continue_through_failover_and_loss_of_the_replica() {
+/// Starts three nodes, of which the first owns all shards.
+async fn three() -> (Arc<Group>, Vec<Arc<View>>, Vec<Node>) {
     let (group, wires) = (Group::new(), Wires::new());
     let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
-    let (views, mut nodes): (Vec<_>, _) = (views.iter().collect(), Vec::new());
+    let mut nodes = Vec::new();
     for view in &views {
         let builder = view.builder().replicas(wires.end(view.me), |_| Default::default());
         nodes.push(builder.register(Player::default()).start().await.unwrap());
     }
-    group.elect(Some(views[0]), &views);
+    group.elect(Some(&views[0]), &views.iter().collect::<Vec<_>>());
+    (group, views, nodes)
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_a_stalled_replica_reads_from_the_owner() {
+    let (_group, views, nodes) = three().await;
+    views[1].stall();
+    let mut live = nodes[1].events_of(players()).live();
+    for round in 1..=3 {
+        score(&nodes[0], "a", &[round]).await;
+        assert_eq!(next(&mut live).await.unwrap().unwrap().action, Action::Event(Scored(round)));
+        assert!(timeout(LIMIT, live.next()).await.is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_continue_through_failover_and_loss_of_the_replica() {
+    let (group, views, nodes) = three().await;
+    let views: Vec<_> = views.iter().collect();
     let served = |node: &Node| {
         let series = node.metrics().into_iter().find(|it| it.name.contains("query_served"));
         series.unwrap().value != duractor::monitoring::Value::Counter(0)

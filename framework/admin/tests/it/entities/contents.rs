@@ -125,9 +125,11 @@ async fn events_are_paged_in_both_directions_and_bounded_in_bytes() {
 async fn stored_entities_are_read_without_starting_them_or_knowing_their_kind() {
     let served = standalone(&[], with_all).await;
     for text in ["a", "b", "c", "d", "e"] {
+        if text == "e" {
+            served.until("/api/v1/entities/box/1", |entity| entity["deleted_to"] == 3).await;
+        }
         served.node.entity::<Boxes>("1").unwrap().ask(Note(text.into())).await.unwrap();
     }
-    served.until("/api/v1/entities/box/1", |entity| entity["deleted_to"] == 3).await;
 
     let served = restart(served, with_all).await;
     let state = served.get("/api/v1/entities/box/1/state").await;

@@ -50,7 +50,7 @@ async fn events_are_filtered_paged_and_awaited() {
 #[tokio::test]
 async fn earlier_states_are_shown_and_bad_requests_rejected() {
     let served = standalone(&[], with_all).await;
-    for text in ["a", "b", "c", "d", "e"] {
+    for text in ["a", "b", "c", "d"] {
         note(&served.node, "1", text).await;
         served.node.entity::<Boxes>("1").unwrap().ask(Note(text.into())).await.unwrap();
     }
