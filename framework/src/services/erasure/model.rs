@@ -56,7 +56,7 @@ pub struct PendingNode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TenantErasure {
-    /// The number of entities that this call erased.
+    /// The number of entities that this call erased. It may be too low if a node failed meanwhile.
     pub erased: u64,
     /// Whether the tenant has no entities left. It is false only if a time limit ended the call.
     pub is_finished: bool,

@@ -86,15 +86,24 @@ async fn sweep(
     let listed = listed.map_err(AskError::journal)?;
     let next = listed.last().filter(|_| listed.len() == SWEEP_ENTITIES).cloned();
     let mut swept = Swept { next, ..Swept::default() };
+    let mut last_erased = None;
     for entity in listed {
         if !tenant.owns(&entity) || is_reserved(entity.kind()) {
             continue;
         }
         swept.found += 1;
-        match erase(service, shard, &entity, true).await? {
-            Response::Status(_) => swept.erased += 1,
-            unsupported @ Response::Unsupported(_) => return Ok(unsupported),
-            _ => {}
+        match erase(service, shard, &entity, true).await {
+            Ok(Response::Status(_)) => {
+                swept.erased += 1;
+                last_erased = Some(entity.clone());
+            }
+            Ok(unsupported @ Response::Unsupported(_)) => return Ok(unsupported),
+            Ok(_) => {}
+            Err(error) => {
+                // Report the progress first. The next step meets the error again if it persists.
+                swept.next = Some(last_erased.ok_or(error)?);
+                break;
+            }
         }
         if Instant::now() >= until {
             swept.next = Some(entity);
