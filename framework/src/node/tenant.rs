@@ -9,13 +9,15 @@ use tokio::time::Instant;
 
 use super::{
     Node,
-    client::{Client, ClientRef},
+    client::{Client, ClientAsk, ClientRef, transaction::ClientTransaction},
 };
 use crate::{
+    codec::command::Command,
     config::TenantsSection,
-    entity::{error::AskError, event_sourced::EventSourced},
-    runtime::entity_ref::EntityRef,
+    entity::{effect::Handle, error::AskError, event_sourced::EventSourced},
+    runtime::entity_ref::{Ask, EntityRef},
     services::{
+        batch::AskBatch,
         coordination::{Barrier, CoordinationError, Lock, Semaphore, Session, SessionOptions},
         erasure::{self, EraseError, TenantErasure},
         export::{Import, ImportError, ImportReport, Selection},
@@ -103,6 +105,14 @@ impl TenantNode {
     /// The same as for [`Node::store`].
     pub fn store<T: Storable>(&self) -> Result<Store<T>, AskError> {
         self.node.store_in(self.tenant.clone())
+    }
+
+    /// Sends many commands, like [`Node::ask_all`]. Each goes to the tenant of its reference.
+    pub fn ask_all<E: Handle<C>, C: Command>(
+        &self,
+        asks: impl IntoIterator<Item = Ask<E, C>>,
+    ) -> AskBatch<C::Reply> {
+        self.node.ask_all(asks)
     }
 
     /// Starts building a transaction, like [`Node::transaction`]. It fails with
@@ -260,5 +270,19 @@ impl TenantClient {
     #[must_use]
     pub fn store<T: Storable>(&self) -> Store<T> {
         self.client.store_in(self.tenant.clone())
+    }
+
+    /// Sends many commands, like [`Client::ask_all`]. Each goes to the tenant of its reference.
+    pub fn ask_all<E: Handle<C>, C: Command>(
+        &self,
+        asks: impl IntoIterator<Item = ClientAsk<E, C>>,
+    ) -> AskBatch<C::Reply> {
+        self.client.ask_all(asks)
+    }
+
+    /// Starts building a transaction, like [`Client::transaction`]. It fails with
+    /// [`Invalid`](crate::TransactionError::Invalid) if it names another tenant's entity.
+    pub fn transaction(&self) -> ClientTransaction {
+        self.client.transaction_in(Some(self.tenant.clone()))
     }
 }

@@ -196,6 +196,18 @@ async fn client_of_a_tenant_is_isolated_and_rate_limited() {
     assert_eq!(acme.keys::<Counter>(None, 9).await.unwrap().len(), 4);
     assert_eq!(client.keys::<Counter>(None, 9).await.unwrap(), [""; 0]);
 
+    let own = ["a", "b"].map(|key| acme.entity::<Counter>(key).unwrap());
+    let mut transaction = acme.transaction();
+    for entity in &own {
+        transaction.ask(entity, Add { by: 1 });
+    }
+    transaction.run().await.unwrap();
+    let values = acme.ask_all(own.iter().map(|entity| entity.ask(Get))).await;
+    assert!(matches!(values[..], [Ok(3), Ok(3)]), "{values:?}");
+    let mut transaction = acme.transaction();
+    transaction.ask(&client.entity::<Counter>("a").unwrap(), Add { by: 1 });
+    assert!(matches!(transaction.run().await, Err(duractor::TransactionError::Invalid { .. })));
+
     let limits = duractor::config::TenantsSection::per_second(1);
     members.iter().for_each(|member| member.node.set_tenant_limits(&limits));
     let entity = acme.entity::<Counter>("a").unwrap();

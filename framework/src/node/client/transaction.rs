@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use duractor_journal::{EntityId, RequestId};
+use duractor_journal::{EntityId, RequestId, Tenant};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{Client, ClientAsk, ClientRef};
@@ -13,7 +13,7 @@ use crate::{
     },
     services::{
         batch::AskBatch,
-        transaction::{ReplyKey, TransactionError, TransactionReplies, remote::Plan},
+        transaction::{ReplyKey, TransactionError, TransactionReplies, check_owner, remote::Plan},
     },
     support::task::deadline,
 };
@@ -31,7 +31,12 @@ impl Client {
 
     /// Starts building a transaction, which executes commands on several entities atomically.
     pub fn transaction(&self) -> ClientTransaction {
-        ClientTransaction { client: self.clone(), plan: Plan::default(), invalid_command: None }
+        self.transaction_in(None)
+    }
+
+    pub(in crate::node) fn transaction_in(&self, tenant: Option<Tenant>) -> ClientTransaction {
+        let client = self.clone();
+        ClientTransaction { client, plan: Plan::default(), tenant, invalid_command: None }
     }
 
     pub(super) fn run_plan(
@@ -74,6 +79,8 @@ impl Client {
 pub struct ClientTransaction {
     client: Client,
     plan: Plan,
+    /// The tenant that all entities must belong to.
+    tenant: Option<Tenant>,
     /// The first command that failed to encode or that its entity does not accept.
     invalid_command: Option<(EntityId, AskError)>,
 }
@@ -140,6 +147,9 @@ impl ClientTransaction {
     pub async fn run(self) -> Result<TransactionReplies, TransactionError> {
         if let Some((entity, error)) = self.invalid_command {
             return Err(TransactionError::Failed { entity, error });
+        }
+        if let Some(tenant) = &self.tenant {
+            self.plan.parts.iter().try_for_each(|part| check_owner(tenant, &part.entity))?;
         }
         self.client.run_plan(self.plan).await
     }

@@ -20,15 +20,15 @@ use super::{
 use crate::{
     entity::{metadata::Metadata, system_state::Call, txn::Part},
     runtime::entity_ref::generate_request_id,
-    services::transaction::{ReplyKey, TransactionError, remote::Plan},
+    services::transaction::{ReplyKey, TransactionError, check_owner, remote::Plan},
 };
 
 /// Writes to up to 64 keys that take effect together or not at all. Created by
 /// [`Store::transaction`](super::Store::transaction).
 ///
-/// The writes may come from different stores of the same cluster. Their conditions apply, but not
-/// their other options. It has the guarantees of a [`Transaction`](crate::Transaction), and is
-/// retried through failovers until its timeout.
+/// The writes may come from different stores of the same cluster and tenant. Their conditions
+/// apply, but not their other options. It has the guarantees of a
+/// [`Transaction`](crate::Transaction), and is retried through failovers until its timeout.
 #[must_use = "nothing is written until the transaction is committed"]
 pub struct StoreTransaction {
     scope: Arc<Scope>,
@@ -73,8 +73,8 @@ impl StoreTransaction {
     /// # Errors
     ///
     /// - [`StoreError::Conflict`] if a condition does not hold.
-    /// - [`StoreError::Transaction`] if there are too many writes or two for one key, or if the
-    ///   transaction fails.
+    /// - [`StoreError::Transaction`] if there are too many writes, two for one key or one for
+    ///   another tenant, or if the transaction fails.
     /// - Any error of a single write.
     pub async fn commit(self) -> Result<Vec<Option<Version>>, StoreError> {
         self.run().await
@@ -94,6 +94,7 @@ impl StoreTransaction {
             let (mut keys, mut uploads, mut stale) = (Vec::new(), Vec::new(), Vec::new());
             for PendingWrite { scope: of, entity, change, expected, .. } in writes {
                 let entity = entity?;
+                check_owner(&scope.tenant, &entity)?;
                 let Prepared { call, upload } = change.prepare(&of, expected).await?;
                 uploads.extend(upload.map(|upload| (entity.clone(), upload)));
                 stale.push(of.writing(&entity));

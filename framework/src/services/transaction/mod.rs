@@ -368,10 +368,8 @@ impl Transaction {
             let count = self.parts.len();
             return invalid(format!("it has {count} commands, but must have 1 to {MAX_TOGETHER}"));
         }
-        if let Some(tenant) = &self.tenant
-            && let Some(part) = self.parts.iter().find(|part| !tenant.owns(&part.entity))
-        {
-            return invalid(format!("{} does not belong to the tenant {tenant}", part.entity));
+        if let Some(tenant) = &self.tenant {
+            self.parts.iter().try_for_each(|part| check_owner(tenant, &part.entity))?;
         }
         // A retry that adds the commands in a different order is the same transaction.
         self.parts.sort_by_cached_key(|part| part.entity.clone());
@@ -454,6 +452,15 @@ fn transaction_error(part: &Part, error: AskError) -> TransactionError {
         CommitStatus::None => failed(part, error),
         CommitStatus::Unknown => TransactionError::OutcomeUnknown { error },
     }
+}
+
+/// Rejects an entity that is outside a transaction's tenant.
+pub(crate) fn check_owner(tenant: &Tenant, entity: &EntityId) -> Result<(), TransactionError> {
+    if tenant.owns(entity) {
+        return Ok(());
+    }
+    let reason = format!("{entity} does not belong to the tenant {tenant}");
+    Err(TransactionError::Invalid { reason })
 }
 
 #[cfg(test)]

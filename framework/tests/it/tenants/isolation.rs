@@ -8,6 +8,7 @@ use std::{
 use duractor::{
     AskError, BoxError, Chunk, Clock, Env, EventQuery, Projection, Singleton, Timestamp,
     TransactionError,
+    store::{Storable, StoreError},
 };
 use futures_util::TryStreamExt;
 use tokio::time::Instant;
@@ -140,6 +141,30 @@ async fn transactions_and_their_request_ids_are_scoped() {
     let mut transaction = acme.transaction();
     transaction.ask(&other.entity::<Notebook>("a").unwrap(), note("foreign"));
     assert!(matches!(transaction.run().await, Err(TransactionError::Invalid { .. })));
+}
+
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+struct Label(String);
+
+impl Storable for Label {
+    const KIND: &'static str = "label";
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_tenant_has_its_own_store() {
+    let node = World::new().builder().store::<Label>().start().await.unwrap();
+    let stores = tenants(&node).map(|it| (it.store::<Label>().unwrap(), it.tenant().to_string()));
+    for (store, name) in &stores {
+        store.transaction().with(store.save("k", Label(name.clone()))).commit().await.unwrap();
+    }
+    for (store, name) in &stores {
+        assert_eq!(store.get("k").await.unwrap().unwrap().value.0, *name);
+        assert_eq!(store.keys("", None, 9).await.unwrap().entries.len(), 1);
+        assert!(store.keys("acme", None, 9).await.unwrap().entries.is_empty());
+    }
+    let [(acme, _), (other, _), _] = &stores;
+    let error = acme.transaction().with(other.delete("k")).commit().await.unwrap_err();
+    assert!(matches!(error, StoreError::Transaction(TransactionError::Invalid { .. })), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
