@@ -30,6 +30,7 @@ pages! {
     Leader: "leader.md",
     Locks: "locks.md",
     EventQueries: "event-queries.md",
+    ReadModels: "read-models.md",
     Projections: "projections.md",
     Sinks: "sinks.md",
     Testing: "testing.md",

@@ -1,0 +1,139 @@
+//! Files that must not be trusted, and what must not be in a file.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+};
+
+use duractor::{
+    Env,
+    encryption::{FileKeys, Keyring, MasterKey},
+};
+use duractor_sinks::embedded::{Index, Rows, Total, all_rows};
+use serde::{Deserialize, Serialize};
+
+use super::{add, builder, count, model};
+use crate::contract::{
+    eventually, id,
+    tally::{Added, Totals},
+};
+
+const BY_SUM: Index<Totals, i64> = Index::new("by-sum", |it| it.sum);
+
+fn file(dir: &Path) -> PathBuf {
+    dir.join("read-models/tallies/v1.redb")
+}
+
+fn contains(dir: &Path, text: &str) -> bool {
+    fs::read(file(dir)).unwrap().windows(text.len()).any(|it| it == text.as_bytes())
+}
+
+/// Starts a node, adds to tallies and stops it. Returns the keys in the order of the index, and the
+/// number of events that the handler saw.
+async fn run(dir: &Path, index: Index<Totals, i64>, adds: &[(&str, i64)]) -> (String, u64) {
+    let (model, handled, query) = (model(), Arc::new(AtomicU64::new(0)), index.query());
+    let counter = handled.clone();
+    let sink = model.sink(move |rows, event| {
+        counter.fetch_add(1, SeqCst);
+        count(rows, event)
+    });
+    let node = builder(dir, sink.index(index)).start().await.unwrap();
+    for (key, amount) in adds {
+        add(&node, key, *amount).await;
+    }
+    let page = model.find(query).await.unwrap();
+    node.shutdown().await;
+    (page.items.iter().map(|it| it.entity.key()).collect(), handled.load(SeqCst))
+}
+
+#[tokio::test]
+async fn damaged_and_foreign_files_are_rebuilt() {
+    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, other) = (dir.path(), other.path());
+    assert_eq!(run(dir, BY_SUM, &[("x", 2), ("y", 1)]).await, ("yx".into(), 2));
+    assert_eq!(run(dir, BY_SUM, &[]).await, ("yx".into(), 0));
+    run(other, BY_SUM, &[("z", 1)]).await;
+
+    let intact = fs::read(file(dir)).unwrap();
+    let mut renamed = intact.clone();
+    for at in (0..intact.len()).filter(|at| intact[*at..].starts_with(b"tally\0\0x")) {
+        renamed[at + 7] = b'w';
+    }
+    assert_ne!(renamed, intact);
+    let (foreign, truncated) = (fs::read(file(other)).unwrap(), intact[..5000].to_vec());
+    for bytes in [renamed, foreign, truncated, Vec::new(), vec![0xa5; 1 << 16]] {
+        fs::write(file(dir), bytes).unwrap();
+        assert_eq!(run(dir, BY_SUM, &[]).await, ("yx".into(), 2));
+    }
+}
+
+#[tokio::test]
+async fn changes_without_a_new_version_rebuild() {
+    let dir = tempfile::tempdir().unwrap();
+    run(dir.path(), BY_SUM, &[("x", 2), ("y", 1)]).await;
+    let negated = Index::new("by-sum", |it: &Totals| -it.sum);
+    assert_eq!(run(dir.path(), negated, &[]).await, ("xy".into(), 2));
+
+    /// The old bytes would decode, with the fields swapped.
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Swapped {
+        sum: i64,
+        events: i64,
+    }
+    let model = model();
+    let sink = model.sink(|rows, it: Added| rows.put(Swapped { sum: it.amount, events: 1 }));
+    let sink = sink.index(Index::new("by-sum", |it: &Swapped| -it.events));
+    let node = builder(dir.path(), sink).start().await.unwrap();
+    assert_eq!(model.get("tally", "x").await, Ok(Some(Swapped { sum: 2, events: 1 })));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn erased_entity_leaves_no_bytes() {
+    const BY_NAME: Index<String, String> = Index::new("by-name", String::clone);
+    const PER_NAME: Total<String, String> = Total::new("per-name", |it| Some((it.clone(), 1)));
+    let (dir, model) = (tempfile::tempdir().unwrap(), model());
+    let name = |rows: &mut Rows<'_>, _| rows.put(rows.entity().key().to_owned());
+    let sink = model.sink(name).index(BY_NAME).total(PER_NAME).keep_deleted();
+    let node = builder(dir.path(), sink).start().await.unwrap();
+    add(&node, "someone-kept", 1).await;
+    add(&node, "someone-erased", 1).await;
+    eventually("the row is saved", async || contains(dir.path(), "someone-erased")).await;
+
+    node.erase(&id("someone-erased")).await.unwrap();
+    node.wait_erased(&id("someone-erased")).await.unwrap();
+    assert!(!contains(dir.path(), "someone-erased") && contains(dir.path(), "someone-kept"));
+    assert_eq!(model.count(PER_NAME.query()).await, Ok(1));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn file_follows_the_nodes_keys() {
+    let (home, env) = (tempfile::tempdir().unwrap(), Env::production());
+    let (dir, keys) = (home.path().join("data"), home.path().join("keys"));
+    run(&dir, BY_SUM, &[("a-secret", 1)]).await;
+    assert!(contains(&dir, "a-secret"));
+
+    let [old, new] = [(); 2].map(|()| MasterKey::generate(&env).unwrap().expose_hex());
+    fs::write(&keys, &old).unwrap();
+    let (keyring, model) = (Keyring::new(FileKeys::new(&keys), &env).unwrap(), model());
+    let builder = builder(&dir, model.sink(count).index(BY_SUM));
+    let node = builder.encryption(keyring.clone()).start().await.unwrap();
+    add(&node, "b-secret", 2).await;
+    eventually("the file is encrypted", async || !contains(&dir, "-secret")).await;
+
+    fs::write(&keys, format!("{new}\n{old}")).unwrap();
+    keyring.reload().unwrap();
+    add(&node, "c-secret", 3).await;
+    eventually("all files have the new key", async || node.encryption_status().is_complete()).await;
+    assert_eq!(model.count(all_rows::<Totals>()).await, Ok(3));
+    node.shutdown().await;
+    assert!(!contains(&dir, "-secret"));
+    let stored = Env::production().disk.open(&file(&dir)).unwrap();
+    let stored = duractor_snapshot::redb_file::RedbFile::open(stored, Some(&keyring), 1 << 20);
+    assert_eq!(stored.unwrap().master(), Some(keyring.current()));
+}
