@@ -12,12 +12,9 @@ use duractor_journal::{
     follow::{Backlog, Filter},
 };
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::{Notify, watch},
-    time::Instant,
-};
+use tokio::{sync::Notify, time::Instant};
 
-use crate::config::ProjectionsSection;
+use crate::{config::ProjectionsSection, support::task::until};
 
 /// One registered version of a projection.
 #[derive(Debug, Clone)]
@@ -39,6 +36,9 @@ pub(crate) struct Controls {
     /// The version that readers see, if one was recorded.
     pub(crate) active: BTreeMap<String, u32>,
     pub(crate) switches: BTreeMap<String, BTreeMap<u32, Switches>>,
+    /// The versions that have announced a takeover since the last activation. Readers may see any
+    /// of them.
+    pub(crate) announced: BTreeMap<String, BTreeSet<u32>>,
 }
 
 /// What operators have set for one version.
@@ -108,24 +108,49 @@ pub(crate) struct Readers {
     deferred: Mutex<BTreeMap<EntityId, Deferred>>,
     /// Notified when a report changes.
     pub(crate) progressed: Notify,
-    /// Signals that the controls, an active version or a dead-letter queue may have changed.
-    pub(crate) orders: watch::Sender<()>,
+    /// Notified when the controls, an active version or a dead-letter queue may have changed.
+    ordered: Notify,
     /// Lists the files of the local sinks.
     pub(crate) key_usage: OnceLock<Box<dyn Fn() -> Vec<KeyUsage> + Send + Sync>>,
 }
 
 #[derive(Default)]
 struct Table {
+    /// How often the workers were told to check what they should do.
+    signals: u64,
     controls: Option<Controls>,
     /// The active versions of the projections with local sinks.
     active_here: BTreeMap<&'static str, u32>,
+    /// The versions with local sinks that have announced a takeover.
+    announced_here: BTreeMap<&'static str, u32>,
     reports: BTreeMap<(&'static str, u32, ShardId), Report>,
     /// The latest reports of the other members, as far as they have answered. `None` until the
     /// members are known.
     peers: Option<BTreeMap<Member, Option<Vec<NamedReport>>>>,
 }
 
+/// A worker's subscription to [`Readers::announce`]. A `watch` channel would wake the workers in a
+/// random order, which a simulation cannot replay.
+pub(crate) struct Changes<'a> {
+    readers: &'a Readers,
+    seen: u64,
+}
+
+impl Changes<'_> {
+    /// Waits for a signal that this subscription has not seen.
+    pub(crate) async fn changed(&mut self) {
+        let (readers, seen) = (self.readers, self.seen);
+        let signals = || Some(readers.table().signals).filter(|signals| *signals != seen);
+        self.seen = until(&readers.ordered, signals).await;
+    }
+}
+
 impl Readers {
+    /// Subscribes to the signals from now on.
+    pub(crate) fn changes(&self) -> Changes<'_> {
+        Changes { readers: self, seen: self.table().signals }
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -175,7 +200,8 @@ impl Readers {
 
     /// Makes the workers check what they should do.
     pub(crate) fn announce(&self) {
-        self.orders.send_replace(());
+        self.table().signals += 1;
+        self.ordered.notify_waiters();
         self.progressed.notify_waiters();
     }
 
@@ -201,6 +227,18 @@ impl Readers {
             drop(table);
             self.announce();
         }
+    }
+
+    /// Announces that a version with a local sink is about to take over.
+    pub(crate) fn announce_takeover(&self, name: &'static str, version: u32) {
+        self.table().announced_here.insert(name, version);
+    }
+
+    /// Returns the versions of a projection that have announced a takeover.
+    pub(crate) fn announced(&self, name: &str) -> BTreeSet<u32> {
+        let table = self.table();
+        let recorded = table.controls.iter().filter_map(|it| it.announced.get(name)).flatten();
+        recorded.chain(table.announced_here.get(name)).copied().collect()
     }
 
     /// Returns whether a later version has replaced this one.

@@ -37,6 +37,8 @@ pub(crate) enum Controlled {
     Reset { name: String, version: u32, resets: u32 },
     #[event(name = "activated")]
     Activated { name: String, version: u32 },
+    #[event(name = "announced")]
+    Announced { name: String, version: u32 },
 }
 
 /// An idempotent change of the controls. Exchanged between releases, so append new variants.
@@ -53,7 +55,13 @@ pub(super) enum Order {
         version: u32,
         resets: u32,
     },
+    /// Makes a version the active one, and ends all announced takeovers.
     Activate {
+        name: String,
+        version: u32,
+    },
+    /// Announces a takeover, so that `wait_for` includes the version.
+    Announce {
         name: String,
         version: u32,
     },
@@ -86,6 +94,10 @@ impl EventSourced for ProjectionControls {
             }
             Controlled::Activated { name, version } => {
                 controls.active.insert(name.clone(), *version);
+                controls.announced.remove(name);
+            }
+            Controlled::Announced { name, version } => {
+                controls.announced.entry(name.clone()).or_default().insert(*version);
             }
         }
     }
@@ -104,8 +116,14 @@ impl Handle<Control> for ProjectionControls {
             Order::Reset { name, version, resets } => (state.switches(&name, version).resets
                 < resets)
                 .then_some(Controlled::Reset { name, version, resets }),
-            Order::Activate { name, version } => (state.active.get(&name) != Some(&version))
-                .then_some(Controlled::Activated { name, version }),
+            Order::Activate { name, version } => (state.active.get(&name) != Some(&version)
+                || state.announced.contains_key(&name))
+            .then_some(Controlled::Activated { name, version }),
+            Order::Announce { name, version } => {
+                let is_known = state.active.get(&name) == Some(&version)
+                    || state.announced.get(&name).is_some_and(|it| it.contains(&version));
+                (!is_known).then_some(Controlled::Announced { name, version })
+            }
         };
         let events: Vec<_> = control.orders.into_iter().filter_map(event).collect();
         if events.is_empty() {
@@ -147,18 +165,20 @@ mod tests {
         let paused = Controlled::Paused { name: name(), version: 2, paused: true };
         let reset = Controlled::Reset { name: name(), version: 2, resets: 3 };
         let activated = Controlled::Activated { name: name(), version: 2 };
+        let announced = Controlled::Announced { name: name(), version: 3 };
         let mut state = Controls::default();
-        for event in [&paused, &reset, &activated] {
+        for event in [&paused, &reset, &activated, &announced] {
             ProjectionControls::apply(&mut state, event);
         }
         golden::<Controlled>(&[
             (&[paused], "paused", 1, "01700201"),
             (&[reset], "reset", 1, "01700203"),
             (&[activated], "activated", 1, "017002"),
+            (&[announced], "announced", 1, "017003"),
         ]);
         assert_eq!(
             postcard::to_stdvec(&state).unwrap(),
-            b"\x03\x01\x01p\x02\x01\x01p\x01\x02\x01\x03"
+            b"\x04\x01\x01p\x02\x01\x01p\x01\x02\x01\x03\x01\x01p\x01\x03"
         );
         let orders = vec![Order::Activate { name: name(), version: 2 }];
         golden_command(&[(&Control { orders }, 1, "control:0102017002")]);

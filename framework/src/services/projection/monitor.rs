@@ -36,7 +36,7 @@ pub(super) fn listen(shared: &Arc<NodeContext>, cluster: &Cluster) {
         let answer = async move {
             match shared {
                 Some(shared) => answer(&shared, query).await,
-                None => Gathered::default(),
+                None => Gathered { is_stopped: true, ..Gathered::default() },
             }
         };
         answer.boxed()
@@ -58,7 +58,8 @@ async fn answer(shared: &Arc<NodeContext>, query: Gather) -> Gathered {
     let named =
         workers.map(report).map(|(of, shard, it)| (of.name.to_owned(), of.version, shard, it));
     let active = readers.all().iter().map(|it| (it.name.to_owned(), readers.active(it.name)));
-    Gathered { reports: named.collect(), active: active.collect() }
+    let versions = readers.all().iter().map(|it| (it.name.to_owned(), it.version)).collect();
+    Gathered { reports: named.collect(), active: active.collect(), versions, is_stopped: false }
 }
 
 /// Asks every member, including this node. Those that do not answer have `None`.
@@ -73,8 +74,10 @@ pub(super) async fn gather(
     };
     let others = cluster.state().present().into_keys().filter(|member| *member != cluster.me());
     let query = &query;
-    let ask =
-        |member| async move { (member, cluster.query(member, query, GATHER_TIMEOUT).await.ok()) };
+    let ask = |member| async move {
+        let answer = cluster.query(member, query, GATHER_TIMEOUT).await.ok();
+        (member, answer.filter(|it| !it.is_stopped))
+    };
     join_all([cluster.me()].into_iter().chain(others).map(ask)).await
 }
 

@@ -130,30 +130,26 @@ pub(super) async fn wait_here(
 ) -> Response {
     let versions = readers.versions(name);
     let check = || {
-        let active = readers.active(name);
-        let mut response = Response::Behind(None);
-        for reader in versions.iter().filter(|reader| reader.version >= active) {
-            let verdict = readers.read(reader, shard, |report| {
-                // A version that has caught up can take over before the caller reads.
-                if reader.version > active
-                    && (!report.is_caught_up || defect!(TokenIgnoresTakeover))
-                {
-                    None
-                } else if report.parked_entities.contains(&entity) {
-                    Some(Response::Parked)
-                } else if report.reached < position || !report.has_started {
-                    Some(Response::Behind(report.error.clone()))
-                } else {
-                    (reader.version == active).then_some(Response::Reached)
-                }
-            });
-            match verdict {
-                Some(Response::Reached) => response = Response::Reached,
-                Some(other) => return other,
-                None => {}
-            }
+        // An announced version can take over before the caller reads.
+        let mut shown = readers.announced(name);
+        if defect!(TokenIgnoresTakeover) {
+            shown.clear();
         }
-        response
+        shown.insert(readers.active(name));
+        let obstacle = |version: u32| {
+            let Some(reader) = versions.iter().find(|reader| reader.version == version) else {
+                return Some(Response::Behind(None));
+            };
+            readers.read(reader, shard, |report| {
+                if report.parked_entities.contains(&entity) {
+                    Some(Response::Parked)
+                } else {
+                    let is_behind = report.reached < position || !report.has_started;
+                    is_behind.then(|| Response::Behind(report.error.clone()))
+                }
+            })
+        };
+        shown.into_iter().find_map(obstacle).unwrap_or(Response::Reached)
     };
     let settled = || Some(check()).filter(|it| !matches!(it, Response::Behind(_)));
     timeout(LONG_POLL, until(&readers.progressed, settled)).await.unwrap_or_else(|_| check())

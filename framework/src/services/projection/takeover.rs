@@ -1,4 +1,7 @@
 //! Making a version of a projection the one that readers see. The worker of shard 0 does this.
+//!
+//! A version that has caught up first *announces* its takeover, and from then on `wait_for` includes
+//! it. It is activated once it has also reached every write that was awaited before that.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -39,61 +42,94 @@ pub(super) async fn due(
     let is_oldest = versions.first().is_some_and(|it| it.version == version);
     let is_newest = versions.last().is_some_and(|it| it.version == version);
     let shown = in_sink.unwrap_or(active);
-    if active == version && in_sink == Some(version) {
+    // The takeover of a version that was removed again must be withdrawn.
+    let withdraws = active == version && shown != 0 && has_rival(shared, reader);
+    if active == version && in_sink == Some(version) && !withdraws {
         return std::future::pending().await;
     }
     // Nothing is gained by waiting if readers see this version already, or nothing at all.
-    let is_immediate =
-        shown == version || (shown == 0 && (active == version || (active == 0 && is_oldest)));
+    let is_immediate = !withdraws
+        && (shown == version || (shown == 0 && (active == version || (active == 0 && is_oldest))));
     if !is_immediate && !is_newest {
         return std::future::pending().await;
     }
     let needs_record = !reader.is_local && active != version;
-    let mut ends = None;
+    let mut announced = None;
+    let mut ends: Option<Vec<Position>> = None;
     loop {
         if !needs_record || shared.check_level(LEVEL).is_ok() {
             if is_immediate || defect!(TakeoverTooEarly) {
                 return;
             }
-            // From when every shard has caught up, `wait_for` includes this version. It must still
-            // reach the writes that were awaited before.
-            ends = match (caught_up(shared, cluster, reader).await, ends) {
-                (None, _) => None,
-                (Some(_), None) => ends_of(shared).await,
-                (Some(reached), Some(ends))
-                    if reached.iter().zip(&ends).all(|(at, end)| at >= end) =>
-                {
-                    return;
+            match (caught_up(shared, cluster, reader).await, announced, &ends) {
+                (None, ..) => {}
+                (Some(_), None, _) => announced = announce(shared, cluster, reader).await,
+                (Some(reports), Some(revision), None) => {
+                    if reports.iter().all(|report| report.revision >= revision) {
+                        ends = ends_of(shared).await;
+                    }
                 }
-                (Some(_), ends) => ends,
-            };
+                (Some(reports), Some(_), Some(ends)) => {
+                    if reports.iter().zip(ends).all(|(report, end)| report.reached >= *end) {
+                        return;
+                    }
+                }
+            }
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns each shard's position, if all of them have caught up.
+/// Returns whether this is the node's newest version, and another one has announced a takeover.
+fn has_rival(shared: &NodeContext, reader: &Reader) -> bool {
+    let readers = &shared.observed.readers;
+    readers.versions(reader.name).iter().all(|it| it.version <= reader.version)
+        && readers.announced(reader.name).iter().any(|version| *version != reader.version)
+}
+
+/// Announces the takeover. Returns the revision of the controls that the workers must obey.
+async fn announce(
+    shared: &Arc<NodeContext>,
+    cluster: Option<&Cluster>,
+    reader: &Reader,
+) -> Option<u64> {
+    if reader.is_local {
+        shared.observed.readers.announce_takeover(reader.name, reader.version);
+        return Some(0);
+    }
+    let order = Order::Announce { name: reader.name.to_owned(), version: reader.version };
+    let controls = control(shared, vec![order]).await.ok()?;
+    let revision = controls.revision;
+    gather(shared, cluster, Gather { controls: Some(controls), ..Gather::default() }).await;
+    Some(revision)
+}
+
+/// Returns each shard's report, if all of them have caught up and every member that answers has
+/// this version as its newest. Any member may become a shard's owner.
 async fn caught_up(
     shared: &Arc<NodeContext>,
     cluster: Option<&Cluster>,
     reader: &Reader,
-) -> Option<Vec<Position>> {
+) -> Option<Vec<Report>> {
     // There is no need to ask the other members while this worker is behind.
     let readers = &shared.observed.readers;
     readers.read(reader, ShardId(0), |report| report.is_caught_up).then_some(())?;
     let mut newest = BTreeMap::<ShardId, Report>::new();
     let answers = gather(shared, cluster.filter(|_| !reader.is_local), Gather::default()).await;
-    for (name, version, shard, report) in
-        answers.into_iter().filter_map(|it| it.1).flat_map(|it| it.reports)
-    {
-        let is_newer = newest.get(&shard).is_none_or(|known| known.token < report.token);
-        if (&*name, version) == (reader.name, reader.version) && is_newer {
-            newest.insert(shard, report);
+    for answer in answers.into_iter().filter_map(|it| it.1) {
+        let versions = answer.versions.iter().filter(|it| it.0 == reader.name).map(|it| it.1);
+        if versions.max().is_some_and(|version| version != reader.version) {
+            return None;
+        }
+        for (name, version, shard, report) in answer.reports {
+            let is_newer = newest.get(&shard).is_none_or(|known| known.token < report.token);
+            if (&*name, version) == (reader.name, reader.version) && is_newer {
+                newest.insert(shard, report);
+            }
         }
     }
-    let reached =
-        |shard| newest.get(&ShardId(shard)).filter(|it| it.is_caught_up).map(|it| it.reached);
-    (0..shared.journal.shards()).map(reached).collect()
+    let report = |shard| newest.remove(&ShardId(shard)).filter(|it| it.is_caught_up);
+    (0..shared.journal.shards()).map(report).collect()
 }
 
 async fn ends_of(shared: &Arc<NodeContext>) -> Option<Vec<Position>> {
@@ -118,7 +154,7 @@ pub(super) async fn activate(
     }
     plan.sink.activate(worker).await?;
     let previous = readers.active(name);
-    if previous == *version {
+    if previous == *version && !has_rival(shared, &plan.reader) {
         return Ok(());
     }
     if *is_local {
@@ -128,7 +164,7 @@ pub(super) async fn activate(
         let controls = Some(control(shared, vec![order]).await?);
         gather(shared, cluster, Gather { controls, ..Gather::default() }).await;
     }
-    if previous > 0 {
+    if previous > 0 && previous != *version {
         tracing::info!(
             projection = name,
             version,

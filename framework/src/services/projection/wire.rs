@@ -69,6 +69,10 @@ pub(super) struct Gathered {
     pub(super) reports: Vec<NamedReport>,
     /// The active version of each projection, as the member sees it.
     pub(super) active: Vec<(String, u32)>,
+    /// The versions that the member has registered.
+    pub(super) versions: Vec<(String, u32)>,
+    /// Whether the member's node has stopped, so that this says nothing about its workers.
+    pub(super) is_stopped: bool,
 }
 
 impl NodeQuery for Gather {

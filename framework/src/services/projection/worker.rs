@@ -13,7 +13,7 @@ use futures_util::{
     stream::BoxStream,
 };
 use tokio::{
-    sync::{Mutex, RwLock, oneshot, watch},
+    sync::{Mutex, RwLock, oneshot},
     time::{Instant, sleep_until},
 };
 
@@ -35,7 +35,7 @@ use crate::{
     },
     runtime::{
         node_context::NodeContext,
-        readers::{Report, Switches},
+        readers::{Changes, Report, Switches},
     },
     services::{query::reader::pages, singleton::Singleton},
     support::task::{AbortOnDrop, spawn, until},
@@ -122,7 +122,6 @@ impl Run<'_> {
     /// Runs one session after another, whenever the orders or the read model's position change.
     async fn sessions(mut self) -> Result<(), BoxError> {
         let (shared, plan, shard) = (self.shared, &self.team.plan, self.worker.shard());
-        let mut changes = shared.observed.readers.orders.subscribe();
         loop {
             let mut in_sink = None;
             if plan.reader.is_local {
@@ -136,7 +135,7 @@ impl Run<'_> {
                 );
             }
             self.read_controls().await?;
-            changes.mark_unchanged();
+            let mut changes = shared.observed.readers.changes();
             let (orders, revision) = self.orders();
             if orders.is_retired {
                 let retired =
@@ -205,6 +204,7 @@ impl Run<'_> {
     async fn read_controls(&self) -> Result<(), AskError> {
         let read = control(self.shared, Vec::new()).await;
         let is_safe = self.shared.observed.readers.controls().is_some()
+            && self.shared.observed.readers.versions(self.team.plan.reader.name).len() == 1
             && self.team.plan.on_failure == FailurePolicy::Retry
             && self.orders().0.switches.resets == 0;
         read.map(drop).or_else(|error| if is_safe { Ok(()) } else { Err(error) })
@@ -240,12 +240,12 @@ impl Run<'_> {
     }
 
     /// Waits for other orders. Returns `false` if the worker should finish instead.
-    async fn idle(&self, orders: Orders, changes: &mut watch::Receiver<()>) -> bool {
+    async fn idle(&self, orders: Orders, changes: &mut Changes<'_>) -> bool {
         while self.still(orders) {
             tokio::select! {
                 biased;
                 () = self.ending() => return false,
-                _ = changes.changed() => {}
+                () = changes.changed() => {}
             }
         }
         true
@@ -287,7 +287,7 @@ impl Run<'_> {
     async fn follow(
         &self,
         session: &mut Session<'_>,
-        (orders, changes): (Orders, &mut watch::Receiver<()>),
+        (orders, changes): (Orders, &mut Changes<'_>),
         (end, in_sink): (Option<Position>, Option<u32>),
     ) -> Result<bool, BoxError> {
         let (shared, Team { plan, cluster, complete_kinds, .. }) = (self.shared, &**self.team);
@@ -333,7 +333,7 @@ impl Run<'_> {
             let handled = tokio::select! {
                 biased;
                 () = self.ending() => return Ok(false),
-                _ = changes.changed() => match self.still(orders) {
+                () = changes.changed() => match self.still(orders) {
                     true => session.read_due().await,
                     false => return Ok(true),
                 },

@@ -39,6 +39,8 @@ struct Tables {
     down: BTreeSet<u32>,
     /// The next batch with this amount commits, but reports an error.
     misreports: Option<i64>,
+    /// Whether activations wait.
+    holds_activation: bool,
 }
 
 /// An exactly-once sink in memory.
@@ -119,6 +121,9 @@ impl Sink<Moved> for Model {
     }
 
     async fn activate(&self, worker: &Worker) -> Result<(), SinkError> {
+        while self.tables().holds_activation {
+            sleep(Duration::from_secs(1)).await;
+        }
         self.tables().active = worker.version();
         Ok(())
     }

@@ -62,3 +62,34 @@ async fn events_that_the_old_version_missed_are_live_and_rollback_works() {
     assert_eq!(model.tables().live, [1, 2, 3, 4]);
     finish(node).await;
 }
+
+// `wait_for` included a new version only while its worker was caught up. If that worker failed
+// during the activation, a reader lost its own write by the switch. The takeover is now announced.
+#[tokio::test(start_paused = true)]
+async fn wait_for_includes_a_version_that_fails_while_it_takes_over() {
+    for model in Model::both() {
+        let world = World::new();
+        let node = start(&world, &model, &[1]).await;
+        add_all(&node, &[("a", 1)]).await;
+        let shards = status(&node, 1).await.workers.len() as u16;
+        node.kill().await;
+        model.tables().holds_activation = true;
+        let node = start(&world, &model, &[1, 2]).await;
+        sleep(LONG).await;
+
+        // Shard 0 is busy with the activation.
+        let key = ["b", "c", "d", "e"].into_iter().find(|key| id(key).shard(shards).0 > 0).unwrap();
+        model.tables().down.insert(2);
+        let token = add(&node, key, 2).await;
+        let waited = node.projections().wait_for(NAME, &token, LONG).await;
+        assert!(matches!(waited, Err(duractor::ProjectionError::Timeout { .. })), "{waited:?}");
+        assert_eq!((model.of(key), model.tables().active), (vec![2], 1));
+
+        model.tables().holds_activation = false;
+        model.tables().down.clear();
+        sleep(LONG).await;
+        node.projections().wait_for(NAME, &token, LONG).await.unwrap();
+        assert_eq!((model.of(key), model.tables().active), (vec![2], 2));
+        finish(node).await;
+    }
+}
