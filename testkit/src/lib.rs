@@ -46,7 +46,7 @@ extern crate self as duractor_testkit;
 
 #[cfg(feature = "tools")]
 #[doc(hidden)]
-pub use scenarios::backup;
+pub use scenarios::{backup, projections};
 #[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 #[doc(hidden)]
 pub use scenarios::{

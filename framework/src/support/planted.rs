@@ -71,6 +71,8 @@ pub enum Defect {
     TakeoverTooEarly,
     /// Waiting for a token ignores a version that is about to take over.
     TokenIgnoresTakeover,
+    /// A query's cursor moves to the end of a page after the page's first event.
+    CursorSkipsPage,
 }
 
 thread_local! {

@@ -8,6 +8,11 @@ pub mod backup;
 pub mod bank;
 pub mod bootstrap;
 pub mod cluster;
+#[cfg(feature = "tools")]
+mod deployment;
 pub mod journal;
+mod outside;
+#[cfg(feature = "tools")]
+pub mod projections;
 pub(crate) mod rare;
 pub mod storage;

@@ -23,6 +23,7 @@ mod nodes;
 mod outside;
 mod pages;
 mod projection;
+mod read_models;
 mod readiness;
 mod recovery;
 mod scrub;

@@ -242,6 +242,8 @@ fn bugs() -> BTreeSet<(String, String)> {
     bugs.extend(in_bootstrap.map(|bug| (bug.name().into(), "bootstrap".into())));
     let in_backup = duractor_testkit::backup::Defect::ALL.iter();
     bugs.extend(in_backup.map(|bug| (bug.name().into(), "backup".into())));
+    let in_projections = duractor_testkit::projections::Defect::ALL.iter();
+    bugs.extend(in_projections.map(|bug| (bug.name().into(), "projections".into())));
     bugs
 }
 
@@ -294,7 +296,7 @@ fn fault_table_lists_exposed_bugs() {
             named.insert(bug.to_owned());
         }
     }
-    for scenario in ["bootstrap", "backup"] {
+    for scenario in ["bootstrap", "backup", "projections"] {
         let heading = format!("## Faults in the `{scenario}` scenario");
         for row in table("docs/tested-faults.md", &heading) {
             for bug in code(&row[1]) {

@@ -50,7 +50,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Args {
     /// Scenario to run: log, snapshot, flips (bit flips in closed files), journal (groups on
     /// several nodes), cluster (complete nodes), app (an application on complete nodes),
-    /// bootstrap (nodes that form a cluster), backup (backups and restores) or all.
+    /// bootstrap (nodes that form a cluster), backup (backups and restores), projections (read
+    /// models and event queries) or all.
     #[arg(long, default_value = "all", value_parser = scenarios)]
     scenario: Scenarios,
     /// Number of seeds per scenario.
@@ -143,7 +144,7 @@ fn main() -> ExitCode {
         tracing_subscriber::fmt()
             .with_ansi(std::io::stderr().is_terminal())
             .with_env_filter(std::env::var("RUST_LOG").unwrap_or_else(|_| {
-                "warn,duractor=debug,duractor_journal=debug,duractor_snapshot=debug,duractor_backup=debug".into()
+                "warn,duractor=debug,duractor_journal=debug,duractor_snapshot=debug,duractor_backup=debug,duractor_sinks=debug".into()
             }))
             .without_time()
             .with_writer(std::io::stderr)

@@ -163,14 +163,14 @@ fn progress(args: &Args, what: What) -> ProgressBar {
         return ProgressBar::hidden();
     }
     let style =
-        ProgressStyle::with_template("{prefix:9} {wide_bar} {pos}/{len} {per_sec} {eta} {msg}");
+        ProgressStyle::with_template("{prefix:11} {wide_bar} {pos}/{len} {per_sec} {eta} {msg}");
     let bar = ProgressBar::new(args.seeds).with_prefix(what.name());
     bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 pub(crate) fn header() -> String {
     format!(
-        "{:<10}{:<20}{:>8}{:>10}{:>12}{:>10}{:>12}",
+        "{:<12}{:<20}{:>8}{:>10}{:>12}{:>10}{:>12}",
         "scenario", "planted", "seeds", "seeds/s", "violations", "acked", "checked"
     )
 }
@@ -259,7 +259,7 @@ impl Run {
         let (seeds, violations, sum) = (self.seeds, self.violations.len(), &self.sum);
         let (name, acked, checked) = (self.what.name(), sum.acked, sum.checked);
         let mut row = format!(
-            "{name:<10}{planted:<20}{seeds:>8}{rate:>10.0}{violations:>12}{acked:>10}{checked:>12}"
+            "{name:<12}{planted:<20}{seeds:>8}{rate:>10.0}{violations:>12}{acked:>10}{checked:>12}"
         );
         let counts: Vec<String> =
             sum.faults.iter().chain(&sum.counts).map(|(kind, n)| format!("{kind} {n}")).collect();

@@ -3,7 +3,7 @@
 use duractor_testkit::{
     backup, bootstrap, cluster,
     consistency::{self, Report, Scenario, flips::scrub},
-    nodes, sim,
+    nodes, projections, sim,
 };
 
 /// A scenario that is run over many seeds.
@@ -21,6 +21,8 @@ pub(crate) enum What {
     Bootstrap,
     /// Complete nodes that back up to a failing store, and restores from it.
     Backup,
+    /// Complete nodes with projections and event queries.
+    Projections,
 }
 
 /// A bug that can be planted in a scenario.
@@ -34,6 +36,7 @@ pub(crate) enum Bug {
     ClusterDefect(nodes::Defect),
     Bootstrap(bootstrap::Defect),
     Backup(backup::Defect),
+    Projections(projections::Defect),
 }
 
 impl What {
@@ -44,6 +47,7 @@ impl What {
             What::App,
             What::Bootstrap,
             What::Backup,
+            What::Projections,
         ])
     }
 
@@ -56,6 +60,7 @@ impl What {
             What::App => "app",
             What::Bootstrap => "bootstrap",
             What::Backup => "backup",
+            What::Projections => "projections",
         }
     }
 
@@ -82,6 +87,10 @@ impl What {
             (What::Bootstrap, _) => bootstrap::run(seed, None, trace),
             (What::Backup, Some(Bug::Backup(bug))) => backup::run(seed, Some(bug), trace),
             (What::Backup, _) => backup::run(seed, None, trace),
+            (What::Projections, Some(Bug::Projections(bug))) => {
+                projections::run(seed, Some(bug), trace)
+            }
+            (What::Projections, _) => projections::run(seed, None, trace),
         }
     }
 
@@ -106,6 +115,9 @@ impl What {
             What::App => Vec::new(),
             What::Bootstrap => bootstrap::Defect::ALL.iter().copied().map(Bug::Bootstrap).collect(),
             What::Backup => backup::Defect::ALL.iter().copied().map(Bug::Backup).collect(),
+            What::Projections => {
+                projections::Defect::ALL.iter().copied().map(Bug::Projections).collect()
+            }
         }
     }
 }
@@ -122,6 +134,7 @@ impl Bug {
             Bug::ClusterDefect(bug) => bug.name(),
             Bug::Bootstrap(bug) => bug.name(),
             Bug::Backup(bug) => bug.name(),
+            Bug::Projections(bug) => bug.name(),
         }
     }
 
@@ -131,7 +144,11 @@ impl Bug {
             Bug::Scrub(_) => cfg!(feature = "planted"),
             Bug::Journal(bug) => bug.available(),
             Bug::Cluster(bug) => bug.available(),
-            Bug::JournalDefect(_) | Bug::ClusterDefect(_) | Bug::Bootstrap(_) | Bug::Backup(_) => {
+            Bug::JournalDefect(_)
+            | Bug::ClusterDefect(_)
+            | Bug::Bootstrap(_)
+            | Bug::Backup(_)
+            | Bug::Projections(_) => {
                 cfg!(feature = "planted")
             }
         }

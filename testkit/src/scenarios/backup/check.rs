@@ -15,7 +15,10 @@ use super::{
     world::World,
 };
 use crate::{
-    scenarios::bank::{Listing, Purse},
+    scenarios::{
+        bank::{Listing, Purse},
+        deployment::Deployment,
+    },
     simulator::report::{Checked, Violation, violated},
 };
 

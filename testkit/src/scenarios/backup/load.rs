@@ -17,7 +17,10 @@ use super::{
     world::World,
 };
 use crate::{
-    scenarios::bank::{Book, Parts, Purse, Shift},
+    scenarios::{
+        bank::{Book, Parts, Purse, Shift},
+        deployment::Deployment,
+    },
     simulator::{machines::Site, rng::Rng},
 };
 
@@ -88,7 +91,7 @@ impl Client {
     }
 
     /// Attempts a write on a random node, and returns whether it was acknowledged.
-    async fn attempt<F>(&mut self, write: Write, call: impl FnOnce(Arc<Node>) -> F) -> bool
+    async fn attempt<F>(&mut self, write: Write, call: impl FnOnce(Arc<Node>) -> F + Send) -> bool
     where
         F: Future<Output = Result<(), BoxError>> + Send,
     {

@@ -34,8 +34,9 @@ use self::{
     restore::Backups,
     run::Run,
     store::Bucket,
-    world::{RECOVERY, World},
+    world::World,
 };
+use super::deployment::{Deployment, RECOVERY};
 use crate::simulator::{
     env::paused_runtime,
     machines::Site,
@@ -116,13 +117,7 @@ async fn live(
     rng: &mut Rng,
 ) -> Checked<(Vec<Arc<Bucket>>, Contents)> {
     let (run, first) = (&world.run, NodeId(1));
-    let founders = world.ids().into_iter().take(3);
-    founders.clone().for_each(|id| world.start(id, id == first));
-    let are_up = async || {
-        let down = founders.clone().find(|id| world.process(*id).is_none());
-        down.map_or(Ok(()), |id| Err(format!("node {id} is down")))
-    };
-    world.eventually("the nodes to start", are_up).await?;
+    world.found(&world.ids()[..run.plan.nodes.min(3) as usize]).await?;
     match world.ids().get(3) {
         Some(late) => world.restart_after(*late, rng.below(run.plan.load_ms)),
         None => world.until_whole().await?,

@@ -13,14 +13,17 @@ use super::{
     load::Load,
     run::Run,
     store::Bucket,
-    world::{RECOVERY, World},
+    world::World,
 };
-use crate::simulator::{
-    env::SimEnv,
-    machines::Site,
-    network::Stop,
-    report::{Checked, Violation, violated},
-    rng::Rng,
+use crate::{
+    scenarios::deployment::{Deployment, RECOVERY},
+    simulator::{
+        env::SimEnv,
+        machines::Site,
+        network::Stop,
+        report::{Checked, Violation, violated},
+        rng::Rng,
+    },
 };
 
 const DIR: &str = "/data";

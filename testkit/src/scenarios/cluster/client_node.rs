@@ -1,17 +1,8 @@
 //! An external client, which is not a cluster member and sends commands throughout the run.
 
-use std::{
-    future::IntoFuture,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{future::IntoFuture, sync::Arc, time::Duration};
 
-use duractor::{
-    AskError, Client, ClientRef, CommitStatus, RequestId,
-    cluster::{ClientComponents, ClusterError, connect::Connect, discovery::Fixed},
-    config::Loader,
-};
-use duractor_journal::{Member, Transport};
+use duractor::{AskError, ClientRef, CommitStatus, RequestId};
 use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
@@ -20,39 +11,16 @@ use super::{
     history::ObservedRead,
     world::World,
 };
-use crate::simulator::{
-    env::SimEnv,
-    network::{SimNetwork, Stop},
-    rng::Rng,
-};
+use crate::{scenarios::outside::connect_client, simulator::rng::Rng};
 
 /// Grace period beyond an ask's own timeout.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The client's links.
-struct ClientLinks {
-    net: Arc<SimNetwork>,
-    me: Mutex<Option<Member>>,
-}
-
-impl Connect for ClientLinks {
-    fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
-        *self.me.lock().unwrap_or_else(PoisonError::into_inner) = Some(me);
-        Box::pin(std::future::ready(Ok(self.net.start(me))))
-    }
-
-    fn disconnect(&self) -> BoxFuture<'_, ()> {
-        if let Some(me) = self.me.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            self.net.stop(me.node, Stop::Killed);
-        }
-        Box::pin(std::future::ready(()))
-    }
-}
-
 /// Sends commands until the load phase ends.
 pub(crate) async fn run(world: Arc<World>) {
     let mut rng = world.fork_rng();
-    let client = match connect(&world, rng.next_u64()).await {
+    let machines = &world.machines;
+    let client = match connect_client(&machines.net, machines.addresses(), rng.next_u64()).await {
         Ok(client) => client,
         Err(error) => {
             return world.violated(format!("V: the external client failed to connect: {error}"));
@@ -71,15 +39,6 @@ pub(crate) async fn run(world: Arc<World>) {
         sleep(Duration::from_millis(rng.below(world.plan.pause_ms + 1))).await;
     }
     client.shutdown().await;
-}
-
-async fn connect(world: &World, seed: u64) -> Result<Client, ClusterError> {
-    let seeds: Vec<_> = world.machines.nodes.keys().map(|id| SimNetwork::address(*id)).collect();
-    let config = Loader::new().set("cluster.name", "simulated").load()?;
-    let connect = Arc::new(ClientLinks { net: world.machines.net.clone(), me: Mutex::default() });
-    let discovery = vec![Arc::new(Fixed(seeds)) as _];
-    let env = SimEnv::new(seed).env();
-    Client::connect_with(ClientComponents { config, env, connect, discovery }).await
 }
 
 /// Retries one operation until it is acknowledged. It must take effect only once.

@@ -1,0 +1,49 @@
+//! A client outside the cluster.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use duractor::{
+    Client,
+    cluster::{ClientComponents, ClusterError, connect::Connect, discovery::Fixed},
+    config::Loader,
+};
+use duractor_journal::{Member, Transport};
+use futures_util::future::BoxFuture;
+
+use crate::simulator::{
+    env::SimEnv,
+    network::{SimNetwork, Stop},
+};
+
+/// The client's links.
+struct ClientLinks {
+    net: Arc<SimNetwork>,
+    me: Mutex<Option<Member>>,
+}
+
+impl Connect for ClientLinks {
+    fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
+        *self.me.lock().unwrap_or_else(PoisonError::into_inner) = Some(me);
+        Box::pin(std::future::ready(Ok(self.net.start(me))))
+    }
+
+    fn disconnect(&self) -> BoxFuture<'_, ()> {
+        if let Some(me) = self.me.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            self.net.stop(me.node, Stop::Killed);
+        }
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// Connects a client to the cluster named `simulated`, whose nodes have these addresses.
+pub(super) async fn connect_client(
+    net: &Arc<SimNetwork>,
+    addresses: Vec<String>,
+    seed: u64,
+) -> Result<Client, ClusterError> {
+    let config = Loader::new().set("cluster.name", "simulated").load()?;
+    let connect = Arc::new(ClientLinks { net: net.clone(), me: Mutex::default() });
+    let discovery = vec![Arc::new(Fixed(addresses)) as _];
+    let env = SimEnv::new(seed).env();
+    Client::connect_with(ClientComponents { config, env, connect, discovery }).await
+}
