@@ -15,6 +15,9 @@ use super::{
     layout::{self, Origin, Progress},
 };
 
+/// A callback that receives a key and its value.
+type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>> + 'a;
+
 /// The file's only table.
 pub(super) const ENTRIES: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("entries");
 
@@ -118,7 +121,7 @@ impl Snapshot {
         &self,
         (low, high): (&[u8], &[u8]),
         is_reversed: bool,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>>,
+        visit: &mut Visit<'_>,
     ) -> Result<()> {
         if low >= high {
             return Ok(());
