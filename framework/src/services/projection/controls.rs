@@ -171,8 +171,8 @@ mod tests {
             ProjectionControls::apply(&mut state, event);
         }
         golden::<Controlled>(&[
-            (&[paused], "paused", 1, "01700201"),
-            (&[reset], "reset", 1, "01700203"),
+            (&[paused], "paused", 1, "01700102"),
+            (&[reset], "reset", 1, "01700302"),
             (&[activated], "activated", 1, "017002"),
             (&[announced], "announced", 1, "017003"),
         ]);

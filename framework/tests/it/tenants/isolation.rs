@@ -80,12 +80,15 @@ async fn queries_see_one_tenant_whatever_their_conditions_and_cursor() {
     let foreign = node.tenant(tenant("acme2")).events_of(query()).started().await.unwrap().cursor();
     for handle in tenants(&node) {
         write(&handle, "k", "t").await;
-        handle.entity::<Notebook>("k").unwrap().delete().await.unwrap();
+        write(&handle, "gone", "t").await;
+        handle.entity::<Notebook>("gone").unwrap().delete().await.unwrap();
     }
+    // The events before a deletion are reclaimed.
+    settle().await;
     for handle in tenants(&node) {
         for (query, count) in [
             (query(), 2),
-            (query().key("k").tenant(&tenant("acme2")), 2),
+            (query().key("k").tenant(&tenant("acme2")), 1),
             // Deletions match any tag.
             (query().tag("none"), 1),
             (query().key_prefix("acme"), 0),

@@ -166,6 +166,16 @@ async fn operator_watches_inspects_and_drains() {
     browser.touch("dialog input", Some("done\u{e007}")).await;
     browser.until(&format!("{leads} > 0")).await;
 
+    browser.touch("nav [href='#projections']", None).await;
+    for (button, next) in [("Pause", "Resume"), ("Resume", "Pause")] {
+        let shows = |label| format!("document.querySelector('td button')?.innerText == '{label}'");
+        browser.until(&shows(button)).await;
+        browser.touch("td button", None).await;
+        browser.touch("dialog input", Some("test\u{e007}")).await;
+        browser.until(&format!("{} && !document.querySelector('dialog').open", shows(next))).await;
+    }
+    browser.screenshot("projections").await;
+
     browser.touch("nav [href='#audit']", None).await;
     browser.shows("POST /api/v1/cluster/nodes/2/resume").await;
     browser.shows(MARKUP).await;
