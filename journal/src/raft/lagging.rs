@@ -27,6 +27,9 @@ use crate::transport::Member;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The progress of the members that this leader replicates to.
+///
+/// Callers may hold the lock of Raft's metrics, and their callbacks may take it. No callback may
+/// therefore run under this type's lock.
 #[derive(Default)]
 pub(crate) struct LaggingFollowers(Mutex<State>);
 
@@ -97,7 +100,9 @@ impl LaggingFollowers {
 
     /// Forgets the acknowledgements of all other members.
     pub(crate) fn retain(&self, is_member: impl Fn(&Member) -> bool) {
-        self.lock().acknowledged.retain(|member, _| is_member(member));
+        let mut others: Vec<_> = self.lock().acknowledged.keys().copied().collect();
+        others.retain(|member| !is_member(member));
+        self.lock().acknowledged.retain(|member, _| !others.contains(member));
     }
 
     /// Returns the members that have lost acknowledged entries since this replica started.
@@ -108,9 +113,12 @@ impl LaggingFollowers {
     /// Returns the highest index that all live members selected by `is_member` have reached, or
     /// `None` if there are no such members.
     pub(crate) fn reached(&self, is_member: impl Fn(u64) -> bool) -> Option<u64> {
-        let mut state = self.lock();
-        state.matched.retain(|_, (_, at)| at.elapsed() < SILENCE_TIMEOUT);
-        let members = state.matched.iter().filter(|(member, _)| is_member(**member));
+        let matched = {
+            let mut state = self.lock();
+            state.matched.retain(|_, (_, at)| at.elapsed() < SILENCE_TIMEOUT);
+            state.matched.clone()
+        };
+        let members = matched.iter().filter(|(member, _)| is_member(**member));
         members.map(|(_, (last, _))| *last).min()
     }
 
@@ -140,6 +148,17 @@ mod tests {
         lagging.release(50);
         lagging.release(40);
         assert!(!lagging.matched(3, 49) && lagging.matched(3, 50));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn callbacks_run_without_the_lock() {
+        let lagging = LaggingFollowers::default();
+        lagging.matched(2, 70);
+        lagging.record_ack(Member::new(2, 1), 3, 70);
+        let is_unlocked = || lagging.0.try_lock().is_ok();
+        assert_eq!(lagging.reached(|_| is_unlocked()), Some(70));
+        lagging.retain(|_| is_unlocked());
+        assert_eq!(lagging.lock().acknowledged.len(), 1);
     }
 
     #[test]

@@ -331,7 +331,7 @@ fn sim_runs_for_given_duration() {
 fn sim_results_are_independent_of_process_count() {
     let [one, several] = ["--twice", "--per-process 2"].map(|how| {
         let (mut rows, good) = sim(&format!("--seed 5 --seeds 3 --hashes --json {how}"));
-        assert!(good && rows.len() == 8, "{rows:?}");
+        assert!(good && rows.len() == 9, "{rows:?}");
         rows.iter_mut().for_each(|row| drop(row["seeds_per_s"].take()));
         rows
     });
