@@ -278,12 +278,14 @@ pub(super) async fn delete_events(mailbox: &Mailbox, to: Seq, epoch: Term) {
     }
     let Some(to) = super::newest_state::spare(mailbox, to).await else { return };
     let deleted = match unread::deletable(mailbox, to).await {
-        Ok(Some(to)) => mailbox.kind.shared.journal.delete_to(&mailbox.id, to, epoch).await,
+        Ok(Some(to)) => {
+            mailbox.kind.shared.journal.delete_to(&mailbox.id, to, epoch).await.map(|()| to)
+        }
         Ok(None) => return,
         Err(error) => Err(error),
     };
     match deleted {
-        Ok(()) => tracing::debug!(entity = %mailbox.id, %to, "events deleted"),
+        Ok(to) => tracing::debug!(entity = %mailbox.id, %to, "events deleted"),
         Err(error) => tracing::warn!(entity = %mailbox.id, %to, %error, "failed to delete events"),
     }
 }

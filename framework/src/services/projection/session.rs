@@ -68,7 +68,7 @@ pub(super) struct Session<'a> {
     pub(super) is_exact: bool,
     pub(super) save_at: Option<Instant>,
     pub(super) queue: Queue,
-    /// The lowest position in the queue.
+    /// The lowest position in the queue, or zero until the queue has been read.
     parked_after: Position,
 }
 
@@ -95,7 +95,7 @@ impl<'a> Session<'a> {
             is_exact,
             save_at: None,
             queue: Queue::default(),
-            parked_after: Position::MAX,
+            parked_after: Position::ZERO,
         };
         session.read_handled().await?;
         session.claim_queue().await?;
@@ -139,6 +139,7 @@ impl<'a> Session<'a> {
     /// Reads the dead-letter queue, and records the outcome of an interrupted redelivery.
     async fn claim_queue(&mut self) -> Result<(), BoxError> {
         if self.plan.is_chunked && !self.has_short_name() {
+            self.queue_changed();
             return Ok(());
         }
         let token = Some(self.worker.token()).filter(|_| !self.plan.reader.is_local);
@@ -148,6 +149,8 @@ impl<'a> Session<'a> {
             Err(AskError::UnknownCommand { .. }) => Queue::default(),
             reply => reply?.ok_or(FENCED)?,
         };
+        // Every report from here on must keep the parked events from deletion.
+        self.queue_changed();
         if !claim.may_park && self.queue.entries.is_empty() {
             // The queue was only read, so this worker must not write to it.
             self.queue.turn = u64::MAX;
@@ -159,7 +162,6 @@ impl<'a> Session<'a> {
             };
             self.record(step).await?;
         }
-        self.queue_changed();
         let parked = self.queue.entries.keys().map(fingerprint).collect();
         self.report(|report| report.parked_entities = parked);
         Ok(())
