@@ -122,7 +122,11 @@ pub(super) async fn run(
             return std::future::pending().await;
         };
         loop {
-            if holds_deletions || shared.observed.erasure.pending.load(Relaxed) > 0 {
+            // A node that has just started may not know the members yet. A state that has this
+            // node also has every member that joined before it.
+            let knows_members = cluster.state().present().contains_key(&cluster.me());
+            let is_needed = holds_deletions || shared.observed.erasure.pending.load(Relaxed) > 0;
+            if knows_members && is_needed {
                 let answers = gather(shared, Some(cluster), Gather::default()).await.into_iter();
                 let others = answers.filter(|(member, _)| *member != cluster.me());
                 readers.set_peers(others.map(|(of, it)| (of, it.map(|it| it.reports))).collect());
