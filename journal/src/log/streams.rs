@@ -92,6 +92,7 @@ pub(crate) async fn next_page(
         let (stopped, end) = (shared.is_stopped(), end(&shared, shard));
         let mut read = follow.next(end, ReadMode::Cached);
         if matches!(read, Err(ReadMiss::WouldBlock)) {
+            let _turn = shared.page_reads.acquire().await;
             let job = move || (follow.next(end, ReadMode::Blocking), follow);
             let Some(done) = shared.env.offload(job).await else {
                 return Some((Err(read_aborted()), None));

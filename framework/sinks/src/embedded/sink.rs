@@ -129,8 +129,10 @@ impl<V: Send + 'static> Sink<V> for EmbeddedSink<V> {
     async fn apply(&self, batch: Batch<V>, worker: &Worker) -> Result<(), SinkError> {
         let store = self.store(worker)?;
         store.maintain().await?;
+        let _turn = store.batches.acquire().await;
         let basis = store.state().begin(worker, batch.after)?;
-        let (handler, keeps_deleted) = (self.handler.clone(), self.keeps_deleted);
+        let (store, handler) = (store.clone(), self.handler.clone());
+        let keeps_deleted = self.keeps_deleted;
         let job = move || apply(&store, &basis, batch, &*handler, keeps_deleted);
         worker.env().offload(job).await.ok_or_else(lost)?
     }

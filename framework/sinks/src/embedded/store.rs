@@ -13,7 +13,10 @@ use std::{
 };
 
 use duractor::{Env, Worker, encryption::KeyUsage};
-use tokio::{sync::OwnedMutexGuard, time::Instant};
+use tokio::{
+    sync::{OwnedMutexGuard, Semaphore},
+    time::Instant,
+};
 
 use super::{
     directory::{Directory, Kind},
@@ -28,11 +31,16 @@ use super::{
 const ROUND_BYTES: usize = 16 << 20;
 /// The delay before a failed change of the key is retried.
 const REKEY_DELAY: Duration = Duration::from_secs(10);
+/// The number of shards whose batches are handled at once. Each handling thread keeps megabytes in
+/// the allocator, and takes processor time from commands.
+const MAX_BATCHES: usize = 4;
 const STOPPED: &str = "the node has shut down";
 
 pub(super) struct Store {
     pub(super) env: Env,
     pub(super) site: Site,
+    /// Has [`MAX_BATCHES`] permits.
+    pub(super) batches: Semaphore,
     name: &'static str,
     state: Mutex<State>,
     /// A blocking job holds this, so that it stays locked if the caller is cancelled.
@@ -54,6 +62,7 @@ impl Store {
             state: Mutex::new(State::new()),
             writer: Arc::new(Writer::new(site.clone()).into()),
             site,
+            batches: Semaphore::new(MAX_BATCHES),
             name: worker.name(),
             first_active: OnceLock::new(),
             is_active: AtomicBool::new(false),

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Notify, Semaphore, oneshot},
     time::timeout,
 };
 
@@ -37,6 +37,10 @@ use crate::{
     },
     wait::until,
 };
+
+/// The number of pages that queries and projections may read from files at once. Each reading thread
+/// keeps megabytes in the allocator, and takes processor time from commands.
+const MAX_PAGE_READS: usize = 4;
 
 /// How long a checkpoint installation waits for the next segment.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -102,6 +106,8 @@ pub(crate) struct LogContext {
     pub space: DiskSpace,
     /// Held while a checkpoint is being installed.
     pub installing: tokio::sync::Mutex<()>,
+    /// Limits the pages that are read from files at once; see [`MAX_PAGE_READS`].
+    pub page_reads: Semaphore,
     pub full: DiskFullBackoff,
     pub sync_latency: SyncLatency,
     pub fsyncs: AtomicHistogram,
@@ -179,6 +185,7 @@ impl LogContext {
             recent_bytes: AtomicUsize::new(0),
             space: DiskSpace::default(),
             installing: tokio::sync::Mutex::default(),
+            page_reads: Semaphore::new(MAX_PAGE_READS),
             full: DiskFullBackoff::default(),
             sync_latency: SyncLatency::default(),
             fsyncs: AtomicHistogram::default(),
