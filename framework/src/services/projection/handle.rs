@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, EventRecord, NodeId, Seq, ShardId};
+use duractor_journal::{EntityId, EventRecord, NodeId, Position, Seq, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -261,10 +261,10 @@ impl Projections {
             let list = List { entity: Some(parked), only_due: false, max: 1 };
             for (_, entry) in ask_queue(&self.shared, &queue.id, &list).await? {
                 let records = self.parked_records(&queue, parked, &entry).await?;
-                let first = records.first().filter(|it| seq.is_none_or(|seq| seq == it.seq));
-                if let Some(first) = first {
-                    let discard =
-                        Discard { entity: parked, after: entry.after, through: first.position };
+                if seq.is_none() || seq == records.first().map(|it| it.seq) {
+                    // The event that failed may have been deleted, so it is not always the first.
+                    let through = Position::from_u64(entry.after.to_u64() + 1);
+                    let discard = Discard { entity: parked, after: entry.after, through };
                     is_discarded |= ask_queue(&self.shared, &queue.id, &discard).await?;
                 }
             }

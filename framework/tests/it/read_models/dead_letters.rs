@@ -1,6 +1,8 @@
 //! Parking events, and retrying or discarding them.
 
-use duractor::{FailurePolicy, ProjectionError, Seq};
+use duractor::{FailurePolicy, Journal, ProjectionError, Seq};
+use duractor_journal::ReplayRange;
+use futures_util::TryStreamExt;
 
 use super::*;
 
@@ -96,5 +98,20 @@ async fn long_queue_is_redelivered_in_order() {
     node.projections().retry(NAME, None).await.unwrap();
     sleep(LONG).await;
     assert_eq!(model.of("a"), amounts);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn discard_skips_nothing_if_the_failed_event_was_deleted() {
+    let (world, model) = (World::new(), Model::default());
+    model.tables().rejects.insert((1, 2));
+    let node = start(&world, &model).await;
+    add_all(&node, &[("a", 1), ("a", 2), ("a", 3)]).await;
+    let epoch =
+        world.journal.replay(&id("a"), ReplayRange::ALL).try_concat().await.unwrap()[0].epoch;
+    world.journal.delete_to(&id("a"), Seq(2), epoch).await.unwrap();
+    node.projections().discard(NAME, &id("a")).await.unwrap();
+    add_all(&node, &[("a", 4)]).await;
+    assert_eq!(model.of("a"), [1, 3, 4]);
     finish(node).await;
 }
