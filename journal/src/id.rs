@@ -188,7 +188,7 @@ impl EntityId {
     /// Returns the shard that holds this entity in a cluster with `shards` shards.
     #[must_use]
     pub fn shard(&self, shards: u16) -> ShardId {
-        ShardId((self.hash64() % u64::from(shards.max(1))) as u16)
+        ShardId::of_hash(self.hash64(), shards)
     }
 }
 
@@ -277,6 +277,14 @@ impl From<EntityId> for (String, String) {
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct ShardId(pub u16);
+
+impl ShardId {
+    /// Returns the shard of the entities with this [hash](EntityId::hash64). No other code maps
+    /// hashes to shards.
+    pub(crate) fn of_hash(hash: u64, shards: u16) -> Self {
+        Self((hash % u64::from(shards.max(1))) as u16)
+    }
+}
 
 impl fmt::Display for ShardId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

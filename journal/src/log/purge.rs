@@ -191,10 +191,10 @@ fn affected(
 /// Returns whether a file has an entity that is erased, or whose shard a newer file replaces. Only
 /// the directory is read, unless a hash matches.
 fn has_erased(set: &FileSet, sealed: &Sealed, marked: &[Option<u64>]) -> Result<bool, ReadMiss> {
-    let shards = u64::from(set.shards().max(1));
+    let shards = set.shards();
     for page in 0..sealed.trailer.pages {
         for (hash, offset) in sealed.page(page, ReadMode::Blocking)? {
-            let shard = ShardId((hash % shards) as u16);
+            let shard = ShardId::of_hash(hash, shards);
             if set.replaced_after(shard, sealed.header.last) {
                 return Ok(true);
             }

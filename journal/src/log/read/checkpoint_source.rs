@@ -112,7 +112,7 @@ impl Image {
                 Source::Sealed(sealed) => {
                     let Some(row) = sealed.shard(shard) else { continue };
                     let whole = cut.holds(row.last);
-                    let wanted = move |hash: u64| hash % u64::from(shards) == u64::from(shard.0);
+                    let wanted = move |hash: u64| ShardId::of_hash(hash, shards) == shard;
                     Part::Sealed { cursor: Cursor::new(sealed.clone(), Box::new(wanted))?, whole }
                 }
             });

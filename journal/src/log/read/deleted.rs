@@ -115,7 +115,7 @@ fn deleting_kinds(
     shards: u16,
     shard: ShardId,
 ) -> Result<BTreeSet<String>, JournalError> {
-    let is_here = move |hash: u64| hash % u64::from(shards) == u64::from(shard.0);
+    let is_here = move |hash: u64| ShardId::of_hash(hash, shards) == shard;
     let mut cursor = Cursor::new(sealed.clone(), Box::new(is_here))?;
     let mut kinds = BTreeSet::new();
     while let Some(entity) = cursor.front().map(|(_, entity)| entity.clone()) {

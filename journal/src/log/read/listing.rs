@@ -41,8 +41,8 @@ pub(crate) fn list(
     after: Option<&EntityId>,
     max: usize,
 ) -> Result<Vec<ListedEntity>, JournalError> {
-    let shards = u64::from(files.shards().max(1));
-    let is_here = move |hash: u64| hash % shards == u64::from(shard.0);
+    let shards = files.shards();
+    let is_here = move |hash: u64| ShardId::of_hash(hash, shards) == shard;
     let after = after.map(|after| (after.hash64(), after));
     let mut fresh: BTreeSet<(u64, EntityId)> = BTreeSet::new();
     let mut cursors = Vec::new();

@@ -85,8 +85,8 @@ fn verify_unreplaced(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<
     for row in &rows {
         frames += order(sealed, row)?;
     }
-    let shards = u64::from(set.shards().max(1));
-    let counts = |hash: u64| rows.iter().any(|row| u64::from(row.shard.0) == hash % shards);
+    let shards = set.shards();
+    let counts = |hash: u64| rows.iter().any(|row| row.shard == ShardId::of_hash(hash, shards));
     for page in 0..if rows.is_empty() { 0 } else { sealed.trailer.pages } {
         for (hash, offset) in sealed.page(page, ReadMode::Blocking).map_err(ReadMiss::into_error)? {
             if counts(hash) {
@@ -114,14 +114,14 @@ pub(crate) fn damaged_shards(set: &FileSet, source: &Source) -> BTreeSet<ShardId
             damaged.extend(damage.map(|entity| entity.shard(set.shards())));
         }
         Source::Sealed(sealed) => {
-            let shards = u64::from(set.shards().max(1));
+            let shards = set.shards();
             for page in 0..sealed.trailer.pages {
                 let Ok(rows) = sealed.page(page, ReadMode::Blocking) else {
                     damaged.extend(sealed.shards.iter().map(|row| row.shard));
                     continue;
                 };
                 let damage = rows.iter().filter(|row| entity(source, sealed, row.1).is_err());
-                damaged.extend(damage.map(|(hash, _)| ShardId((hash % shards) as u16)));
+                damaged.extend(damage.map(|(hash, _)| ShardId::of_hash(*hash, shards)));
             }
         }
     }

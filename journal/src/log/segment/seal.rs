@@ -292,15 +292,15 @@ pub(crate) fn current_entities(
     wanted: impl Fn(u64) -> bool + Send + 'static,
 ) -> Result<Cursor, JournalError> {
     let replaced = |row: &&ShardRow| set.replaced_after(row.shard, sealed.header.last);
-    let replaced: Vec<u64> =
-        sealed.shards.iter().filter(replaced).map(|r| r.shard.0.into()).collect();
+    let replaced: Vec<ShardId> =
+        sealed.shards.iter().filter(replaced).map(|row| row.shard).collect();
     if !replaced.is_empty() && replaced.len() == sealed.shards.len() {
         return Ok(Cursor::at_end(sealed.clone()));
     }
-    let shards = u64::from(set.shards().max(1));
+    let shards = set.shards();
     Cursor::new(
         sealed.clone(),
-        Box::new(move |hash| wanted(hash) && !replaced.contains(&(hash % shards))),
+        Box::new(move |hash| wanted(hash) && !replaced.contains(&ShardId::of_hash(hash, shards))),
     )
 }
 
