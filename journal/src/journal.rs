@@ -277,6 +277,22 @@ pub trait Journal: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the owner of a shard may serve reads without [confirming](Journal::confirm)
+    /// its epoch, provided that its process is not paused. Defaults to `true`.
+    fn has_lease(&self, shard: ShardId) -> bool {
+        let _ = shard;
+        true
+    }
+
+    /// Returns how much longer the previous owner of a shard may still consider itself the owner.
+    ///
+    /// That node can no longer write or read. Work that must run on only one node at a time, such
+    /// as a singleton, has to wait this long. Defaults to zero.
+    fn overlap(&self, shard: ShardId) -> std::time::Duration {
+        let _ = shard;
+        std::time::Duration::ZERO
+    }
+
     /// Returns whether this node has a replica of the shard, in which case local reads reflect the
     /// committed state as of some point in time.
     fn has_replica(&self, shard: ShardId) -> bool {

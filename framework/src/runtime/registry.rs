@@ -305,6 +305,7 @@ impl DynRegistry for EntityRegistry {
 
     fn sweep(&self, now: u64) {
         self.shadows.sweep(now);
+        self.actors.sweep(now);
         // At least 1, so that an entity reinserted at `now` is not found again immediately.
         let timeout = (self.settings().idle_timeout.as_millis() as u64).max(1);
         if let Some(limit) = now.checked_sub(timeout) {

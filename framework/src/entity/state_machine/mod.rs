@@ -107,6 +107,8 @@ pub(crate) struct StateMachine {
     timers: BTreeSet<String>,
     /// The journal's current backpressure, if any.
     shortage: Option<Box<Backpressure>>,
+    /// Whether the journal's lease has run out, so that lease reads need a confirmation too.
+    lacks_lease: bool,
     backlog: BacklogState,
 }
 
@@ -165,6 +167,7 @@ impl StateMachine {
             snapshot_deferred: false,
             timers: BTreeSet::new(),
             shortage: None,
+            lacks_lease: false,
             backlog: BacklogState::default(),
         }
     }
@@ -226,6 +229,11 @@ impl StateMachine {
     /// Returns whether no command is awaiting a commit, is stashed, or holds a transaction lock.
     pub(crate) fn is_idle(&self) -> bool {
         self.pipeline.is_empty() && self.stash.is_empty() && !self.is_held()
+    }
+
+    /// Returns whether a snapshot is being saved, or is due after that.
+    pub(crate) fn is_saving(&self) -> bool {
+        self.saving || self.snapshot_deferred
     }
 
     /// Records the outcome of a batch.
@@ -293,6 +301,11 @@ impl StateMachine {
         self.shortage = shortage.map(Box::new);
     }
 
+    /// Sets whether the journal has a lease. Must be called before each lease read.
+    pub(crate) fn set_lease(&mut self, has_lease: bool) {
+        self.lacks_lease = !has_lease;
+    }
+
     /// Sets the metadata that handlers see and that events are written with, until the next call.
     pub(crate) fn set_metadata(&mut self, metadata: Metadata) {
         self.context.metadata = metadata;
@@ -346,7 +359,7 @@ impl StateMachine {
             self.hold(what, Some(envelope), ErasedEffect::default(), None);
             return (Decision::Held, unstashed);
         }
-        let lease_read = envelope.options().lease_read;
+        let lease_read = envelope.options().lease_read && !self.lacks_lease;
         let decided = catch_unwind(AssertUnwindSafe(|| self.decide(rules, now, envelope.as_mut())));
         let decision = match decided {
             Err(panic) => Decision::Crashed(envelope, panic_text(panic.as_ref())),

@@ -197,6 +197,20 @@ impl Incarnation {
         }
     }
 
+    /// Returns whether the entity has never had background work, so that nothing needs to be done
+    /// when it leaves memory.
+    pub(super) fn is_plain(&self) -> bool {
+        let meta = self.core.as_ref().map(|core| core.meta());
+        self.background_work
+            .inner
+            .as_ref()
+            .is_none_or(|it| it.entered.is_none() && it.left.is_empty())
+            && !self.mailbox.kind.settings().remember
+            && meta.is_some_and(|it| {
+                it.is_empty() && it.assigned_numbers() == AssignedNumbers::default()
+            })
+    }
+
     /// Schedules a wakeup for an incarnation that ends prematurely and may have work pending.
     pub(super) fn wake_if_work_pending(&self) {
         let Some(core) = &self.core else { return };

@@ -18,6 +18,7 @@ mod deletion;
 pub(crate) mod detached;
 mod fetch;
 mod newest_state;
+mod parking;
 pub(crate) mod past;
 mod permit;
 mod persisting;
@@ -163,6 +164,11 @@ impl DynIncarnation for Incarnation {
         &mut self,
         myself: ActorRef<Signal>,
     ) -> BoxFuture<'_, Result<(), ActorProcessingErr>> {
+        if self.core.is_some() {
+            self.mailbox.open(myself);
+            self.count_actor();
+            return Box::pin(async { Ok(()) });
+        }
         Box::pin(self.begin(myself))
     }
 
@@ -174,6 +180,8 @@ impl DynIncarnation for Incarnation {
         match note {
             Signal::Wake => return self.run(myself),
             Signal::Passivate => self.passivate(myself),
+            Signal::Park if self.core.is_none() || self.park(myself) => {}
+            Signal::Park => self.mailbox.kind.actors.add(&self.mailbox, self.generation),
             Signal::Timer(number) => self.timer_fired(number),
             Signal::Saved => self.snapshot_saved(),
         }
@@ -182,6 +190,34 @@ impl DynIncarnation for Incarnation {
 }
 
 impl Incarnation {
+    fn new(mailbox: Arc<Mailbox>) -> Box<Self> {
+        Box::new(Self {
+            generation: mailbox.generation(),
+            mailbox,
+            core: None,
+            timers: Vec::new(),
+            next_timer: 0,
+            background_work: BackgroundWork::default(),
+            end: End::No,
+            ownership_epoch: OwnershipEpoch { epoch: Term(0), permanent: false },
+            ownership_guard: None,
+            watch: None,
+            unproven: true,
+        })
+    }
+
+    /// Spawns the incarnation's actor.
+    async fn spawn(self: Box<Self>, shard: ActorCell) -> Option<Spawned> {
+        let (mailbox, generation) = (self.mailbox.clone(), self.generation);
+        match Actor::spawn_linked(None, EntityActor, self, shard).await {
+            Ok((actor, _)) => Some(Spawned { actor: actor.get_id(), generation }),
+            Err(error) => {
+                mailbox.ended(generation, duractor_journal::spawn::spawn_failure(&error));
+                None
+            }
+        }
+    }
+
     /// Runs the recovery phases.
     async fn read(&mut self) -> Result<Box<StateMachine>, Halt> {
         self.ownership_epoch = await_ownership::begin(&self.mailbox).await?;
@@ -234,6 +270,7 @@ impl Incarnation {
                 let now = self.mailbox.kind.shared.millis(Instant::now());
                 self.mailbox.open(myself);
                 self.mailbox.kind.activated(&self.mailbox, now);
+                self.count_actor();
                 self.enter_shard();
                 if self.is_owner() {
                     self.resume_background_work();
@@ -337,29 +374,10 @@ impl Drop for Incarnation {
 
 impl Startable for Mailbox {
     fn spawn(self: Arc<Self>, shard: ActorCell) -> BoxFuture<'static, Option<Spawned>> {
-        Box::pin(async move {
-            let generation = self.generation();
-            let incarnation = Incarnation {
-                mailbox: self.clone(),
-                generation,
-                core: None,
-                timers: Vec::new(),
-                next_timer: 0,
-                background_work: BackgroundWork::default(),
-                end: End::No,
-                ownership_epoch: OwnershipEpoch { epoch: Term(0), permanent: false },
-                ownership_guard: None,
-                watch: None,
-                unproven: true,
-            };
-            match Actor::spawn_linked(None, EntityActor, Box::new(incarnation), shard).await {
-                Ok((actor, _)) => Some(Spawned { actor: actor.get_id(), generation }),
-                Err(error) => {
-                    self.ended(generation, duractor_journal::spawn::spawn_failure(&error));
-                    None
-                }
-            }
-        })
+        match self.take_parked() {
+            Some(parked) => parked.resume(self, shard),
+            None => Box::pin(Incarnation::new(self).spawn(shard)),
+        }
     }
 
     fn ended(self: Arc<Self>, generation: u32, failure: String) {

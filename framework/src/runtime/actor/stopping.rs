@@ -62,6 +62,9 @@ impl Incarnation {
                     self.passivate(myself);
                 } else if self.is_idle() {
                     self.leave_shard();
+                    if buggify("early_parking") {
+                        self.park(myself);
+                    }
                 }
                 Ok(())
             }
@@ -135,7 +138,7 @@ impl Incarnation {
     }
 
     /// Returns whether nothing is in flight and nothing will start by itself.
-    fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         !self.background_work.is_busy() && self.is_idle_except_background()
     }
 
@@ -187,7 +190,7 @@ fn is_about_shard(error: &JournalError) -> bool {
 /// Handles the end of this generation's actor. If the end was unexpected, restarts the entity after
 /// a backoff.
 pub(super) fn ended(mailbox: &Arc<Mailbox>, generation: u32, failure: &str) {
-    if !mailbox.died(generation) {
+    if mailbox.ended_by_parking(generation) || !mailbox.died(generation) {
         return;
     }
     let shared = &mailbox.kind.shared;

@@ -154,7 +154,7 @@ impl Mailbox {
     /// Records that this generation's actor died. Returns whether to start another after a delay.
     pub(crate) fn died(self: &Arc<Self>, generation: u32) -> bool {
         let mut inner = self.lock();
-        let alive = matches!(inner.phase, Phase::Starting | Phase::Active(_));
+        let alive = matches!(inner.phase, Phase::Starting | Phase::Active(_) | Phase::Resuming);
         if !alive || inner.generation != generation {
             return false;
         }
@@ -191,12 +191,15 @@ impl Mailbox {
         let mut inner = self.lock();
         inner.notices.push(Notice::Erased);
         inner.wake();
-        matches!(inner.phase, Phase::Active(_))
+        inner.phase.has_state()
     }
 
     /// Handles a change of the shard's owner or epoch. The actor works out the consequences itself.
     /// See [`Kind::evict`](crate::runtime::node_context::DynRegistry::evict) for `reject`.
     pub(crate) fn evict(self: &Arc<Self>, reject: Option<&AskError>) {
+        if self.drop_if_parked() {
+            return;
+        }
         let mut inner = self.lock();
         let rejected = if reject.is_some() { mem::take(&mut inner.queue) } else { VecDeque::new() };
         // Failures under the previous owner say nothing about the next.
@@ -223,6 +226,9 @@ impl Mailbox {
     /// Asks the actor to finish and stop, because the node accepts no more commands. Queued
     /// commands are rejected if `reject` is set or there is no actor to handle them.
     pub(crate) fn close(self: &Arc<Self>, reject: bool) {
+        if self.drop_if_parked() {
+            return;
+        }
         let mut inner = self.lock();
         let restarting = matches!(inner.phase, Phase::Restarting);
         let rejected =

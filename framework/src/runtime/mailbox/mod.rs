@@ -11,9 +11,10 @@
 //! The actor's ractor channel carries only [`Signal`]s. Commands stay in this mailbox's queue, so
 //! an actor that stops or crashes loses none: whether it may stop is decided under the mailbox's
 //! lock, and the next incarnation continues with the same queue. A mailbox has at most one wakeup
-//! in flight.
+//! in flight. An active entity may also be [parked](parking).
 
 mod ending;
+mod parking;
 mod suspension;
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     mem,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -32,7 +33,8 @@ use duractor_journal::{EntityId, JournalError, Seq, ShardId};
 use ractor::ActorRef;
 use tokio::sync::Notify;
 
-pub(crate) use self::suspension::Suspension;
+use self::parking::Actors;
+pub(crate) use self::{parking::Parked, suspension::Suspension};
 use crate::{
     entity::{
         erased::BoxEntity,
@@ -64,6 +66,8 @@ pub(crate) enum Signal {
     Wake,
     /// Passivate if idle.
     Passivate,
+    /// Park if idle.
+    Park,
     /// The timer with this number is due.
     Timer(u64),
     /// Saving the snapshot has succeeded or failed.
@@ -136,6 +140,7 @@ pub(crate) struct EntityRegistry {
     pub(crate) mailboxes: DashMap<EntityId, Arc<Mailbox>>,
     pub(crate) active: AtomicUsize,
     pub(crate) shadows: ReplicaCache,
+    pub(crate) actors: Actors,
     idle: Mutex<IdleTracker<Mailbox>>,
 }
 
@@ -176,12 +181,22 @@ struct Inner {
     crowding: BTreeSet<(EntityId, u64)>,
     /// Set while a [`Suspension`] exists, and notified once it is in effect.
     suspension: Option<Arc<Notify>>,
+    /// The state of a parked incarnation, until its next actor is spawned.
+    parked: Option<Box<dyn Parked>>,
+    /// The number of this incarnation's actors that have parked, but are not known to have ended.
+    parked_actors: u32,
+    /// Whether the next actor is to passivate the entity if it is idle.
+    passivates: bool,
 }
 
 enum Phase {
     Vacant,
     Starting,
     Active(ActorRef<Signal>),
+    /// Active, but without an actor.
+    Parked(Weak<Mailbox>),
+    /// Active, and an actor is being spawned.
+    Resuming,
     Restarting,
     /// No incarnation may start. See [`Suspension`].
     Suspended,
@@ -211,6 +226,7 @@ impl EntityRegistry {
             mailboxes: DashMap::new(),
             active: AtomicUsize::new(0),
             shadows: ReplicaCache::new(),
+            actors: Actors::default(),
             idle: Mutex::new(IdleTracker::new()),
         })
     }
@@ -243,6 +259,9 @@ impl Mailbox {
                 notices: Vec::new(),
                 crowding: BTreeSet::new(),
                 suspension: None,
+                parked: None,
+                parked_actors: 0,
+                passivates: false,
             }),
             load: AtomicU32::new(0),
             accepted_work: AtomicU32::new(0),
@@ -363,6 +382,7 @@ impl Mailbox {
         }
         inner.phase = Phase::Starting;
         inner.generation += 1;
+        (inner.parked, inner.parked_actors, inner.passivates) = (None, 0, false);
         inner.awake = false;
         inner.notices.clear();
         if let Some(shard) = self.kind.shared.shard(self.shard) {
@@ -381,8 +401,12 @@ impl Mailbox {
     /// Marks recovery as complete. Senders wake this actor from now on.
     pub(crate) fn open(&self, actor: ActorRef<Signal>) {
         let mut inner = self.lock();
-        inner.phase = Phase::Active(actor);
+        inner.phase = Phase::Active(actor.clone());
         inner.wake();
+        if mem::take(&mut inner.passivates) {
+            // This fails only if the actor has died.
+            let _ = actor.cast(Signal::Passivate);
+        }
     }
 
     /// Returns the next piece of work. Commands are returned only if the actor has capacity for
@@ -482,15 +506,30 @@ impl Mailbox {
 
     /// Returns whether an incarnation is running or starting.
     pub(crate) fn is_active(&self) -> bool {
-        matches!(self.lock().phase, Phase::Starting | Phase::Active(_))
+        let phase = &self.lock().phase;
+        matches!(phase, Phase::Starting) || phase.has_state()
     }
 
     /// Asks the actor to passivate if it is idle.
-    pub(crate) fn request_passivation(&self) {
-        if let Phase::Active(actor) = &self.lock().phase {
+    pub(crate) fn request_passivation(self: &Arc<Self>) {
+        if self.drop_if_parked() {
+            return;
+        }
+        let mut inner = self.lock();
+        if let Phase::Active(actor) = &inner.phase {
             // This fails only if the actor has died.
             let _ = actor.cast(Signal::Passivate);
+        } else if inner.phase.has_state() {
+            inner.passivates = true;
+            inner.resume();
         }
+    }
+}
+
+impl Phase {
+    /// Returns whether an incarnation has recovered the entity's state.
+    fn has_state(&self) -> bool {
+        matches!(self, Self::Active(_) | Self::Parked(_) | Self::Resuming)
     }
 }
 
@@ -532,6 +571,7 @@ impl Inner {
     /// Wakes the actor unless a wakeup is in flight. If there is no actor yet, it checks the queue
     /// once it is ready.
     fn wake(&mut self) {
+        self.resume();
         if let Phase::Active(actor) = &self.phase
             && !self.awake
         {

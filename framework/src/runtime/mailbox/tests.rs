@@ -184,3 +184,46 @@ async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
     assert!(!mailbox.is_active());
     node.kill().await;
 }
+
+fn is_parked(mailbox: &Mailbox) -> bool {
+    matches!(mailbox.lock().phase, Phase::Parked(_))
+}
+
+#[tokio::test(start_paused = true)]
+async fn parked_entity_continues_without_recovery() {
+    let World { journal, node, one, mailbox } = world().await;
+    let generation = mailbox.generation();
+    for total in 1..=3 {
+        journal.hold();
+        let ask = one.ask(Add(1)).into_future();
+        settle().await;
+        assert!(mailbox.tell(generation, Signal::Park));
+        settle().await;
+        assert!(!is_parked(&mailbox), "a commit is in flight");
+        journal.release();
+        assert_eq!(ask.await.unwrap(), total);
+        assert!(mailbox.tell(generation, Signal::Park));
+        settle().await;
+        assert!(is_parked(&mailbox) && mailbox.is_active());
+    }
+    assert_eq!((mailbox.generation(), mailbox.failures.load(Relaxed)), (generation, 0));
+    mailbox.request_passivation();
+    assert_eq!(node.active_entity_count::<Sum>().unwrap(), 0);
+    assert_eq!(one.ask(Get).await.unwrap(), 3);
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_cold_entities_are_parked() {
+    let World { node, one, mailbox, .. } = world().await;
+    assert_eq!(one.ask(Add(1)).await.unwrap(), 1);
+    for key in 0..1_500 {
+        node.entity::<Sum>(&key.to_string()).unwrap().ask(Get).await.unwrap();
+    }
+    settle().await;
+    let parked = one.kind.mailboxes.iter().filter(|mailbox| is_parked(mailbox)).count();
+    assert_eq!((parked, is_parked(&mailbox)), (1_501 - 1_024, false));
+    assert_eq!(node.active_entity_count::<Sum>().unwrap(), 1_501);
+    node.shutdown().await;
+    assert!(one.kind.mailboxes.is_empty());
+}

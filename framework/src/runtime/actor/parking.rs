@@ -1,0 +1,78 @@
+//! The incarnation's side of [parking](crate::runtime::mailbox::Parked).
+
+use std::{mem, sync::Arc};
+
+use futures_util::future::BoxFuture;
+use ractor::{ActorCell, ActorRef};
+use tokio::time::Instant;
+
+use super::{Incarnation, background::BackgroundWork};
+use crate::{
+    entity::state_machine::StateMachine,
+    runtime::{
+        mailbox::{Mailbox, Parked, Signal},
+        node_context::Spawned,
+    },
+    sharding::ownership::OwnershipEpoch,
+};
+
+/// What an idle incarnation needs to continue. It must not refer to the mailbox, which owns it.
+struct State {
+    core: Option<Box<StateMachine>>,
+    background_work: BackgroundWork,
+    ownership_epoch: OwnershipEpoch,
+    next_timer: u64,
+    unproven: bool,
+    is_plain: bool,
+}
+
+impl Incarnation {
+    /// Lets the sweep find a new actor, which may displace others.
+    pub(super) fn count_actor(&self) {
+        let kind = &self.mailbox.kind;
+        kind.actors.add(&self.mailbox, self.generation);
+        kind.actors.examine(2, kind.shared.millis(Instant::now()));
+    }
+
+    /// Parks the incarnation if it is idle, and returns whether it did.
+    pub(super) fn park(&mut self, myself: &ActorRef<Signal>) -> bool {
+        // The actor must have seen the end of a snapshot's save, because that signal wakes nothing.
+        let is_saving = self.core.as_ref().is_some_and(|core| core.is_saving());
+        if !self.is_idle() || is_saving || self.watch.is_some() {
+            return false;
+        }
+        let is_plain = self.is_plain();
+        let is_parked = self.mailbox.park(|| {
+            Box::new(State {
+                core: self.core.take(),
+                background_work: mem::take(&mut self.background_work),
+                ownership_epoch: self.ownership_epoch,
+                next_timer: self.next_timer,
+                unproven: self.unproven,
+                is_plain,
+            })
+        });
+        if is_parked {
+            myself.stop(None);
+        }
+        is_parked
+    }
+}
+
+impl Parked for State {
+    fn is_plain(&self) -> bool {
+        self.is_plain
+    }
+
+    fn resume(
+        self: Box<Self>,
+        mailbox: Arc<Mailbox>,
+        shard: ActorCell,
+    ) -> BoxFuture<'static, Option<Spawned>> {
+        let mut incarnation = Incarnation::new(mailbox);
+        (incarnation.core, incarnation.background_work) = (self.core, self.background_work);
+        (incarnation.next_timer, incarnation.unproven) = (self.next_timer, self.unproven);
+        incarnation.ownership_epoch = self.ownership_epoch;
+        Box::pin(incarnation.spawn(shard))
+    }
+}

@@ -1,0 +1,137 @@
+//! Parking: stopping the actor of a rarely used entity while its state stays in memory.
+//!
+//! An actor takes several times as much memory as a small entity. A parked entity still counts as
+//! active and needs no recovery: the next signal spawns a new actor for the same incarnation.
+
+use std::{
+    collections::VecDeque,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
+
+use futures_util::future::BoxFuture;
+use ractor::ActorCell;
+
+use super::{Inner, Mailbox, Phase, Signal};
+use crate::runtime::node_context::{ShardMessage, Spawned};
+
+/// The number of actors per kind up to which none is parked.
+const KEPT_ACTORS: usize = 1024;
+/// An entity with more recent uses than this keeps its actor, because spawning one costs about as
+/// much as a command.
+const MAX_COLD_USES: u64 = 2;
+/// Each sweep examines this fraction of the actors.
+const SWEEPS_PER_ROUND: usize = 8;
+
+/// The state of a parked incarnation.
+pub(crate) trait Parked: Send {
+    /// Returns whether the incarnation can end without an actor.
+    fn is_plain(&self) -> bool;
+
+    /// Spawns an actor that continues the incarnation.
+    fn resume(
+        self: Box<Self>,
+        mailbox: Arc<Mailbox>,
+        shard: ActorCell,
+    ) -> BoxFuture<'static, Option<Spawned>>;
+}
+
+/// The entities of one kind that have an actor, with their generations, in the order in which they
+/// are examined. Entries of actors that have stopped are dropped when they are examined.
+#[derive(Default)]
+pub(crate) struct Actors(Mutex<VecDeque<(Weak<Mailbox>, u32)>>);
+
+impl Actors {
+    /// Never lock a mailbox while holding this guard.
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(Weak<Mailbox>, u32)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records an actor.
+    pub(crate) fn add(&self, mailbox: &Arc<Mailbox>, generation: u32) {
+        self.lock().push_back((Arc::downgrade(mailbox), generation));
+    }
+
+    /// Examines a part of the actors.
+    pub(crate) fn sweep(&self, now: u64) {
+        let count = self.lock().len() / SWEEPS_PER_ROUND;
+        self.examine(count, now);
+    }
+
+    /// Asks the cold entities among the next `count` to park, while there are too many actors.
+    pub(crate) fn examine(&self, count: usize, now: u64) {
+        for _ in 0..count {
+            let next = Some(self.lock()).filter(|all| all.len() > KEPT_ACTORS);
+            let Some((mailbox, generation)) = next.and_then(|mut all| all.pop_front()) else {
+                return;
+            };
+            let Some(mailbox) = mailbox.upgrade() else { continue };
+            let inner = mailbox.lock();
+            match &inner.phase {
+                Phase::Active(actor) if inner.generation == generation => {
+                    if mailbox.usage.heat(now) <= MAX_COLD_USES {
+                        // An actor that declines records itself again.
+                        let _ = actor.cast(Signal::Park);
+                    } else {
+                        drop(inner);
+                        self.add(&mailbox, generation);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Mailbox {
+    /// Parks the incarnation if it has no work at all. Its actor must then stop.
+    pub(crate) fn park(self: &Arc<Self>, state: impl FnOnce() -> Box<dyn Parked>) -> bool {
+        let mut inner = self.lock();
+        if self.is_busy() || inner.awake || !inner.notices.is_empty() || self.is_suspending() {
+            return false;
+        }
+        inner.phase = Phase::Parked(Arc::downgrade(self));
+        inner.parked = Some(state());
+        inner.parked_actors += 1;
+        true
+    }
+
+    /// Passivates a parked entity, unless that needs an actor. Returns whether it did.
+    pub(super) fn drop_if_parked(self: &Arc<Self>) -> bool {
+        let mut inner = self.lock();
+        let is_idle = matches!(inner.phase, Phase::Parked(_)) && !self.is_busy();
+        let Some(state) = inner.parked.take_if(|it| is_idle && it.is_plain()) else { return false };
+        self.unregister(&mut inner);
+        drop(inner);
+        // The application's state may panic when it is dropped, and no actor would contain that.
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(state)));
+        tracing::debug!(entity = %self.id, "passivated");
+        true
+    }
+
+    /// Returns the state for the actor that is being spawned, if the incarnation was parked.
+    pub(crate) fn take_parked(&self) -> Option<Box<dyn Parked>> {
+        self.lock().parked.take()
+    }
+
+    /// Returns whether the end of one of this generation's actors is explained by parking.
+    pub(crate) fn ended_by_parking(&self, generation: u32) -> bool {
+        let mut inner = self.lock();
+        let is_explained = inner.generation == generation && inner.parked_actors > 0;
+        inner.parked_actors -= u32::from(is_explained);
+        is_explained
+    }
+}
+
+impl Inner {
+    /// Has an actor spawned if the incarnation is parked.
+    pub(super) fn resume(&mut self) {
+        let Phase::Parked(mailbox) = &self.phase else { return };
+        let Some(mailbox) = mailbox.upgrade() else { return };
+        self.phase = Phase::Resuming;
+        if let Some(shard) = mailbox.kind.shared.shard(mailbox.shard) {
+            // This fails only if the shard's actor has stopped, which means that the node has too.
+            let _ = shard.actor.cast(ShardMessage::Start(mailbox.clone()));
+        }
+    }
+}
