@@ -150,8 +150,10 @@ impl ProtocolVersion {
     pub const V2: Self = Self(2);
     /// Adds the acknowledgement mode of a routed command.
     pub const V3: Self = Self(3);
+    /// Adds the messages for idle groups and for early elections.
+    pub const V4: Self = Self(4);
     /// The highest version that this release supports.
-    pub const CURRENT: Self = Self::V3;
+    pub const CURRENT: Self = Self::V4;
 }
 
 /// The reason that a frame was not accepted. The frame was not sent.

@@ -86,8 +86,9 @@ impl OwnershipWatcher {
     /// returns.
     async fn claim_now(&mut self, shard: ShardId, term: Term) -> Result<(), JournalError> {
         match timeout(STARTUP_TIMEOUT, send_claim(&self.shared, shard)).await {
-            Ok(Ok(epoch)) => {
+            Ok(Ok(epoch)) if self.shared.journal.overlap(shard).is_zero() => {
                 if let Some(hold) = self.hold(shard) {
+                    hold.end_overlap(epoch);
                     hold.claimed(term, epoch);
                 }
                 Ok(())
@@ -293,6 +294,10 @@ async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
             Ok(epoch) => {
                 #[cfg(feature = "planted")]
                 planted_correct_epoch(hold, term, epoch);
+                let overlap = shared.journal.overlap(shard);
+                if overlap.is_zero() {
+                    hold.end_overlap(epoch);
+                }
                 if hold.claimed(term, epoch) {
                     tracing::info!(
                         shard = shard.0,
@@ -300,6 +305,10 @@ async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
                         epoch = epoch.0,
                         "this node now owns the shard"
                     );
+                }
+                if !overlap.is_zero() {
+                    sleep(overlap).await;
+                    hold.end_overlap(epoch);
                 }
                 return;
             }
@@ -318,6 +327,7 @@ async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
 #[cfg(feature = "planted")]
 fn planted_early(hold: &ShardOwnership, term: Term) {
     if is(Planted::HostedEarly) && term.0 > 0 {
+        hold.end_overlap(term);
         hold.claimed(term, term);
     }
 }

@@ -464,7 +464,7 @@ async fn begin(
     runs: &Arc<SingletonTracker>,
 ) -> (Term, Running) {
     loop {
-        let epoch = hold.held().await;
+        let epoch = hold.until(|| hold.exclusive_epoch()).await;
         shared.lineage.known(epoch).await;
         let running = runs.begin().await;
         // The shard may have been lost meanwhile.

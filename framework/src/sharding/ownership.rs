@@ -47,6 +47,8 @@ pub(crate) struct ShardOwnership {
     /// The epoch in [`OwnershipState::Held`], and 0 in all other states. Atomic, so that commands
     /// need no lock.
     epoch: AtomicU64,
+    /// The latest epoch in which no other node can consider itself the owner.
+    exclusive: AtomicU64,
     /// Incarnations up to this epoch no longer wait for the outcome of their writes.
     overdue: AtomicU64,
     /// The machine's total suspended time when the latest claim was sent, in nanoseconds.
@@ -128,6 +130,7 @@ impl ShardOwnership {
         Self {
             shard,
             epoch: AtomicU64::new(0),
+            exclusive: AtomicU64::new(0),
             overdue: AtomicU64::new(0),
             suspended_at_claim: AtomicU64::new(0),
             inner: Mutex::new(inner),
@@ -148,6 +151,18 @@ impl ShardOwnership {
     /// Returns the epoch under which this node owns the shard, if it does.
     pub(crate) fn epoch(&self) -> Option<Term> {
         Some(self.epoch.load(SeqCst)).filter(|epoch| *epoch > 0).map(Term)
+    }
+
+    /// Like [`epoch`](Self::epoch), but `None` during the [overlap](duractor_journal::Journal::overlap)
+    /// with the previous owner.
+    pub(crate) fn exclusive_epoch(&self) -> Option<Term> {
+        self.epoch().filter(|epoch| epoch.0 == self.exclusive.load(SeqCst))
+    }
+
+    /// Records that the overlap with the previous owner has ended.
+    pub(crate) fn end_overlap(&self, epoch: Term) {
+        self.exclusive.store(epoch.0, SeqCst);
+        self.changed.notify_waiters();
     }
 
     /// Returns when this node became the owner, or `now` if that is unknown.

@@ -8,16 +8,21 @@ use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 
 use super::{
     inbound, members, membership_query,
+    promise::Ticks,
     propose::Gate,
     recovery_query,
     registry::ReplicaRegistry,
     replica::{Replica, ReplicaParts},
     status::{GroupStatus, Role},
+    wire::Beat,
 };
-use crate::{journal::Ownership, transport::Member};
+use crate::{buggify::buggify, journal::Ownership, transport::Member};
 
 /// How long a group may stay in joint consensus before the leader completes the change itself.
 const JOINT_CONSENSUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The number of heartbeat intervals without a new entry after which a group offers to sleep.
+const IDLE_HEARTBEATS: u32 = 20;
 
 /// Background tasks around the engine.
 impl Replica {
@@ -40,6 +45,7 @@ impl Replica {
         let tick = Duration::from_millis(self.timing.heartbeat_ms);
         let mut joint_since = None;
         let mut status = self.status();
+        let mut written_at = Instant::now();
         loop {
             // Read this first, because it may change concurrently. A leader that is not a voter
             // must not wait for a metrics change: each iteration requests a leadership transfer,
@@ -48,26 +54,28 @@ impl Replica {
                 && status.voters.contains(&self.me());
             let complete = self.is_complete();
             let ownership = self.ownership(complete);
+            let overlap = self.overlap();
             match ownership {
                 Ownership::Mine { term } => self.proposals.lead(term, complete),
                 Ownership::Other { leader } => self.proposals.set_gate(Gate::Closed { leader }),
             }
             registry.set_ownership(self.shard, ownership);
-            self.update_ticking(tick);
+            let withheld = self.update_ticking(tick);
             let leading = self.raft.server_metrics().borrow_watched().state == ServerState::Leader;
             let waiting_to_serve = leading && !matches!(ownership, Ownership::Mine { .. });
             if self.proposals.is_awaiting_all_voters() {
                 self.complete_ack_all_writes();
             }
-            self.repair_source.forget_idle();
-            self.receiving.forget_idle();
+            self.forget_idle_transfers();
             if leading {
                 // A removed member drops its log, and may return without what it once had.
                 let is_member =
                     |it: &Member| status.voters.contains(it) || status.learners.contains(it);
                 self.lagging.retain(is_member);
                 self.votes.retain(is_member);
-                self.transfer_if_not_voter(&status).await;
+                if overlap.is_zero() {
+                    self.transfer_if_not_voter(&status).await;
+                }
                 self.finish_change(status.changing, &mut joint_since);
             }
             let delay = match ownership {
@@ -78,8 +86,10 @@ impl Replica {
                     self.owns_for(&metrics.borrow_watched(), complete).min(tick)
                 }
                 Ownership::Other { .. } if waiting_to_serve => tick / 25,
-                Ownership::Other { .. } => tick,
+                Ownership::Other { .. } => withheld.map_or(tick, |left| left.min(tick)),
             };
+            let idle = written_at.elapsed().min(self.sleep.awake_for());
+            let is_parked = self.park(ownership, &status, idle);
             let changed = tokio::select! {
                 biased;
                 changed = changes.changed() => changed.is_ok(),
@@ -88,14 +98,53 @@ impl Replica {
                 () = self.lease.next_ack(), if waiting_to_serve => true,
                 // The engine accepts no claims until a quorum has acknowledged it.
                 changed = all_metrics.changed(), if waiting_to_serve && awaiting_quorum_ack => changed.is_ok(),
-                () = tokio::time::sleep(delay) => true,
+                () = self.sleep.awake(), if is_parked => true,
+                () = tokio::time::sleep(delay), if !is_parked => true,
             };
+            if is_parked {
+                self.sleep.wake();
+            }
             if !changed || self.raft.metrics().borrow_watched().running_state.is_err() {
                 return;
             }
-            status = self.status();
+            let before = std::mem::replace(&mut status, self.status());
+            if before.last_index != status.last_index {
+                written_at = Instant::now();
+            }
             registry.changed(self.shard, &status);
         }
+    }
+
+    /// Parks the replica if its group is [asleep](super::sleep). A leader first offers to sleep.
+    fn park(&self, ownership: Ownership, status: &GroupStatus, idle: Duration) -> bool {
+        let Ownership::Mine { term } = ownership else {
+            self.sleep.withdraw();
+            let is_parked = self.may_stay_parked();
+            if is_parked {
+                self.sleep.park();
+            }
+            return is_parked;
+        };
+        let heartbeat = Duration::from_millis(self.timing.heartbeat_ms);
+        let is_idle = idle >= heartbeat * IDLE_HEARTBEATS
+            || (idle >= heartbeat && (self.sleep.is_offered() || buggify("early_sleep")));
+        let state = self.log.state();
+        let is_settled = state.last == state.applied
+            && state.last.map(|id| id.index) == status.last_index
+            && !status.changing
+            && !self.proposals.is_awaiting_all_voters();
+        let Some(last) = state.last.filter(|last| is_idle && is_settled && last.term == term.0)
+        else {
+            self.sleep.withdraw();
+            return false;
+        };
+        let beat = Beat { shard: self.shard, term: last.term, index: last.index };
+        let others = status.voters.union(&status.learners).copied().filter(|it| *it != self.me());
+        let is_parked = self.sleep.offer(beat, others, |member| self.peers.is_up(member));
+        if is_parked {
+            self.raft.runtime_config().tick(false);
+        }
+        is_parked
     }
 
     /// Disables the engine's ticks while this replica is following a leader.
@@ -103,17 +152,23 @@ impl Replica {
     /// Each tick makes the engine run all of its checks, five times per heartbeat. A follower needs
     /// ticks only to decide when to start an election. This function runs once per heartbeat, so
     /// ticks resume before three heartbeats are missed, and no replica starts an election earlier
-    /// than that.
-    fn update_ticking(&self, heartbeat: Duration) {
-        let needed = {
+    /// than that. Returns how much longer a promise withholds the ticks.
+    fn update_ticking(&self, heartbeat: Duration) -> Option<Duration> {
+        let need = {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             let follows = matches!(metrics.state, ServerState::Follower | ServerState::Learner)
                 && self.membership_check.follows(heartbeat * 3 / 2);
             // A sole voter starts an election immediately, regardless of the current leader.
-            !follows || metrics.membership_config.membership().voter_ids().count() < 2
+            let is_alone = metrics.membership_config.membership().voter_ids().eq([metrics.id]);
+            match metrics.state {
+                ServerState::Leader => Ticks::Always,
+                _ if is_alone => Ticks::Always,
+                _ if follows => Ticks::Never,
+                _ => Ticks::UnlessPromised,
+            }
         };
-        self.raft.runtime_config().tick(needed);
+        self.promise.set_ticking(need, |ticks| self.raft.runtime_config().tick(ticks))
     }
 
     /// Completes a voter change that the previous leader left unfinished. Until then, the group
@@ -216,7 +271,10 @@ impl Actor for ReplicaActor {
             tokio::spawn(replica.clone().enable_elections()).abort_handle(),
             tokio::spawn(membership_query::watch(replica.clone())).abort_handle(),
             tokio::spawn(inbound::serve(replica.clone(), requests)).abort_handle(),
-            tokio::spawn(replica.proposals.clone().run(replica.raft.clone())).abort_handle(),
+            tokio::spawn(
+                replica.proposals.clone().run(replica.raft.clone(), replica.sleep.clone()),
+            )
+            .abort_handle(),
         ];
         registry.started(replica.shard, replica.clone());
         Ok(Running { replica, registry, tasks })

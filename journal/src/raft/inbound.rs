@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteResponse,
+    AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use tokio::{
     sync::mpsc,
@@ -15,8 +15,10 @@ use super::{
     checkpoint, checkpoint_receive, membership_query,
     network::stream_result,
     peers::Inbound,
+    promise::Length,
     recovery_query,
     replica::Replica,
+    takeover,
     types::{Group, to_log_id},
     wire::{self, AppendResult, Call, Kind, Response},
 };
@@ -24,26 +26,29 @@ use crate::id::Term;
 
 /// Serves requests concurrently. Entries reach the engine in the order in which they arrived.
 pub(crate) async fn serve(replica: Arc<Replica>, mut inbox: mpsc::UnboundedReceiver<Inbound>) {
-    let mut open: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+    let mut open: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
             Some(()) = open.next(), if !open.is_empty() => {}
             request = inbox.recv() => match request {
-                Some(request) => open.push(handle(replica.clone(), request).boxed()),
+                // The future for an append is much smaller.
+                Some(request) if request.header.kind == Kind::Append => {
+                    open.push(append(&replica, request).boxed());
+                }
+                Some(request) => open.push(handle(&replica, request).boxed()),
                 None => return,
             },
         }
     }
 }
 
-async fn handle(replica: Arc<Replica>, request: Inbound) {
+async fn handle(replica: &Replica, request: Inbound) {
     match request.header.kind {
-        Kind::Append => append(&replica, &request).await,
         Kind::Call => match Call::decode(&request.body) {
             Some(call) => {
                 let class = call.class();
-                let response = reply(&replica, &request, call).await;
+                let response = reply(replica, &request, call).await;
                 replica.peers.reply(&request, class, &response);
             }
             None => {
@@ -57,11 +62,11 @@ async fn handle(replica: Arc<Replica>, request: Inbound) {
                 replica.votes.note(request.from, &vote);
             }
         }
-        Kind::Appended => {}
+        Kind::Append | Kind::Appended => {}
     }
 }
 
-async fn append(replica: &Replica, request: &Inbound) {
+async fn append(replica: &Replica, request: Inbound) {
     let Some((seq, entries)) = wire::decode_append(replica.shard, &request.body) else {
         return tracing::error!(from = %request.from, "received malformed log entries from a \
                                                       replica");
@@ -87,7 +92,8 @@ async fn take(
         tracing::debug!(shard = replica.shard.0, %error, "temporarily rejecting replicated entries");
         return Some(None);
     }
-    let prev = entries.prev_log_id;
+    let (vote, prev) = (entries.vote, entries.prev_log_id);
+    let Some(renewal) = replica.promise.renew(&vote) else { return Some(None) };
     let last = entries.entries.last().map(|entry| entry.log_id).or(prev);
     let has_entries = !entries.entries.is_empty();
     let received_at = Instant::now();
@@ -105,32 +111,59 @@ async fn take(
     let response = response.ok()?;
     let result = stream_result(response, prev, last);
     if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+        replica.promise.follow(renewal, &vote);
         replica.membership_check.contacted();
         replica.membership_check.followed(received_at);
     }
     Some(Some(result))
 }
 
+/// Returns whether a vote request may reach the engine, which does not know of beats.
+fn may_vote(replica: &Replica, request: &VoteRequest<Group>) -> bool {
+    if request.leadership_transfer {
+        replica.promise.stop_following();
+    } else if replica.is_supported() || !replica.promise.may_vote(Length::Full) {
+        return false;
+    }
+    replica.sleep.wake();
+    true
+}
+
+async fn refuse(replica: &Replica) -> Response {
+    match recovery_query::log_end(replica).await {
+        Ok(end) => Response::Vote(VoteResponse::new(end.vote, end.last, false)),
+        Err(error) => Response::Rejected(error.to_string()),
+    }
+}
+
 async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
     let raft = &replica.raft;
     match call {
-        Call::Vote(_) | Call::PreVote(_) if replica.is_vote_blocked() => Response::Rejected(
-            "the replica has just restarted, and a leader's lease may still depend on it".into(),
-        ),
-        Call::Vote(vote) | Call::PreVote(vote)
+        Call::Vote(_) | Call::PreVote(_) | Call::Takeover(_) if replica.is_vote_blocked() => {
+            Response::Rejected(
+                "the replica has just restarted, and a leader's lease may still depend on it"
+                    .into(),
+            )
+        }
+        Call::Vote(vote) | Call::PreVote(vote) | Call::Takeover(vote)
             if vote.last_log_id < replica.log.vote_floor().map(to_log_id) =>
         {
             Response::Rejected("the candidate lacks entries that this node has dropped".into())
         }
-        Call::Vote(vote) | Call::PreVote(vote)
+        Call::Vote(vote) | Call::PreVote(vote) | Call::Takeover(vote)
             if !replica.recovery.may_vote(request.from, vote.last_log_id) =>
         {
             // Refuse with a regular response, because another recovering replica may be asking.
-            match recovery_query::log_end(replica).await {
-                Ok(end) => Response::Vote(VoteResponse::new(end.vote, end.last, false)),
-                Err(error) => Response::Rejected(error.to_string()),
-            }
+            refuse(replica).await
         }
+        Call::Vote(vote) if !may_vote(replica, &vote) => refuse(replica).await,
+        Call::PreVote(_)
+            if replica.is_supported() || !replica.promise.remaining(Length::Full).is_zero() =>
+        {
+            refuse(replica).await
+        }
+        Call::Takeover(vote) => takeover::reply(replica, vote).await,
+        Call::Beats(_) => Response::Rejected("beats are not addressed to a replica".into()),
         Call::Transfer { .. } | Call::CheckpointBegin { .. }
             if !replica.recovery.may_follow(request.from) =>
         {
@@ -149,6 +182,7 @@ async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
             Err(error) => Response::Rejected(error.to_string()),
         },
         Call::Transfer { from, to, last } => {
+            replica.promise.release(&from, to == replica.me().to_u64());
             let transfer = TransferLeaderRequest::new(from, to, last);
             match raft.handle_transfer_leader(transfer).await {
                 Ok(Ok(())) => Response::Done,

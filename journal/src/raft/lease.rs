@@ -4,6 +4,9 @@
 //! lease period after receiving it. Acknowledgements from a quorum therefore guarantee sole
 //! leadership until one lease period after those requests were *sent*.
 //!
+//! Like the [promise](super::promise), the lease has two lengths. The leader owns the shard for the
+//! full one, but serves reads without asking a quorum only for the short one.
+//!
 //! The engine has a similar clock, but it also credits the response to an append to an empty
 //! request that was sent later and may still be in flight. A read could then rely on a promise that
 //! was never made. This lease credits each response only to its own request.
@@ -38,13 +41,13 @@ use tokio::{
     time::Instant,
 };
 
-use super::{status::Timing, types::RaftMembership};
+use super::{promise::Length, status::Timing, types::RaftMembership};
 use crate::env::Clock;
 
 /// The acknowledgements that a replica has received as leader, and the lease derived from them.
 pub(crate) struct Lease {
     me: u64,
-    length: Duration,
+    election_max_ms: u64,
     acks: Mutex<Acks>,
     acked: Notify,
     cached: Mutex<CachedLease>,
@@ -90,9 +93,9 @@ struct Acks {
 
 impl Lease {
     pub(crate) fn new(me: u64, timing: Timing) -> Self {
-        let length = lease_period(timing.election_max_ms);
+        let election_max_ms = timing.election_max_ms;
         let (acks, cached) = (Mutex::default(), Mutex::default());
-        Self { me, length, acks, acked: Notify::new(), cached, suspends: None }
+        Self { me, election_max_ms, acks, acked: Notify::new(), cached, suspends: None }
     }
 
     /// Makes the lease end whenever `clock` reports a suspend.
@@ -146,17 +149,23 @@ impl Lease {
         configs.map(|voters| quorum(self.me, voters, sent, now)).min().flatten()
     }
 
-    /// Returns how much longer no other leader can be elected, given that every other member keeps
-    /// its promise for at least `others_ms`.
-    pub(crate) fn remaining(&self, seen_by_quorum: Option<Instant>, others_ms: u64) -> Duration {
+    /// Returns how much longer the lease lasts, given that every other member has an election
+    /// timeout of at least `others_ms`. It is 10% shorter than their promise, to allow for clock
+    /// drift.
+    pub(crate) fn remaining(
+        &self,
+        length: Length,
+        seen_by_quorum: Option<Instant>,
+        others_ms: u64,
+    ) -> Duration {
         let seen = seen_by_quorum.filter(|at| !self.was_suspended_since(*at));
-        let end = seen.map(|at| at + self.length.min(lease_period(others_ms)));
+        let end = seen.map(|at| at + length.of(self.election_max_ms.min(others_ms)) * 9 / 10);
         end.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
     }
 
-    /// Returns whether the lease is still valid.
+    /// Returns whether the lease still permits reads.
     pub(crate) fn holds(&self, seen_by_quorum: Option<Instant>, others_ms: u64) -> bool {
-        self.remaining(seen_by_quorum, others_ms) > Duration::ZERO
+        self.remaining(Length::Short, seen_by_quorum, others_ms) > Duration::ZERO
     }
 }
 
@@ -193,12 +202,6 @@ impl Lease {
         let seen = self.cached().seen;
         self.holds(seen, others_ms)
     }
-}
-
-/// Returns the lease period, which is 10% shorter than the others' promise to allow for clock
-/// drift.
-fn lease_period(election_max_ms: u64) -> Duration {
-    Duration::from_millis(election_max_ms).mul_f64(0.9)
 }
 
 /// Returns the latest send time that a majority of the voters has acknowledged.
@@ -267,14 +270,16 @@ mod tests {
         lease.acked(7, 2, start + ms(50));
         lease.acked(7, 2, start + ms(10));
         assert_eq!(lease.seen_by_quorum(7, &five), Some(start + ms(20)));
-        tokio::time::advance(ms(189)).await;
+        tokio::time::advance(ms(9)).await;
         assert!(lease.holds(lease.seen_by_quorum(7, &five), u64::MAX));
         assert!(
             !lease.holds(lease.seen_by_quorum(7, &five), 290),
             "another member has a shorter election timeout"
         );
         tokio::time::advance(ms(1)).await;
-        assert!(!lease.holds(lease.seen_by_quorum(7, &five), u64::MAX), "270 ms after it was sent");
+        assert!(!lease.holds(lease.seen_by_quorum(7, &five), u64::MAX), "90 ms after it was sent");
+        let owns_for = lease.remaining(Length::Full, lease.seen_by_quorum(7, &five), u64::MAX);
+        assert_eq!(owns_for, ms(180));
     }
 
     #[tokio::test(start_paused = true)]
@@ -327,7 +332,7 @@ mod tests {
         assert!(!lease.is_cached_lease_valid(u64::MAX), "the read began before the invalidation");
         lease.cache(now, lease.generation());
         assert!(lease.is_cached_lease_valid(u64::MAX));
-        tokio::time::advance(ms(200)).await;
+        tokio::time::advance(ms(70)).await;
         assert!(lease.is_cached_lease_valid(u64::MAX));
         assert!(!lease.is_cached_lease_valid(200), "another member has a shorter election timeout");
         tokio::time::advance(ms(100)).await;

@@ -161,6 +161,7 @@ async fn apply(
     retain: bool,
 ) -> Result<(), JournalError> {
     let shard = replica.shard;
+    replica.prepare_change().await;
     let changed = replica.raft.change_membership(change, retain);
     let Ok(changed) = tokio::time::timeout(CHANGE_TIMEOUT, changed).await else {
         let reason = "timed out waiting for a quorum to commit the change".into();
@@ -220,6 +221,7 @@ pub(crate) async fn caught_up(
 /// Transfers leadership to `to`.
 pub(crate) async fn transfer(replica: &Replica, to: Member) -> Result<(), JournalError> {
     let shard = replica.shard;
+    replica.prepare_change().await;
     let status = replica.status();
     if status.leader == Some(to) {
         return Ok(());

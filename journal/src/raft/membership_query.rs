@@ -23,6 +23,7 @@ pub(crate) async fn watch(replica: Arc<Replica>) {
     let mut pause = membership_check.silence;
     loop {
         tokio::time::sleep(pause).await;
+        replica.sleep.awake().await;
         if let Some(at) = replica.quorum_acked_at() {
             membership_check.contacted_at(at);
         }

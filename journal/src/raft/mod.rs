@@ -12,6 +12,8 @@
 //! | `digest_wire.rs` | the messages that compare replicas |
 //! | `wire.rs` | the encoding of messages between replicas |
 //! | `peers.rs` | requests and responses over the transport |
+//! | `promise.rs` | a follower's promise not to help elect another leader |
+//! | `sleep.rs` | idle groups, which get no ticks and send no heartbeats |
 //! | `lease.rs` | the leader lease: how long a leader can be sure that there is no other |
 //! | `votes.rs` | granted votes, including unsolicited ones |
 //! | `lagging.rs` | log retention for lagging members, and detection of disks that lose writes |
@@ -30,6 +32,8 @@
 //! | `checkpoint_receive.rs`, `membership_query.rs` | a replica's side of checkpoint transfers and membership queries |
 //! | `recovery_query.rs` | the queries with which a replica recovers from a discarded tail |
 //! | `compare.rs` | comparison of a replica's contents with those of the others |
+//! | `takeover.rs` | early elections after the link to the leader has closed |
+//! | `liveness.rs` | the node's task that keeps sleeping groups alive and starts takeovers |
 //! | `inbound.rs` | handling of requests from other replicas |
 //! | `members.rs` | group creation, membership changes and leadership transfer |
 //! | `actor.rs` | a replica's actor and the background tasks around its engine |
@@ -47,6 +51,7 @@ pub(crate) mod inbound;
 pub(crate) mod journal;
 pub(crate) mod lagging;
 pub(crate) mod lease;
+pub(crate) mod liveness;
 pub(crate) mod log_store;
 pub(crate) mod members;
 pub(crate) mod membership_check;
@@ -54,6 +59,7 @@ pub(crate) mod membership_query;
 pub(crate) mod network;
 pub(crate) mod peers;
 pub(crate) mod pipeline;
+pub(crate) mod promise;
 pub(crate) mod propose;
 pub(crate) mod reclaim;
 pub(crate) mod recovery;
@@ -64,9 +70,11 @@ pub(crate) mod repair_worker;
 pub(crate) mod replica;
 pub(crate) mod runtime;
 pub(crate) mod scrub;
+pub(crate) mod sleep;
 pub(crate) mod state_machine;
 pub(crate) mod status;
 pub(crate) mod supervisor;
+pub(crate) mod takeover;
 mod timeline;
 pub(crate) mod types;
 pub(crate) mod votes;

@@ -21,6 +21,8 @@ use super::{
     lease::Lease,
     peers::{Peers, StreamEvent},
     pipeline::{Failure, InFlight, Pipeline, StreamContext, term, unreachable},
+    promise::Promise,
+    sleep::Sleep,
     types::{Group, RaftLogId, RaftVote},
     votes::Votes,
     wire::{Call, Response},
@@ -42,6 +44,8 @@ pub(crate) struct Network {
     pub(crate) lease: Arc<Lease>,
     pub(crate) lagging: Arc<LaggingFollowers>,
     pub(crate) votes: Arc<Votes>,
+    pub(crate) promise: Arc<Promise>,
+    pub(crate) sleep: Arc<Sleep>,
 }
 
 impl RaftNetworkFactory<Group> for Network {
@@ -56,6 +60,8 @@ impl RaftNetworkFactory<Group> for Network {
             lease: self.lease.clone(),
             lagging: self.lagging.clone(),
             votes: self.votes.clone(),
+            promise: self.promise.clone(),
+            sleep: self.sleep.clone(),
             to: Member::from_u64(target),
             found: None,
         }
@@ -71,6 +77,8 @@ pub(crate) struct Link {
     lease: Arc<Lease>,
     lagging: Arc<LaggingFollowers>,
     votes: Arc<Votes>,
+    promise: Arc<Promise>,
+    sleep: Arc<Sleep>,
     to: Member,
     /// See [`StreamContext::found`].
     found: Option<(u64, Option<RaftLogId>)>,
@@ -130,7 +138,10 @@ impl RaftNetworkV2<Group> for Link {
         S: Stream<Item = AppendEntriesRequest<Group>> + OptionalSend + Unpin + 'static,
     {
         let (stream, events) = self.peers.open_stream(self.to, self.shard);
+        // The engine would keep retrying a disconnected follower of a sleeping group.
+        let is_paused = self.sleep.is_parked() && !self.peers.is_up(self.to);
         let context = StreamContext {
+            paused: is_paused.then(|| self.sleep.clone()),
             to: self.to,
             log: self.log.clone(),
             lease: self.lease.clone(),
@@ -151,7 +162,13 @@ impl RaftNetworkV2<Group> for Link {
         request: VoteRequest<Group>,
         _: RPCOption,
     ) -> Result<VoteResponse<Group>, Failure> {
-        let call = Call::Vote(request.clone());
+        let is_takeover =
+            request.leadership_transfer && self.promise.is_takeover(request.vote.leader_id.term);
+        let call = match is_takeover {
+            true if self.peers.knows_beats(self.to) => Call::Takeover(request.clone()),
+            true => return Err(unreachable("the voter does not support takeovers")),
+            false => Call::Vote(request.clone()),
+        };
         tokio::select! {
             biased;
             vote = self.votes.wait_for_vote(self.to, &request) => Ok(vote),

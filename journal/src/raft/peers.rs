@@ -37,6 +37,9 @@ pub(crate) struct Inbound {
 /// responded.
 const MAX_BUFFERED_REQUESTS: usize = 8;
 
+/// The number of remembered sessions at which the ended ones are forgotten.
+const MAX_SESSIONS: usize = 4096;
+
 /// The request channel of a shard's replica. Sending fails if the replica has stopped.
 pub(crate) type Inbox = mpsc::UnboundedSender<Inbound>;
 
@@ -60,6 +63,14 @@ pub(crate) enum StreamEvent {
     Lost,
 }
 
+/// An event that concerns all groups of the node.
+#[derive(Debug)]
+pub(crate) enum PeerEvent {
+    Down(Member),
+    /// A [`Call::Beats`] arrived.
+    Beats(Inbound),
+}
+
 type Waiting = (Member, oneshot::Sender<Result<Response, CallError>>);
 type Stream = (Member, mpsc::UnboundedSender<StreamEvent>);
 
@@ -70,6 +81,16 @@ struct State {
     inboxes: BTreeMap<ShardId, Inbox>,
     /// Buffered requests for replicas that are being started because of them.
     buffered: BTreeMap<ShardId, Vec<Inbound>>,
+    /// For each peer, the version of its latest session and whether that is still up.
+    sessions: BTreeMap<Member, (ProtocolVersion, bool)>,
+    events: Option<mpsc::UnboundedSender<PeerEvent>>,
+}
+
+impl State {
+    fn publish(&self, event: PeerEvent) {
+        // Without a subscriber, the journal is starting or has shut down.
+        let _ = self.events.as_ref().map(|events| events.send(event));
+    }
 }
 
 /// The node's endpoint for all communication between replicas.
@@ -117,6 +138,27 @@ impl Peers {
     /// Returns the protocol version of the session with a peer.
     pub(crate) fn version(&self, peer: Member) -> ProtocolVersion {
         self.transport.version(peer)
+    }
+
+    /// Subscribes to the events that concern all groups.
+    pub(crate) fn events(&self) -> mpsc::UnboundedReceiver<PeerEvent> {
+        let (sender, events) = mpsc::unbounded_channel();
+        self.lock().events = Some(sender);
+        events
+    }
+
+    /// Returns whether any peer has ever been connected.
+    pub(crate) fn has_met_any(&self) -> bool {
+        !self.lock().sessions.is_empty()
+    }
+
+    pub(crate) fn is_up(&self, peer: Member) -> bool {
+        self.lock().sessions.get(&peer).is_some_and(|(_, is_up)| *is_up)
+    }
+
+    /// Returns whether a peer supported beats and takeovers in its latest session.
+    pub(crate) fn knows_beats(&self, peer: Member) -> bool {
+        self.lock().sessions.get(&peer).is_some_and(|(version, _)| *version >= ProtocolVersion::V4)
     }
 
     /// Forgets a stopped replica, so that a membership query does not start it again.
@@ -217,6 +259,9 @@ impl Peers {
             }
         };
         match header.kind {
+            Kind::Call if Call::is_beats(&body) => {
+                self.lock().publish(PeerEvent::Beats(Inbound { from, header, body }));
+            }
             Kind::Append | Kind::Call => self.request(Inbound { from, header, body }),
             Kind::Appended => {
                 let Some((seq, result)) = wire::decode_appended(&body) else { return };
@@ -276,8 +321,20 @@ impl Peers {
         let _ = self.wanted.send(shard);
     }
 
+    fn met(&self, peer: Member) {
+        let version = self.transport.version(peer);
+        let mut state = self.lock();
+        // Clients come and go. A group has replaced a lost leader long before this limit is reached.
+        if state.sessions.len() >= MAX_SESSIONS {
+            state.sessions.retain(|_, (_, is_up)| *is_up);
+        }
+        state.sessions.insert(peer, (version, true));
+    }
+
     fn lost(&self, peer: Member) {
         let mut state = self.lock();
+        state.sessions.entry(peer).and_modify(|(_, is_up)| *is_up = false);
+        state.publish(PeerEvent::Down(peer));
         let failed: Vec<u64> =
             state.calls.iter().filter(|(_, (to, _))| *to == peer).map(|(id, _)| *id).collect();
         for id in failed {
@@ -352,7 +409,7 @@ impl Receiver for TransportReceiver {
     fn event(&self, event: Event) {
         let Some(peers) = self.0.upgrade() else { return };
         match event {
-            Event::Up { .. } => {}
+            Event::Up { peer, .. } => peers.met(peer),
             Event::Down { peer, .. } => peers.lost(peer),
             Event::Frame { from, frame, .. } => peers.frame(from, frame),
         }

@@ -3,7 +3,7 @@
 //! After an election, the stream first probes how much of the log the follower has, unless the
 //! follower reported that with its vote.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt};
 use openraft::{
@@ -17,6 +17,7 @@ use super::{
     lagging::LaggingFollowers,
     lease::Lease,
     peers::{AppendStream, StreamEvent},
+    sleep::Sleep,
     types::{Group, RaftEntry, RaftLogId, from_log_id, to_log_id},
     votes::Votes,
     wire::AppendResult,
@@ -94,6 +95,8 @@ struct BlockedRequest {
 
 /// The state that a stream takes from its link.
 pub(super) struct StreamContext<'s> {
+    /// If set, the stream starts only once this group is awake.
+    pub(super) paused: Option<Arc<Sleep>>,
     pub(super) to: Member,
     pub(super) log: GroupLog,
     pub(super) lease: Arc<Lease>,
@@ -140,6 +143,8 @@ pub(super) struct Pipeline<'s, S> {
     held: Option<(AppendEntriesRequest<Group>, Instant)>,
     /// A request that did not fit into the link's buffer.
     blocked: Option<BlockedRequest>,
+    /// Fires no later than the next deadline. Reusing it avoids a registration per request.
+    timer: Option<Pin<Box<tokio::time::Sleep>>>,
     context: StreamContext<'s>,
     ended: bool,
 }
@@ -173,6 +178,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             synthetic_ack: None,
             held: None,
             blocked: None,
+            timer: None,
             context,
             ended: false,
         }
@@ -181,6 +187,9 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
     /// Returns the next response, or `None` once all of the engine's requests have been handled,
     /// which is not a failure.
     pub(super) async fn next(&mut self) -> Option<Result<StreamAppendResult<Group>, Failure>> {
+        if let Some(sleep) = self.context.paused.take() {
+            sleep.awake().await;
+        }
         while !self.ended {
             if let Some(response) = self.take_ready() {
                 return Some(response);
@@ -195,13 +204,17 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             let has_capacity = self.in_flight.len() < MAX_IN_FLIGHT
                 && self.blocked.is_none()
                 && self.search.is_none();
+            let due = [
+                (held_until.filter(|_| has_capacity), Step::SendHeld),
+                (retry_at, Step::Retry),
+                (deadline, Step::Timeout),
+            ];
+            let due = due.into_iter().filter_map(|(at, step)| Some((at?, step)));
             let event = tokio::select! {
                 biased;
                 event = self.events.recv() => Step::Event(event),
                 request = next_of(&mut self.input), if has_capacity => Step::Request(request),
-                () = sleep_until(held_until), if has_capacity => Step::SendHeld,
-                () = sleep_until(retry_at) => Step::Retry,
-                () = sleep_until(deadline) => Step::Timeout,
+                step = when_due(&mut self.timer, due.min_by_key(|(at, _)| *at)) => step,
             };
             if let Err(failure) = self.step(event) {
                 self.ended = true;
@@ -442,9 +455,21 @@ where
     }
 }
 
-async fn sleep_until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
+/// Waits until a step is due.
+async fn when_due(
+    timer: &mut Option<Pin<Box<tokio::time::Sleep>>>,
+    due: Option<(Instant, Step)>,
+) -> Step {
+    let Some((at, step)) = due else { return std::future::pending().await };
+    let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(at)));
+    if timer.deadline() > at {
+        timer.as_mut().reset(at);
+    }
+    loop {
+        timer.as_mut().await;
+        if timer.deadline() == at {
+            return step;
+        }
+        timer.as_mut().reset(at);
     }
 }

@@ -16,7 +16,10 @@ use tokio::{
     time::Instant,
 };
 
-use super::types::{Group, Reply, from_log_id};
+use super::{
+    sleep::Sleep,
+    types::{Group, Reply, from_log_id},
+};
 use crate::{
     buggify::buggify,
     error::JournalError,
@@ -38,6 +41,11 @@ const MAX_BYTES: usize = 256 << 10;
 /// Maximum number of in-flight entries. At this limit, further writes accumulate for the next
 /// entry.
 const MAX_IN_FLIGHT: usize = 8;
+
+/// How often the proposer lets the runtime's other tasks run before it builds an entry, if there are
+/// concurrent writers. An entry costs far more than a write in it. Yielding takes longer the busier
+/// the node is, so entries grow with the load, and no timer delays a lone write.
+const BATCHING_YIELDS: usize = 4;
 
 /// A callback that receives the outcome of a write.
 pub(crate) type WriteCallback = Box<dyn FnOnce(Result<Outcome, JournalError>) + Send>;
@@ -213,12 +221,13 @@ impl Proposals {
             return (write.done)(Err(error));
         }
         let prediction = state.predict(&write, log);
+        let was_ready = state.is_ready();
         state.waiting_bytes += write.bytes();
         self.all_waiting.fetch_add(write.bytes(), Relaxed);
-        let first = state.waiting.is_empty();
         state.waiting.push_back((write, prediction));
+        let is_ready = state.is_ready();
         drop(state);
-        if first {
+        if is_ready && !was_ready {
             self.work.notify_one();
         }
     }
@@ -344,13 +353,28 @@ impl Proposals {
     }
 
     /// Proposes queued writes until `raft` stops.
-    pub(crate) async fn run<M: RaftStateMachine<Group>>(self: Arc<Self>, raft: Raft<Group, M>) {
+    pub(crate) async fn run<M: RaftStateMachine<Group>>(
+        self: Arc<Self>,
+        raft: Raft<Group, M>,
+        sleep: Arc<Sleep>,
+    ) {
         let mut builder = OpsBuilder::new(self.shard);
+        // Whether the previous entry met other writes.
+        let mut is_shared = false;
         loop {
-            let Some((tag, ops)) = self.next_entry(&mut builder) else {
+            let is_ready = self.lock().is_ready();
+            if !is_ready {
                 self.work.notified().await;
                 continue;
-            };
+            }
+            sleep.rouse(&raft).await;
+            if is_shared {
+                for _ in 0..BATCHING_YIELDS {
+                    tokio::task::yield_now().await;
+                }
+            }
+            let Some((tag, ops)) = self.next_entry(&mut builder) else { continue };
+            is_shared = ops.count() > 1 || self.all_waiting.load(Relaxed) > 0;
             let (this, began) = (self.clone(), Instant::now());
             let reply = Reply::new(move |result: ClientWriteResult<Group>| {
                 if result.is_ok() {
@@ -361,8 +385,6 @@ impl Proposals {
             if raft.client_write_ff(ops.tagged(tag), Some(reply)).await.is_err() {
                 return;
             }
-            // Let callers whose writes just completed add their next writes to the next entry.
-            tokio::task::yield_now().await;
         }
     }
 
@@ -372,7 +394,7 @@ impl Proposals {
         builder: &mut OpsBuilder,
     ) -> Option<(u64, crate::log::format::entry::Ops)> {
         let mut state = self.lock();
-        if state.proposed.len() >= MAX_IN_FLIGHT || state.waiting.is_empty() || state.holds > 0 {
+        if !state.is_ready() {
             return None;
         }
         let tag = state.next_tag;
@@ -512,6 +534,11 @@ impl Proposals {
 }
 
 impl State {
+    /// Returns whether an entry can be proposed.
+    fn is_ready(&self) -> bool {
+        !self.waiting.is_empty() && self.holds == 0 && self.proposed.len() < MAX_IN_FLIGHT
+    }
+
     /// Predicts the write's sequence number, and whether it may be acknowledged before it commits.
     fn predict(&mut self, write: &Write, log: &GroupLog) -> Prediction {
         if self.predicted.is_none() {

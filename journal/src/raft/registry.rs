@@ -115,6 +115,11 @@ impl ReplicaRegistry {
         self.lock().slots.get(usize::from(shard.0))?.replica.clone()
     }
 
+    /// Returns all running replicas.
+    pub(crate) fn replicas(&self) -> Vec<Arc<Replica>> {
+        self.lock().slots.iter().filter_map(|slot| slot.replica.clone()).collect()
+    }
+
     pub(crate) fn started(&self, shard: ShardId, replica: Arc<Replica>) {
         if let Some(slot) = self.lock().slots.get_mut(usize::from(shard.0)) {
             (slot.replica, slot.problem) = (Some(replica), None);

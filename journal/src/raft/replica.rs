@@ -1,6 +1,10 @@
 //! A single replica of a group: its components, its status and linearizable reads.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use openraft::{
     Instant as _, RaftMetrics, ReadPolicy, ServerState,
@@ -18,24 +22,26 @@ use super::{
     membership_check::MembershipCheck,
     network::Network,
     peers::Peers,
+    promise::{Length, Promise},
     propose::Proposals,
     recovery::Recovery,
     repair::RepairSource,
+    sleep::Sleep,
     state_machine::Machine,
     status::{GroupStatus, Role, Timing},
     types::{
         Group, RaftMembership, StoredMembership, decode_vote, members, raft_config,
-        stored_membership,
+        stored_membership, to_log_id,
     },
     votes::Votes,
-    wire::{Call, Response},
+    wire::{Beat, Call, Response},
 };
 use crate::{
     buggify::buggify,
     error::JournalError,
     id::{Position, ShardId, Term},
     journal::Ownership,
-    log::group_log::GroupLog,
+    log::{format::entry::LogId, group_log::GroupLog},
     transport::Member,
 };
 
@@ -50,6 +56,13 @@ pub(crate) struct Replica {
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) timing: Timing,
     pub(super) lease: Arc<Lease>,
+    pub(super) promise: Arc<Promise>,
+    pub(super) sleep: Arc<Sleep>,
+    /// The latest term that this replica won by a takeover, and until when the previous leader may
+    /// still own the shard.
+    overlap: Mutex<Option<(u64, Instant)>>,
+    /// How long after a sleeping leader's lease this replica starts an election.
+    jitter: Duration,
     pub(super) lagging: Arc<LaggingFollowers>,
     pub(super) votes: Arc<Votes>,
     /// Notified once all entries from before the current term have been applied.
@@ -128,7 +141,12 @@ impl Replica {
         let lease = Arc::new(Lease::new(me, timing).ending_on_suspend(log.env().clock.clone()));
         let lagging = Arc::new(LaggingFollowers::default());
         let votes = Arc::new(Votes::default());
+        let (promise, sleep) = (Arc::new(Promise::new(timing)), Arc::<Sleep>::default());
+        let spread = timing.election_max_ms.saturating_sub(2 * timing.heartbeat_ms).max(1);
+        let jitter = timing.heartbeat_ms + log.env().entropy.next_u64() % spread;
         let network = Network {
+            promise: promise.clone(),
+            sleep: sleep.clone(),
             peers: peers.clone(),
             log: log.clone(),
             shard,
@@ -158,6 +176,10 @@ impl Replica {
             proposals,
             timing,
             lease,
+            promise,
+            sleep,
+            overlap: Mutex::default(),
+            jitter: Duration::from_millis(jitter),
             lagging,
             votes,
             term_applied,
@@ -174,6 +196,82 @@ impl Replica {
     /// See [`vote_blocked`].
     pub(crate) fn is_vote_blocked(&self) -> bool {
         Instant::now() < self.vote_blocked_until
+    }
+
+    /// Returns whether this replica may start an election.
+    pub(super) fn may_stand(&self) -> bool {
+        !self.is_vote_blocked() && !self.recovery.is_active() && self.log.vote_floor().is_none()
+    }
+
+    /// Returns whether this replica leads, and a quorum's promise to it has not ended.
+    pub(super) fn is_supported(&self) -> bool {
+        let promised = Length::Full.of(self.timing.election_max_ms);
+        self.quorum_acked_at().is_some_and(|at| at.elapsed() < promised)
+    }
+
+    /// See [`Journal::overlap`](crate::Journal::overlap). The period starts with the first call
+    /// after a takeover was won.
+    pub(crate) fn overlap(&self) -> Duration {
+        #[cfg(feature = "planted")]
+        if crate::planted::has(crate::planted::Defect::OverlapIgnored) {
+            return Duration::ZERO;
+        }
+        let led = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.state == ServerState::Leader).then_some(metrics.current_term)
+        };
+        let mut overlap = self.overlap.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(term) = led.filter(|term| self.promise.is_takeover(*term))
+            && overlap.is_none_or(|(known, _)| known != term)
+        {
+            let max = self.timing.election_max_ms;
+            *overlap = Some((term, Instant::now() + Length::Full.of(max) - Length::Short.of(max)));
+        }
+        overlap.map_or(Duration::ZERO, |(_, end)| end.saturating_duration_since(Instant::now()))
+    }
+
+    /// Prepares for a change of the group's leader or members. The next leader would not know of
+    /// an overlap, so this waits for its end.
+    pub(super) async fn prepare_change(&self) {
+        let overlap = self.overlap();
+        if !overlap.is_zero() {
+            tokio::time::sleep(overlap).await;
+        }
+        self.sleep.wake();
+        self.sleep.rouse(&self.raft).await;
+    }
+
+    /// Handles a sleeping leader's beat, and returns whether it is accepted.
+    pub(super) fn accept_beat(&self, from: Member, beat: Beat) -> bool {
+        let (state, last) = (self.log.state(), Some(LogId { term: beat.term, index: beat.index }));
+        let is_accepted = (state.applied, state.last) == (last, last)
+            && !self.recovery.is_active()
+            && self.log.check_open().is_ok()
+            && self.promise.accept_beat(from, beat.term, self.jitter);
+        if is_accepted {
+            self.membership_check.contacted();
+        }
+        is_accepted
+    }
+
+    /// Returns whether the replica needs no timer before the next beat.
+    pub(super) fn may_stay_parked(&self) -> bool {
+        let margin = Duration::from_millis(2 * self.timing.heartbeat_ms);
+        if self.sleep.leading().is_none() {
+            return self.promise.had_beat(margin);
+        }
+        #[cfg(feature = "planted")]
+        if crate::planted::has(crate::planted::Defect::LeaderOversleeps) {
+            return true;
+        }
+        self.owns_for(&self.raft.metrics().borrow_watched(), true) > margin
+    }
+
+    /// Drops the state of copies that the other side has abandoned.
+    pub(super) fn forget_idle_transfers(&self) {
+        self.repair_source.forget_idle();
+        self.receiving.forget_idle();
     }
 
     pub(crate) fn me(&self) -> Member {
@@ -292,7 +390,7 @@ impl Replica {
         let members = metrics.membership_config.membership();
         if complete {
             let seen = self.lease.seen_by_quorum(metrics.current_term, members);
-            return self.lease.remaining(seen, self.lease_limit.get());
+            return self.lease.remaining(Length::Full, seen, self.lease_limit.get());
         }
         let me = self.me().to_u64();
         let votes = members.voter_ids().any(|voter| voter == me);
@@ -363,15 +461,23 @@ impl Replica {
             && !buggify("lease_unused")
     }
 
+    /// See [`Journal::has_lease`](crate::Journal::has_lease).
+    pub(crate) fn has_lease(&self) -> bool {
+        self.lease.holds(self.quorum_acked_at(), self.lease_limit.get())
+    }
+
     /// Returns the read index on the leader. Fails if this replica is not the leader or cannot
     /// confirm its leadership.
     pub(crate) async fn leader_read(&self) -> Result<Read, JournalError> {
         #[cfg(feature = "planted")]
         if crate::planted::is(crate::planted::Planted::StaleLeaderRead) {
             let applied = self.log.state().applied.unwrap_or_default();
-            let at = ReadLogId::from_log_id(super::types::to_log_id(applied));
-            let applied = Some(super::types::to_log_id(applied));
+            let at = ReadLogId::from_log_id(to_log_id(applied));
+            let applied = Some(to_log_id(applied));
             return Ok((Linearizer::new(self.me().to_u64(), at, applied), None));
+        }
+        if let Some(read) = self.sleeping_read() {
+            return Ok(read);
         }
         // The lease is free, whereas asking a quorum costs a round trip.
         if !buggify("lease_unused")
@@ -388,6 +494,19 @@ impl Replica {
             Ok(Err(error)) => Err(self.unavailable(&error)),
             Err(_) => Err(self.unavailable("timed out waiting for a quorum")),
         }
+    }
+
+    /// Returns the read index of a sleeping leader with a valid lease. Its engine does not know of
+    /// that lease. The leader wakes before it writes, votes or changes the group.
+    fn sleeping_read(&self) -> Option<Read> {
+        let beat = self.sleep.leading()?;
+        let seen = self.quorum_acked_at();
+        let last = LogId { term: beat.term, index: beat.index };
+        let is_valid = self.lease.holds(seen, self.lease_limit.get())
+            && self.log.state().last == Some(last)
+            && self.sleep.leading() == Some(beat);
+        let (at, applied) = (ReadLogId::from_log_id(to_log_id(last)), Some(to_log_id(last)));
+        is_valid.then(|| (Linearizer::new(self.me().to_u64(), at, applied), seen))
     }
 
     /// Returns the read index once a quorum has acknowledged requests that were sent after this
@@ -428,6 +547,8 @@ impl Replica {
     /// Lets the engine purge entries up to `upto` that no live member needs, and entries up to
     /// `must` in any case.
     pub(crate) async fn purge(&self, upto: u64, must: u64) {
+        // A sleeping leader's streams to disconnected members hold on to their entries.
+        self.sleep.wake();
         let sent_to = |member: u64| {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();

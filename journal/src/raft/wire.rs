@@ -20,7 +20,7 @@ use super::types::{
     put_log_id, put_vote, read_log_id, read_vote, to_log_id,
 };
 use crate::{
-    id::{ShardId, Term},
+    id::{MAX_SHARDS, ShardId, Term},
     log::format::{
         codec::{Reader, put_bytes, put_varint},
         entry::{LogId, Ops},
@@ -234,6 +234,17 @@ pub(crate) struct LogEnd {
     pub(crate) members: RaftMembership,
 }
 
+/// The heartbeat of a sleeping group: its leader's term, and the index of its last entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Beat {
+    pub(crate) shard: ShardId,
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+/// The first byte of [`Call::Beats`] and of its response.
+const BEATS: u8 = 30;
+
 /// A request between replicas, other than an append.
 #[derive(Debug, Clone)]
 pub(crate) enum Call {
@@ -277,6 +288,12 @@ pub(crate) enum Call {
     },
     /// Asks for the group's membership as far as the receiver knows it.
     Members,
+    /// The beats of all sleeping groups that the sender leads and the receiver belongs to. The
+    /// header's shard is unused. Requires protocol version 4.
+    Beats(Vec<Beat>),
+    /// The poll before a takeover or, with `leadership_transfer`, its request for a vote. Requires
+    /// protocol version 4.
+    Takeover(VoteRequest<Group>),
 }
 
 impl Call {
@@ -286,12 +303,17 @@ impl Call {
         body == [9]
     }
 
+    /// Returns whether a body encodes [`Call::Beats`], which is for the node and not for a replica.
+    pub(crate) fn is_beats(body: &[u8]) -> bool {
+        body.first() == Some(&BEATS)
+    }
+
     /// Returns the priority of the call and its response. The shard is unavailable during a
     /// leadership transfer, so those messages use the data lane, which has the lowest latency.
     pub(crate) fn class(&self) -> Priority {
         match self {
             Call::CheckpointChunk { .. } | Call::RepairChunk { .. } => Priority::Bulk,
-            Call::Transfer { .. } => Priority::Data,
+            Call::Transfer { .. } | Call::Takeover(_) | Call::Beats(_) => Priority::Data,
             Call::Vote(request) if request.leadership_transfer => Priority::Data,
             _ => Priority::Control,
         }
@@ -334,6 +356,15 @@ impl Call {
             }
             Call::Members => out.push(9),
             Call::RepairBegin => out.push(10),
+            Call::Beats(beats) => {
+                out.push(BEATS);
+                for Beat { shard, term, index } in beats {
+                    [shard.0.into(), *term, *index]
+                        .into_iter()
+                        .for_each(|n| put_varint(&mut out, n));
+                }
+            }
+            Call::Takeover(request) => put_vote_request(&mut out, 31, request),
         }
         out
     }
@@ -370,6 +401,15 @@ impl Call {
             },
             9 => Call::Members,
             10 => Call::RepairBegin,
+            BEATS => {
+                let mut beats = Vec::new();
+                while reader.remaining() > 0 && beats.len() < MAX_SHARDS.into() {
+                    let shard = ShardId(reader.varint()?.try_into().ok()?);
+                    beats.push(Beat { shard, term: reader.varint()?, index: reader.varint()? });
+                }
+                Call::Beats(beats)
+            }
+            31 => Call::Takeover(read_vote_request(&mut reader)?),
             _ => return None,
         };
         (reader.remaining() == 0).then_some(call)
@@ -417,6 +457,8 @@ pub(crate) enum Response {
         committed: LogId,
         members: Bytes,
     },
+    /// Whether each beat was accepted.
+    Beats(Vec<bool>),
 }
 
 impl Response {
@@ -430,6 +472,10 @@ impl Response {
                 out.push(u8::from(response.vote_granted));
             }
             Response::Done => out.push(2),
+            Response::Beats(accepted) => {
+                out.push(BEATS);
+                out.extend(accepted.iter().copied().map(u8::from));
+            }
             Response::LogEnd(LogEnd { vote, last, members }) => {
                 out.push(20);
                 put_vote(&mut out, vote);
@@ -474,6 +520,7 @@ impl Response {
     pub(crate) fn decode(body: &Bytes) -> Option<Self> {
         let mut reader = Reader::new(body);
         Some(match reader.byte()? {
+            BEATS => Response::Beats(std::iter::from_fn(|| Some(reader.byte()? == 1)).collect()),
             1 => {
                 let vote = read_vote(&mut reader)?;
                 let last = read_log_id(&mut reader)?.map(to_log_id);

@@ -259,7 +259,7 @@ impl Inner {
 
     fn token(&self) -> Option<Term> {
         self.shared.check_open().ok()?;
-        self.hold()?.epoch()
+        self.hold()?.exclusive_epoch()
     }
 
     fn me(&self) -> Member {
@@ -275,7 +275,7 @@ impl Inner {
             router.filter(|_| !self.shared.journal.has_replica(SYSTEM_SHARD))?.known(SYSTEM_SHARD)
         };
         let other = || hold.known_leader().or_else(elsewhere);
-        let member = if hold.epoch().is_some() { Some(self.me()) } else { other() }?;
+        let member = if hold.exclusive_epoch().is_some() { Some(self.me()) } else { other() }?;
         let address = self
             .cluster
             .as_ref()

@@ -193,6 +193,14 @@ impl Journal for LogJournal {
         self.replica(shard).is_ok_and(|replica| replica.is_confirmed(epoch))
     }
 
+    fn has_lease(&self, shard: ShardId) -> bool {
+        self.registry.replica(shard).is_some_and(|replica| replica.has_lease())
+    }
+
+    fn overlap(&self, shard: ShardId) -> std::time::Duration {
+        self.registry.replica(shard).map(|replica| replica.overlap()).unwrap_or_default()
+    }
+
     fn has_replica(&self, shard: ShardId) -> bool {
         self.group(shard).role != Role::Outside
     }

@@ -23,6 +23,7 @@ use crate::{
         node_log::{LogRequest, NodeLog},
     },
     raft::{
+        liveness,
         log_store::DamageReporter,
         members,
         peers::Peers,
@@ -126,6 +127,8 @@ impl LogJournal {
                 return Err(JournalError::Failed { cause: crate::spawn::spawn_failure(&error) });
             }
         };
+        let liveness =
+            liveness::run(peers.clone(), peers.events(), registry.clone(), replication.timing);
         let repair_worker = RepairWorker {
             log: log.clone(),
             peers,
@@ -135,6 +138,7 @@ impl LogJournal {
         let scrub =
             Scrub::new(repair_worker.clone(), replication.transport, damage_reporter.clone());
         let tasks = vec![
+            tokio::spawn(liveness).abort_handle(),
             tokio::spawn(scrub.clone().run()).abort_handle(),
             tokio::spawn(start_requested_replicas(wanted, supervisor.clone())).abort_handle(),
             tokio::spawn(serve_log_requests(

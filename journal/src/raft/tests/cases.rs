@@ -320,7 +320,17 @@ async fn unsolicited_vote_needs_no_request() {
     let (lease, lagging) = (Arc::new(Lease::new(me, Timing::default())), Arc::default());
     let votes = Arc::<Votes>::default();
     let given = votes.clone();
-    let mut network = Network { peers, log, shard: SHARD, timeout, lease, lagging, votes };
+    let mut network = Network {
+        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
+        sleep: Arc::default(),
+        peers,
+        log,
+        shard: SHARD,
+        timeout,
+        lease,
+        lagging,
+        votes,
+    };
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     let request = VoteRequest::<Group>::new(RaftVote::new(2, me), None);
     let asked = link.vote(request.clone(), RPCOption::new(timeout)).await;
@@ -449,6 +459,8 @@ async fn entries_wait_for_link_capacity() {
     let (_node, log) = open_empty_log().await;
     let lagging = Arc::<LaggingFollowers>::default();
     let mut network = Network {
+        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
+        sleep: Arc::default(),
         peers,
         log,
         shard: SHARD,
@@ -507,7 +519,17 @@ async fn timeout_scales_with_entry_size() {
     let (me, timeout) = (member(1).to_u64(), Duration::from_millis(600));
     let lease = Arc::new(Lease::new(me, Timing::default()));
     let (lagging, votes) = (Arc::default(), Arc::default());
-    let mut network = Network { peers, log, shard: SHARD, timeout, lease, lagging, votes };
+    let mut network = Network {
+        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
+        sleep: Arc::default(),
+        peers,
+        log,
+        shard: SHARD,
+        timeout,
+        lease,
+        lagging,
+        votes,
+    };
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     for (count, bytes, arrives) in [(2, 8 << 20, true), (1, 8, false)] {
         let id = |index| to_log_id(LogId { term: 1, index });
@@ -565,7 +587,17 @@ async fn lease_is_measured_from_before_probe_is_sent() {
     let (me, timeout) = (member(1).to_u64(), Duration::from_secs(10));
     let lease = Arc::new(Lease::new(me, Timing::default()));
     let (leader_lease, lagging, votes) = (lease.clone(), Arc::default(), Arc::default());
-    let mut network = Network { peers, log, shard: SHARD, timeout, lease, lagging, votes };
+    let mut network = Network {
+        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
+        sleep: Arc::default(),
+        peers,
+        log,
+        shard: SHARD,
+        timeout,
+        lease,
+        lagging,
+        votes,
+    };
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     let request = AppendEntriesRequest {
         vote: RaftVote::new_committed(2, me),
@@ -598,6 +630,8 @@ async fn checkpoint_keeps_later_entries() {
     let (_node, log) = open_empty_log().await;
     let behind = Arc::<LaggingFollowers>::default();
     let mut network = Network {
+        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
+        sleep: Arc::default(),
         peers: peers.clone(),
         log,
         shard: SHARD,

@@ -119,6 +119,13 @@ fn calls_match_golden_bytes() {
         &[b"\x03", VOTE, b"\x08", AT],
         |c| matches!(c, Call::Transfer { from, to: 8, last: Some(_) } if is_vote(from)),
     );
+    let beat = wire::Beat { shard: ShardId(4), term: 2, index: 300 };
+    call(&[b"\x1e\x04\x02\xac\x02"], |c| matches!(c, Call::Beats(beats) if *beats == [beat]));
+    response(&[b"\x1e\x01\x00"], |r| matches!(r, Response::Beats(all) if *all == [true, false]));
+    call(
+        &[b"\x1f", VOTE, AT, b"\x01"],
+        |c| matches!(c, Call::Takeover(r) if is_vote(&r.vote) && r.leadership_transfer),
+    );
     call(&[b"\x04"], |c| matches!(c, Call::ReadIndex));
     call(
         &[b"\x05", VOTE, CUT],
