@@ -51,6 +51,7 @@ pub(crate) enum Benchmark {
     Spawn(Spawn),
     Open(Open),
     Soak(Soak),
+    Compare(Compare),
     Failover(Failover),
     Handoff(Handoff),
     Rebalance(Rebalance),
@@ -146,6 +147,37 @@ pub(crate) struct GroupArgs {
     /// Use plain TCP between nodes instead of mutual TLS.
     #[arg(long)]
     pub insecure: bool,
+    /// Keep the default election timeouts where one node leads all groups. An election then fails
+    /// the benchmark, so by default the timeouts are much longer.
+    #[arg(long)]
+    pub default_timing: bool,
+}
+
+/// Durable commands on three nodes, relative to PostgreSQL as an event store.
+///
+/// Each caller first inserts one 256-byte event per transaction over its own connection to
+/// `--postgres`. The same number of callers then send commands that persist such an event, as in
+/// `ask --nodes 3`: on the node that runs the entities (`owner`), and on another (`other`).
+///
+/// For the same durability, give the server two standbys on this machine with
+/// `synchronous_standby_names = 'ANY 1 (*)'`. `standbys` reports how many are synchronous.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Compare {
+    /// The database, which must allow a connection per caller. The benchmark creates and drops
+    /// tables whose names start with `duractor_bench_`.
+    #[arg(long, value_name = "URL")]
+    pub postgres: String,
+    /// Number of concurrent callers. Each value produces one result.
+    #[arg(long, value_delimiter = ',', default_value = "1,64,256", value_parser = count)]
+    pub callers: Vec<usize>,
+    /// Number of entities.
+    #[arg(long, default_value_t = 1000, value_parser = count)]
+    pub entities: usize,
+    /// Duration of each measurement, in seconds.
+    #[arg(long, default_value_t = 5.0, value_parser = seconds)]
+    pub seconds: f64,
+    #[command(flatten)]
+    pub groups: GroupArgs,
 }
 
 /// Local reads: commands per second that persist nothing.
@@ -449,6 +481,9 @@ pub(crate) struct Idle {
     /// Use plain TCP instead of mutual TLS.
     #[arg(long)]
     pub insecure: bool,
+    /// Kill one node before measuring the others.
+    #[arg(long)]
+    pub one_dead: bool,
 }
 
 /// Monitoring: the share of write throughput that remains with Prometheus and an open dashboard.

@@ -125,6 +125,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Backup(args) => backup::run(run, args).await,
         Benchmark::Project(args) => project::run(run, args).await,
         Benchmark::All(args) => all::run(run, args).await,
+        Benchmark::Compare(args) => cluster::compare::run(run, args).await,
         Benchmark::Failover(args) => cluster::failover::run(run, args).await,
         Benchmark::Handoff(args) => cluster::handoff::run(run, args).await,
         Benchmark::Rebalance(args) => cluster::rebalance::run(run, args).await,

@@ -1,6 +1,8 @@
 //! `ask --nodes 3`: commands to local and remote entities.
 
-use std::time::Duration;
+use std::{path::Path, sync::Arc, time::Duration};
+
+use duractor_testkit::process::Cluster;
 
 use super::{
     node::Order,
@@ -8,14 +10,14 @@ use super::{
 };
 use crate::{
     ask::Load,
-    cli::Ask,
+    cli::{Ask, GroupArgs},
     latency::Summary,
     report::Row,
     run::{Failure, Run},
 };
 
 /// The node whose callers are remote from the entities.
-const OTHER: u32 = 2;
+pub(super) const OTHER: u32 = 2;
 /// Timeout for starting a node and activating the entities.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of the event that a persisting command writes.
@@ -25,21 +27,15 @@ pub(crate) async fn run(run: &Run, args: &Ask) -> Result<(), Failure> {
     let (nodes, groups) = (args.cluster.nodes, &args.cluster.groups);
     for &callers in &args.callers {
         let dir = run.new_dir()?;
-        let cluster = start_gathered(run, &dir, nodes, groups).await?;
-        for node in 1..=nodes {
-            ask::<()>(&cluster, node, &Order::Host { callers }, READY_TIMEOUT).await?;
-        }
+        let cluster = start_hosts(run, &dir, (nodes, groups), callers).await?;
         for (persist, what) in [(false, "read"), (true, "persist")] {
             for (node, at) in [(LEADER, "owner"), (OTHER, "other")] {
                 let before = run.probes(EVENT_BYTES, nodes).await?;
                 let bytes = persist.then_some(EVENT_BYTES);
                 let (entities, seconds) = (args.entities, args.seconds);
-                let order = Order::Ask(Load { callers, entities, seconds, bytes });
-                let time = Duration::from_secs_f64(seconds);
+                let load = Load { callers, entities, seconds, bytes };
                 let cpu = cpu_seconds(&cluster)?;
-                let work = ask::<Summary>(&cluster, node, &order, time + READY_TIMEOUT);
-                let calls =
-                    run.timed(&format!("{what} at {at}, {callers} callers"), time, work).await?;
+                let calls = measure(run, &cluster, node, &load).await?;
                 let cpu = cpu_seconds(&cluster)? - cpu;
                 let probe = before.and(run.probes(EVENT_BYTES, nodes).await?);
                 let asks_per_s = calls.count as f64 / seconds;
@@ -61,4 +57,30 @@ pub(crate) async fn run(run: &Run, args: &Ask) -> Result<(), Failure> {
         std::fs::remove_dir_all(&dir)?;
     }
     Ok(())
+}
+
+/// Starts a cluster whose entities all run on [`LEADER`].
+pub(super) async fn start_hosts(
+    run: &Run,
+    dir: &Path,
+    (nodes, groups): (u32, &GroupArgs),
+    callers: usize,
+) -> Result<Arc<Cluster>, Failure> {
+    let cluster = start_gathered(run, dir, nodes, groups).await?;
+    for node in 1..=nodes {
+        ask::<()>(&cluster, node, &Order::Host { callers }, READY_TIMEOUT).await?;
+    }
+    Ok(cluster)
+}
+
+/// Runs a load's callers on one node.
+pub(super) async fn measure(
+    run: &Run,
+    cluster: &Cluster,
+    node: u32,
+    load: &Load,
+) -> Result<Summary, Failure> {
+    let (time, order) = (Duration::from_secs_f64(load.seconds), Order::Ask(load.clone()));
+    let work = ask::<Summary>(cluster, node, &order, time + READY_TIMEOUT);
+    run.timed(&format!("{} callers on node {node}", load.callers), time, work).await
 }

@@ -6,11 +6,12 @@
 //! | `whole` | complete node process: callers that send commands to entities |
 //! | `start` | parent process: starting a cluster, and requests shared by all benchmarks |
 //! | `flow` | parent process: a continuous load and its rate |
-//! | `append`, `ask`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle` | one benchmark each |
+//! | `append`, `ask`, `compare`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle` | one benchmark each |
 
 pub(crate) mod append;
 pub(crate) mod ask;
 pub(crate) mod catchup;
+pub(crate) mod compare;
 pub(crate) mod failover;
 mod flow;
 pub(crate) mod handoff;

@@ -41,7 +41,7 @@ pub(crate) async fn start_gathered(
     groups: &GroupArgs,
 ) -> Result<Arc<Cluster>, Failure> {
     let mut setup = setup(dir, nodes, groups)?;
-    setup.timing = Some(STEADY_MS);
+    setup.timing = Some(STEADY_MS).filter(|_| !groups.default_timing);
     let cluster = start_with(run, setup).await?;
     cluster.gather(LEADER, GATHER_TIMEOUT).await?;
     Ok(cluster)

@@ -1,0 +1,102 @@
+//! `compare`: entity commands on three nodes against one insert per transaction in PostgreSQL.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_sinks::postgres::{Postgres, tokio_postgres::Client};
+use tokio::{task::JoinSet, time::Instant};
+
+use super::{
+    ask::{OTHER, measure, start_hosts},
+    start::LEADER,
+};
+use crate::{
+    append::{Window, join},
+    ask::Load,
+    cli::Compare,
+    latency::{Latency, Summary},
+    load::payload,
+    report::Row,
+    run::{Failure, Run},
+};
+
+const NODES: u32 = 3;
+const EVENT_BYTES: usize = 256;
+
+pub(crate) async fn run(run: &Run, args: &Compare) -> Result<(), Failure> {
+    let database = Postgres::new(&args.postgres)?;
+    let admin = database.connect().await?;
+    let synchronous = "SELECT count(*) FROM pg_stat_replication \
+                       WHERE sync_state IN ('quorum', 'sync')";
+    let standbys: i64 = admin.query_one(synchronous, &[]).await?.try_get(0)?;
+    for &callers in &args.callers {
+        let before = run.probes(EVENT_BYTES, NODES).await?;
+        let table = format!("duractor_bench_{:016x}", run.env.entropy.next_u64());
+        let inserts = insert((&database, &admin), &table, callers, args.seconds);
+        let time = Duration::from_secs_f64(args.seconds);
+        let inserts = run.timed(&format!("PostgreSQL, {callers} callers"), time, inserts).await;
+        let dropped = admin.batch_execute(&format!("DROP TABLE IF EXISTS {table}")).await;
+        let inserts = inserts?;
+        dropped?;
+
+        let dir = run.new_dir()?;
+        let cluster = start_hosts(run, &dir, (NODES, &args.groups), callers).await?;
+        let (entities, seconds) = (args.entities, args.seconds);
+        let load = Load { callers, entities, seconds, bytes: Some(EVENT_BYTES) };
+        let owner = measure(run, &cluster, LEADER, &load).await?;
+        let other = measure(run, &cluster, OTHER, &load).await?;
+        cluster.shutdown().await?;
+        std::fs::remove_dir_all(&dir)?;
+
+        let rate = |calls: &Summary| calls.count as f64 / seconds;
+        let row = Row::new("compare")
+            .with("callers", callers)
+            .with("standbys", standbys)
+            .number("postgres_per_s", rate(&inserts))
+            .number("owner_per_s", rate(&owner))
+            .number("other_per_s", rate(&other))
+            .number("over_postgres", rate(&owner) / rate(&inserts))
+            .number("other_over_owner", rate(&other) / rate(&owner))
+            .number("postgres_p99_us", inserts.p99_us)
+            .number("owner_p99_us", owner.p99_us);
+        run.print(row, rate(&owner), before.and(run.probes(EVENT_BYTES, NODES).await?))?;
+    }
+    Ok(())
+}
+
+/// Has each caller append to its own stream over its own connection, one event per transaction.
+async fn insert(
+    (database, admin): (&Postgres, &Client),
+    table: &str,
+    callers: usize,
+    seconds: f64,
+) -> Result<Summary, Failure> {
+    // An event store needs a unique index for appends, and another for reading in global order.
+    let create = format!(
+        "CREATE TABLE {table} (position bigserial UNIQUE, stream text, seq bigint,
+            data bytea NOT NULL, written timestamptz NOT NULL DEFAULT now(),
+            PRIMARY KEY (stream, seq))"
+    );
+    admin.batch_execute(&create).await?;
+    let sql = format!("INSERT INTO {table} (stream, seq, data) VALUES ($1, $2, $3)");
+    let mut connections = Vec::new();
+    for _ in 0..callers {
+        let client = database.connect().await?;
+        connections.push((client.prepare(&sql).await?, client));
+    }
+    let (latency, window) = (Arc::new(Latency::new()?), Window::new(seconds));
+    let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
+    for (task, (statement, client)) in connections.into_iter().enumerate() {
+        let (latency, stream, data) = (latency.clone(), task.to_string(), payload(EVENT_BYTES));
+        tasks.spawn(async move {
+            for seq in 1_i64.. {
+                let began = Instant::now();
+                client.execute(&statement, &[&stream, &seq, &&data[..]]).await?;
+                if !window.note(&latency, task, began) {
+                    break;
+                }
+            }
+            Ok(())
+        });
+    }
+    Ok(join(tasks, window, &latency).await?.calls)
+}
