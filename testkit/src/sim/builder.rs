@@ -47,6 +47,7 @@ impl Sim {
             app: Arc::new(app),
             nodes: 3,
             shards: 3,
+            zones: 0,
             net: NetConfig::default(),
             config: Vec::new(),
             invariants: Vec::new(),
@@ -68,6 +69,14 @@ impl Sim {
     #[must_use]
     pub fn shards(mut self, shards: u16) -> Self {
         self.setup.shards = shards;
+        self
+    }
+
+    /// Assigns the nodes to this many zones in turn: with three, nodes 1, 4 and 7 share a zone. By
+    /// default, no node has a zone.
+    #[must_use]
+    pub fn zones(mut self, zones: u32) -> Self {
+        self.setup.zones = zones;
         self
     }
 

@@ -22,8 +22,8 @@ use crate::simulator::{
     report::watched,
 };
 
-/// The cache key of a formed cluster: nodes, shards and configuration.
-type Shape = (u32, u16, Vec<(&'static str, String)>);
+/// The cache key of a formed cluster: nodes, zones, shards and configuration.
+type Shape = (u32, u32, u16, Vec<(&'static str, String)>);
 type Formed = Arc<OnceLock<Option<Arc<SavedMachines>>>>;
 
 static FORMED: Mutex<BTreeMap<Shape, Formed>> = Mutex::new(BTreeMap::new());
@@ -31,7 +31,7 @@ static FORMED: Mutex<BTreeMap<Shape, Formed>> = Mutex::new(BTreeMap::new());
 /// Returns the disks of a cluster that has formed but has not run an application. Returns `None` if
 /// it fails to form; a run that starts from empty disks then reports why.
 pub(super) fn formed(setup: &Setup) -> Option<Arc<SavedMachines>> {
-    let shape = (setup.nodes, setup.shards, setup.config.clone());
+    let shape = (setup.nodes, setup.zones, setup.shards, setup.config.clone());
     let formed = {
         let mut all = FORMED.lock().unwrap_or_else(PoisonError::into_inner);
         all.entry(shape).or_default().clone()

@@ -254,6 +254,8 @@ impl Site for Inner {
             ("timing.join_timeout_ms", "5000".into()),
             ("timing.operation_timeout_ms", "5000".into()),
         ];
+        let zone = (id.0 - 1).checked_rem(self.setup.zones);
+        values.extend(zone.map(|zone| ("node.zone", format!("zone-{zone}"))));
         values.extend(self.setup.config.iter().cloned());
         values
     }
@@ -558,6 +560,12 @@ impl World {
         self.inner.machines.net.restore(&self.inner.setup.net);
     }
 
+    /// Returns the number of frames that the nodes have sent to each other so far.
+    #[must_use]
+    pub fn frames_sent(&self) -> u64 {
+        self.inner.machines.net.counts().sent
+    }
+
     /// Returns how often each kind of fault has been injected so far.
     #[must_use]
     pub fn faults(&self) -> BTreeMap<&'static str, u64> {
@@ -599,6 +607,7 @@ pub(super) struct Setup {
     pub(super) app: App,
     pub(super) nodes: u32,
     pub(super) shards: u16,
+    pub(super) zones: u32,
     pub(super) net: NetConfig,
     pub(super) config: Vec<(&'static str, String)>,
     pub(super) invariants: Vec<(String, Invariant)>,

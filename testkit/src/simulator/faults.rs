@@ -223,6 +223,20 @@ pub(crate) fn leader_alone<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     }
 }
 
+/// Breaks one session, or all sessions of a leader. That leader is also isolated, so it keeps
+/// running without learning of it.
+pub(crate) fn break_sessions<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
+    if rng.chance(0.5) {
+        let (from, to) = two(world, rng);
+        return world.net().break_session(from, to);
+    }
+    let alone = leader(world, rng);
+    let others: Vec<_> = all(world).into_iter().filter(|id| *id != alone).collect();
+    let links = others.iter().flat_map(|id| [(alone, *id), (*id, alone)]).collect();
+    cut_for(world, links, world.size().election_ms + downtime_ms(rng));
+    others.into_iter().for_each(|id| world.net().break_session(id, alone));
+}
+
 // ----- disks
 
 /// Slows a node's disk for a while. Each sync may wait for up to 100 ms.

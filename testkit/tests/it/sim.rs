@@ -80,6 +80,8 @@ impl EventSourced for Account {
             // Deposits this large are made only if the mistake is enabled.
             Moved::Deposited { cents: 1_000_001.. } => *impure = true,
             Moved::Deposited { cents: more } => *cents += more,
+            // An impure replay can arrive at a lower balance than the one that was checked.
+            Moved::Withdrawn { cents: less } if *impure => *cents = cents.saturating_sub(*less),
             Moved::Withdrawn { cents: less } => *cents -= less,
         }
         if *impure {

@@ -17,7 +17,7 @@ pub(crate) enum Fault {
     Cut,
     /// A link is slow.
     Slow,
-    /// A session breaks.
+    /// One session breaks, or all sessions of an isolated leader.
     Break,
     /// A node neither receives nor sends anything for a while.
     Freeze,

@@ -127,10 +127,7 @@ async fn inject_one(world: &Arc<World>, fault: Fault, rng: &mut Rng, members: &A
             let (from, to) = two(world, rng);
             world.machines.net.slow(from, to, ms(rng.below(80)), rng.below(20_000));
         }
-        Fault::Break => {
-            let (from, to) = two(world, rng);
-            world.machines.net.break_session(from, to);
-        }
+        Fault::Break => faults::break_sessions(world, rng),
         Fault::Freeze => {
             let node = if rng.chance(0.5) { leader(world, rng) } else { node };
             let ms = 30 + rng.below(1_200);

@@ -35,6 +35,14 @@ impl Client {
         sleep(Duration::from_millis(ms)).await;
     }
 
+    async fn pause_writing(&mut self) {
+        self.pause().await;
+        let lull_until = self.world.notes().lull_until;
+        if let Some(until) = lull_until {
+            tokio::time::sleep_until(until).await;
+        }
+    }
+
     /// Adds a new request to the history and returns its number.
     pub(crate) fn request(&mut self, entity: usize, lossy: bool) -> usize {
         let events = if self.rng.chance(0.7) { 1 } else { 1 + self.rng.below(4) as u32 };
@@ -98,7 +106,7 @@ impl Client {
                 94..97 => self.write_stale_epoch(entity).await,
                 _ => self.write_wrong_seq(entity).await,
             }
-            self.pause().await;
+            self.pause_writing().await;
         }
     }
 
@@ -220,7 +228,7 @@ impl Client {
                 Some(seq) => head = seq,
                 None => return,
             }
-            self.pause().await;
+            self.pause_writing().await;
         }
     }
 
@@ -266,7 +274,7 @@ impl Client {
                 self.acked(number, seq, position);
             }
             self.pause().await;
-            self.pause().await;
+            self.pause_writing().await;
         }
     }
 

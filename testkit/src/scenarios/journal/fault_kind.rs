@@ -23,7 +23,7 @@ pub(crate) enum Fault {
     Cut,
     /// A link is slow.
     Slow,
-    /// A session breaks.
+    /// One session breaks, or all sessions of an isolated leader.
     Break,
     /// A node is paused for a while.
     Freeze,
@@ -47,10 +47,12 @@ pub(crate) enum Fault {
     TearTails,
     /// The last write of a killed node is corrupted, and the nodes that also have it return last.
     DamageTail,
+    /// The writers pause, so that groups fall asleep.
+    Lull,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 22] = [
+    pub(crate) const ALL: [Fault; 23] = [
         Fault::Crash,
         Fault::Kill,
         Fault::CrashMany,
@@ -73,6 +75,7 @@ impl Fault {
         Fault::Damage,
         Fault::TearTails,
         Fault::DamageTail,
+        Fault::Lull,
     ];
 
     /// Returns the name used in the summary.
@@ -100,6 +103,7 @@ impl Fault {
             Fault::Damage => "disk_damaged",
             Fault::TearTails => "tails_torn",
             Fault::DamageTail => "tail_damaged",
+            Fault::Lull => "lull",
         }
     }
 

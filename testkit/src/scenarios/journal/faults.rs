@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{Member, NodeId, Role, ShardId};
 use futures_util::future::BoxFuture;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     fault_kind::Fault,
@@ -72,6 +72,12 @@ pub(crate) async fn inject_faults(world: Arc<World>) {
             return;
         }
         inject(&world, kind, &mut rng).await;
+        if kind == Fault::Lull
+            && !world.is_ending()
+            && let Some(next) = rng.pick(&faults).copied().filter(|next| *next != Fault::Lull)
+        {
+            inject(&world, next, &mut rng).await;
+        }
     }
 }
 
@@ -114,10 +120,7 @@ async fn inject(world: &Arc<World>, kind: Fault, rng: &mut Rng) {
             });
             world.net.slow(from, to, delay, ns_per_byte);
         }
-        Fault::Break => {
-            let (from, to) = two(world, rng);
-            world.net.break_session(from, to);
-        }
+        Fault::Break => faults::break_sessions(world, rng),
         Fault::Freeze => {
             let node = if rng.chance(0.5) { leader(world, rng) } else { node };
             world.freeze(node, 30 + rng.below(1_200));
@@ -129,6 +132,12 @@ async fn inject(world: &Arc<World>, kind: Fault, rng: &mut Rng) {
         Fault::Stall => faults::stall(world, node, rng.fork()),
         Fault::FailSync => faults::fail_sync(world, node, rng),
         Fault::Maintain => maintain(world, node),
+        Fault::Lull => {
+            let asleep_ms = 25 * world.plan.timing.heartbeat_ms;
+            world.notes().lull_until = Some(Instant::now() + ms(asleep_ms + rng.below(600)));
+            // The next fault should meet sleeping groups, or groups that are about to sleep.
+            sleep(ms(asleep_ms - rng.below(asleep_ms / 4))).await;
+        }
         Fault::TearTails => tails::tear(world, node, rng),
         Fault::Transfer | Fault::Move | Fault::Replace | Fault::Damage | Fault::DamageTail => {}
     }

@@ -36,6 +36,12 @@ pub(crate) fn start(world: &Arc<World>, process: &Arc<Process>) {
             world.failed(&process, &reason);
         }
     });
+    let (mut reports, of) = (process.subject.journal().ownerships(), Arc::downgrade(process));
+    tokio::spawn(async move {
+        while let Some(((shard, _), process)) = reports.next().await.zip(of.upgrade()) {
+            process.owners.slot(shard).reported.fetch_add(1, Ordering::Relaxed);
+        }
+    });
     let mut ownerships = process.subject.journal().ownerships();
     // Use weak references, so that this task does not keep a dead process alive.
     let (world, process) = (Arc::downgrade(world), Arc::downgrade(process));
@@ -86,12 +92,33 @@ async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change:
                 if slot.changes.load(Ordering::Relaxed) == change {
                     *owner = Owner { epoch: Some(term), ..Owner::default() };
                 }
-                return;
+                drop(owner);
+                sleep(process.subject.journal().overlap(shard)).await;
+                return check_exclusive(&world, &process, shard, change);
             }
             Some(Err(error)) => world.failed(&process, &error),
             None => {}
         }
         sleep(Duration::from_millis(15)).await;
+    }
+}
+
+/// Checks invariant W: after the overlap, no other process considers itself the shard's owner.
+fn check_exclusive(world: &World, process: &Process, shard: ShardId, change: u64) {
+    let slot = process.owners.slot(shard);
+    // Before a planned change, the framework ends the ownership itself.
+    let has_planned_changes = world.plan.faults.iter().any(|it| it.is_membership_fault());
+    if has_planned_changes || process.is_dead() || slot.reported.load(Ordering::Relaxed) != change {
+        return;
+    }
+    slot.exclusive.store(change, Ordering::Relaxed);
+    for other in world.processes().iter().filter(|other| other.node != process.node) {
+        let slot = other.owners.slot(shard);
+        let since = slot.exclusive.load(Ordering::Relaxed);
+        if since > 0 && since == slot.reported.load(Ordering::Relaxed) && !other.is_dead() {
+            let (one, other) = (process.node, other.node);
+            world.violated(format!("W: nodes {one} and {other} both own {shard}"));
+        }
     }
 }
 

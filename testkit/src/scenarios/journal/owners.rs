@@ -13,9 +13,14 @@ pub(crate) struct Owners {
     pub(crate) shards: Vec<ShardState>,
 }
 
+#[derive(Default)]
 pub(crate) struct ShardState {
     /// Incremented on every ownership change.
     pub(crate) changes: AtomicU64,
+    /// Like `changes`, but counted without waiting for `owner`.
+    pub(crate) reported: AtomicU64,
+    /// The change after which this process was the only owner, or zero.
+    pub(crate) exclusive: AtomicU64,
     pub(crate) owner: Mutex<Owner>,
 }
 
@@ -38,7 +43,7 @@ pub(crate) struct LoadedEntity {
 
 impl Owners {
     pub(crate) fn new(shards: u16) -> Self {
-        let slot = || ShardState { changes: AtomicU64::new(0), owner: Mutex::default() };
+        let slot = || ShardState::default();
         Self { shards: (0..shards).map(|_| slot()).collect() }
     }
 

@@ -52,8 +52,9 @@ impl Plan {
         if faults.is_empty() {
             faults.push(Fault::Cut);
         }
-        let eager = planted.is_some_and(Planted::needs_reads);
+        let eager = planted.is_some_and(Planted::needs_reads) || wanted.contains(&Fault::Break);
         let heavy = rng.chance(0.4) || planted.is_some_and(Planted::needs_bytes);
+        let lull_ms = if faults.contains(&Fault::Lull) { 1_500 } else { 0 };
         Self {
             nodes,
             voters: if rng.chance(0.1) { nodes } else { 3 },
@@ -63,7 +64,7 @@ impl Plan {
             disk: DiskFaults::draw_kind(rng),
             faults,
             fault_interval_ms: 30 + rng.below(250),
-            load_ms: 1_200 + rng.below(1_800),
+            load_ms: lull_ms + 1_200 + rng.below(1_800),
             shared_entities: 1 + rng.index(4),
             single_entities: 1 + rng.index(3),
             clients: 1 + rng.index(3),

@@ -143,17 +143,31 @@ pub(super) fn plant(_bug: Option<Planted>) {}
 pub enum Defect {
     /// A replica votes as usual after discarding a log tail that it may have acknowledged.
     TailForgotten,
+    /// An election after a closed link does not wait until the old leader stops serving reads.
+    ElectionAtOnce,
+    /// The winner of such an election does not wait for the old leader's ownership to end.
+    OverlapIgnored,
+    /// A sleeping leader does not wake when its lease runs out.
+    LeaderOversleeps,
 }
 
 impl Defect {
     /// All defects.
-    pub const ALL: &'static [Defect] = &[Defect::TailForgotten];
+    pub const ALL: &'static [Defect] = &[
+        Defect::TailForgotten,
+        Defect::ElectionAtOnce,
+        Defect::OverlapIgnored,
+        Defect::LeaderOversleeps,
+    ];
 
     /// Returns the command-line name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Defect::TailForgotten => "tail-forgotten",
+            Defect::ElectionAtOnce => "election-at-once",
+            Defect::OverlapIgnored => "overlap-ignored",
+            Defect::LeaderOversleeps => "leader-oversleeps",
         }
     }
 
@@ -161,6 +175,15 @@ impl Defect {
     pub(super) fn needs(self) -> &'static [Fault] {
         match self {
             Defect::TailForgotten => &[Fault::DamageTail],
+            Defect::ElectionAtOnce | Defect::OverlapIgnored => &[Fault::Break; 8],
+            Defect::LeaderOversleeps => &[
+                Fault::Lull,
+                Fault::Lull,
+                Fault::Lull,
+                Fault::Freeze,
+                Fault::Freeze,
+                Fault::Freeze,
+            ],
         }
     }
 }
@@ -169,7 +192,12 @@ impl Defect {
 #[cfg(feature = "planted")]
 pub(super) fn plant_defect(defect: Option<Defect>) {
     use duractor_journal::planted::{Defect as Inside, plant_defect};
-    plant_defect(defect.map(|Defect::TailForgotten| Inside::TailForgotten));
+    plant_defect(defect.map(|defect| match defect {
+        Defect::TailForgotten => Inside::TailForgotten,
+        Defect::ElectionAtOnce => Inside::ElectionAtOnce,
+        Defect::OverlapIgnored => Inside::OverlapIgnored,
+        Defect::LeaderOversleeps => Inside::LeaderOversleeps,
+    }));
 }
 
 #[cfg(not(feature = "planted"))]

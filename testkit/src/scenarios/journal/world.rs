@@ -64,6 +64,8 @@ pub(crate) struct Notes {
     pub(crate) leaders: Vec<NodeId>,
     /// Whether all nodes lose power at the next acknowledgement.
     pub(crate) crash_at_ack: bool,
+    /// The writers pause until this time.
+    pub(crate) lull_until: Option<tokio::time::Instant>,
 }
 
 /// A node: a disk and possibly a running process.
@@ -125,6 +127,7 @@ impl World {
             violation: None,
             leaders: vec![NodeId(1); shards],
             crash_at_ack: false,
+            lull_until: None,
         };
         Arc::new(Self {
             on_start,
