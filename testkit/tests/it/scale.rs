@@ -75,7 +75,7 @@ fn sixteen_nodes() {
 }
 
 #[test]
-#[ignore = "takes a long time"]
+#[ignore = "takes a long time, and fails because nodes without a replica search for the owner"]
 fn sixty_four_nodes() {
     run(64, 128);
 }
