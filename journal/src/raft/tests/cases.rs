@@ -320,17 +320,7 @@ async fn unsolicited_vote_needs_no_request() {
     let (lease, lagging) = (Arc::new(Lease::new(me, Timing::default())), Arc::default());
     let votes = Arc::<Votes>::default();
     let given = votes.clone();
-    let mut network = Network {
-        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
-        sleep: Arc::default(),
-        peers,
-        log,
-        shard: SHARD,
-        timeout,
-        lease,
-        lagging,
-        votes,
-    };
+    let mut network = network(peers, log, timeout, lease, lagging, votes);
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     let request = VoteRequest::<Group>::new(RaftVote::new(2, me), None);
     let asked = link.vote(request.clone(), RPCOption::new(timeout)).await;
@@ -458,17 +448,7 @@ async fn entries_wait_for_link_capacity() {
     let lease = Arc::new(Lease::new(member(1).to_u64(), Timing::default()));
     let (_node, log) = open_empty_log().await;
     let lagging = Arc::<LaggingFollowers>::default();
-    let mut network = Network {
-        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
-        sleep: Arc::default(),
-        peers,
-        log,
-        shard: SHARD,
-        timeout,
-        lease,
-        lagging: lagging.clone(),
-        votes: Arc::default(),
-    };
+    let mut network = network(peers, log, timeout, lease, lagging.clone(), Arc::default());
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     let id = |index| to_log_id(LogId { term: 1, index });
     let request = move |index| AppendEntriesRequest {
@@ -519,17 +499,7 @@ async fn timeout_scales_with_entry_size() {
     let (me, timeout) = (member(1).to_u64(), Duration::from_millis(600));
     let lease = Arc::new(Lease::new(me, Timing::default()));
     let (lagging, votes) = (Arc::default(), Arc::default());
-    let mut network = Network {
-        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
-        sleep: Arc::default(),
-        peers,
-        log,
-        shard: SHARD,
-        timeout,
-        lease,
-        lagging,
-        votes,
-    };
+    let mut network = network(peers, log, timeout, lease, lagging, votes);
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     for (count, bytes, arrives) in [(2, 8 << 20, true), (1, 8, false)] {
         let id = |index| to_log_id(LogId { term: 1, index });
@@ -587,17 +557,7 @@ async fn lease_is_measured_from_before_probe_is_sent() {
     let (me, timeout) = (member(1).to_u64(), Duration::from_secs(10));
     let lease = Arc::new(Lease::new(me, Timing::default()));
     let (leader_lease, lagging, votes) = (lease.clone(), Arc::default(), Arc::default());
-    let mut network = Network {
-        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
-        sleep: Arc::default(),
-        peers,
-        log,
-        shard: SHARD,
-        timeout,
-        lease,
-        lagging,
-        votes,
-    };
+    let mut network = network(peers, log, timeout, lease, lagging, votes);
     let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
     let request = AppendEntriesRequest {
         vote: RaftVote::new_committed(2, me),
@@ -629,17 +589,7 @@ async fn checkpoint_keeps_later_entries() {
     let lease = Arc::new(Lease::new(member(1).to_u64(), Timing::default()));
     let (_node, log) = open_empty_log().await;
     let behind = Arc::<LaggingFollowers>::default();
-    let mut network = Network {
-        promise: Arc::new(crate::raft::promise::Promise::new(Timing::default())),
-        sleep: Arc::default(),
-        peers: peers.clone(),
-        log,
-        shard: SHARD,
-        timeout,
-        lease,
-        lagging: behind.clone(),
-        votes: Arc::default(),
-    };
+    let mut network = network(peers.clone(), log, timeout, lease, behind.clone(), Arc::default());
     let vote = RaftVote::new_committed(5, leader.to_u64());
     let id = |index| LogId { term: 5, index };
     let entries = |from: u64| -> Vec<RaftEntry> {
@@ -913,4 +863,18 @@ async fn forced_recovery_resets_shard_with_only_a_vote() {
         .expect("the node becomes leader")
         .shutdown()
         .await;
+}
+
+/// Returns the network of a leader that is awake and was elected in the ordinary way.
+fn network(
+    peers: Arc<Peers>,
+    log: crate::log::group_log::GroupLog,
+    timeout: Duration,
+    lease: Arc<Lease>,
+    lagging: Arc<crate::raft::lagging::LaggingFollowers>,
+    votes: Arc<crate::raft::votes::Votes>,
+) -> Network {
+    let promise = Arc::new(crate::raft::promise::Promise::new(Timing::default()));
+    let sleep = Arc::default();
+    Network { peers, log, shard: SHARD, timeout, lease, lagging, votes, promise, sleep }
 }
