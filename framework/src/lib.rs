@@ -250,7 +250,7 @@ pub use duractor_derive::{Command, Event, Payload};
 pub use duractor_journal::encryption;
 pub use duractor_journal::{
     Ack, CommitStatus, EntityId, Env, InvalidTenant, Journal, JournalError, Member, NodeId,
-    Position, RequestId, Seq, ShardId, Tenant, Timestamp, env::Clock,
+    Position, RequestId, Seq, ShardId, ShardMap, Tenant, Timestamp, env::Clock,
 };
 pub use duractor_snapshot::SnapshotStore;
 
@@ -310,3 +310,6 @@ pub mod __private {
         vec::Vec,
     };
 }
+
+#[doc(hidden)]
+pub use runtime::backup_hooks::sessions_entity as backup_sessions_entity;

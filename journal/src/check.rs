@@ -9,6 +9,7 @@ use crate::{
     error::JournalError,
     id::{EntityId, Position},
     record::{AppendBatch, Limits, MAX_NAME_BYTES, MAX_TOGETHER, NewEvent, Request},
+    shard_map::ShardMap,
 };
 
 /// Bytes that [`batch_bytes`] counts for a batch's numbers, lengths and flags.
@@ -63,6 +64,19 @@ pub fn check_together(
     limits: &Limits,
     shards: u16,
 ) -> Result<(), JournalError> {
+    check_together_in(batches, limits, &ShardMap::new(shards))
+}
+
+/// Like [`check_together`], for a journal that may have split its shards.
+///
+/// # Errors
+///
+/// The same as for [`check_together`].
+pub fn check_together_in(
+    batches: &[AppendBatch],
+    limits: &Limits,
+    map: &ShardMap,
+) -> Result<(), JournalError> {
     let max_events = limits.max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
     let (mut events, mut bytes) = (1, 0);
     let mut entities = BTreeSet::new();
@@ -72,7 +86,7 @@ pub fn check_together(
             let reason = format!("an atomic append is limited to {MAX_TOGETHER} batches");
             return Err(invalid(batch, reason));
         }
-        if batch.entity.shard(shards) != batches[0].entity.shard(shards) {
+        if map.of(&batch.entity) != map.of(&batches[0].entity) {
             let reason = format!("it belongs to a different shard than {}", batches[0].entity);
             return Err(invalid(batch, reason));
         }

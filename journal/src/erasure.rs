@@ -5,7 +5,7 @@
 //! the journal lists and returns nothing of that entity, reports its head as [`Head::ERASED`], and
 //! rejects every write to it. Replicas therefore agree, whenever each of them [purges](crate::Purger).
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeMap, fmt};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use futures_util::StreamExt;
@@ -16,12 +16,17 @@ use crate::{
     id::{EntityId, Seq, ShardId, Term, Timestamp},
     journal::{Head, Journal, ReplayRange},
     record::{AppendBatch, EventRecord, NewEvent},
+    shard_map::ShardMap,
 };
 
 /// The entity kind of the registers.
 pub const REGISTER: &str = "duractor.erasures";
 /// The name of the event that commits an erasure.
 pub const ERASED: &str = "erased";
+/// The tag of an [`ERASED`] event that a new shard has inherited in a split. The erasure was
+/// already complete then.
+pub const INHERITED: &str = "inherited";
+
 /// The most erasures that are recorded in one batch.
 const EVENTS_PER_BATCH: usize = 256;
 
@@ -36,25 +41,25 @@ pub struct Erasure {
 }
 
 impl Erasure {
-    /// Returns the erasure of an entity in a cluster with `shards` shards.
+    /// Returns the erasure of an entity in a cluster with these shards.
     #[must_use]
-    pub fn of(entity: &EntityId, shards: u16) -> Self {
+    pub fn of(entity: &EntityId, shards: impl Into<ShardMap>) -> Self {
         let mut sha = Context::new(&SHA256);
         [entity.kind(), "/", entity.key()].iter().for_each(|part| sha.update(part.as_bytes()));
         let mut digest = [0; 32];
         digest[..8].copy_from_slice(&entity.hash64().to_be_bytes());
         digest[8..].copy_from_slice(&sha.finish().as_ref()[..24]);
-        Self { shard: entity.shard(shards), digest }
+        Self { shard: shards.into().of(entity), digest }
     }
 
     /// Returns the erasure that a record commits, if any.
     #[must_use]
-    pub fn recorded_by(record: &EventRecord, shards: u16) -> Option<Self> {
+    pub fn recorded_by(record: &EventRecord, shards: impl Into<ShardMap>) -> Option<Self> {
         if record.entity.kind() != REGISTER || &*record.event.name != ERASED {
             return None;
         }
         let digest = *record.event.payload.first_chunk()?;
-        Some(Self { shard: record.entity.shard(shards), digest })
+        Some(Self { shard: shards.into().of(&record.entity), digest })
     }
 
     /// Returns the register's event that commits this erasure. The journal ignores `details`.
@@ -76,14 +81,15 @@ impl fmt::Display for Erasure {
     }
 }
 
-/// Returns a shard's register. `shard` is taken modulo `shards`.
+/// Returns a shard's register. `shard` is taken modulo the number of shards.
 #[must_use]
-pub fn register_of(shard: ShardId, shards: u16) -> EntityId {
-    let shard = ShardId(shard.0 % shards.max(1));
+pub fn register_of(shard: ShardId, shards: impl Into<ShardMap>) -> EntityId {
+    let map = shards.into();
+    let shard = ShardId(shard.0 % map.count());
     let mut n = 0_u64;
     loop {
         match EntityId::new(REGISTER, &format!("{}-{n}", shard.0)) {
-            Ok(id) if id.shard(shards) == shard => return id,
+            Ok(id) if map.of(&id) == shard => return id,
             _ => n += 1,
         }
     }
@@ -112,7 +118,8 @@ pub async fn record(
     epoch: Term,
     timestamp: Timestamp,
 ) -> Result<(), JournalError> {
-    record_all(journal, erasure.shard, [erasure], epoch, timestamp).await
+    let shard = journal.shard_map().get().of_hash(erasure.hash64());
+    record_all(journal, shard, [erasure], epoch, timestamp).await
 }
 
 /// Like [`record`], for those of `erasures` that are in `shard`. Nothing else may write to that
@@ -128,23 +135,52 @@ pub async fn record_all(
     epoch: Term,
     timestamp: Timestamp,
 ) -> Result<(), JournalError> {
-    let shards = journal.shards();
-    if shard.0 >= shards {
-        return Err(JournalError::UnknownShard { shard, shards });
+    let map = journal.shard_map().get();
+    if shard.0 >= map.count() {
+        return Err(JournalError::UnknownShard { shard, shards: map.count() });
     }
-    let mut missing: BTreeSet<_> = erasures.into_iter().collect();
-    missing.retain(|erasure| erasure.shard == shard);
-    let (register, mut expected_seq) = (register_of(shard, shards), Seq::ZERO);
-    let mut chunks = journal.replay(&register, ReplayRange::ALL);
+    let erasures = erasures.into_iter().filter(|it| map.of_hash(it.hash64()) == shard);
+    let events = erasures.map(|erasure| (erasure.digest, erasure.event(&[]))).collect();
+    append_missing(journal, &register_of(shard, &map), events, (epoch, timestamp)).await
+}
+
+/// Writes the register of the newest shard of `map`, before the split that creates the shard.
+/// Until then the register belongs to the parent, whose writer epoch is `epoch`.
+pub(crate) async fn prepare_split(
+    journal: &dyn Journal,
+    (parent, map): (ShardId, &ShardMap),
+    (epoch, timestamp): (Term, Timestamp),
+) -> Result<(), JournalError> {
+    let (child, mut events) = (ShardId(map.count() - 1), BTreeMap::new());
+    let mut chunks = journal.replay(&register_of(parent, map), ReplayRange::ALL);
+    while let Some(chunk) = chunks.next().await {
+        for erasure in chunk?.iter().filter_map(|record| Erasure::recorded_by(record, map)) {
+            if map.of_hash(erasure.hash64()) == child {
+                let event = NewEvent { tags: vec![INHERITED.into()], ..erasure.event(&[]) };
+                events.insert(erasure.digest, event);
+            }
+        }
+    }
+    append_missing(journal, &register_of(child, map), events, (epoch, timestamp)).await
+}
+
+/// Appends the events, by digest, that a register does not have yet.
+async fn append_missing(
+    journal: &dyn Journal,
+    register: &EntityId,
+    mut events: BTreeMap<[u8; 32], NewEvent>,
+    (epoch, timestamp): (Term, Timestamp),
+) -> Result<(), JournalError> {
+    let (mut chunks, mut expected_seq) = (journal.replay(register, ReplayRange::ALL), Seq::ZERO);
     while let Some(chunk) = chunks.next().await {
         for record in chunk? {
-            if let Some(erasure) = Erasure::recorded_by(&record, shards) {
-                missing.remove(&erasure);
+            if let Some(erasure) = Erasure::recorded_by(&record, 1) {
+                events.remove(&erasure.digest);
             }
             expected_seq = record.seq;
         }
     }
-    let events: Vec<_> = missing.iter().map(|erasure| erasure.event(&[])).collect();
+    let events: Vec<_> = events.into_values().collect();
     for events in events.chunks(journal.limits().max_batch_events.clamp(1, EVENTS_PER_BATCH)) {
         let (entity, events) = (register.clone(), events.to_vec());
         let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };

@@ -20,7 +20,7 @@ pub const MAX_KEY_BYTES: usize = 255;
 /// Maximum length of a tenant's name, in bytes.
 pub const MAX_TENANT_BYTES: usize = 64;
 /// Maximum number of shards in a cluster.
-pub const MAX_SHARDS: u16 = 256;
+pub const MAX_SHARDS: u16 = 1024;
 /// Default number of shards in a new cluster.
 pub const DEFAULT_SHARDS: u16 = 12;
 
@@ -185,7 +185,8 @@ impl EntityId {
         hash_of(self.kind(), self.key()).unwrap_or_default()
     }
 
-    /// Returns the shard that holds this entity in a cluster with `shards` shards.
+    /// Returns the shard that holds this entity in a cluster that was formed with `shards` shards
+    /// and has split none. [`ShardMap::of`](crate::ShardMap::of) also covers splits.
     #[must_use]
     pub fn shard(&self, shards: u16) -> ShardId {
         ShardId::of_hash(self.hash64(), shards)
@@ -272,15 +273,14 @@ impl From<EntityId> for (String, String) {
     }
 }
 
-/// The zero-based index of a shard, one of a fixed number of partitions of the key space.
+/// The zero-based index of a shard, one of the partitions of the key space.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct ShardId(pub u16);
 
 impl ShardId {
-    /// Returns the shard of the entities with this [hash](EntityId::hash64). No other code maps
-    /// hashes to shards.
+    /// Returns the initial shard of the entities with this [hash](EntityId::hash64).
     pub(crate) fn of_hash(hash: u64, shards: u16) -> Self {
         Self((hash % u64::from(shards.max(1))) as u16)
     }

@@ -23,6 +23,7 @@ use crate::{
     purger::Purger,
     record::{AppendBatch, EventRecord, Limits},
     scrub::ScrubStatus,
+    shard_map::SharedShardMap,
     stats::JournalStats,
     transport::Member,
 };
@@ -177,8 +178,14 @@ pub trait Journal: Send + Sync + 'static {
     /// Returns the limits on a batch.
     fn limits(&self) -> Limits;
 
-    /// Returns the number of shards.
+    /// Returns the number of shards, which each split increases.
     fn shards(&self) -> u16;
+
+    /// Returns the mapping from entities to shards. The default suits a journal that never splits
+    /// a shard.
+    fn shard_map(&self) -> SharedShardMap {
+        SharedShardMap::new(self.shards())
+    }
 
     /// Installs and returns a new writer epoch for a shard, which is at least 1. From then on, the
     /// journal rejects writers that use an earlier epoch.
@@ -292,6 +299,11 @@ pub trait Journal: Send + Sync + 'static {
         let _ = shard;
         std::time::Duration::ZERO
     }
+
+    /// Lets the journal replace a shard's owner before that node's ownership has expired. The
+    /// caller must respect [`overlap`](Journal::overlap) and [`has_lease`](Journal::has_lease), so a
+    /// wrapper that forwards this method must forward those too. Defaults to doing nothing.
+    fn enable_early_elections(&self) {}
 
     /// Returns whether this node has a replica of the shard, in which case local reads reflect the
     /// committed state as of some point in time.
@@ -457,7 +469,7 @@ pub trait Journal: Send + Sync + 'static {
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
         let _ = (to, epoch);
-        Box::pin(future::ready(Err(unsupported(entity.shard(self.shards()), "skip events"))))
+        Box::pin(future::ready(Err(unsupported(self.shard_map().of(entity), "skip events"))))
     }
 
     /// Writes records of one shard in order, keeping their sequence numbers, timestamps and

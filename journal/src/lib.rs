@@ -53,6 +53,7 @@ mod purger;
 pub mod raft;
 pub mod record;
 mod scrub;
+pub mod shard_map;
 #[doc(hidden)]
 pub mod spawn;
 mod stats;
@@ -84,6 +85,7 @@ pub use purger::Purger;
 pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};
 pub use scrub::ScrubStatus;
+pub use shard_map::{ShardMap, SharedShardMap};
 pub use stats::{JournalStats, Lag, ReplicaStats};
 pub use tenant::{InvalidTenant, Tenant};
 pub use transport::{Member, NodeId, Transport};

@@ -57,9 +57,9 @@ pub(crate) fn is(bug: Planted) -> bool {
 pub enum Defect {
     /// A discarded tail of the log is assumed never to have been acknowledged.
     TailForgotten,
-    /// A takeover does not wait until the old leader has stopped serving reads.
+    /// An early election does not wait until the old leader has stopped serving reads.
     ElectionAtOnce,
-    /// The winner of a takeover reports no overlap with the old leader.
+    /// The winner of an early election reports no overlap with the old leader.
     OverlapIgnored,
     /// A sleeping leader does not wake when its lease runs out.
     LeaderOversleeps,

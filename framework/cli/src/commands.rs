@@ -214,6 +214,16 @@ enum ApiCommand {
         #[command(flatten)]
         flags: Confirmed,
     },
+    /// Split a shard in two while it serves commands, or list the shards worth splitting
+    Split {
+        /// The shard's number
+        shard: Option<u16>,
+        /// Split the shards that are worth splitting, once each
+        #[arg(long, conflicts_with = "shard")]
+        advised: bool,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
     /// Transfer a shard's leadership to a node, and keep it there
     Transfer {
         /// The shard's number
@@ -382,6 +392,7 @@ impl ApiCommand {
             Self::Remove { node, force, flags } => remote.remove(node, force, flags).await,
             Self::SkipAbsentVoters { node, flags } => remote.skip_absent_voters(node, flags).await,
             Self::Transfer { shard, to, why, .. } => remote.transfer(shard, to, why).await,
+            Self::Split { shard, advised, flags } => remote.split(shard, advised, flags).await,
             Self::Rebalance(command) => remote.rebalance(command).await,
             Self::Replication { factor, flags } => remote.replication(factor, flags).await,
             Self::Scrub { command } => remote.scrub(command).await,

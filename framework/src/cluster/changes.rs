@@ -62,6 +62,12 @@ impl ClusterChange {
     fn of((seq, at, event): &(Seq, Timestamp, StateEvent)) -> Self {
         let (what, reason) = match event {
             StateEvent::Original(event) => (describe(event), reason(event).to_owned()),
+            StateEvent::Later(LaterEvent::SplitStarted { shard, reason }) => {
+                (format!("a split of {shard} was requested"), reason.clone())
+            }
+            StateEvent::Later(LaterEvent::ShardSplit { split }) => {
+                (format!("{} was split", split.parent), String::new())
+            }
             StateEvent::Later(LaterEvent::ReplicationChanged { factor, reason }) => {
                 (format!("the replication factor was set to {factor}"), reason.clone())
             }

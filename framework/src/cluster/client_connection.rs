@@ -8,7 +8,7 @@ use std::{
 };
 
 use duractor_journal::{
-    Env, Member, Transport,
+    Env, Member, ShardMap, SharedShardMap, Transport,
     transport::{Channel, Event, Receiver},
 };
 use tokio::{
@@ -85,7 +85,7 @@ pub(crate) struct ClientConnection {
 #[derive(Default)]
 struct Known {
     /// The cluster's id and shard count, as reported by the first member.
-    cluster: Option<(u64, u16)>,
+    cluster: Option<(u64, SharedShardMap)>,
     revision: u64,
     members: BTreeMap<Member, String>,
     /// The member addresses being dialed.
@@ -102,7 +102,9 @@ impl ClientConnection {
     /// - [`ClusterError::TimedOut`] if no member was found within `timing.join_timeout_ms`.
     /// - [`ClusterError::Links`] if the links cannot start, for example because a node's
     ///   certificate was configured.
-    pub(crate) async fn begin(parts: ClientComponents) -> Result<(Arc<Self>, u16), ClusterError> {
+    pub(crate) async fn begin(
+        parts: ClientComponents,
+    ) -> Result<(Arc<Self>, SharedShardMap), ClusterError> {
         let ClientComponents { config, env, connect, discovery } = parts;
         let mut guard = DisconnectGuard { connect: connect.clone(), armed: true };
         let transport = connect.connect(random_client_id(&*env.entropy)).await?;
@@ -141,8 +143,8 @@ impl ClientConnection {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn shards(&self) -> Option<u16> {
-        self.lock().cluster.map(|(_, shards)| shards)
+    fn shards(&self) -> Option<SharedShardMap> {
+        self.lock().cluster.clone().map(|(_, map)| map)
     }
 
     /// Returns the transport to the members.
@@ -170,21 +172,22 @@ impl ClientConnection {
     fn apply_member_list(
         &self,
         (from, session): (Member, u64),
-        cluster: (u64, u16),
+        (id, map): (u64, ShardMap),
         list: MemberList,
     ) {
         let _update_guard = self.update_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let mut known = self.lock();
-        let expected = *known.cluster.get_or_insert(cluster);
-        if expected != cluster {
+        let (expected, shards) =
+            known.cluster.get_or_insert_with(|| (id, SharedShardMap::new(&map))).clone();
+        if (expected, shards.initial()) != (id, map.initial()) {
             drop(known);
-            let (id, expected) = (cluster.0, expected.0);
             tracing::error!(%from, "ignoring node: its cluster has id {id:016x}, but this client \
                                     is connected to a cluster of the same name with id \
                                     {expected:016x}");
             return self.gate.expel(from);
         }
         // A partitioned member may send an outdated list.
+        shards.update(&map);
         if list.revision >= known.revision {
             (known.revision, known.members) = (list.revision, list.members);
         }
@@ -278,11 +281,14 @@ impl Receiver for MemberListReceiver {
             Event::Up { .. } => {}
             Event::Down { peer, .. } => connection.gate.expel(peer),
             Event::Frame { from, session, frame } => match decode(&frame) {
-                Ok(Message::Members { cluster_id, shards, revision, members }) => {
+                Ok(Message::Members { cluster_id, shards, revision, members, splits }) => {
+                    let Ok(map) = ShardMap::try_from((shards, splits)) else {
+                        return tracing::warn!(%from, "received an invalid shard map");
+                    };
                     let members = members.into_iter().collect();
                     connection.apply_member_list(
                         (from, session),
-                        (cluster_id, shards),
+                        (cluster_id, map),
                         MemberList { revision, members },
                     );
                 }

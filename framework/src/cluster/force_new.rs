@@ -77,10 +77,16 @@ impl ClusterComponents {
         // The manager records the lineage once this node leads shard 0.
         let number = |now| next_number(now, 0, Timestamp(0));
         let least = number(self.env.clock.now()).or(number(Timestamp(0))).unwrap_or_default();
+        let (stored, disk) = (log.clone(), self.env.disk.clone());
+        let map = self
+            .env
+            .offload(move || stored.shard_map(&*disk))
+            .await
+            .ok_or(ClusterError::Closed)??;
         self.open.raise_terms(log, self.env.clone(), me, Term(least)).await?;
         identity.stage = Stage::Forced;
         self.write_identity(&identity).await?;
-        let shards = (0..identity.shards).map(ShardId);
+        let shards = map.shards();
         let lost: Vec<_> =
             shards.filter(|shard| !kept.contains(shard) || left.contains(shard)).collect();
         let shards = kept.len();
@@ -161,7 +167,7 @@ impl ClusterComponents {
             Ok(entities) => {
                 let store = &*snapshots;
                 let check = |entity: EntityId| async move {
-                    let shard = entity.shard(groups.shards());
+                    let shard = groups.shard_map().of(&entity);
                     let head = match (kept.contains(&shard), led.contains(&shard)) {
                         (false, _) => Some(Head::default()),
                         (true, false) => None,

@@ -39,6 +39,7 @@ pub(crate) mod protocol;
 mod query;
 mod reload;
 pub(crate) mod restoring;
+mod splitting;
 mod start;
 pub mod status;
 
@@ -81,6 +82,7 @@ pub use planner::{
     safety_checks::DrainStatus,
 };
 pub use protocol::{groups::Groups, queries::NodeQuery};
+pub use splitting::{SplitAdvice, SplitReason};
 pub use start::ClusterComponents;
 pub use status::ClusterStatus;
 

@@ -304,7 +304,7 @@ impl Cluster {
         self.round_robin_placement(on, reason).await
     }
 
-    async fn operate(
+    pub(super) async fn operate(
         &self,
         what: &'static str,
         operation: Operation,

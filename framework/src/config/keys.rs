@@ -73,8 +73,8 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster.shards",
         "12",
-        Number(1, 256),
-        "Number of shards in a new cluster; cannot be changed later",
+        Number(1, 1024),
+        "Number of shards in a new cluster, which can split them later",
     ),
     key(
         "cluster.replication",

@@ -19,9 +19,9 @@
 //! assert_eq!((config.cluster.name.as_str(), config.timing.heartbeat_ms), ("orders", 40));
 //! assert!(config.explain().contains("the variable DURACTOR_TIMING_HEARTBEAT_MS"));
 //!
-//! let result = Loader::new().text("node1.toml", "[cluster]\nshards = 1000").load();
-//! let error = result.expect_err("at most 256 shards are allowed").to_string();
-//! assert!(error.contains("cluster.shards = 1000 (node1.toml): expected 1 to 256"), "{error}");
+//! let result = Loader::new().text("node1.toml", "[cluster]\nshards = 2000").load();
+//! let error = result.expect_err("at most 1024 shards are allowed").to_string();
+//! assert!(error.contains("cluster.shards = 2000 (node1.toml): expected 1 to 1024"), "{error}");
 //! # Ok::<(), duractor::config::ConfigError>(())
 //! ```
 

@@ -27,6 +27,7 @@ use crate::{
         system_state::is_reserved,
         txn::DoTogether,
     },
+    runtime::wakeups::{AdoptWakeups, adopt_wakeups},
     runtime::{
         all_voters,
         error::NodeError,
@@ -54,10 +55,7 @@ use crate::{
         schemas,
         transaction::{self, remote::Transact, single_shard},
     },
-    sharding::{
-        ownership::ShardOwnership,
-        router::{Host, InboundCommand},
-    },
+    sharding::router::{Host, InboundCommand},
     support::task::{AbortOnDrop, in_background},
 };
 
@@ -150,7 +148,7 @@ pub(super) async fn assemble(
         sweep = sweep.min(idle_timeout / 4).max(Duration::from_millis(10));
     }
     let (kinds, all) = (Arc::new(kinds), Arc::new(all));
-    let agendas = Wakeups::new(&shared, &wakeup_index, &all)?;
+    let agendas = Wakeups::new(&shared, &wakeup_index, &all);
     // These are set only here.
     let _ = shared.kinds.set(Arc::downgrade(&kinds));
     let erasures = Erasures::new(&shared, &all, cluster.clone());
@@ -160,6 +158,7 @@ pub(super) async fn assemble(
         kinds: Arc::downgrade(&all),
     });
     let _ = shared.host.set(host.clone());
+    let _ = shared.split_check.set(super::split::check(&erasures));
     if !quiet {
         let _ = shared.wakeups.set(agendas.clone());
     }
@@ -187,13 +186,20 @@ pub(super) async fn assemble(
     for task in std::iter::once(watcher_task).chain(tasks).chain(key_task) {
         root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
     }
-    for shard in (0..shared.journal.shards()).filter(|_| !quiet).map(ShardId) {
+    let shards = shared.map.count();
+    for shard in (0..shards).filter(|_| !quiet).map(ShardId) {
         let nothing = empty_index_epoch(&shared, &agendas, shard).await;
         let wakeup_task = run_wakeups(shared.clone(), agendas.clone(), shard, nothing);
         let wakeup_task = tokio::spawn(wakeup_task);
         root.cast(RootMessage::Keep(AbortOnDrop::new(&wakeup_task))).map_err(actor_error)?;
     }
     if !quiet {
+        let node = shared.clone();
+        let start = move |shard| {
+            AbortOnDrop::new(&tokio::spawn(run_wakeups(node.clone(), agendas.clone(), shard, None)))
+        };
+        root.cast(RootMessage::Keep(shared.for_shards_after(shards, start)))
+            .map_err(actor_error)?;
         root.cast(RootMessage::Keep(erasure::task::start(erasures))).map_err(actor_error)?;
     }
     if let Some(cluster) = cluster.as_ref().filter(|_| !quiet) {
@@ -259,9 +265,13 @@ impl Host for CommandDispatcher {
         }
         // Check ownership before decoding, because the shard's owner may run a release that knows
         // commands that this one does not.
-        let shard = inbound.entity.shard(shared.journal.shards());
+        let shard = shared.map.of(&inbound.entity);
         if let Err(error) = shared.check_accepts(shard) {
             return inbound.reply.send(Err(error));
+        }
+        let Some(inbound) = super::split::check_address(&shared, inbound) else { return };
+        if inbound.command == AdoptWakeups::NAME {
+            return adopt_wakeups(shared, inbound);
         }
         if inbound.command == Transact::NAME {
             return transaction::remote::inbound(shared, inbound);
@@ -316,13 +326,12 @@ async fn follow(
     kinds: &AllKinds,
 ) -> Result<OwnershipWatcher, NodeError> {
     let mut shards = Vec::new();
-    for shard in 0..shared.journal.shards() {
-        let hold = ShardOwnership::new(ShardId(shard));
-        let (runs, importing) = Default::default();
-        shards.push(Shard { actor: start_shard(root).await?, hold, runs, importing });
+    for shard in (0..shared.map.initial()).map(ShardId) {
+        shards.push(Shard::new(shard, start_shard(root).await?));
     }
     // These are set only here.
-    let _ = shared.shards.set(shards);
+    let _ = shared.shards.set(shards.into_iter().collect());
+    shared.journal.enable_early_elections();
     Ok(OwnershipWatcher::start(shared.clone(), kinds.clone()).await?)
 }
 

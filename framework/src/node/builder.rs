@@ -283,7 +283,7 @@ impl NodeBuilder {
         Self { restorer: Some(restorer), ..self }
     }
 
-    /// Sets the number of shards, from 1 to 256. It is fixed when the data directory is first used,
+    /// Sets the number of shards, from 1 to 1,024. It is fixed when the data directory is first used,
     /// and a restored directory keeps its own. Defaults to 12.
     pub fn shards(self, shards: u16) -> Self {
         Self { shards: shards.clamp(1, MAX_SHARDS), ..self }
@@ -395,7 +395,7 @@ impl NodeBuilder {
         if let (None, Some((transport, _)), Some(journal)) =
             (&self.router, &self.replicas, &self.journal)
         {
-            self.router = Some(Router::start(transport.clone(), journal.shards(), &self.env));
+            self.router = Some(Router::start(transport.clone(), journal.shard_map(), &self.env));
         }
         self
     }
@@ -451,7 +451,7 @@ impl NodeBuilder {
         let (remote, listening) = match self.replicas {
             None => ((None, None), None),
             Some((transport, voters)) => {
-                let start = || Router::start(transport.clone(), journal.shards(), &self.env);
+                let start = || Router::start(transport.clone(), journal.shard_map(), &self.env);
                 let router = self.router.unwrap_or_else(start);
                 let (replicas, task) = SnapshotReplicator::start(
                     transport,

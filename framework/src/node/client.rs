@@ -16,7 +16,9 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Ack, EntityId, Env, Member, RequestId, Seq, ShardId, Tenant, wait::Boxed};
+use duractor_journal::{
+    Ack, EntityId, Env, Member, RequestId, Seq, ShardId, SharedShardMap, Tenant, wait::Boxed,
+};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -111,7 +113,7 @@ pub struct Client {
 struct Inner {
     connection: Arc<ClientConnection>,
     router: Arc<Router>,
-    shards: u16,
+    map: SharedShardMap,
     shapes: ClientShapes,
     closed: AtomicBool,
     env: Env,
@@ -156,22 +158,15 @@ impl Client {
 
     async fn connect_with_inner(parts: ClientComponents) -> Result<Self, ClusterError> {
         let env = parts.env.clone();
-        let (connection, shards) = ClientConnection::begin(parts).await?;
-        let router = Router::start(connection.transport(), shards, &env);
+        let (connection, map) = ClientConnection::begin(parts).await?;
+        let shards = map.count();
+        let router = Router::start(connection.transport(), map.clone(), &env);
         let (closed, stores) = (AtomicBool::new(false), Arc::default());
-        let shapes = ClientShapes::new(router.clone(), shards);
+        let shapes = ClientShapes::new(router.clone(), map.initial());
         // If this fails, the first command tries again.
         let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
-        let inner = Inner {
-            connection,
-            router,
-            shards,
-            shapes,
-            closed,
-            env,
-            stores,
-            tracer: OnceLock::new(),
-        };
+        let inner =
+            Inner { connection, router, map, shapes, closed, env, stores, tracer: OnceLock::new() };
         let client = Self { inner: Arc::new(inner) };
         tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
         Ok(client)
@@ -224,21 +219,19 @@ impl Client {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<String>, AskError> {
-        let mut search = Search::begin(tenant, kind, after, max, self.inner.shards)?;
-        let options = Options::default();
-        while let Some((wakeup_index, question)) = search.next_request()? {
-            let payload = question.encode().map_err(AskError::Codec)?;
-            let outgoing = Outgoing {
-                entity: &wakeup_index,
-                command: Keys::NAME,
-                version: Keys::VERSION,
-                payload: &payload,
-                options: &options,
-            };
-            let tries = (true, deadline(REQUEST_TIMEOUT));
-            search.add_page(self.inner.ask::<Keys>(&outgoing, None, tries).await?);
-        }
-        Ok(search.keys)
+        let ask = |address: EntityId, question: Keys| -> BoxFuture<'_, _> {
+            Box::pin(async move {
+                let (payload, options) =
+                    (&question.encode().map_err(AskError::Codec)?, &Options::default());
+                let (command, version) = (Keys::NAME, Keys::VERSION);
+                let outgoing = Outgoing { entity: &address, command, version, payload, options };
+                self.inner.ask::<Keys>(&outgoing, None, (true, deadline(REQUEST_TIMEOUT))).await
+            })
+        };
+        duractor_journal::wait::Boxed::new(
+            Search::begin(tenant, kind, after, max, &self.inner.map)?.run(&ask),
+        )
+        .await
     }
 
     /// Returns the members and their addresses, as last reported by a member.
@@ -426,7 +419,7 @@ impl Inner {
         if let Some(error) = closed() {
             return Err(error);
         }
-        let shard: ShardId = outgoing.entity.shard(self.shards);
+        let shard: ShardId = self.map.of(outgoing.entity);
         let mut way = Route::new(Some(self.router.clone()), shard, repeatable, deadline);
         loop {
             let checked = match checked_kind {

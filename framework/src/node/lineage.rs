@@ -62,7 +62,7 @@ impl Node {
         if watch.is_settled() {
             return Ok(false);
         }
-        let id = lineage_entity(self.shared.journal.shards())?;
+        let id = lineage_entity(self.shared.map.initial())?;
         let was_paused = self.entity::<Lineages>(id.key())?.ask(ResumeWork {}).await?;
         if watch.is_known() {
             watch.update(LineageState { paused: false, ..watch.state() }, true);

@@ -18,6 +18,7 @@ mod lineage;
 mod parts;
 mod projections;
 mod query;
+mod split;
 mod storage;
 mod store;
 pub(crate) mod tenant;
@@ -34,7 +35,6 @@ use crate::{
     entity::{context::Kinds, error::AskError, event_sourced::EventSourced},
     runtime::{
         command_counters::CommandStats,
-        dispatch,
         entity_ref::{EntityRef, find_kind},
         error::NodeError,
         metrics::{
@@ -51,14 +51,13 @@ use crate::{
         },
         inspect::Inspector,
         leader::Leader,
-        query::keys::{REQUEST_TIMEOUT, Search},
+        query::keys::Search,
         schedule::{ResetSchedule, Schedules},
         schemas::{StoredSchemas, startup::Recorder},
         singleton::{SingletonSpec, supervise_all},
         transaction::Transaction,
     },
     sharding::singleton_tracker::Ending,
-    support::task::deadline,
 };
 
 /// A running node. Cheap to clone; all clones refer to the same node.
@@ -163,13 +162,7 @@ impl Node {
         max: usize,
     ) -> Result<Vec<String>, AskError> {
         self.shared.admit_tenant(tenant, 1)?;
-        let mut search = Search::begin(tenant, kind, after, max, self.shared.journal.shards())?;
-        while let Some((wakeup_index, question)) = search.next_request()? {
-            self.shared.check_tenant(&wakeup_index)?;
-            let tries = (true, deadline(REQUEST_TIMEOUT));
-            search.add_page(dispatch::ask(&self.shared, &wakeup_index, &question, tries).await?);
-        }
-        Ok(search.keys)
+        Search::begin(tenant, kind, after, max, &self.shared.map)?.run_on(&self.shared).await
     }
 
     /// Returns the shapes that the cluster has recorded, according to this node's replica. They

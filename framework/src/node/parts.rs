@@ -68,7 +68,7 @@ impl Node {
         entity: &EntityId,
         least: Seq,
     ) -> Result<Option<Snapshot>, AskError> {
-        let shard = entity.shard(self.shared.journal.shards());
+        let shard = self.shared.map.of(entity);
         let unavailable = |reason| AskError::Unavailable { shard, reason };
         let newest = Criteria { min_seq: least, ..Criteria::ALL };
         let local = self.shared.snapshots.load(entity, newest).await;

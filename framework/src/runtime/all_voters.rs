@@ -22,7 +22,7 @@ pub(crate) async fn wait(
     entity: &EntityId,
     until: Instant,
 ) -> Result<(), AskError> {
-    let shard = entity.shard(shared.journal.shards());
+    let shard = shared.map.of(entity);
     match timeout_at(until, shared.journal.on_all_voters(shard)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(AskError::OutcomeUnknown { shard, reason: error.to_string() }),

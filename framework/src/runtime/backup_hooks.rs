@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use duractor_journal::{EntityId, ShardId};
 use futures_util::future::BoxFuture;
 
 /// The calls from a node to its archiver.
@@ -24,4 +25,11 @@ pub struct BackupReadings {
     pub problems: u64,
     /// The bytes that this node has uploaded.
     pub uploaded_bytes: u64,
+}
+
+/// Returns the entity of shard 0 in which the archivers record their sessions.
+#[must_use]
+pub fn sessions_entity(initial_shards: u16) -> Option<EntityId> {
+    let mut ids = (0u32..).map_while(|n| EntityId::new("duractor.backup", &n.to_string()).ok());
+    ids.find(|id| id.shard(initial_shards) == ShardId(0))
 }

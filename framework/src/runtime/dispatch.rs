@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, ShardId, wait::Boxed};
+use duractor_journal::{EntityId, wait::Boxed};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout_at},
@@ -26,7 +26,6 @@ use crate::{
 struct EncodedCommand<'a> {
     shared: &'a Arc<NodeContext>,
     to: &'a EntityId,
-    shard: ShardId,
     call: &'a Call,
     options: Options,
     deadline: Instant,
@@ -130,9 +129,9 @@ impl<'a> EncodedCommand<'a> {
     ) -> Self {
         let origin = origin.map(Box::new);
         let options = Options { deadline: Some(deadline), origin, metadata, ..Options::default() };
-        let shard = to.shard(shared.journal.shards());
+        let shard = shared.map.of(to);
         let way = Route::new(shared.router.clone(), shard, repeatable, deadline);
-        Self { shared, to, shard, call, options, deadline, way }
+        Self { shared, to, call, options, deadline, way }
     }
 
     /// Returns the reply, and whether an earlier attempt may have taken effect.
@@ -151,7 +150,8 @@ impl<'a> EncodedCommand<'a> {
     }
 
     async fn attempt(&mut self) -> Result<Bytes, AskError> {
-        let Some(shard) = self.shared.shard(self.shard) else {
+        self.way.set_shard(self.shared.map.of(self.to));
+        let Some(shard) = self.shared.shard(self.way.shard()) else {
             return Err(AskError::ShuttingDown);
         };
         if self.shared.router.is_none() || shard.hold.check().is_ok() {

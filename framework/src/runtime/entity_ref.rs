@@ -3,7 +3,7 @@
 use std::{any::TypeId, future::IntoFuture, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{Ack, EntityId, NodeId, RequestId, Seq, ShardId, Tenant, env::Entropy};
+use duractor_journal::{Ack, EntityId, NodeId, RequestId, Seq, Tenant, env::Entropy};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::oneshot,
@@ -96,7 +96,7 @@ impl<E: EventSourced> EntityRef<E> {
     #[must_use]
     pub fn owner(&self) -> Option<NodeId> {
         let shared = &self.kind.shared;
-        let shard = self.id.shard(shared.journal.shards());
+        let shard = shared.map.of(&self.id);
         let router = shared.router.as_ref()?;
         if self.kind.owns(shard) {
             return Some(router.me().node);
@@ -172,7 +172,7 @@ impl<E: EventSourced> EntityRef<E> {
     {
         check_known::<E, C>()?;
         self.admit()?;
-        let shard = self.id.shard(self.kind.shared.journal.shards());
+        let shard = self.kind.shared.map.of(&self.id);
         let away = self.kind.shared.router.as_ref().filter(|_| !self.kind.owns(shard));
         let Some(router) = away else {
             let mut options = Options::default();
@@ -252,10 +252,10 @@ impl<E: EventSourced> EntityRef<E> {
     /// waits for it to catch up, because only local records are complete.
     pub(crate) async fn records(&self, from: Seq) -> Result<Records, AskError> {
         let shared = &self.kind.shared;
-        let shard = self.id.shard(shared.journal.shards());
         let ask_timeout = self.kind.settings().ask_timeout;
         let expires_at = deadline(ask_timeout);
         loop {
+            let shard = shared.map.of(&self.id);
             let here = self.kind.owns(shard) || shared.journal.has_replica(shard);
             if shared.router.is_some() && !here {
                 return Ok(remote_inspect::records(shared, &self.id, from, ask_timeout));
@@ -531,7 +531,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
         Box::pin(async move {
             check_known::<E, C>()?;
             admitted.and_then(|()| kind.shared.check_open())?;
-            let shard = id.shard(kind.shared.journal.shards());
+            let shard = kind.shared.map.of(&id);
             if !kind.shared.journal.has_replica(shard) {
                 let reason = "this node has no replica of the shard".to_owned();
                 return Err(AskError::Unavailable { shard, reason });
@@ -596,7 +596,6 @@ async fn await_reply<R>(
 struct Routed {
     kind: Arc<EntityRegistry>,
     id: EntityId,
-    shard: ShardId,
     payload: Bytes,
     options: Options,
     deadline: Instant,
@@ -613,7 +612,7 @@ impl Routed {
         command: C,
         (options, deadline): (Options, Instant),
     ) -> BoxFuture<'static, Result<C::Reply, AskError>> {
-        let shard = id.shard(kind.shared.journal.shards());
+        let shard = kind.shared.map.of(&id);
         let payload = command.encode();
         // Reject an unencodable command even locally, so that an encoding error always means that
         // it was not executed.
@@ -627,7 +626,7 @@ impl Routed {
             let deduplicates = kind.settings().dedup_count > 0 || is_reserved(E::KIND);
             let repeatable = options.request_id.is_some() && deduplicates;
             let way = Route::new(Some(router), shard, repeatable, deadline);
-            Self { kind, id, shard, payload, options, deadline, way }.run::<E, C>(first).await
+            Self { kind, id, payload, options, deadline, way }.run::<E, C>(first).await
         })
     }
 
@@ -665,7 +664,8 @@ impl Routed {
 
     /// Makes another attempt on the node that currently runs the entity.
     async fn retry<E: Handle<C>, C: Command>(&mut self) -> Result<C::Reply, AskError> {
-        if self.kind.owns(self.shard) {
+        self.way.set_shard(self.kind.shared.map.of(&self.id));
+        if self.kind.owns(self.way.shard()) {
             let command = C::decode(C::VERSION, &self.payload).map_err(AskError::Codec)?;
             let sent = offer::<E, C>(&self.kind, &self.id, command, self.options.clone());
             return self.here::<C>(sent).await;
@@ -677,7 +677,7 @@ impl Routed {
             payload: &self.payload,
             options: &self.options,
         };
-        self.way.ask::<C>(&outgoing, self.kind.known_leader(self.shard)).await
+        self.way.ask::<C>(&outgoing, self.kind.known_leader(self.way.shard())).await
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Member, ShardId, Term};
+use duractor_journal::{EntityId, Member, ShardId, Term};
 use futures_util::future::{BoxFuture, join};
 use tokio::{
     sync::oneshot,
@@ -53,7 +53,7 @@ impl Entities {
         let mut hottest: Vec<_> = hottest.flatten().collect();
         hottest.sort_by_key(|hot| std::cmp::Reverse(hot.0));
         let hottest: Vec<_> = hottest.into_iter().take(MAX_PRELOAD).map(|(_, id)| id).collect();
-        if !hottest.is_empty() {
+        if !hottest.is_empty() && to != router.me() {
             router.ready(to, &hottest).await;
         }
     }
@@ -117,6 +117,17 @@ impl HandoffHooks for Entities {
     fn is_finishing(&self, shard: ShardId) -> bool {
         let shared = self.shared.upgrade();
         shared.is_some_and(|it| it.shard(shard).is_some_and(|shard| shard.runs.are_finishing()))
+    }
+
+    fn check_split(&self, shard: ShardId) -> BoxFuture<'static, Result<Vec<EntityId>, String>> {
+        let checked = self.shared().and_then(|shared| Some(shared.split_check.get()?(shard)));
+        Box::pin(async move { checked.ok_or("the node is starting or shutting down")?.await })
+    }
+
+    fn set_placement(&self, replicas: Vec<Vec<Member>>) {
+        if let Some(router) = self.shared.upgrade().and_then(|shared| shared.router.clone()) {
+            router.set_placement(replicas);
+        }
     }
 
     fn set_mixed(&self, mixed: bool) {

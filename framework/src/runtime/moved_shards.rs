@@ -52,7 +52,7 @@ async fn remove_snapshots(shared: Arc<NodeContext>, shard: ShardId) -> Result<()
     if let Some(replicator) = &shared.replicator {
         replicator.forget_backfill(shard);
     }
-    let shards = shared.journal.shards();
-    let keep = move |entity: &EntityId, _| entity.shard(shards) != shard;
+    let map = shared.map.clone();
+    let keep = move |entity: &EntityId, _| map.of(entity) != shard;
     shared.snapshots.purge(Box::new(keep)).await.map_err(|error| error.to_string())
 }

@@ -11,7 +11,8 @@ use std::{
 };
 
 use duractor_journal::{
-    EntityId, Env, Journal, JournalError, Limits, Member, ShardId, Tenant, Term, Timestamp,
+    EntityId, Env, Journal, JournalError, Limits, Member, ShardId, SharedShardMap, Tenant, Term,
+    Timestamp, shard_map::PerShard,
 };
 use duractor_snapshot::SnapshotStore;
 use futures_util::future::BoxFuture;
@@ -51,6 +52,7 @@ use crate::{
         snapshot_replication::SnapshotReplicator,
     },
     support::task::until,
+    support::task::{AbortOnDrop, spawn},
 };
 
 /// How long commands wait for this node to claim a shard that it leads.
@@ -198,6 +200,17 @@ pub(crate) struct Shard {
     pub(crate) importing: tokio::sync::Mutex<()>,
 }
 
+impl Shard {
+    pub(crate) fn new(shard: ShardId, actor: ActorRef<ShardMessage>) -> Self {
+        let (runs, importing) = Default::default();
+        Self { actor, hold: ShardOwnership::new(shard), runs, importing }
+    }
+}
+
+/// Returns the entities that must stay in a shard when it is split, or why it cannot be split now.
+pub(crate) type SplitCheck =
+    Box<dyn Fn(ShardId) -> BoxFuture<'static, Result<Vec<EntityId>, String>> + Send + Sync>;
+
 /// A message to the node's ownership watcher.
 pub(crate) enum OwnershipMessage {
     /// The owner found that its epoch is stale. The shard must be claimed again under this term.
@@ -250,6 +263,8 @@ pub(crate) struct NodeContext {
     /// The node's runtime, for work that must outlive the caller's runtime.
     pub(crate) runtime: Handle,
     pub(crate) journal: Arc<dyn Journal>,
+    /// The journal's shard map.
+    pub(crate) map: SharedShardMap,
     pub(crate) snapshots: Arc<dyn SnapshotStore>,
     /// The replicator for snapshots, if there are other nodes.
     pub(crate) replicator: Option<Arc<SnapshotReplicator>>,
@@ -274,7 +289,8 @@ pub(crate) struct NodeContext {
     /// The origin for millisecond timestamps, which keeps them small.
     pub(crate) start: Instant,
     pub(crate) clock_watch: ClockWatch,
-    pub(crate) shards: OnceLock<Vec<Shard>>,
+    pub(crate) shards: OnceLock<PerShard<Shard>>,
+    pub(crate) split_check: OnceLock<SplitCheck>,
     /// The channel to the ownership watcher.
     pub(crate) watcher: OnceLock<mpsc::UnboundedSender<OwnershipMessage>>,
     pub(crate) kinds: OnceLock<Weak<Kinds>>,
@@ -319,10 +335,13 @@ impl NodeContext {
         max_open: u64,
     ) -> Arc<Self> {
         let limits = journal.limits();
-        let load = Arc::new(Load::new(journal.shards()));
+        let map = journal.shard_map();
+        let load = Arc::new(Load::new(map.clone()));
         let clock_watch = ClockWatch::new(&*env.clock);
         Arc::new(Self {
             load,
+            map,
+            split_check: OnceLock::new(),
             env,
             runtime: Handle::current(),
             journal,
@@ -365,8 +384,38 @@ impl NodeContext {
     }
 
     /// Returns a shard, or `None` before the node has started.
-    pub(crate) fn shard(&self, ShardId(shard): ShardId) -> Option<&Shard> {
-        self.shards.get()?.get(usize::from(shard))
+    pub(crate) fn shard(&self, shard: ShardId) -> Option<&Shard> {
+        let shards = self.shards.get()?;
+        // A shard that was split off shares the actor of its root.
+        let new = |shard| Shard::new(shard, shards[self.map.get().root(shard)].actor.clone());
+        shards.get_or_grow(shard, || self.map.count(), new)
+    }
+
+    /// Calls `start` for every shard, now and whenever a split creates one. Dropping the returned
+    /// handles aborts the tasks that it has returned.
+    pub(crate) fn for_each_shard(
+        &self,
+        start: impl Fn(ShardId) -> AbortOnDrop + Send + 'static,
+    ) -> Vec<AbortOnDrop> {
+        let mut tasks: Vec<_> = self.map.get().shards().map(&start).collect();
+        tasks.push(self.for_shards_after(tasks.len() as u16, start));
+        tasks
+    }
+
+    /// Like [`for_each_shard`](Self::for_each_shard), without the first `count` shards.
+    pub(crate) fn for_shards_after(
+        &self,
+        count: u16,
+        start: impl Fn(ShardId) -> AbortOnDrop + Send + 'static,
+    ) -> AbortOnDrop {
+        let map = self.map.clone();
+        AbortOnDrop::new(&spawn(Box::pin(async move {
+            let mut tasks = Vec::new();
+            for shard in count.. {
+                map.grown(shard).await;
+                tasks.push(start(ShardId(shard)));
+            }
+        })))
     }
 
     /// Returns the projection and the shard of each worker that should run on this node.

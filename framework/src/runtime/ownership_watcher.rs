@@ -42,11 +42,11 @@ pub(crate) struct OwnershipWatcher {
     ownerships: Ownerships,
     message: mpsc::UnboundedReceiver<OwnershipMessage>,
     /// The ownership that the journal last reported for each shard.
-    last: Vec<Ownership>,
+    last: BTreeMap<ShardId, Ownership>,
     /// The shards being handed off, each with the number of its latest handoff.
     handoffs: BTreeMap<ShardId, u64>,
     /// The running claim task of each shard.
-    claims: Vec<Option<AbortOnDrop>>,
+    claims: BTreeMap<ShardId, AbortOnDrop>,
     /// Serializes evictions. Evicting the entities of all lost shards at once would occupy every
     /// thread.
     eviction_lock: Arc<Mutex<()>>,
@@ -67,10 +67,7 @@ impl OwnershipWatcher {
         let _ = shared.watcher.set(sender);
         let shards = shared.journal.shards();
         let ownerships = shared.journal.ownerships();
-        let claims = (0..shards).map(|_| None).collect();
-        let last = vec![Ownership::Other { leader: None }; usize::from(shards)];
-        let handoffs = BTreeMap::new();
-        let eviction_lock = Arc::default();
+        let (claims, last, handoffs, eviction_lock) = Default::default();
         let mut watcher =
             Self { shared, kinds, ownerships, message, last, handoffs, claims, eviction_lock };
         for _ in 0..shards {
@@ -140,7 +137,8 @@ impl OwnershipWatcher {
                 if self.handoffs.get(&shard) != Some(&number) => {}
             OwnershipMessage::HandoffEnded { shard, .. } => {
                 self.handoffs.remove(&shard);
-                let last = self.last[usize::from(shard.0)];
+                let last =
+                    self.last.get(&shard).copied().unwrap_or(Ownership::Other { leader: None });
                 if let Some(term) = self.change(shard, last) {
                     self.claim(shard, term, Duration::ZERO);
                 }
@@ -151,9 +149,7 @@ impl OwnershipWatcher {
     /// Stops the shard's local work for a handoff. Writes in flight receive their outcome, because
     /// this node remains leader until they finish. New commands wait until the next owner is known.
     fn start_handoff(&mut self, shard: ShardId, to: Member, done: oneshot::Sender<()>) {
-        if let Some(mailbox) = self.claims.get_mut(usize::from(shard.0)) {
-            *mailbox = None;
-        }
+        self.claims.remove(&shard);
         if let Some(epoch) = self.hold(shard).and_then(|hold| hold.leaving(to)) {
             self.stop_working(shard, None);
             self.expect_outcomes(shard, epoch);
@@ -180,7 +176,7 @@ impl OwnershipWatcher {
     /// Applies an ownership report from the journal. Returns the term under which to claim the
     /// shard, if a claim is needed.
     pub(crate) fn take(&mut self, shard: ShardId, ownership: Ownership) -> Option<Term> {
-        *self.last.get_mut(usize::from(shard.0))? = ownership;
+        self.last.insert(shard, ownership);
         // Do not reclaim a shard until its handoff ends, and keep its commands queued until the
         // next owner is known.
         let known = matches!(ownership, Ownership::Other { leader: Some(_) });
@@ -206,7 +202,7 @@ impl OwnershipWatcher {
             Ownership::Other { leader } => {
                 let ended = hold.other(leader);
                 let error = AskError::NotOwner { shard, leader };
-                self.claims[usize::from(shard.0)] = None;
+                self.claims.remove(&shard);
                 match ended {
                     Some(epoch) => {
                         tracing::info!(
@@ -273,7 +269,7 @@ impl OwnershipWatcher {
             }
             claim(&shared, shard, term).await;
         });
-        self.claims[usize::from(shard.0)] = Some(AbortOnDrop::new(&task));
+        self.claims.insert(shard, AbortOnDrop::new(&task));
     }
 }
 

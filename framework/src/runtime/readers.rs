@@ -295,7 +295,12 @@ impl Readers {
                 let Some(reports) = reports else { return Position::ZERO };
                 let key = (reader.name, reader.version, shard);
                 let found = reports.iter().find(|it| (&*it.0, it.1, it.2) == key);
-                found.map_or(Position::MAX, |it| of(&it.3))
+                // A member that runs the projection may not know of a new shard yet.
+                let runs = || reports.iter().any(|it| (&*it.0, it.1) == (key.0, key.1));
+                found.map_or_else(
+                    || if runs() { Position::ZERO } else { Position::MAX },
+                    |it| of(&it.3),
+                )
             });
             there.fold(here, Position::min)
         };

@@ -247,7 +247,7 @@ impl DynRegistry for EntityRegistry {
     fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)> {
         let heat = |mailbox: Arc<Mailbox>| (mailbox.usage.heat(now), mailbox.id.clone());
         let mut found: Vec<_> =
-            self.all(|mailbox| mailbox.shard == shard).into_iter().map(heat).collect();
+            self.all(|mailbox| mailbox.shard() == shard).into_iter().map(heat).collect();
         found.sort_by_key(|hot| std::cmp::Reverse(hot.0));
         found.truncate(n);
         found
@@ -338,19 +338,19 @@ impl DynRegistry for EntityRegistry {
 
     fn stop_working(&self, shard: ShardId, reject: Option<&AskError>) {
         let works = |mailbox: &Mailbox| mailbox.working.load(SeqCst) || mailbox.is_busy();
-        for mailbox in self.all(|mailbox| mailbox.shard == shard && works(mailbox)) {
+        for mailbox in self.all(|mailbox| mailbox.shard() == shard && works(mailbox)) {
             mailbox.evict(reject);
         }
     }
 
     fn evict(&self, shard: ShardId, reject: Option<&AskError>) {
-        for mailbox in self.all(|mailbox| mailbox.shard == shard) {
+        for mailbox in self.all(|mailbox| mailbox.shard() == shard) {
             mailbox.evict(reject);
         }
     }
 
     fn evict_gradually(&self, shard: ShardId) -> BoxFuture<'static, ()> {
-        Box::pin(gradually(self.all(|mailbox| mailbox.shard == shard), |mailbox| {
+        Box::pin(gradually(self.all(|mailbox| mailbox.shard() == shard), |mailbox| {
             mailbox.evict(None)
         }))
     }

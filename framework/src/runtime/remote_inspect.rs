@@ -167,7 +167,7 @@ async fn execute(
     entity: EntityId,
     (command, version, payload): (&str, u16, &[u8]),
 ) -> Result<Bytes, AskError> {
-    let shard = entity.shard(shared.journal.shards());
+    let shard = shared.map.of(&entity);
     shared.check_accepts(shard)?;
     let reply = match command {
         // Both commands have the same fields.

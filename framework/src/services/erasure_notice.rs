@@ -14,7 +14,10 @@ pub(crate) const KIND: &str = "duractor.erasing";
 pub(crate) const EVENT: &str = "erasing";
 
 /// Returns the entity that holds an erasure's notice.
-pub(super) fn entity_of(erasure: Erasure, shards: u16) -> Result<EntityId, InvalidId> {
+pub(super) fn entity_of(
+    erasure: Erasure,
+    shards: &duractor_journal::ShardMap,
+) -> Result<EntityId, InvalidId> {
     entity_in(KIND, &format!("{erasure}@"), erasure.shard, shards)
 }
 

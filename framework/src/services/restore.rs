@@ -14,11 +14,12 @@ use std::{
 };
 
 use duractor_journal::{
-    EntityId, Env, Journal, Limits, LogConfig, LogJournal, Member, Position, ShardId, Term,
-    Timestamp,
+    EntityId, Env, Journal, Limits, LogConfig, LogJournal, Member, Position, ShardId, ShardMap,
+    Term, Timestamp,
     disk::{Disk, DiskLock, create_dir_durably},
     encryption::Keyring,
     id::MAX_SHARDS,
+    shard_map::Split,
 };
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
 use futures_util::future::try_join_all;
@@ -55,8 +56,10 @@ pub struct RestorePlan {
     /// Identifies the restore point. An unfinished restore is resumed only by a plan with the same
     /// source. It is stored unencrypted and appears in errors.
     pub source: String,
-    /// The number of shards of the data.
+    /// The number of shards of the data before any split.
     pub shards: u16,
+    /// The splits of those shards. Defaults to none.
+    pub splits: Vec<Split>,
     /// The time to which the data is restored.
     pub point: Timestamp,
     /// The highest known [number](Lineage::number) of a lineage of this data, including those that
@@ -81,6 +84,7 @@ impl RestorePlan {
         Self {
             source,
             shards,
+            splits: Vec::new(),
             point,
             after_lineage: 0,
             latest: point,
@@ -129,18 +133,24 @@ impl RestoreTarget {
     /// [`RestoreError::InUse`] and [`RestoreError::InvalidPlan`]. After any other error, the call
     /// can be repeated.
     pub async fn open(dir: &Path, env: Env, plan: RestorePlan) -> Result<Self, RestoreError> {
+        let map = ShardMap::try_from((plan.shards, plan.splits.clone()))
+            .map_err(|error| RestoreError::InvalidPlan { reason: error.to_string() })?;
         let (wanted, now) = (plan.clone(), env.clock.now());
         let (lock, mut state) =
             blocking(dir, &env, move |disk, dir| take(disk, dir, &wanted, now)).await?;
         if state.stage == RestoreStage::Preparing {
             let (me, term) = (Member::new(1, 1), Term(state.lineage));
+            if !plan.splits.is_empty() {
+                LogJournal::create_with_splits(plan.log_config(dir), env.clone(), map.clone())
+                    .await?;
+            }
             LogJournal::raise_terms(plan.log_config(dir), env.clone(), me, term).await?;
             state.stage = RestoreStage::Writing;
             store(dir, &env, &state).await?;
         }
         let journal = LogJournal::open(plan.log_config(dir), env.clone()).await?;
         let rest = async {
-            let epochs = try_join_all((0..plan.shards).map(|n| journal.claim(ShardId(n)))).await?;
+            let epochs = try_join_all(map.shards().map(|shard| journal.claim(shard))).await?;
             let options = SnapshotOptions { cache_bytes: 16 << 20, ..SnapshotOptions::default() };
             let (path, keyring) = (dir.join(SNAPSHOTS), plan.keyring.clone());
             let snapshots = RedbSnapshots::open_with_keyring(path, options, keyring, env.clone());
@@ -266,7 +276,7 @@ fn take(
 ) -> Result<(Box<dyn DiskLock>, RestoreState), RestoreError> {
     let invalid = |reason: &str| RestoreError::InvalidPlan { reason: reason.to_owned() };
     if !(1..=MAX_SHARDS).contains(&plan.shards) {
-        return Err(invalid("the number of shards must be 1 to 256"));
+        return Err(invalid("the number of shards must be 1 to 1024"));
     }
     let number = next_number(now, plan.after_lineage, plan.latest.max(plan.point))
         .ok_or_else(|| invalid("this machine's clock or the backup is decades in the future"))?;

@@ -138,22 +138,13 @@ impl SingletonSpec {
         self.id.key()
     }
 
-    /// Returns the name, index and shard of each instance, for the given number of shards.
-    fn runs(&self, shards: u16) -> Result<Vec<(Arc<str>, usize, ShardId)>, InvalidId> {
+    /// Returns the index and shard of the instance, or `None` if every shard has one. A split never
+    /// moves a singleton, so `shards` is the initial number.
+    fn only_run(&self, shards: u16) -> Result<Option<(usize, ShardId)>, InvalidId> {
         Ok(match &self.place {
-            Place::Named | Place::Schedule(_) => {
-                vec![(self.name().into(), 0, self.id.shard(shards))]
-            }
-            Place::Worker { of, index } => {
-                vec![(self.name().into(), *index, spread(of, *index, shards)?)]
-            }
-            Place::Each => {
-                let each = |shard| (format!("{}@{shard}", self.name()).into(), shard, shard);
-                let named = |(name, index, shard): (_, u16, u16)| {
-                    (name, usize::from(index), ShardId(shard))
-                };
-                (0..shards).map(each).map(named).collect()
-            }
+            Place::Named | Place::Schedule(_) => Some((0, self.id.shard(shards))),
+            Place::Worker { of, index } => Some((*index, spread(of, *index, shards)?)),
+            Place::Each => None,
         })
     }
 }
@@ -389,16 +380,20 @@ pub(crate) fn supervise_all(
     shared: &Arc<NodeContext>,
     plan: &SingletonSpec,
 ) -> Result<Vec<AbortOnDrop>, NodeError> {
-    let runs = plan.runs(shared.journal.shards())?.into_iter();
-    let schedule = if let Place::Schedule(it) = &plan.place { Some(it) } else { None };
-    let keep = |(name, index, shard): (Arc<str>, _, _)| {
-        let runs = SingletonRuns { shard, schedule: schedule.cloned(), since: None, failures: 0 };
-        let listed = shared.observed.singletons.add(name.clone(), runs);
-        let singleton = Singleton::local(shared, name, index, shard);
-        let task = supervise(shared.clone(), singleton, plan.run.clone(), listed);
-        AbortOnDrop::new(&tokio::spawn(task))
+    let only = plan.only_run(shared.map.initial())?;
+    let (node, name, run) = (shared.clone(), Arc::<str>::from(plan.name()), plan.run.clone());
+    let schedule = if let Place::Schedule(it) = &plan.place { Some(it.clone()) } else { None };
+    let start = move |name: Arc<str>, index, shard| {
+        let runs = SingletonRuns { shard, schedule: schedule.clone(), since: None, failures: 0 };
+        let listed = node.observed.singletons.add(name.clone(), runs);
+        let singleton = Singleton::local(&node, name, index, shard);
+        AbortOnDrop::new(&tokio::spawn(supervise(node.clone(), singleton, run.clone(), listed)))
     };
-    Ok(runs.map(keep).collect())
+    Ok(match only {
+        Some((index, shard)) => vec![start(name, index, shard)],
+        None => shared
+            .for_each_shard(move |it| start(format!("{name}@{}", it.0).into(), it.0.into(), it)),
+    })
 }
 
 async fn supervise(

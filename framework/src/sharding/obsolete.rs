@@ -6,6 +6,6 @@ use duractor_journal::{EntityId, Journal, Seq};
 /// a shard that has had an erasure. This is true of everything of an erased entity.
 pub(crate) async fn is_obsolete(journal: &dyn Journal, entity: &EntityId, seq: Seq) -> bool {
     let Some(purger) = journal.purger() else { return false };
-    purger.registered(entity.shard(journal.shards())).await.is_ok_and(|last| last > Seq::ZERO)
+    purger.registered(journal.shard_map().of(entity)).await.is_ok_and(|last| last > Seq::ZERO)
         && journal.head(entity).await.is_ok_and(|head| head.deleted_to > seq)
 }

@@ -67,6 +67,10 @@ pub enum Defect {
     RedeliveryRepeated,
     /// The later events of an entity overtake its parked event.
     LaterEventsNotParked,
+    /// The worker of a shard that was split off starts from the first event.
+    SplitRepeatsEvents,
+    /// A split drops the wakeups of the entities that it moves.
+    SplitLosesWakeups,
     /// A new version of a projection takes over before it has caught up.
     TakeoverTooEarly,
     /// Waiting for a token ignores a version that is about to take over.

@@ -556,3 +556,29 @@ async fn metadata_from_a_client_is_stored() {
     client.shutdown().await;
     stop(members).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_follows_splits_without_a_failed_command() {
+    let site = Site::new();
+    let members = site.members(2).await;
+    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    let add_to_all = async |expected| {
+        for key in 0..30 {
+            let entity = client.entity::<Counter>(&key.to_string()).unwrap();
+            assert_eq!(entity.ask(Add { by: 1 }).await.unwrap(), expected);
+        }
+    };
+    add_to_all(1).await;
+    for (shard, expected) in [(0, 2), (3, 3)] {
+        let split = members[1].cluster.split(ShardId(shard), "a test");
+        tokio::join!(split, add_to_all(expected)).0.unwrap();
+    }
+    let moved = members.iter().position(|member| !leads(member, 3)).unwrap();
+    // Rebalancing may have moved the shard already.
+    let _ =
+        members[1 - moved].cluster.hand_over(ShardId(3), members[moved].cluster.me().node).await;
+    add_to_all(4).await;
+    assert_eq!(client.keys::<Counter>(None, 100).await.unwrap().len(), 30);
+    client.shutdown().await;
+    stop(members).await;
+}

@@ -50,7 +50,7 @@ fn all_errors_are_reported_together() {
             .file("/does/not/exist.toml"),
     );
     for line in [
-        "cluster.shards = 0 (a.toml): expected 1 to 256",
+        "cluster.shards = 0 (a.toml): expected 1 to 1024",
         "cluster.nmae (a.toml): unknown key; did you mean cluster.name?",
         "node.number = -3 (a.toml): expected 1 to 2147483647",
         "log.queue_bytes = 1.5 (a.toml): expected",

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     id::{Position, Seq, ShardId, Term},
+    log::format::splits::{put_map, read_map},
     log::{
         format::{
             codec::{
@@ -93,6 +94,16 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
             round_trip(payload, decode_table, |pages| encode_table(pages));
             let decode = |payload: &[u8]| decode_postings(payload, &(0..=u64::MAX));
             round_trip(payload, decode, |postings| encode_postings(postings));
+        }
+        Kind::Split => {
+            if let Some(map) = read_map(&mut crate::log::format::codec::Reader::new(payload)) {
+                let mut bytes = Vec::new();
+                put_map(&mut bytes, &map);
+                assert_eq!(
+                    read_map(&mut crate::log::format::codec::Reader::new(&bytes)),
+                    Some(map)
+                );
+            }
         }
         Kind::Claim | Kind::Mark | Kind::End | Kind::Key => {}
     }

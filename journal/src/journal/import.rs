@@ -92,7 +92,7 @@ async fn submit<J: Journal + ?Sized>(
 ) -> Result<Vec<(AppendBatch, Seq)>, JournalError> {
     let Some(first) = batches.first() else { return Ok(Vec::new()) };
     // A duplicate request is acknowledged with the position of the original.
-    let before = journal.barrier(first.entity.shard(journal.shards())).await?;
+    let before = journal.barrier(journal.shard_map().of(&first.entity)).await?;
     let (sender, mut results) = mpsc::unbounded_channel();
     for (n, batch) in batches.iter().enumerate() {
         let sender = sender.clone();

@@ -41,6 +41,7 @@ use crate::{
     histogram::Histogram,
     id::{EntityId, Position, ShardId},
     journal::{Head, ListedEntity, RecordChunks, ReplayRange},
+    shard_map::SharedShardMap,
     wait::until,
 };
 
@@ -140,7 +141,7 @@ impl NodeLog {
         queue: &mpsc::UnboundedSender<Task>,
     ) -> Result<(), JournalError> {
         let set = shared.files.now();
-        for group in &shared.groups {
+        for group in shared.groups.iter() {
             let Some((sealed, _)) = set.checkpoint(group.shard) else { continue };
             if group.replica().entries.older_than(sealed.header.first, None).is_empty() {
                 continue;
@@ -154,7 +155,11 @@ impl NodeLog {
     }
 
     pub(crate) fn shards(&self) -> u16 {
-        self.shared.config.shards
+        self.shared.map.count()
+    }
+
+    pub(crate) fn map(&self) -> &SharedShardMap {
+        &self.shared.map
     }
 
     pub(crate) fn config(&self) -> &LogConfig {

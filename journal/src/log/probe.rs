@@ -117,13 +117,13 @@ impl Probe {
     /// Durably writes a batch as an entry of the given Raft term, without applying it.
     pub async fn append(&self, batch: &AppendBatch, term: u64) -> Result<(), JournalError> {
         let what = (Kind::Batch, batch.epoch, batch.events.len() as u32);
-        let shard = batch.entity.shard(self.log.shards());
+        let shard = self.log.map().of(&batch.entity);
         self.propose(shard, what, (&encode_batch(batch), term)).await
     }
 
     /// Writes a batch and applies it.
     pub async fn write(&self, batch: &AppendBatch) -> Result<(), JournalError> {
-        let shard = batch.entity.shard(self.log.shards());
+        let shard = self.log.map().of(&batch.entity);
         self.append(batch, 0).await?;
         self.apply_all(shard).await
     }
@@ -135,7 +135,7 @@ impl Probe {
         to: Seq,
         epoch: Term,
     ) -> Result<(), JournalError> {
-        let shard = entity.shard(self.log.shards());
+        let shard = self.log.map().of(entity);
         let frame = encode_delete(entity, to);
         self.propose(shard, (Kind::Delete, epoch, 1), (&frame, 0)).await?;
         self.apply_all(shard).await

@@ -48,7 +48,10 @@ impl Purger for LogPurger {
         Box::pin(async move {
             shared.check_not_closed()?;
             let files = shared.files.clone();
-            let read = move |access| Ok(files.now().erased(shard, access)?.last_seq());
+            let read = move |access| match files.now() {
+                set if set.holder(shard) == shard => Ok(set.erased(shard, access)?.last_seq()),
+                _ => Ok(Seq::ZERO),
+            };
             cached_first(&shared.env, read).await
         })
     }
@@ -191,10 +194,9 @@ fn affected(
 /// Returns whether a file has an entity that is erased, or whose shard a newer file replaces. Only
 /// the directory is read, unless a hash matches.
 fn has_erased(set: &FileSet, sealed: &Sealed, marked: &[Option<u64>]) -> Result<bool, ReadMiss> {
-    let shards = set.shards();
     for page in 0..sealed.trailer.pages {
         for (hash, offset) in sealed.page(page, ReadMode::Blocking)? {
-            let shard = ShardId::of_hash(hash, shards);
+            let shard = set.map().of_hash(hash);
             if set.replaced_after(shard, sealed.header.last) {
                 return Ok(true);
             }

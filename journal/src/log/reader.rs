@@ -33,6 +33,7 @@ use crate::{
     id::{EntityId, Position, ShardId},
     journal::ReplayRange,
     record::EventRecord,
+    shard_map::ShardMap,
 };
 
 /// The number of entity heads that are cached while a shard's last entries are applied.
@@ -96,7 +97,13 @@ impl LogReader {
     /// Returns the number of shards.
     #[must_use]
     pub fn shards(&self) -> u16 {
-        self.files.now().shards()
+        self.files.now().map().count()
+    }
+
+    /// Returns the mapping from entities to shards.
+    #[must_use]
+    pub fn shard_map(&self) -> ShardMap {
+        self.files.now().map().clone()
     }
 
     /// Returns the file and offset of an incomplete last write, which the node discards when it
@@ -122,7 +129,7 @@ impl LogReader {
     /// anyway. In a cluster, only the other replicas can tell.
     #[must_use]
     pub fn is_known_committed(&self, record: &EventRecord) -> bool {
-        let shard = record.entity.shard(self.shards());
+        let shard = self.shard_map().of(&record.entity);
         Some(record.position.index()) <= self.applied[usize::from(shard.0)]
     }
 

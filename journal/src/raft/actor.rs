@@ -24,6 +24,9 @@ const JOINT_CONSENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of heartbeat intervals without a new entry after which a group offers to sleep.
 const IDLE_HEARTBEATS: u32 = 20;
 
+/// How long followers have to apply a split before they need checkpoints.
+const SPLIT_PURGE_DELAY: Duration = Duration::from_secs(3);
+
 /// Background tasks around the engine.
 impl Replica {
     /// Enables elections once the replica has recovered and no lease can depend on it.
@@ -37,6 +40,20 @@ impl Replica {
         }
         tokio::time::sleep_until(self.vote_blocked_until).await;
         self.raft.runtime_config().elect(true);
+    }
+
+    /// Purges the entries up to each split, so that a new replica gets a checkpoint instead.
+    async fn purge_after_splits(self: Arc<Self>) {
+        loop {
+            let (shards, index) = (self.log.map().count(), self.log.last_split());
+            if self.log.state().purged.unwrap_or_default().index >= index {
+                self.log.map().grown(shards).await;
+                continue;
+            }
+            self.log.until_applied(index).await;
+            tokio::time::sleep(SPLIT_PURGE_DELAY).await;
+            self.purge(index, index).await;
+        }
     }
 
     /// Watches the engine, opens and closes the write gate, and publishes the shard's ownership.
@@ -89,7 +106,7 @@ impl Replica {
                 Ownership::Other { .. } => withheld.map_or(tick, |left| left.min(tick)),
             };
             let idle = written_at.elapsed().min(self.sleep.awake_for());
-            let is_parked = self.park(ownership, &status, idle);
+            let is_asleep = self.fall_asleep(ownership, &status, idle);
             let changed = tokio::select! {
                 biased;
                 changed = changes.changed() => changed.is_ok(),
@@ -98,10 +115,10 @@ impl Replica {
                 () = self.lease.next_ack(), if waiting_to_serve => true,
                 // The engine accepts no claims until a quorum has acknowledged it.
                 changed = all_metrics.changed(), if waiting_to_serve && awaiting_quorum_ack => changed.is_ok(),
-                () = self.sleep.awake(), if is_parked => true,
-                () = tokio::time::sleep(delay), if !is_parked => true,
+                () = self.sleep.awake(), if is_asleep => true,
+                () = tokio::time::sleep(delay), if !is_asleep => true,
             };
-            if is_parked {
+            if is_asleep {
                 self.sleep.wake();
             }
             if !changed || self.raft.metrics().borrow_watched().running_state.is_err() {
@@ -115,15 +132,15 @@ impl Replica {
         }
     }
 
-    /// Parks the replica if its group is [asleep](super::sleep). A leader first offers to sleep.
-    fn park(&self, ownership: Ownership, status: &GroupStatus, idle: Duration) -> bool {
+    /// Puts the replica to sleep if its group [sleeps](super::sleep). A leader first offers to sleep.
+    fn fall_asleep(&self, ownership: Ownership, status: &GroupStatus, idle: Duration) -> bool {
         let Ownership::Mine { term } = ownership else {
             self.sleep.withdraw();
-            let is_parked = self.may_stay_parked();
-            if is_parked {
-                self.sleep.park();
+            let is_asleep = self.may_stay_asleep();
+            if is_asleep {
+                self.sleep.fall_asleep();
             }
-            return is_parked;
+            return is_asleep;
         };
         let heartbeat = Duration::from_millis(self.timing.heartbeat_ms);
         let is_idle = idle >= heartbeat * IDLE_HEARTBEATS
@@ -140,11 +157,11 @@ impl Replica {
         };
         let beat = Beat { shard: self.shard, term: last.term, index: last.index };
         let others = status.voters.union(&status.learners).copied().filter(|it| *it != self.me());
-        let is_parked = self.sleep.offer(beat, others, |member| self.peers.is_up(member));
-        if is_parked {
+        let is_asleep = self.sleep.offer(beat, others, |member| self.peers.is_up(member));
+        if is_asleep {
             self.raft.runtime_config().tick(false);
         }
-        is_parked
+        is_asleep
     }
 
     /// Disables the engine's ticks while this replica is following a leader.
@@ -270,6 +287,7 @@ impl Actor for ReplicaActor {
             watch.abort_handle(),
             tokio::spawn(replica.clone().enable_elections()).abort_handle(),
             tokio::spawn(membership_query::watch(replica.clone())).abort_handle(),
+            tokio::spawn(replica.clone().purge_after_splits()).abort_handle(),
             tokio::spawn(inbound::serve(replica.clone(), requests)).abort_handle(),
             tokio::spawn(
                 replica.proposals.clone().run(replica.raft.clone(), replica.sleep.clone()),

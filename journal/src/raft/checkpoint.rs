@@ -65,7 +65,16 @@ enum Source {
 /// Returns the cut at the last applied entry.
 pub(crate) fn cut(log: &GroupLog) -> Option<GroupCut> {
     let state = log.state();
-    state.applied.map(|at| GroupCut { at, epoch: state.epoch, members: state.membership })
+    let map = Some(log.map().get()).filter(|map| !map.splits().is_empty());
+    state.applied.map(|at| GroupCut { at, epoch: state.epoch, members: state.membership, map })
+}
+
+/// Adopts the shard map of a checkpoint that is about to be received, and checks that it fits.
+pub(crate) async fn admit(log: &GroupLog, cut: &GroupCut) -> Result<(), JournalError> {
+    if let Some(map) = &cut.map {
+        log.adopt(map).await?;
+    }
+    log.check_checkpoint(cut.at)
 }
 
 impl CheckpointData {

@@ -50,6 +50,9 @@ pub(crate) async fn begin(
     }
     // Discard any earlier partial checkpoint first.
     *open = None;
+    if let Err(error) = super::checkpoint::admit(&replica.log, &cut).await {
+        return Response::Rejected(error.to_string());
+    }
     let Some(permit) = replica.log.acquire_checkpoint_permit().await else {
         return Response::Rejected(
             "disk space is low and other checkpoints are ahead of this one".into(),

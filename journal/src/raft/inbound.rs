@@ -12,13 +12,12 @@ use tokio::{
 };
 
 use super::{
-    checkpoint, checkpoint_receive, membership_query,
+    checkpoint, checkpoint_receive, early_election, membership_query,
     network::stream_result,
     peers::Inbound,
     promise::Length,
     recovery_query,
     replica::Replica,
-    takeover,
     types::{Group, to_log_id},
     wire::{self, AppendResult, Call, Kind, Response},
 };
@@ -72,7 +71,12 @@ async fn append(replica: &Replica, request: Inbound) {
                                                       replica");
     };
     replica.membership_check.observe_leader(&entries.vote);
-    if !replica.recovery.may_follow(request.from) {
+    // The entries before a split write to entities that this node may have in the new shard.
+    let needs_checkpoint = entries.prev_log_id.is_none()
+        && !entries.entries.is_empty()
+        && replica.log.last_split() > 0
+        && replica.log.state().last.is_none();
+    if needs_checkpoint || !replica.recovery.may_follow(request.from) {
         return replica.peers.appended(request.from, request.header, seq, &None);
     }
     if let Some(result) = take(replica, entries, request.body.len()).await {
@@ -139,18 +143,18 @@ async fn refuse(replica: &Replica) -> Response {
 async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
     let raft = &replica.raft;
     match call {
-        Call::Vote(_) | Call::PreVote(_) | Call::Takeover(_) if replica.is_vote_blocked() => {
+        Call::Vote(_) | Call::PreVote(_) | Call::EarlyElection(_) if replica.is_vote_blocked() => {
             Response::Rejected(
                 "the replica has just restarted, and a leader's lease may still depend on it"
                     .into(),
             )
         }
-        Call::Vote(vote) | Call::PreVote(vote) | Call::Takeover(vote)
+        Call::Vote(vote) | Call::PreVote(vote) | Call::EarlyElection(vote)
             if vote.last_log_id < replica.log.vote_floor().map(to_log_id) =>
         {
             Response::Rejected("the candidate lacks entries that this node has dropped".into())
         }
-        Call::Vote(vote) | Call::PreVote(vote) | Call::Takeover(vote)
+        Call::Vote(vote) | Call::PreVote(vote) | Call::EarlyElection(vote)
             if !replica.recovery.may_vote(request.from, vote.last_log_id) =>
         {
             // Refuse with a regular response, because another recovering replica may be asking.
@@ -162,7 +166,7 @@ async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
         {
             refuse(replica).await
         }
-        Call::Takeover(vote) => takeover::reply(replica, vote).await,
+        Call::EarlyElection(vote) => early_election::reply(replica, vote).await,
         Call::Beats(_) => Response::Rejected("beats are not addressed to a replica".into()),
         Call::Transfer { .. } | Call::CheckpointBegin { .. }
             if !replica.recovery.may_follow(request.from) =>

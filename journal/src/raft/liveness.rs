@@ -1,5 +1,5 @@
 //! The node's task that keeps its [sleeping](super::sleep) groups alive, with one message per peer
-//! and heartbeat interval, and starts [takeovers](super::takeover) when a link closes.
+//! and heartbeat interval, and starts [early elections](super::early_election) when a link closes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,11 +11,11 @@ use tokio::{
 };
 
 use super::{
+    early_election,
     peers::{Inbound, PeerEvent, Peers},
     registry::ReplicaRegistry,
     replica::Replica,
     status::Timing,
-    takeover,
     wire::{Beat, Call, Response},
 };
 use crate::{id::ShardId, transport::Member};
@@ -35,7 +35,7 @@ pub(crate) async fn run(
 ) {
     let mut ticks = interval(Duration::from_millis(timing.heartbeat_ms));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut calls, mut takeovers) = (FuturesUnordered::new(), JoinSet::new());
+    let (mut calls, mut early_elections) = (FuturesUnordered::new(), JoinSet::new());
     loop {
         tokio::select! {
             biased;
@@ -52,10 +52,10 @@ pub(crate) async fn run(
             event = events.recv() => match event {
                 Some(PeerEvent::Beats(request)) => answer(&peers, &registry, &request),
                 Some(PeerEvent::Down(peer)) => {
-                    while takeovers.try_join_next().is_some() {}
+                    while early_elections.try_join_next().is_some() {}
                     for replica in registry.replicas() {
-                        if let Some(vote) = takeover::vote_for(&replica, peer) {
-                            takeovers.spawn(takeover::attempt(replica, vote));
+                        if let Some(vote) = early_election::vote_for(&replica, peer) {
+                            early_elections.spawn(early_election::attempt(replica, vote));
                         }
                     }
                 }
@@ -65,13 +65,13 @@ pub(crate) async fn run(
     }
 }
 
-/// Wakes the replicas that cannot stay parked, and returns the beats to send.
+/// Wakes the replicas that cannot stay asleep, and returns the beats to send.
 fn inspect(peers: &Peers, registry: &ReplicaRegistry) -> BTreeMap<Member, Offered> {
     let mut offered = BTreeMap::<_, Offered>::new();
     for replica in registry.replicas() {
-        if replica.sleep.is_parked() {
+        if replica.sleep.is_asleep() {
             replica.forget_idle_transfers();
-            if !replica.may_stay_parked() {
+            if !replica.may_stay_asleep() {
                 replica.sleep.wake();
             }
         }

@@ -111,6 +111,12 @@ pub(crate) async fn change(replica: &Replica, change: Change) -> Result<(), Jour
         // This leader is about to transfer leadership to a voter.
         return Err(JournalError::NotLeader { shard, leader: None });
     }
+    // The new shard's replicas get their data by applying the split here, so they must not leave
+    // before a quorum of them has.
+    let is_forming = |(child, _)| replica.log.sibling(child).is_new();
+    if change.voters != status.voters && replica.log.map().get().children(shard).any(is_forming) {
+        return Err(membership_error(shard, "the shard that was split off has no leader yet"));
+    }
     let known: BTreeSet<Member> = status.voters.union(&status.learners).copied().collect();
     let wanted: BTreeSet<Member> = change.voters.union(&change.learners).copied().collect();
     if change.voters.is_empty() {

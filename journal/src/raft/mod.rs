@@ -32,8 +32,8 @@
 //! | `checkpoint_receive.rs`, `membership_query.rs` | a replica's side of checkpoint transfers and membership queries |
 //! | `recovery_query.rs` | the queries with which a replica recovers from a discarded tail |
 //! | `compare.rs` | comparison of a replica's contents with those of the others |
-//! | `takeover.rs` | early elections after the link to the leader has closed |
-//! | `liveness.rs` | the node's task that keeps sleeping groups alive and starts takeovers |
+//! | `early_election.rs` | early elections after the link to the leader has closed |
+//! | `liveness.rs` | the node's task that keeps sleeping groups alive and starts early elections |
 //! | `inbound.rs` | handling of requests from other replicas |
 //! | `members.rs` | group creation, membership changes and leadership transfer |
 //! | `actor.rs` | a replica's actor and the background tasks around its engine |
@@ -47,6 +47,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_receive;
 pub(crate) mod compare;
 pub(crate) mod digest_wire;
+pub(crate) mod early_election;
 pub(crate) mod inbound;
 pub(crate) mod journal;
 pub(crate) mod lagging;
@@ -74,7 +75,6 @@ pub(crate) mod sleep;
 pub(crate) mod state_machine;
 pub(crate) mod status;
 pub(crate) mod supervisor;
-pub(crate) mod takeover;
 mod timeline;
 pub(crate) mod types;
 pub(crate) mod votes;

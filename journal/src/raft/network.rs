@@ -139,7 +139,7 @@ impl RaftNetworkV2<Group> for Link {
     {
         let (stream, events) = self.peers.open_stream(self.to, self.shard);
         // The engine would keep retrying a disconnected follower of a sleeping group.
-        let is_paused = self.sleep.is_parked() && !self.peers.is_up(self.to);
+        let is_paused = self.sleep.is_asleep() && !self.peers.is_up(self.to);
         let context = StreamContext {
             paused: is_paused.then(|| self.sleep.clone()),
             to: self.to,
@@ -162,11 +162,11 @@ impl RaftNetworkV2<Group> for Link {
         request: VoteRequest<Group>,
         _: RPCOption,
     ) -> Result<VoteResponse<Group>, Failure> {
-        let is_takeover =
-            request.leadership_transfer && self.promise.is_takeover(request.vote.leader_id.term);
-        let call = match is_takeover {
-            true if self.peers.knows_beats(self.to) => Call::Takeover(request.clone()),
-            true => return Err(unreachable("the voter does not support takeovers")),
+        let is_early_election = request.leadership_transfer
+            && self.promise.is_early_election(request.vote.leader_id.term);
+        let call = match is_early_election {
+            true if self.peers.knows_beats(self.to) => Call::EarlyElection(request.clone()),
+            true => return Err(unreachable("the voter does not support early elections")),
             false => Call::Vote(request.clone()),
         };
         tokio::select! {

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -18,7 +18,7 @@ use super::{
     wire::{self, AppendResult, Call, Header, Kind, Malformed, Response, UNSOLICITED_ID},
 };
 use crate::{
-    id::ShardId,
+    id::{MAX_SHARDS, ShardId},
     transport::{
         Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport,
     },
@@ -100,7 +100,8 @@ pub(crate) struct Peers {
     state: Mutex<State>,
     /// Receives the shards for which a request arrived but no local replica is running.
     wanted: mpsc::UnboundedSender<ShardId>,
-    shards: u16,
+    /// Whether this node takes part in early elections.
+    pub(crate) early_elections: AtomicBool,
 }
 
 impl Peers {
@@ -108,7 +109,6 @@ impl Peers {
     /// nodes expect a replica that this node has not started.
     pub(crate) fn new(
         transport: Arc<dyn Transport>,
-        shards: u16,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<ShardId>) {
         let (wanted, requests) = mpsc::unbounded_channel();
         let peers = Arc::new(Self {
@@ -116,7 +116,7 @@ impl Peers {
             next: AtomicU64::new(UNSOLICITED_ID + 1),
             state: Mutex::default(),
             wanted,
-            shards,
+            early_elections: AtomicBool::new(false),
         });
         transport.listen(Channel::Journal, Arc::new(TransportReceiver(Arc::downgrade(&peers))));
         (peers, requests)
@@ -156,7 +156,7 @@ impl Peers {
         self.lock().sessions.get(&peer).is_some_and(|(_, is_up)| *is_up)
     }
 
-    /// Returns whether a peer supported beats and takeovers in its latest session.
+    /// Returns whether a peer supported beats and early elections in its latest session.
     pub(crate) fn knows_beats(&self, peer: Member) -> bool {
         self.lock().sessions.get(&peer).is_some_and(|(version, _)| *version >= ProtocolVersion::V4)
     }
@@ -294,7 +294,7 @@ impl Peers {
 
     fn request(&self, request: Inbound) {
         let shard = request.header.shard;
-        if shard.0 >= self.shards {
+        if shard.0 >= MAX_SHARDS {
             tracing::error!(from = %request.from, shard = shard.0, "received a journal message for a \
                                                            shard that does not exist");
             return;
@@ -318,6 +318,12 @@ impl Peers {
         if buffered.len() < MAX_BUFFERED_REQUESTS {
             buffered.push(request);
         }
+        self.want(shard);
+    }
+
+    /// Asks for a shard's local replica to be started.
+    pub(crate) fn want(&self, shard: ShardId) {
+        // Sending fails only if the journal has shut down.
         let _ = self.wanted.send(shard);
     }
 

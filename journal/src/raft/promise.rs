@@ -5,7 +5,7 @@
 //! - The *full* length is the maximum election timeout. It protects the leader's ownership of the
 //!   shard, and applies to ordinary elections.
 //! - The *short* length is a third of that. It protects only the leader's reads, and applies to a
-//!   [takeover](super::takeover).
+//!   [early election](super::early_election).
 //!
 //! The engine keeps the full promise too, but it does not see the [beats](super::sleep) that renew
 //! the promise for a sleeping group. A beat is accepted only while nothing can have changed the
@@ -57,10 +57,10 @@ struct State {
     quiet_until: Option<Instant>,
     /// Whether the engine's ticks are off, so that it starts no election.
     is_quiet: bool,
-    /// Set while the engine is being told to start a takeover.
+    /// Set while the engine is being told to start an early election.
     is_standing: bool,
-    /// The term that this replica tries to win, or has won, by a takeover.
-    takeover: Option<u64>,
+    /// The term that this replica tries to win, or has won, by an early election.
+    early_election: Option<u64>,
 }
 
 impl State {
@@ -143,7 +143,7 @@ impl Promise {
             return false;
         }
         state.release();
-        // After a takeover, the full promise still applies to this replica's own elections.
+        // After an early election, the full promise still applies to this replica's own elections.
         let full = state.renewed.map(|at| at + Length::Full.of(self.election_max_ms));
         state.quiet_until = state.quiet_until.max(full);
         true
@@ -155,13 +155,13 @@ impl Promise {
     }
 
     /// Ends the promise to a leader that is transferring its leadership. If it has chosen this
-    /// replica, the next candidacy is no takeover.
+    /// replica, the next candidacy is not an early election.
     pub(crate) fn release(&self, leader: &RaftVote, is_chosen: bool) {
         let mut state = self.lock();
         state.release();
         if leader.leader_id.term == state.term {
             (state.renewed, state.quiet_until) = (None, None);
-            state.takeover.take_if(|_| is_chosen);
+            state.early_election.take_if(|_| is_chosen);
         }
     }
 
@@ -179,20 +179,20 @@ impl Promise {
         left
     }
 
-    /// Begins a takeover in `term` if the short promise has ended. Requests from leaders are
+    /// Begins an early election in `term` if the short promise has ended. Requests from leaders are
     /// rejected until the guard is dropped.
     pub(crate) fn stand(&self, term: u64) -> Option<Standing<'_>> {
         let mut state = self.lock();
         if state.is_standing || !self.end(&mut state, Length::Short) {
             return None;
         }
-        (state.is_standing, state.takeover) = (true, Some(term));
+        (state.is_standing, state.early_election) = (true, Some(term));
         Some(Standing(self))
     }
 
-    /// Returns whether this replica's candidacy in `term` is a takeover.
-    pub(crate) fn is_takeover(&self, term: u64) -> bool {
-        self.lock().takeover == Some(term)
+    /// Returns whether this replica's candidacy in `term` is an early election.
+    pub(crate) fn is_early_election(&self, term: u64) -> bool {
+        self.lock().early_election == Some(term)
     }
 }
 
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn takeover_waits_for_the_short_promise_and_an_election_for_the_full_one() {
+    async fn early_election_waits_for_the_short_promise_and_an_election_for_the_full_one() {
         let promise = following();
         advance(Duration::from_millis(99)).await;
         assert!(!promise.may_vote(Length::Short) && promise.stand(4).is_none());

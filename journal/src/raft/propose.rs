@@ -30,6 +30,7 @@ use crate::{
         format::{entry::OpsBuilder, frame::Kind},
         group_log::{GroupLog, Outcome},
     },
+    shard_map::{PerShard, SharedShardMap},
     transport::Member,
     wait::until,
 };
@@ -170,6 +171,33 @@ struct Predicted {
     heads: HashMap<EntityId, (Seq, u32)>,
 }
 
+/// The proposals of all groups of a node.
+pub(crate) struct AllProposals {
+    map: SharedShardMap,
+    groups: PerShard<Arc<Proposals>>,
+    /// Total bytes waiting to be proposed.
+    pub(crate) waiting: Arc<AtomicUsize>,
+}
+
+impl AllProposals {
+    pub(crate) fn new(map: SharedShardMap) -> Arc<Self> {
+        Arc::new(Self { map, groups: PerShard::default(), waiting: Arc::default() })
+    }
+
+    /// Returns a group's proposals, if the shard exists.
+    pub(crate) fn get(&self, shard: ShardId) -> Option<&Arc<Proposals>> {
+        self.groups.get_or_grow(
+            shard,
+            || self.map.count(),
+            |it| Proposals::new(it, self.waiting.clone()),
+        )
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Proposals>> {
+        self.map.get().shards().filter_map(|shard| self.get(shard))
+    }
+}
+
 /// The proposals of one group.
 pub(crate) struct Proposals {
     shard: ShardId,
@@ -221,13 +249,12 @@ impl Proposals {
             return (write.done)(Err(error));
         }
         let prediction = state.predict(&write, log);
-        let was_ready = state.is_ready();
+        let was_empty = state.waiting.is_empty();
         state.waiting_bytes += write.bytes();
         self.all_waiting.fetch_add(write.bytes(), Relaxed);
         state.waiting.push_back((write, prediction));
-        let is_ready = state.is_ready();
         drop(state);
-        if is_ready && !was_ready {
+        if was_empty {
             self.work.notify_one();
         }
     }
@@ -367,7 +394,7 @@ impl Proposals {
                 self.work.notified().await;
                 continue;
             }
-            sleep.rouse(&raft).await;
+            sleep.wake_for_write(&raft).await;
             if is_shared {
                 for _ in 0..BATCHING_YIELDS {
                     tokio::task::yield_now().await;
@@ -403,7 +430,8 @@ impl Proposals {
         while let Some((write, _)) = state.waiting.front() {
             let full = builder.records() + write.all_records() > MAX_RECORDS
                 || builder.len() + write.bytes() > MAX_BYTES;
-            if !builder.is_empty() && (full || buggify("small_entry")) {
+            let is_split = write.kind == Kind::Split;
+            if !builder.is_empty() && (full || is_split || buggify("small_entry")) {
                 break;
             }
             let Some((write, prediction)) = state.waiting.pop_front() else { break };
@@ -423,6 +451,9 @@ impl Proposals {
                 linked: write.linked.into_iter().map(|linked| linked.entity).collect(),
                 done: Some(write.done),
             });
+            if is_split {
+                break;
+            }
         }
         state.proposed.insert(tag, proposed);
         Some((tag, builder.take()))

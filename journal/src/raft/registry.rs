@@ -21,6 +21,7 @@ use super::{
 use crate::{
     id::{ShardId, Term},
     journal::{Ownership, Ownerships},
+    shard_map::SharedShardMap,
     stats::{Lag, ReplicaStats},
     transport::Member,
 };
@@ -71,6 +72,7 @@ struct State {
 /// The replica registry of one node.
 pub(crate) struct ReplicaRegistry {
     state: Mutex<State>,
+    map: SharedShardMap,
     closing: AtomicBool,
     /// See [`LogJournal::limit_lease`](super::LogJournal::limit_lease).
     pub(crate) lease_limit: Arc<LeaseLimit>,
@@ -79,26 +81,27 @@ pub(crate) struct ReplicaRegistry {
 }
 
 impl ReplicaRegistry {
-    pub(crate) fn new(shards: u16) -> Arc<Self> {
-        let ownership = Ownership::Other { leader: None };
-        let slot = |_| ShardState {
-            replica: None,
-            problem: None,
-            ownership,
-            seen: None,
-            history: History::default(),
-        };
-        let state = State { slots: (0..shards).map(slot).collect(), ..State::default() };
+    pub(crate) fn new(map: SharedShardMap) -> Arc<Self> {
         Arc::new(Self {
-            state: Mutex::new(state),
+            state: Mutex::default(),
+            map,
             closing: AtomicBool::new(false),
             lease_limit: Arc::new(LeaseLimit::unlimited()),
             moved: Notify::new(),
         })
     }
 
+    /// Locks the state, which then has a slot for every shard.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.slots.resize_with(self.map.count().into(), || ShardState {
+            replica: None,
+            problem: None,
+            ownership: Ownership::Other { leader: None },
+            seen: None,
+            history: History::default(),
+        });
+        state
     }
 
     /// Marks the journal as closing, so that stopped replicas are not restarted.

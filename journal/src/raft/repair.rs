@@ -59,7 +59,7 @@ pub(crate) async fn replace(log: &GroupLog, peers: &Peers) -> Result<(), String>
 /// Raises the stored vote to `term` without voting for another node. A log must not have a newer
 /// term than its replica's vote, or the replica would accept entries from an older term after
 /// these.
-async fn raise_term(log: &GroupLog, me: Member, term: u64) -> Result<(), JournalError> {
+pub(super) async fn raise_term(log: &GroupLog, me: Member, term: u64) -> Result<(), JournalError> {
     let known = log.state().vote.as_deref().and_then(decode_vote);
     if known.is_some_and(|vote| vote.leader_id.term >= term) {
         return Ok(());
@@ -118,6 +118,7 @@ fn lagging_error(log: &GroupLog) -> JournalError {
 /// Fetches the image and returns it with the term of its cut.
 async fn fetch(log: &GroupLog, peers: &Peers, peer: Member) -> Result<(Staged, u64), String> {
     let cut = wait_for_current_cut(log, peers, peer).await?;
+    super::checkpoint::admit(log, &cut).await.map_err(|error| error.to_string())?;
     let mut checkpoint_receiver =
         log.checkpoint_receiver(cut.at, cut.epoch).map_err(|error| error.to_string())?;
     while let Some(bytes) = request_chunk(log, peers, peer, &cut, &checkpoint_receiver).await? {

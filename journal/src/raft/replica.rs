@@ -58,7 +58,7 @@ pub(crate) struct Replica {
     pub(super) lease: Arc<Lease>,
     pub(super) promise: Arc<Promise>,
     pub(super) sleep: Arc<Sleep>,
-    /// The latest term that this replica won by a takeover, and until when the previous leader may
+    /// The latest term that this replica won by an early election, and until when the previous leader may
     /// still own the shard.
     overlap: Mutex<Option<(u64, Instant)>>,
     /// How long after a sleeping leader's lease this replica starts an election.
@@ -159,8 +159,19 @@ impl Replica {
             Store::new(log.clone(), proposals.clone(), damage_reporter.clone(), lease.clone());
         let term_applied = Arc::new(Notify::new());
         let applier = log.take_over().await;
-        let machine = Machine::new(log.clone(), applier, term_applied.clone(), damage_reporter);
+        let machine = Machine::new(
+            log.clone(),
+            applier,
+            term_applied.clone(),
+            damage_reporter,
+            peers.clone(),
+        );
+        // A group that a split has just created has no vote, and the engine rejects a log that is
+        // ahead of its vote. No lease can depend on it.
         let bound = vote_blocked(&log, me);
+        if let Some(last) = log.state().last.filter(|_| log.is_new()) {
+            super::repair::raise_term(&log, peers.me(), last.term).await?;
+        }
         let promised = Duration::from_millis(if bound { timing.election_max_ms } else { 0 });
         let vote_blocked_until = Instant::now() + promised;
         let recovery = Recovery::new(log.has_recovery_flag());
@@ -210,7 +221,7 @@ impl Replica {
     }
 
     /// See [`Journal::overlap`](crate::Journal::overlap). The period starts with the first call
-    /// after a takeover was won.
+    /// after an early election was won.
     pub(crate) fn overlap(&self) -> Duration {
         #[cfg(feature = "planted")]
         if crate::planted::has(crate::planted::Defect::OverlapIgnored) {
@@ -222,7 +233,7 @@ impl Replica {
             (metrics.state == ServerState::Leader).then_some(metrics.current_term)
         };
         let mut overlap = self.overlap.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(term) = led.filter(|term| self.promise.is_takeover(*term))
+        if let Some(term) = led.filter(|term| self.promise.is_early_election(*term))
             && overlap.is_none_or(|(known, _)| known != term)
         {
             let max = self.timing.election_max_ms;
@@ -239,7 +250,7 @@ impl Replica {
             tokio::time::sleep(overlap).await;
         }
         self.sleep.wake();
-        self.sleep.rouse(&self.raft).await;
+        self.sleep.wake_for_write(&self.raft).await;
     }
 
     /// Handles a sleeping leader's beat, and returns whether it is accepted.
@@ -256,7 +267,7 @@ impl Replica {
     }
 
     /// Returns whether the replica needs no timer before the next beat.
-    pub(super) fn may_stay_parked(&self) -> bool {
+    pub(super) fn may_stay_asleep(&self) -> bool {
         let margin = Duration::from_millis(2 * self.timing.heartbeat_ms);
         if self.sleep.leading().is_none() {
             return self.promise.had_beat(margin);

@@ -4,7 +4,7 @@
 //! it sends to each peer once per heartbeat interval (`liveness.rs`). A follower that has applied
 //! the whole log accepts the beat, which renews its [promise](super::promise) and the leader's
 //! lease like a heartbeat, without involving either engine. Once all connected members have
-//! accepted, the replicas *park* their tasks.
+//! accepted, the replicas suspend their tasks.
 //!
 //! A leader wakes for a write, a change of the group, a refused beat, or a lease that is running
 //! out. A follower wakes when the beats stop.
@@ -32,13 +32,13 @@ use crate::{transport::Member, wait::until};
 pub(crate) struct Sleep {
     state: Mutex<State>,
     /// Set from an offer until the engine is known to accept writes.
-    is_drowsy: AtomicBool,
+    may_be_asleep: AtomicBool,
     woken: Notify,
 }
 
 struct State {
     offer: Option<Offer>,
-    is_parked: bool,
+    is_asleep: bool,
     woken_at: Instant,
 }
 
@@ -51,8 +51,12 @@ struct Offer {
 
 impl Default for Sleep {
     fn default() -> Self {
-        let state = State { offer: None, is_parked: false, woken_at: Instant::now() };
-        Self { state: Mutex::new(state), is_drowsy: AtomicBool::new(false), woken: Notify::new() }
+        let state = State { offer: None, is_asleep: false, woken_at: Instant::now() };
+        Self {
+            state: Mutex::new(state),
+            may_be_asleep: AtomicBool::new(false),
+            woken: Notify::new(),
+        }
     }
 }
 
@@ -66,7 +70,7 @@ impl Sleep {
         self.lock().woken_at.elapsed()
     }
 
-    /// Offers to sleep, and parks the leader if every `connected` member has accepted that offer.
+    /// Offers to sleep, and puts the leader to sleep if every `connected` member has accepted that offer.
     pub(crate) fn offer(
         &self,
         beat: Beat,
@@ -74,22 +78,22 @@ impl Sleep {
         connected: impl Fn(Member) -> bool,
     ) -> bool {
         let mut state = self.lock();
-        self.is_drowsy.store(true, SeqCst);
+        self.may_be_asleep.store(true, SeqCst);
         let Some(offer) = state.offer.as_ref().filter(|offer| offer.beat == beat) else {
             state.offer = Some(Offer { beat, members: members.map(|it| (it, false)).collect() });
             return false;
         };
         let all = &offer.members;
-        state.is_parked = all.iter().all(|(member, accepted)| *accepted || !connected(*member))
+        state.is_asleep = all.iter().all(|(member, accepted)| *accepted || !connected(*member))
             && (all.is_empty() || all.iter().any(|(_, accepted)| *accepted));
-        state.is_parked
+        state.is_asleep
     }
 
     pub(crate) fn is_offered(&self) -> bool {
         self.lock().offer.is_some()
     }
 
-    /// Withdraws the offer of a leader that is not parked.
+    /// Withdraws the offer of a leader that is not asleep.
     pub(crate) fn withdraw(&self) {
         self.lock().offer = None;
     }
@@ -108,36 +112,36 @@ impl Sleep {
         }
     }
 
-    /// Parks a follower.
-    pub(crate) fn park(&self) {
-        self.lock().is_parked = true;
+    /// Puts a follower to sleep.
+    pub(crate) fn fall_asleep(&self) {
+        self.lock().is_asleep = true;
     }
 
-    pub(crate) fn is_parked(&self) -> bool {
-        self.lock().is_parked
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.lock().is_asleep
     }
 
-    /// Returns the beat of a parked leader.
+    /// Returns the beat of a sleeping leader.
     pub(crate) fn leading(&self) -> Option<Beat> {
         let state = self.lock();
-        state.offer.as_ref().filter(|_| state.is_parked).map(|offer| offer.beat)
+        state.offer.as_ref().filter(|_| state.is_asleep).map(|offer| offer.beat)
     }
 
     /// Withdraws the offer and resumes the replica's tasks.
     pub(crate) fn wake(&self) {
-        *self.lock() = State { offer: None, is_parked: false, woken_at: Instant::now() };
+        *self.lock() = State { offer: None, is_asleep: false, woken_at: Instant::now() };
         self.woken.notify_waiters();
     }
 
-    /// Waits until the replica is not parked.
+    /// Waits until the replica is not asleep.
     pub(crate) async fn awake(&self) {
-        until(&self.woken, || (!self.is_parked()).then_some(())).await;
+        until(&self.woken, || (!self.is_asleep()).then_some(())).await;
     }
 
     /// Wakes a leader and waits until its engine accepts writes. The engine sees no beats, so it
     /// needs one round of heartbeats first.
-    pub(crate) async fn rouse<M: RaftStateMachine<Group>>(&self, raft: &Raft<Group, M>) {
-        if !self.is_drowsy.load(SeqCst) {
+    pub(crate) async fn wake_for_write<M: RaftStateMachine<Group>>(&self, raft: &Raft<Group, M>) {
+        if !self.may_be_asleep.load(SeqCst) {
             return;
         }
         self.wake();
@@ -164,6 +168,6 @@ impl Sleep {
         // Without a quorum, the engine rejects the write.
         let _: Result<Result<(), ()>, _> = timeout(lease, renew).await;
         let state = self.lock();
-        self.is_drowsy.store(state.offer.is_some(), SeqCst);
+        self.may_be_asleep.store(state.offer.is_some(), SeqCst);
     }
 }

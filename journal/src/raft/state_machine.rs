@@ -13,11 +13,15 @@ use tokio::sync::Notify;
 use super::{
     checkpoint::CheckpointData,
     log_store::{DamageReporter, to_io},
+    peers::Peers,
     types::{
         Group, RaftLogId, SnapshotMeta, StoredMembership, from_entry, stored_membership, to_log_id,
     },
 };
-use crate::log::group_log::{Applier, GroupLog};
+use crate::{
+    log::format::entry::LogId,
+    log::group_log::{Applier, GroupLog},
+};
 
 /// Maximum number of entries applied at a time.
 const MAX_APPLY_BATCH: usize = 64;
@@ -32,6 +36,7 @@ pub(crate) struct Machine {
     /// all earlier entries.
     term_applied: Arc<Notify>,
     damage_reporter: DamageReporter,
+    peers: Arc<Peers>,
 }
 
 impl Machine {
@@ -40,8 +45,18 @@ impl Machine {
         applier: Applier,
         term_applied: Arc<Notify>,
         damage_reporter: DamageReporter,
+        peers: Arc<Peers>,
     ) -> Self {
-        Self { log, applier, term: 0, term_applied, damage_reporter }
+        Self { log, applier, term: 0, term_applied, damage_reporter, peers }
+    }
+
+    /// Starts the replicas that the splits after entry `after` have created.
+    fn start_children(&self, after: u64) {
+        for (child, split) in self.log.map().get().children(self.log.shard()) {
+            if split.index > after && self.log.sibling(child).is_new() {
+                self.peers.want(child);
+            }
+        }
     }
 }
 
@@ -80,6 +95,7 @@ impl RaftStateMachine<Group> for Machine {
                 to_io(error)
             })?;
             drop(turn);
+            self.start_children(batch.first().map_or(0, |entry| entry.id.index.saturating_sub(1)));
             if term > std::mem::replace(&mut self.term, term) {
                 self.term_applied.notify_one();
             }
@@ -102,6 +118,15 @@ impl RaftStateMachine<Group> for Machine {
         content: CheckpointData,
     ) -> Result<(), io::Error> {
         let _turn = self.applier.turn().await.map_err(to_io)?;
+        // This replica may be part of the quorum that committed a split. The checkpoint lacks the
+        // entities that moved, so they must become part of the new shard first.
+        let applied = self.log.state().applied.unwrap_or_default().index;
+        for (_, split) in self.log.map().get().children(self.log.shard()) {
+            if self.log.has_durable(LogId { term: split.term.0, index: split.index }) {
+                self.log.apply_through(split.index).await.map_err(to_io)?;
+            }
+        }
+        self.start_children(applied);
         content.install(&self.log).await.map_err(to_io)
     }
 

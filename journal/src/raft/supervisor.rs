@@ -11,7 +11,7 @@ use super::{
     actor::{ReplicaActor, ReplicaMessage},
     log_store::DamageReporter,
     peers::Peers,
-    propose::Proposals,
+    propose::AllProposals,
     reclaim,
     registry::ReplicaRegistry,
     repair,
@@ -50,7 +50,7 @@ impl ractor::Message for SupervisorMessage {}
 pub(crate) struct Common {
     pub(crate) log: Arc<NodeLog>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) proposals: Vec<Arc<Proposals>>,
+    pub(crate) proposals: Arc<AllProposals>,
     pub(crate) registry: Arc<ReplicaRegistry>,
     pub(crate) timing: Timing,
     pub(crate) recovery_wait: Option<Duration>,
@@ -97,7 +97,7 @@ impl State {
         let n = usize::from(shard.0);
         let common = &self.common;
         let (Some(supervised), Some(proposals)) =
-            (self.replicas.get_mut(n), common.proposals.get(n))
+            (self.replicas.get_mut(n), common.proposals.get(shard))
         else {
             return;
         };
@@ -105,8 +105,12 @@ impl State {
         if !down || common.registry.is_closing() || common.log.check_open().is_err() {
             return;
         }
+        let log = common.log.group(shard);
+        if log.awaits_split() {
+            return;
+        }
         let parts = ReplicaParts {
-            log: common.log.group(shard),
+            log,
             peers: common.peers.clone(),
             proposals: proposals.clone(),
             lease_limit: common.registry.lease_limit.clone(),
@@ -213,8 +217,7 @@ impl Actor for Supervisor {
         _: ActorRef<SupervisorMessage>,
         common: Arc<Common>,
     ) -> Result<State, ActorProcessingErr> {
-        let replicas = common.proposals.iter().map(|_| SupervisedReplica::default()).collect();
-        Ok(State { common, running: HashMap::new(), replicas, repairs: JoinSet::new() })
+        Ok(State { common, running: HashMap::new(), replicas: Vec::new(), repairs: JoinSet::new() })
     }
 
     async fn handle(
@@ -223,6 +226,7 @@ impl Actor for Supervisor {
         message: SupervisorMessage,
         state: &mut State,
     ) -> Result<(), ActorProcessingErr> {
+        state.replicas.resize_with(state.common.log.shards().into(), SupervisedReplica::default);
         match message {
             SupervisorMessage::Start(shard) => state.start(&myself, shard).await,
             SupervisorMessage::Repair(shard, done) => {

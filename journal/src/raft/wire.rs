@@ -21,10 +21,12 @@ use super::types::{
 };
 use crate::{
     id::{MAX_SHARDS, ShardId, Term},
+    log::format::splits::{put_map, read_map},
     log::format::{
         codec::{Reader, put_bytes, put_varint},
         entry::{LogId, Ops},
     },
+    shard_map::ShardMap,
     transport::Priority,
 };
 
@@ -208,13 +210,19 @@ pub(crate) struct GroupCut {
     pub(crate) at: LogId,
     pub(crate) epoch: Term,
     pub(crate) members: Option<(LogId, Bytes)>,
+    /// The shard map, if any shard was split. All members then know this field, which ends the
+    /// message.
+    pub(crate) map: Option<ShardMap>,
 }
 
-fn put_cut(out: &mut Vec<u8>, GroupCut { at, epoch, members }: &GroupCut) {
+fn put_cut(out: &mut Vec<u8>, GroupCut { at, epoch, members, map }: &GroupCut) {
     put_log_id(out, Some(*at));
     put_varint(out, epoch.0);
     put_log_id(out, members.as_ref().map(|(id, _)| *id));
     put_bytes(out, members.as_ref().map_or(&[][..], |(_, bytes)| bytes));
+    if let Some(map) = map {
+        put_map(out, map);
+    }
 }
 
 fn read_cut(reader: &mut Reader<'_>, body: &Bytes) -> Option<GroupCut> {
@@ -222,7 +230,8 @@ fn read_cut(reader: &mut Reader<'_>, body: &Bytes) -> Option<GroupCut> {
     let epoch = Term(reader.varint()?);
     let id = read_log_id(reader)?;
     let bytes = body.slice_ref(reader.bytes()?);
-    Some(GroupCut { at, epoch, members: id.map(|id| (id, bytes)) })
+    let map = if reader.remaining() > 0 { Some(read_map(reader)?) } else { None };
+    Some(GroupCut { at, epoch, members: id.map(|id| (id, bytes)), map })
 }
 
 /// A replica's vote, last entry and membership.
@@ -291,9 +300,9 @@ pub(crate) enum Call {
     /// The beats of all sleeping groups that the sender leads and the receiver belongs to. The
     /// header's shard is unused. Requires protocol version 4.
     Beats(Vec<Beat>),
-    /// The poll before a takeover or, with `leadership_transfer`, its request for a vote. Requires
+    /// The poll before an early election or, with `leadership_transfer`, its request for a vote. Requires
     /// protocol version 4.
-    Takeover(VoteRequest<Group>),
+    EarlyElection(VoteRequest<Group>),
 }
 
 impl Call {
@@ -313,7 +322,7 @@ impl Call {
     pub(crate) fn class(&self) -> Priority {
         match self {
             Call::CheckpointChunk { .. } | Call::RepairChunk { .. } => Priority::Bulk,
-            Call::Transfer { .. } | Call::Takeover(_) | Call::Beats(_) => Priority::Data,
+            Call::Transfer { .. } | Call::EarlyElection(_) | Call::Beats(_) => Priority::Data,
             Call::Vote(request) if request.leadership_transfer => Priority::Data,
             _ => Priority::Control,
         }
@@ -364,7 +373,7 @@ impl Call {
                         .for_each(|n| put_varint(&mut out, n));
                 }
             }
-            Call::Takeover(request) => put_vote_request(&mut out, 31, request),
+            Call::EarlyElection(request) => put_vote_request(&mut out, 31, request),
         }
         out
     }
@@ -409,7 +418,7 @@ impl Call {
                 }
                 Call::Beats(beats)
             }
-            31 => Call::Takeover(read_vote_request(&mut reader)?),
+            31 => Call::EarlyElection(read_vote_request(&mut reader)?),
             _ => return None,
         };
         (reader.remaining() == 0).then_some(call)

@@ -5,6 +5,7 @@ mod contract_catches;
 mod log_contract;
 mod log_encryption;
 mod log_files;
+mod log_split;
 mod memory_contract;
 mod memory_hooks;
 mod transport_catches;

@@ -126,6 +126,7 @@ impl Node {
         let mut replication = Replication::new(links.clone());
         replication.timing = config.timing();
         let journal = LogJournal::open_replicated(log, Env::production(), replication).await?;
+        duractor_journal::Journal::enable_early_elections(&*journal);
         let owner = Owner::new(journal.clone());
         Ok(Self { config, journal, owner, links })
     }

@@ -7,11 +7,14 @@ use duractor::Node;
 use duractor_journal::{NodeId, ShardId};
 use tokio::time::{Instant, sleep};
 
-use crate::simulator::{
-    machines::{Site, is_fully_replicated},
-    network::SimNetwork,
-    report::{Checked, violated},
-    rng::Rng,
+use crate::{
+    simulator::splits,
+    simulator::{
+        machines::{Site, is_fully_replicated},
+        network::SimNetwork,
+        report::{Checked, violated},
+        rng::Rng,
+    },
 };
 
 /// Invariant V: the time limit for each step of a recovery once all faults are healed.
@@ -48,6 +51,25 @@ pub(super) trait Deployment: Site {
             ("timing.join_timeout_ms", "5000".into()),
             ("timing.operation_timeout_ms", "5000".into()),
         ]
+    }
+
+    fn any_shard(&self, rng: &mut Rng) -> ShardId {
+        ShardId(rng.below(splits::shard_map(self, self.shards()).count().into()) as u16)
+    }
+
+    /// Splits some shards during the load, if there is a seed for that.
+    fn split_some(
+        self: &Arc<Self>,
+        seed: Option<u64>,
+        load_ms: u64,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        let site = self.clone();
+        async move {
+            let Some(seed) = seed.filter(|_| !site.is_standalone()) else { return };
+            for _ in 0..splits::split_some(site.clone(), seed, load_ms).await {
+                site.count("splits");
+            }
+        }
     }
 
     fn ids(&self) -> Vec<NodeId> {

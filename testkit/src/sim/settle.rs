@@ -12,9 +12,12 @@ use super::{
     subject::Subject,
     world::{Check, Inner, Invariant, World},
 };
-use crate::simulator::{
-    machines::{Site, is_fully_replicated},
-    network::Stop,
+use crate::{
+    simulator::splits,
+    simulator::{
+        machines::{Site, is_fully_replicated},
+        network::Stop,
+    },
 };
 
 /// Time limit for the cluster to become fully replicated.
@@ -190,7 +193,7 @@ async fn settled(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<(Held, Jou
 }
 
 async fn journals(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<Journals, String> {
-    let shard = subject.id().shard(inner.setup.shards);
+    let shard = splits::shard_map(&**inner, inner.setup.shards).of(subject.id());
     let mut journals = Journals::new();
     for id in inner.machines().nodes.keys() {
         if has_replica(inner, *id, shard) {

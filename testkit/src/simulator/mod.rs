@@ -8,4 +8,5 @@ pub(crate) mod machines;
 pub mod network;
 pub(crate) mod report;
 pub mod rng;
+pub(crate) mod splits;
 pub(crate) mod watchdog;

@@ -30,5 +30,6 @@ mod recovery;
 mod scale;
 mod scrub;
 mod sim;
+mod splits;
 mod stage;
 mod tools;

@@ -76,6 +76,13 @@ fn deadlock_of_cyclic_deliveries_is_found() {
     assert!(found.contains("V: hop"), "{found}");
 }
 
+#[test]
+fn wakeups_lost_in_a_split_are_found() {
+    let bug = Defect::SplitLosesWakeups;
+    let mut seeds = 0..seed_budget(bug.name(), "cluster");
+    assert!(seeds.any(|seed| nodes::run_with_defect(seed, bug, false).violation.is_some()));
+}
+
 /// Cause: an acquire request waited in the lock's queue for up to 60 s, and one sent while a link
 /// reconnected was lost silently. Consequence: a session kept waiting for a minute although the
 /// lock was free. Fix: the session repeats the request every 5 s, keeping its place in the queue.

@@ -1,4 +1,4 @@
-//! Large simulated clusters: forming, rebalancing, the failure of a zone and a rolling restart.
+//! Large simulated clusters: forming, splitting, rebalancing, a zone failure and a rolling restart.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
@@ -31,11 +31,19 @@ async fn ready(world: &World, node: u32) {
     world.until("the node is ready", TIMEOUT, is_ready).await;
 }
 
+/// Starts with the default number of shards, and follows the advice, which must lead to `shards`.
 fn run(nodes: u32, shards: u16) {
-    let sim = sim(nodes).shards(shards).zones(ZONES).ends_within(Duration::from_secs(3_600));
+    let sim = sim(nodes).shards(12).zones(ZONES).ends_within(Duration::from_secs(3_600));
     let outcome = sim.run(1, async |world: World| {
         balanced(&world).await;
         count(&world, 1).await;
+
+        let cluster = world.cluster(1).unwrap();
+        while let Some(advice) = cluster.split_advice().first() {
+            cluster.split(advice.shard, "a test").await.unwrap();
+        }
+        assert_eq!(cluster.state().shards, shards);
+        balanced(&world).await;
 
         world.advance(Duration::from_secs(4)).await;
         let before = world.frames_sent();
@@ -43,7 +51,6 @@ fn run(nodes: u32, shards: u16) {
         let rate = (world.frames_sent() - before) / 2 / u64::from(nodes);
         println!("{nodes} idle nodes with {shards} shards each send {rate} frames per second");
 
-        let cluster = world.cluster(1).unwrap();
         cluster.set_replication(4, "a test").await.unwrap();
         balanced(&world).await;
         cluster.set_replication(3, "a test").await.unwrap();
@@ -71,11 +78,11 @@ fn run(nodes: u32, shards: u16) {
 #[test]
 #[ignore = "takes a long time"]
 fn sixteen_nodes() {
-    run(16, 32);
+    run(16, 26);
 }
 
 #[test]
-#[ignore = "takes a long time, and fails because nodes without a replica search for the owner"]
+#[ignore = "takes a long time"]
 fn sixty_four_nodes() {
-    run(64, 128);
+    run(64, 98);
 }

@@ -191,3 +191,12 @@ pub struct ClusterChange {
     /// The reason for the change.
     pub reason: String,
 }
+
+/// A shard that is worth splitting.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SplitAdvice {
+    /// The shard's number.
+    pub shard: u16,
+    /// Why it should be split.
+    pub reason: String,
+}

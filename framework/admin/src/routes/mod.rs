@@ -15,6 +15,7 @@ mod operations;
 mod probes;
 mod replication;
 mod scrub;
+mod split;
 mod status;
 
 pub(crate) use meta::Document;
@@ -38,6 +39,7 @@ pub(crate) fn register(registry: &mut Registry) {
     probes::register(registry);
     replication::register(registry);
     scrub::register(registry);
+    split::register(registry);
     status::register(registry);
 }
 

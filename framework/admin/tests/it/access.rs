@@ -26,7 +26,7 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         "get" if ends_with(&["/export", "/query/events"]) => &["payloads"],
         "post" if ends_with(&["/import"]) => &["admin"],
         "get" => &["viewer", "payloads", "operator", "admin"],
-        _ if ends_with(&["/erase", "/reset", "/take-over"]) => &["admin"],
+        _ if ends_with(&["/erase", "/reset", "/take-over", "/split"]) => &["admin"],
         _ if ends_with(&["/decommission", "/remove", "/skip-absent-voters", "/replication"]) => {
             &["admin"]
         }

@@ -100,9 +100,12 @@ impl<'a> Chain<'a> {
 
         let number = self.last.number + 1;
         let mut next = Manifest { number, points, ..self.last.clone() };
+        let map =
+            session.context.node.journal().shard_map().get().prefix(next.positions().len() as u16);
+        next.map = Some(map).filter(|map| !map.splits().is_empty());
         let mut upload = match self.last.positions() {
             [] => Upload::default(),
-            since => Upload::between(since, next.positions()),
+            since => Upload::between(since, &next),
         };
         let prefix = names::prefix(names::DATA, number);
         session.upload(&mut upload, (&prefix, &next.erasures), Activity::Archive, |_| {}).await;

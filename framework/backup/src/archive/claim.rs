@@ -8,9 +8,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duractor::Node;
-use duractor_journal::{
-    AppendBatch, EntityId, NewEvent, ReplayRange, Seq, ShardId, Term, Timestamp,
-};
+use duractor_journal::{AppendBatch, NewEvent, ReplayRange, Seq, ShardId, Term, Timestamp};
 use futures_util::TryStreamExt;
 
 use crate::{
@@ -19,8 +17,6 @@ use crate::{
     location::Latest,
 };
 
-/// The kind of the entity that records the sessions.
-const KIND: &str = "duractor.backup";
 /// The time between two updates of an idle cluster's head.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 /// How long a writer must have been silent before its successor takes its place.
@@ -54,8 +50,7 @@ impl Identity {
             return Err(BackupError::unavailable("the cluster is still forming"));
         }
         let journal = node.journal();
-        let mut ids = (0u32..).map_while(|n| EntityId::new(KIND, &n.to_string()).ok());
-        let entity = ids.find(|id| id.shard(journal.shards()) == ShardId(0));
+        let entity = duractor::backup_sessions_entity(journal.shard_map().initial());
         let entity = entity.ok_or_else(|| BackupError::unavailable("shard 0 has no keys"))?;
         journal.barrier(ShardId(0)).await?;
         let records = journal.replay(&entity, ReplayRange::ALL).try_concat().await?;

@@ -40,6 +40,9 @@ const LOADED_AT_ONCE: usize = 4;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Task {
     pub(super) shard: ShardId,
+    /// The shard's depth. After another split, the log would lack half of the entities.
+    #[serde(default)]
+    depth: u32,
     since: Position,
     through: Position,
     stage: Stage,
@@ -61,13 +64,19 @@ enum Stage {
 }
 
 impl Task {
-    pub(super) fn new(shard: ShardId, since: Position, through: Position) -> Self {
+    pub(super) fn new((shard, depth): (ShardId, u32), since: Position, through: Position) -> Self {
         let compacted = since == Position::ZERO;
         let stage = match since < through {
             true => Stage::Events { after: since, list: compacted },
             false => Stage::Done,
         };
-        Self { shard, since, through, stage, compacted }
+        Self { shard, depth, since, through, stage, compacted }
+    }
+
+    /// Divides the rest of the task after its shard was split, and returns the new shard's part.
+    pub(super) fn split(&mut self, child: ShardId) -> Self {
+        self.depth += 1;
+        Self { shard: child, ..self.clone() }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -117,7 +126,12 @@ impl Call<Copied> for CopyStep {
             }
         }
         let Reader { data, bytes, .. } = reader;
-        let shards = journal.shards();
+        let map = journal.shard_map().get();
+        if let Some(task) = tasks.iter().find(|task| map.depth(task.shard) != task.depth) {
+            return Err(BackupError::unavailable(format!("{} was split", task.shard)));
+        }
+        // Erasures name the initial shard, which no split changes.
+        let shards = map.initial();
         let erased = data.events.iter().filter_map(|it| Erasure::recorded_by(it, shards)).collect();
         let (events, deletions) = (data.events.len() as u64, data.deletions.len() as u64);
         if events + deletions == 0 {

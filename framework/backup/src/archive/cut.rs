@@ -75,6 +75,9 @@ impl Call<()> for HoldWrites {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Release {
     cut: u64,
+    /// The number of shards in the cut.
+    #[serde(default)]
+    shards: Option<u16>,
 }
 
 impl NodeQuery for Release {
@@ -90,6 +93,9 @@ impl Call<Positions> for Release {
             holds.ok_or_else(expired)?.1.into_iter().map(|(id, hold)| (id, hold.release())).unzip();
         let positions = timeout(COMMIT_TIMEOUT, join_all(released)).await;
         let positions = positions.map_err(|_| BackupError::unavailable("writes do not commit"))?;
+        if self.shards.is_some_and(|shards| shards < context.node.journal().shards()) {
+            return Err(BackupError::unavailable("a shard was split during the cut"));
+        }
         Ok(shards.into_iter().zip(positions.into_iter().collect::<Result<Vec<_>, _>>()?).collect())
     }
 }
@@ -121,7 +127,8 @@ impl Cutter {
         let mut errors = String::new();
         while let Some(missing) = (0..shards).map(ShardId).find(|it| !positions.contains_key(it)) {
             match replies.next().await {
-                Some((member, Ok(owned))) => {
+                Some((member, Ok(mut owned))) => {
+                    owned.retain(|(shard, _)| shard.0 < shards);
                     self.owners.extend(owned.iter().map(|(shard, _)| (*shard, member)));
                     positions.extend(owned);
                 }
@@ -153,7 +160,11 @@ impl Cutter {
         let (mut holding, mut releasing) = (Vec::new(), Vec::new());
         for (member, shards) in nodes {
             holding.push(context.ask(member, HoldWrites { cut, shards, limit_ms }, limit));
-            releasing.push(context.ask(member, Release { cut }, COMMIT_TIMEOUT));
+            releasing.push(context.ask(
+                member,
+                Release { cut, shards: Some(positions.len() as u16) },
+                COMMIT_TIMEOUT,
+            ));
         }
         let held = join_all(holding).await;
         let time = context.now();

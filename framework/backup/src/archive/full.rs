@@ -62,7 +62,7 @@ impl Session {
             bytes: upload.objects.iter().map(|object| object.bytes).sum(),
         };
         let report = |upload: &Upload| context.state().status.running = Some(progress(upload));
-        let mut upload = Upload::between(&[], after.positions());
+        let mut upload = Upload::between(&[], after);
         report(&upload);
         let prefix = format!("{dir}/data");
         self.upload(&mut upload, (&prefix, &after.erasures), Activity::Full, report).await;

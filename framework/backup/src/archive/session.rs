@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::erasure::Erasure;
+use duractor::{ShardMap, erasure::Erasure};
 use duractor_journal::{Member, Position, ShardId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -81,11 +81,27 @@ pub(super) struct Upload {
 
 impl Upload {
     /// Creates the tasks for the changes between two cuts. An empty `since` means the beginning.
-    pub(super) fn between(since: &[Position], through: &[Position]) -> Self {
-        let task = |(n, through): (usize, &Position)| {
-            Task::new(ShardId(n as u16), since.get(n).copied().unwrap_or_default(), *through)
+    pub(super) fn between(since: &[Position], through: &Manifest) -> Self {
+        let (map, mut since) = (through.map_of(through.positions()), since.to_vec());
+        // A new shard has its parent's records with their positions.
+        map.inherit(&mut since);
+        since.resize(map.count().into(), Position::ZERO);
+        let task = |((shard, since), through): ((ShardId, Position), &Position)| {
+            Task::new((shard, map.depth(shard)), since, *through)
         };
-        Self { objects: Vec::new(), tasks: through.iter().enumerate().map(task).collect() }
+        Self {
+            objects: Vec::new(),
+            tasks: map.shards().zip(since).zip(through.positions()).map(task).collect(),
+        }
+    }
+
+    /// Divides the tasks of the shards that were split since they were created.
+    fn follow_splits(&mut self, map: &ShardMap) {
+        while let Some(split) = map.origin(ShardId(self.tasks.len() as u16)) {
+            let child = ShardId(self.tasks.len() as u16);
+            let task = self.tasks[usize::from(split.parent.0)].split(child);
+            self.tasks.push(task);
+        }
     }
 }
 
@@ -165,13 +181,19 @@ impl Session {
                 sleep_until(until).await;
             }
             let began = Instant::now();
-            let mut steps = Vec::new();
+            upload.follow_splits(&context.node.journal().shard_map().get());
+            let (mut steps, mut outcome) = (Vec::new(), Ok(()));
             {
                 let work = self.work();
                 let mut nodes: BTreeMap<Member, Vec<Task>> = BTreeMap::new();
                 for task in upload.tasks.iter().filter(|task| !task.is_done()) {
-                    // A cut has succeeded, so each shard has had an owner.
-                    let Some(owner) = work.owners.get(&task.shard) else { continue };
+                    let Some(owner) = work.owners.get(&task.shard) else {
+                        outcome = Err(BackupError::unavailable(format!(
+                            "{} has no owner yet",
+                            task.shard
+                        )));
+                        continue;
+                    };
                     nodes.entry(*owner).or_default().push(task.clone());
                 }
                 let erasures = work.last.as_ref().map_or(erasures, |last| &last.erasures);
@@ -181,7 +203,7 @@ impl Session {
                     steps.push(context.ask(member, step, STEP_TIMEOUT));
                 }
             }
-            let mut outcome = Ok(());
+
             for step in join_all(steps).await {
                 let Ok(copied) = step.map_err(|error| outcome = Err(error)) else { continue };
                 let mut work = self.work();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use duractor_journal::{Position, Timestamp};
+use duractor_journal::{Position, ShardMap, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A consistent cut: one position per shard, and the time at which they were current.
@@ -91,6 +91,9 @@ pub(crate) struct Manifest {
     pub(crate) ranges: Vec<Range>,
     /// The name of the current object with erasures and entity keys.
     pub(crate) erasures: String,
+    /// The shard map of the last point, if any shard was split.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) map: Option<ShardMap>,
 }
 
 /// The only object that is overwritten. It reveals a missing newest manifest, and shows that an
@@ -107,6 +110,12 @@ pub(crate) struct Head {
 impl Manifest {
     pub(crate) fn positions(&self) -> &[Position] {
         self.points.last().map_or(&[], |point| &point.positions)
+    }
+
+    /// Returns the shard map of a point that has this many positions.
+    pub(crate) fn map_of(&self, positions: &[Position]) -> ShardMap {
+        let count = positions.len() as u16;
+        self.map.as_ref().map_or(ShardMap::new(count), |map| map.prefix(count))
     }
 
     pub(crate) fn time(&self) -> Timestamp {

@@ -49,15 +49,11 @@ pub(crate) fn batches<'a>(parts: impl Iterator<Item = &'a Part>) -> Vec<Vec<Part
 }
 
 impl Plan {
-    pub(crate) fn shards(&self) -> u16 {
-        self.point.positions.len() as u16
-    }
-
     /// Returns whether an entity belongs in the restored data.
     fn keeps(&self, entity: &EntityId) -> bool {
         let erased = &self.erasures.erased;
         RestoreTarget::keeps(entity)
-            && (erased.is_empty() || !erased.contains(&Erasure::of(entity, self.shards())))
+            && (erased.is_empty() || !erased.contains(&Erasure::of(entity, self.map.initial())))
     }
 
     /// Reads a batch, without the entities and events that do not belong to the restore point.
@@ -72,7 +68,7 @@ impl Plan {
         for data in &mut objects {
             data.deletions.retain(|deletion| self.keeps(&deletion.entity));
             data.events.retain(|record| {
-                let shard = usize::from(record.entity.shard(self.shards()).0);
+                let shard = usize::from(self.map.of(&record.entity).0);
                 record.position <= self.point.positions[shard] && self.keeps(&record.entity)
             });
         }
@@ -85,7 +81,7 @@ pub(crate) async fn write_events(target: &RestoreTarget, batch: Batch) -> Result
     let journal = target.journal();
     let mut shards: BTreeMap<ShardId, Vec<EventRecord>> = BTreeMap::new();
     for record in batch.data.into_iter().flat_map(|(data, _)| data.events) {
-        shards.entry(record.entity.shard(journal.shards())).or_default().push(record);
+        shards.entry(journal.shard_map().of(&record.entity)).or_default().push(record);
     }
     let imports =
         stream::iter(shards).map(|(shard, records)| journal.import(records, target.epoch(shard)));
@@ -121,7 +117,7 @@ async fn delete(
     deletions: Vec<(Deletion, bool)>,
 ) -> Result<(), BackupError> {
     let journal = target.journal();
-    let epoch = target.epoch(entity.shard(journal.shards()));
+    let epoch = target.epoch(journal.shard_map().of(&entity));
     let head = journal.head(&entity).await?;
     // The deletions in compacted objects precede the point, and so do their snapshots. Any other
     // may be too new, and can be ignored because the backup has the events that it deletes.

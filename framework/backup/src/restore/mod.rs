@@ -113,7 +113,7 @@ impl Restore {
         let dir = dir.into();
         Box::pin(async move {
             let (plan, target, unrecoverable) = self.write(&dir).await?;
-            let (point, shards) = (plan.point.time, plan.shards());
+            let (point, shards) = (plan.point.time, plan.map.count());
             let lineage = target.finish().await?;
             let Plan { current_until, full, .. } = plan;
             Ok(Restored { point, current_until, backup: full.name, shards, lineage, unrecoverable })
@@ -128,7 +128,8 @@ impl Restore {
         let Location { env, keyring, .. } = &self.location;
         let begun = RestoreTarget::unfinished(dir, env).await?.as_deref().and_then(Plan::time_in);
         let plan = Plan::new(&self.location, &self.target, begun).await?;
-        let mut wanted = RestorePlan::new(plan.source(), plan.shards(), plan.point.time);
+        let mut wanted = RestorePlan::new(plan.source(), plan.map.initial(), plan.point.time);
+        wanted.splits = plan.map.splits().to_vec();
         let lineages = plan.catalog.ranges.iter().map(|range| range.lineage);
         wanted.after_lineage = lineages.fold(plan.catalog.writer.lineage, u64::max);
         (wanted.latest, wanted.paused) = (plan.last_written, self.paused);
@@ -179,10 +180,15 @@ impl Restore {
         }
 
         let (journal, now) = (target.journal(), self.location.env.clock.now());
-        let shards = (0..plan.shards()).map(duractor::ShardId).map(|shard| {
+        let shards = plan.map.shards().map(|shard| {
             let journal = &*journal;
             async move {
-                let erased = plan.erasures.erased.iter().filter(|it| it.shard == shard).copied();
+                let erased = plan
+                    .erasures
+                    .erased
+                    .iter()
+                    .filter(|it| plan.map.of_hash(it.hash64()) == shard)
+                    .copied();
                 let erased: Vec<_> = erased.collect();
                 duractor::erasure::record_all(journal, shard, erased, target.epoch(shard), now)
                     .await?;

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use duractor::ShardMap;
 use duractor_journal::Timestamp;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -44,6 +45,7 @@ pub(crate) struct Part {
 
 pub(crate) struct Plan {
     pub(crate) point: Point,
+    pub(crate) map: ShardMap,
     /// The last time at which the point is known to have been the current state.
     pub(crate) current_until: Timestamp,
     pub(crate) full: Full,
@@ -97,7 +99,16 @@ impl Plan {
         let last_written = latest.head.written.max(catalog.time());
         let is_last = last.number == range.last.manifest && point.time == last.time();
         let current_until = if is_last { range.last.time } else { point.time };
-        Ok(Self { point, current_until, full, parts, erasures, catalog, last_written })
+        Ok(Self {
+            map: last.map_of(&point.positions),
+            point,
+            current_until,
+            full,
+            parts,
+            erasures,
+            catalog,
+            last_written,
+        })
     }
 
     /// Returns the text that identifies this restore in an unfinished directory.

@@ -7,9 +7,9 @@ use duractor_backup::Target;
 
 use crate::support::{DELETING, KEPT, Note, Notes, PRIVATE, Site, eventually, note};
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
+pub(crate) const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-fn load(site: &Site, root: &Path, dir: &Path) {
+pub(crate) fn load(site: &Site, root: &Path, dir: &Path) {
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
             load(site, root, &path);
@@ -51,6 +51,10 @@ async fn write_fixture() {
     backup.flush().await.unwrap();
     eventually(async || site.count("erasures") == 1).await;
     node.shutdown().await;
+    save(&site);
+}
+
+pub(crate) fn save(site: &Site) {
     for (name, bytes) in site.store.objects().iter() {
         let path = Path::new(GOLDEN).join("new").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -6,5 +6,6 @@ mod damage;
 mod format;
 mod privacy;
 mod restore;
+mod splits;
 mod support;
 mod writers;

@@ -86,7 +86,7 @@ impl Dump {
                 Vec::new()
             });
             out.values(records.iter().filter(|it| self.selects(&it.entity)).map(|record| {
-                let mut line = line(record, log.shards(), schemas.as_ref());
+                let mut line = line(record, &log.shard_map(), schemas.as_ref());
                 line.unconfirmed = !is_standalone && !log.is_known_committed(record);
                 events += 1;
                 raw += usize::from(line.payload_hex.is_some());
@@ -135,7 +135,11 @@ impl Dump {
     }
 }
 
-fn line<'a>(record: &'a EventRecord, shards: u16, schemas: Option<&StoredSchemas>) -> Line<'a> {
+fn line<'a>(
+    record: &'a EventRecord,
+    map: &duractor::ShardMap,
+    schemas: Option<&StoredSchemas>,
+) -> Line<'a> {
     let (entity, event) = (&record.entity, &record.event);
     let payload = schemas.and_then(|schemas| schemas.event_json(record).ok());
     Line {
@@ -143,7 +147,7 @@ fn line<'a>(record: &'a EventRecord, shards: u16, schemas: Option<&StoredSchemas
         kind: entity.kind(),
         key: entity.local_key(),
         seq: record.seq.0,
-        shard: entity.shard(shards).0,
+        shard: map.of(entity).0,
         position: record.position.to_u64(),
         at_ms: record.timestamp.0,
         name: &event.name,

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use duractor_admin::api::{
-    Plan, RemoveRequest, ReplicationRequest, SkippedVoters, Status, TransferRequest,
+    Plan, RemoveRequest, ReplicationRequest, SkippedVoters, SplitAdvice, Status, TransferRequest,
 };
 
 use super::{Confirmed, Remote, Why};
@@ -59,6 +59,41 @@ impl Remote<'_> {
     pub(crate) async fn transfer(&self, shard: u16, node: Option<u32>, why: Why) -> Result {
         let route = Route::api(format!("cluster/shards/{shard}/transfer"));
         self.change(route, TransferRequest { reason: why.text(), node }).await
+    }
+
+    pub(crate) async fn split(
+        &self,
+        shard: Option<u16>,
+        advised: bool,
+        flags: Confirmed,
+    ) -> Result {
+        let advice = Route::api("cluster/split-advice");
+        let shards = match (shard, advised) {
+            (Some(shard), _) => vec![shard],
+            (None, true) => self
+                .client
+                .get::<Vec<SplitAdvice>>(advice.clone())
+                .await?
+                .value
+                .iter()
+                .map(|it| it.shard)
+                .collect(),
+            (None, false) => Vec::new(),
+        };
+        if shards.is_empty() {
+            let show = |out: &Output, all: &Vec<SplitAdvice>| {
+                let rows = all.iter().map(|it| row![it.shard, &it.reason]);
+                out.table(["SHARD", "REASON"], rows, "No shard needs to be split.");
+            };
+            return self.show(advice, show).await;
+        }
+        let warning = format!("This splits these shards, and cannot be undone: {}.", list(&shards));
+        self.out.confirm(flags.yes, &warning, "yes")?;
+        let body = flags.why.body();
+        for shard in shards {
+            self.change(Route::api(format!("cluster/shards/{shard}/split")), &body).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn replication(&self, factor: u8, flags: Confirmed) -> Result {

@@ -93,7 +93,7 @@ async fn config_check_shows_origins_and_checks_the_files() {
     check("--set node.number=2").await.exits(7).says("must name");
     check("--set tls.ca=other/ca.pem").await.exits(7).says("no CA in tls.ca");
     check("--set admin.users_file=users.toml").await.exits(7).says("the role must be");
-    check("--set cluster.shards=1000").await.exits(7).says("1 to 256");
+    check("--set cluster.shards=2000").await.exits(7).says("1 to 1024");
     check("--no-env --set admin.listen=127.0.0.1:9").await.exits(0).says("has no users");
     check("--no-env --set admin.listen=127.0.0.1:9 --strict").await.exits(7);
     run("config check missing.toml").await.exits(7).says("missing.toml");

@@ -33,6 +33,7 @@ const FORMAT: u8 = 1;
 pub(super) struct Origin {
     pub(super) log_id: u64,
     pub(super) lineage: u64,
+    /// The number of shards before any split. Each has one partition of the rows.
     pub(super) shards: u16,
 }
 
@@ -59,7 +60,7 @@ impl Header {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let header: Self = postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()?;
-        (header.shards.len() == usize::from(header.origin.shards)).then_some(header)
+        (header.shards.len() >= usize::from(header.origin.shards)).then_some(header)
     }
 }
 

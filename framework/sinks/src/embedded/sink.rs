@@ -129,6 +129,8 @@ impl<V: Send + 'static> Sink<V> for EmbeddedSink<V> {
     async fn apply(&self, batch: Batch<V>, worker: &Worker) -> Result<(), SinkError> {
         let store = self.store(worker)?;
         store.maintain().await?;
+        let root = worker.shard_map().root(worker.shard());
+        let _partition = store.partitions[usize::from(root.0)].lock().await;
         let _turn = store.batches.acquire().await;
         let basis = store.state().begin(worker, batch.after)?;
         let (store, handler) = (store.clone(), self.handler.clone());
@@ -173,10 +175,11 @@ impl<V: Send + 'static> Sink<V> for EmbeddedSink<V> {
 fn apply<V>(
     store: &Store,
     basis: &Basis,
-    Batch { shard, through, changes, .. }: Batch<V>,
+    Batch { through, changes, .. }: Batch<V>,
     handler: &Handler<V>,
     keeps_deleted: bool,
 ) -> Result<(), SinkError> {
+    let shard = basis.root;
     let mut layers = basis.snapshot.shard(shard)?.layers.clone();
     let mut transaction =
         Transaction::new(basis.snapshot.clone(), store.site.schema.clone(), shard);

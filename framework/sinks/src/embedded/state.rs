@@ -2,11 +2,12 @@
 
 use std::{mem, sync::Arc};
 
-use duractor::{Position, ShardId, Worker};
+use duractor::{Position, ShardId, ShardMap, Worker};
 
 use super::{
     error::{ReadError, Result},
     layer::Layer,
+    layout::Progress,
     snapshot::{Base, Shard, Snapshot},
 };
 
@@ -23,6 +24,8 @@ pub(super) struct Basis {
     /// See [`absorb`](super::layer::absorb).
     pub(super) frozen: u64,
     shard: ShardId,
+    /// The initial shard whose rows and layers the batch changes.
+    pub(super) root: ShardId,
     claim: u64,
 }
 
@@ -106,12 +109,13 @@ impl State {
         let snapshot = self.snapshot()?;
         match missing {
             0 => Ok(snapshot.clone()),
-            _ => Err(ReadError::Building { built: snapshot.origin.shards - missing }),
+            _ => Err(ReadError::Building { built: snapshot.shards.len() as u16 - missing }),
         }
     }
 
     /// Claims a shard for a worker, and returns its position.
     pub(super) fn claim(&mut self, worker: &Worker) -> Result<Position> {
+        self.follow_splits(worker.shard_map())?;
         let position = self.snapshot()?.shard(worker.shard())?.progress.position;
         // The previous worker may have caught up since the last read.
         let _ = self.complete();
@@ -134,7 +138,13 @@ impl State {
             let reason = format!("the batch follows {after}, but {shard} is at {position}");
             return Err(ReadError::unavailable(reason));
         }
-        Ok(Basis { snapshot, frozen: self.frozen, shard, claim: claim.revision })
+        Ok(Basis {
+            snapshot,
+            frozen: self.frozen,
+            shard,
+            root: worker.shard_map().root(shard),
+            claim: claim.revision,
+        })
     }
 
     /// Makes a batch visible. The shard's layers become `older`, followed by `new`.
@@ -145,17 +155,20 @@ impl State {
         through: Position,
         erases: bool,
     ) -> Result<()> {
-        let revision_in = |it: &Snapshot| it.shard(basis.shard).map(|shard| shard.revision);
+        let revision_in = |it: &Snapshot| it.shard(basis.root).map(|shard| shard.revision);
         let is_unchanged = revision_in(self.snapshot()?)? == revision_in(&basis.snapshot)?;
         let claim = self.claims[usize::from(basis.shard.0)].as_ref();
         if claim.is_none_or(|claim| claim.revision != basis.claim) || !is_unchanged {
             return Err(fenced());
         }
         older.retain(|layer| layer.revision > self.flushed);
-        self.change(basis.shard, |shard, revision| {
-            (new.revision, shard.revision) = (revision, revision);
+        self.change(basis.root, |root, revision| {
+            (new.revision, root.revision) = (revision, revision);
             older.push(Arc::new(new));
-            (shard.layers, shard.progress.position) = (older, through);
+            root.layers = older;
+        })?;
+        self.change(basis.shard, |shard, revision| {
+            (shard.progress.position, shard.revision) = (through, revision)
         })?;
         if erases {
             self.erased = self.revision;
@@ -164,6 +177,22 @@ impl State {
     }
 
     /// Replaces the snapshot with one in which a shard is changed.
+    /// Adds the shards that were split off. Their earlier events were applied with their parent's.
+    fn follow_splits(&mut self, map: ShardMap) -> Result<()> {
+        while let Some(split) = map.origin(ShardId(self.snapshot()?.shards.len() as u16)) {
+            let is_built = self.snapshot()?.shard(split.parent)?.progress.is_built;
+            let shard = Shard {
+                progress: Progress { is_built, ..Progress::default() },
+                ..Shard::default()
+            };
+            Arc::make_mut(self.snapshot.as_mut().map_err(|error| error.clone())?)
+                .shards
+                .push(Arc::new(shard));
+            self.claims.push(None);
+        }
+        Ok(())
+    }
+
     fn change(&mut self, shard: ShardId, change: impl FnOnce(&mut Shard, u64)) -> Result<()> {
         self.revision += 1;
         let snapshot = Arc::make_mut(self.snapshot.as_mut().map_err(|error| error.clone())?);
@@ -173,13 +202,24 @@ impl State {
 
     /// Asks the next round to clear a shard, and returns the revision to wait for.
     pub(super) fn request_reset(&mut self, worker: &Worker) -> Result<u64> {
-        if self.claim(worker)? == Position::ZERO {
-            // The shard has no rows.
-            self.change(worker.shard(), |shard, _| shard.progress.is_built = false)?;
-            return Ok(0);
+        self.claim(worker)?;
+        // A root's rows include those of its descendants. They are reset after it, and are empty then.
+        let (map, snapshot, shard) = (worker.shard_map(), self.snapshot()?.clone(), worker.shard());
+        let known = map.shards().take(snapshot.shards.len());
+        let family: Vec<_> = known.filter(|it| *it == shard || map.root(*it) == shard).collect();
+        let is_empty = family
+            .iter()
+            .all(|it| snapshot.shards[usize::from(it.0)].progress.position == Position::ZERO);
+        for member in family {
+            if member != shard {
+                self.claims[usize::from(member.0)] = None;
+            }
+            match is_empty {
+                true => self.change(member, |shard, _| shard.progress.is_built = false)?,
+                false => self.resets.push((member, self.revision)),
+            }
         }
-        self.resets.push((worker.shard(), self.revision));
-        Ok(self.revision)
+        Ok(if is_empty { 0 } else { self.revision })
     }
 
     /// Returns the revision of a worker's latest batch.

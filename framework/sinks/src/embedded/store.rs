@@ -41,6 +41,8 @@ pub(super) struct Store {
     pub(super) site: Site,
     /// Has [`MAX_BATCHES`] permits.
     pub(super) batches: Semaphore,
+    /// Makes the shards that share a root, and therefore its rows, apply batches in turn.
+    pub(super) partitions: Vec<tokio::sync::Mutex<()>>,
     name: &'static str,
     state: Mutex<State>,
     /// A blocking job holds this, so that it stays locked if the caller is cancelled.
@@ -63,6 +65,7 @@ impl Store {
             writer: Arc::new(Writer::new(site.clone()).into()),
             site,
             batches: Semaphore::new(MAX_BATCHES),
+            partitions: (0..worker.shard_map().initial()).map(|_| Default::default()).collect(),
             name: worker.name(),
             first_active: OnceLock::new(),
             is_active: AtomicBool::new(false),
@@ -95,7 +98,7 @@ impl Store {
     /// Opens the file, unless it is open and usable.
     pub(super) async fn open(self: &Arc<Self>, worker: &Worker) -> Result<()> {
         let (log_id, lineage) = (worker.storage_id().unwrap_or(0), worker.lineage().number());
-        let origin = Origin { log_id, lineage, shards: worker.shards() };
+        let origin = Origin { log_id, lineage, shards: worker.shard_map().initial() };
         let is_open = move |it: &Self| it.state().snapshot().is_ok_and(|it| it.origin == origin);
         if is_open(self) {
             return Ok(());

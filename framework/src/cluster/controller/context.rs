@@ -10,7 +10,7 @@ use std::{
 };
 
 use duractor_journal::{
-    Backpressure, Env, JournalError, Member, NodeId, Role, ShardId, Term, Transport,
+    Backpressure, Env, JournalError, Member, NodeId, Role, ShardId, ShardMap, Term, Transport,
 };
 use futures_util::FutureExt;
 use tokio::{
@@ -28,7 +28,7 @@ use crate::{
         data_dir::identity::Identity,
         model::{
             error::RejectReason,
-            event::LEVEL,
+            event::{LEVEL, SPLIT_LEVEL},
             lineage::is_of_later_lineage,
             load::{Load, ShardLoad},
             properties::{MemberReport, Properties, Times},
@@ -85,6 +85,8 @@ pub(crate) struct ClusterContext {
     /// The clients connected to this node.
     pub(crate) clients: ConnectedClients,
     pub(crate) queries: QueryHandlers,
+    /// A shard map that a member has reported, and that this node has yet to adopt.
+    pub(crate) reported_map: Mutex<Option<ShardMap>>,
     identity: Mutex<Identity>,
     state: Mutex<Arc<ClusterState>>,
     sessions: Mutex<BTreeMap<Member, Session>>,
@@ -157,6 +159,7 @@ impl ClusterContext {
             hook_registry: HookRegistry::new(),
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
+            reported_map: Mutex::default(),
             identity: Mutex::new(identity),
             state: Mutex::default(),
             sessions: Mutex::default(),
@@ -300,14 +303,16 @@ impl ClusterContext {
     /// Builds this node's report to the leader of shard 0.
     pub(crate) fn report(&self) -> Message {
         let (about, loads) = (Some(self.about()), self.own_loads());
-        Message::Report(Report { groups: self.led(), about, loads })
+        let map = Some(self.groups.shard_map().get())
+            .filter(|map| map.count() > self.state().shards.max(map.initial()));
+        Message::Report(Report { groups: self.led(), about, loads, map })
     }
 
     /// Returns this node's status for its report.
     pub(crate) fn about(&self) -> MemberReport {
         MemberReport {
             properties: Properties::of(&self.config),
-            level: LEVEL,
+            level: if self.groups.can_split() { LEVEL } else { SPLIT_LEVEL - 1 },
             stopping: self.stopping.load(Ordering::Relaxed) || self.cannot_lead(),
             reaches: self.gate.peers(),
             revision: self.state().revision,

@@ -200,7 +200,7 @@ impl Decider {
         Reply::Welcome {
             cluster_id: self.shared.identity().cluster_id,
             incarnation: member.incarnation,
-            shards: state.shards,
+            shards: self.records.map.initial(),
             members: state.present().into_iter().filter(|(other, _)| *other != member).collect(),
         }
     }
@@ -247,6 +247,11 @@ impl Decider {
         let event = match operation {
             Operation::Drain { node, mode } => return self.drain(node, mode, reason).await,
             Operation::Replication { factor } => return self.replicate(factor, reason).await,
+            Operation::Split { shard, depth } => {
+                super::split::start((&self.shared, &mut self.records), (shard, depth), reason)
+                    .await?;
+                return Ok(Reply::Done);
+            }
             Operation::Resume { node } => {
                 let member = self.member(node)?;
                 if self.records.state.drained(member).is_none() {

@@ -49,6 +49,18 @@ pub(crate) fn execute_step(shared: &Arc<ClusterContext>, revision: u64, step: St
             (shard, leader, Order::Transfer { to }, [leader, to].into())
         }
     };
+    execute_order(shared, revision, (shard, leader), (order, handing), view);
+}
+
+/// Has a shard's leader carry out an order in the background, unless the shard has one already.
+/// `handing` holds the members between which it moves the leadership.
+pub(super) fn execute_order(
+    shared: &Arc<ClusterContext>,
+    revision: u64,
+    (shard, leader): (ShardId, Member),
+    (order, handing): (Order, BTreeSet<Member>),
+    view: &View,
+) {
     let Some(group) = view.groups.get(&shard) else { return };
     let basis = Basis::of(group);
     if !shared.begin(shard, RunningStep { to: receivers(group, &order), handing }) {
@@ -88,6 +100,7 @@ pub(crate) fn execute_step(shared: &Arc<ClusterContext>, revision: u64, step: St
 fn receivers(group: &GroupReport, order: &Order) -> BTreeSet<Member> {
     match order {
         Order::Transfer { to } => [*to].into(),
+        Order::Split { .. } => BTreeSet::new(),
         Order::Members { voters, learners } => {
             let voters = voters.iter().filter(|member| !group.voters.contains(member));
             let learners = learners.iter().filter(|member| !group.has(**member));
@@ -370,7 +383,7 @@ async fn attempt(
         // Transfers are also allowed while the node starts, which can be slow: nothing runs there
         // that must stop, and the shards that it leads are not being served.
         (HookLookup::NoHooks, _) | (HookLookup::Unavailable, Order::Transfer { .. }) => None,
-        (HookLookup::Unavailable, Order::Members { .. }) => {
+        (HookLookup::Unavailable, Order::Members { .. } | Order::Split { .. }) => {
             let reason = "the entity runtime on the leader's node is not running".into();
             return Err(JournalError::Membership { shard, reason });
         }
@@ -387,6 +400,10 @@ async fn attempt(
             }
             Order::Transfer { to } => {
                 transfer(shared, hooks, (shard, to), SINGLETON_GRACE.min(limit / 4)).await
+            }
+            Order::Split { shards } => {
+                super::split::run(shared, hooks, (shard, shards), SINGLETON_GRACE.min(limit / 4))
+                    .await
             }
         }
     };

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Member, ShardId, Term};
+use duractor_journal::{EntityId, Member, ShardId, Term};
 use futures_util::future::BoxFuture;
 
 /// Hooks for membership changes and shard handoffs, implemented by a node's entity runtime.
@@ -45,6 +45,15 @@ pub(crate) trait HandoffHooks: Send + Sync {
     /// Returns whether the shard's singletons have been asked to finish and are still within their
     /// grace period.
     fn is_finishing(&self, shard: ShardId) -> bool;
+
+    /// Returns the entities that must stay in a shard when it is split, or why it cannot be split
+    /// now.
+    fn check_split(&self, _shard: ShardId) -> BoxFuture<'static, Result<Vec<EntityId>, String>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
+    /// Sets the members on which each shard should be placed, its preferred leader first.
+    fn set_placement(&self, _replicas: Vec<Vec<Member>>) {}
 
     /// Sets whether the members run different releases, as during a rolling upgrade. Called
     /// periodically.

@@ -110,9 +110,11 @@ pub(crate) fn notify_clients(shared: &ClusterContext) {
     if outdated.is_empty() {
         return;
     }
+    let (shards, splits) = shared.groups.shard_map().get().into();
     let message = Message::Members {
         cluster_id: shared.identity().cluster_id,
-        shards: shared.groups.shards(),
+        shards,
+        splits,
         revision: state.revision,
         members: state.present().into_iter().collect(),
     };

@@ -54,7 +54,7 @@ pub(crate) async fn record_forced(
 }
 
 fn entity(journal: &dyn Journal) -> Result<EntityId, JournalError> {
-    lineage_entity(journal.shards()).map_err(unreadable)
+    lineage_entity(journal.shard_map().initial()).map_err(unreadable)
 }
 
 fn unreadable(error: impl ToString) -> JournalError {

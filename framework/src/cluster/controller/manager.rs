@@ -19,15 +19,18 @@ use tokio::{
 use super::{
     context::{ClusterContext, TICK},
     decide::{Decider, REPORT_GRACE},
+    execute::execute_order,
     execute::{cancel_change, execute_step, handle_transfer_request, order},
     founding,
     handoff_hooks::HookLookup,
     handshake::{check_membership, notify_clients, reject_peer, send_hello},
     lineage_store,
     probe::Prober,
+    split,
     state_store::StateStore,
 };
 use crate::{
+    cluster::planner::{desired::placement, placement::Place},
     cluster::{
         data_dir::identity::{Identity, Stage},
         model::{error::ClusterError, event::ClusterEvent, view::View},
@@ -90,6 +93,8 @@ pub(crate) struct ManagerState {
     prober: Prober,
     ticking: Arc<AtomicBool>,
     reached: BTreeSet<String>,
+    /// The revision of the placement that the router has.
+    placed: Option<u64>,
 }
 
 impl Actor for Manager {
@@ -118,6 +123,7 @@ impl Actor for Manager {
             prober,
             ticking,
             reached,
+            placed: None,
         })
     }
 
@@ -171,6 +177,9 @@ impl ManagerState {
         }
         self.finish_forming().await?;
         self.decider.records.refresh().await?;
+        // A full disk must not stop cluster management, so a failure is only reported.
+        let adopted = split::adopt(&self.shared, &self.decider.records).await;
+        self.shared.problem("the shard map", adopted.err().map(|error| error.to_string()));
         self.follow();
         // Only the next start needs this, so a full disk must not stop cluster management.
         let remembered = self.remember_peers().await.err();
@@ -195,6 +204,16 @@ impl ManagerState {
         if let HookLookup::HandoffHooks(hooks) = shared.hook_registry.present() {
             hooks.set_mixed(state.is_mixed());
             hooks.set_level(state.common_level());
+            if self.placed.replace(state.revision) != Some(state.revision) {
+                let members = state.sharing();
+                let replicas = |place: &Place| {
+                    let nodes = [&place.preferred].into_iter().chain(&place.voters);
+                    nodes.filter_map(|node| members.get(node).copied()).collect()
+                };
+                hooks.set_placement(
+                    placement(state, &View::default()).places().iter().map(replicas).collect(),
+                );
+            }
         }
         let present = state.present();
         let others = present.iter().filter(|(member, _)| **member != shared.me);
@@ -302,6 +321,14 @@ impl ManagerState {
             }
         }
         recorded?;
+        split::record(&self.shared, &mut self.decider.records).await?;
+        let StateStore { state, splitting, .. } = &self.decider.records;
+        if let Some(group) =
+            splitting.and_then(|shard| view.groups.get(&shard)).filter(|it| !it.changing)
+        {
+            let order = (Order::Split { shards: state.shards }, BTreeSet::new());
+            execute_order(&self.shared, state.revision, (group.shard, group.leader), order, &view);
+        }
         self.balance(&view).await?;
         // Ignore groups that have been silent only briefly, which are about to have a new leader.
         let silent =
@@ -405,7 +432,7 @@ impl ManagerState {
             None => Some(ClusterEvent::Formed {
                 cluster_id,
                 name: identity.cluster.clone(),
-                shards: shared.groups.shards(),
+                shards: shared.groups.shard_map().initial(),
                 replication: shared.config.cluster.replication,
                 member,
                 address,
@@ -423,6 +450,7 @@ impl ManagerState {
             }
             self.decider.records.record(&event).await?;
         }
+        split::record(&shared, &mut self.decider.records).await?;
         if is_founding && !founding::complete(&shared, &mut self.decider.records).await? {
             return Ok(());
         }

@@ -13,4 +13,5 @@ pub(crate) mod manager;
 pub(crate) mod probe;
 pub(crate) mod readiness;
 pub(crate) mod request_handler;
+mod split;
 pub(crate) mod state_store;

@@ -151,7 +151,10 @@ impl RequestHandler {
                     .tell(from, &Message::Response { id, reply: Reply::Rejected { rejection } });
             }
             Message::Response { id, reply } => shared.calls.on_response(from, id, reply),
-            Message::Report(Report { groups, about, loads }) if known => {
+            Message::Report(Report { groups, about, loads, map }) if known => {
+                if map.is_some() {
+                    *super::context::lock(&shared.reported_map) = map;
+                }
                 shared.reported(from, groups);
                 shared.record_status(from, about, loads);
             }

@@ -4,7 +4,7 @@ use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use duractor_journal::{
     AppendBatch, CommitStatus, EntityId, Env, EventRecord, Journal, JournalError, NewEvent,
-    ReplayRange, Seq, ShardId, Term, Timestamp,
+    ReplayRange, Seq, ShardId, ShardMap, Term, Timestamp,
 };
 use futures_util::StreamExt;
 
@@ -31,13 +31,18 @@ pub(crate) struct StateStore {
     /// Whether the outcome of the last append from this node is unknown.
     in_doubt: bool,
     pub(crate) state: ClusterState,
+    /// The recorded splits.
+    pub(crate) map: ShardMap,
+    /// The shard whose split was started and is not recorded as committed.
+    pub(crate) splitting: Option<ShardId>,
 }
 
 impl StateStore {
     pub(crate) fn new(journal: Arc<dyn Journal>, env: Env) -> Result<Self, ClusterError> {
         let entity = entity_of(&*journal)?;
         let (epoch, state) = (Term(0), ClusterState::default());
-        Ok(Self { journal, env, entity, epoch, in_doubt: false, state })
+        let map = ShardMap::new(journal.shard_map().initial());
+        Ok(Self { journal, env, entity, epoch, in_doubt: false, state, map, splitting: None })
     }
 
     /// Applies any new events from the journal.
@@ -61,11 +66,26 @@ impl StateStore {
                         StateEvent::Original(event) => {
                             self.state.apply(&event, record.seq, record.timestamp)
                         }
-                        StateEvent::Later(event) => self.state.apply_later(&event, record.seq),
+                        StateEvent::Later(event) => self.apply_later(&event, record.seq)?,
                     }
                 }
             }
         }
+        Ok(())
+    }
+
+    fn apply_later(&mut self, event: &LaterEvent, seq: Seq) -> Result<(), ClusterError> {
+        match event {
+            LaterEvent::ReplicationChanged { .. } => {}
+            LaterEvent::SplitStarted { shard, .. } => self.splitting = Some(*shard),
+            LaterEvent::ShardSplit { split } => {
+                let map = self.map.clone().with(split.clone());
+                self.map =
+                    map.map_err(|error| ClusterError::State { reason: error.to_string() })?;
+                self.splitting = None;
+            }
+        }
+        self.state.apply_later(event, seq);
         Ok(())
     }
 
@@ -176,7 +196,7 @@ pub(crate) async fn changes(
 }
 
 fn entity_of(journal: &dyn Journal) -> Result<EntityId, ClusterError> {
-    let entity = state_entity(journal.shards());
+    let entity = state_entity(journal.shard_map().initial());
     entity.map_err(|error| ClusterError::State { reason: error.to_string() })
 }
 

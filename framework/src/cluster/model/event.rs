@@ -1,6 +1,6 @@
 //! The events of the cluster state, which is an entity of shard 0.
 
-use duractor_journal::{EntityId, InvalidId, Member, NodeId, ShardId};
+use duractor_journal::{EntityId, InvalidId, Member, NodeId, ShardId, shard_map::Split};
 
 use crate::Event;
 
@@ -12,9 +12,12 @@ pub const STATE_KIND: &str = "duractor.cluster";
 ///
 /// An event is recorded only if every member understands it, so that nodes of two releases can
 /// share a cluster.
-pub const LEVEL: u16 = 5;
+pub const LEVEL: u16 = 6;
 
-/// Returns the id of the entity that holds the cluster state, given the number of shards.
+/// The level that shard splits need.
+pub(crate) const SPLIT_LEVEL: u16 = 6;
+
+/// Returns the id of the entity that holds the cluster state, given the initial number of shards.
 ///
 /// Its key is the first of `members`, `members-2`, `members-3` and so on that hashes to shard 0.
 ///
@@ -266,6 +269,12 @@ pub(crate) enum LaterEvent {
     /// The replication factor changed.
     #[event(name = "replication-changed")]
     ReplicationChanged { factor: u8, reason: String },
+    /// A shard is to be split. Only one split is pending at a time.
+    #[event(name = "split-started")]
+    SplitStarted { shard: ShardId, reason: String },
+    /// A split was committed in its shard's log.
+    #[event(name = "shard-split")]
+    ShardSplit { split: Split },
 }
 
 impl LaterEvent {
@@ -273,6 +282,7 @@ impl LaterEvent {
     pub(crate) fn level(&self) -> u16 {
         match self {
             Self::ReplicationChanged { .. } => 3,
+            Self::SplitStarted { .. } | Self::ShardSplit { .. } => SPLIT_LEVEL,
         }
     }
 }
@@ -290,7 +300,14 @@ mod tests {
     #[test]
     fn later_events_match_golden_bytes() {
         let changed = LaterEvent::ReplicationChanged { factor: 5, reason: "r".into() };
-        crate::golden::<LaterEvent>(&[(&[changed], "replication-changed", 1, "050172")]);
+        let started = LaterEvent::SplitStarted { shard: ShardId(4), reason: "r".into() };
+        let split =
+            serde_json::from_str(r#"{"parent":4,"term":2,"index":300,"pinned":[7]}"#).unwrap();
+        crate::golden::<LaterEvent>(&[
+            (&[changed], "replication-changed", 1, "050172"),
+            (&[started], "split-started", 1, "040172"),
+            (&[LaterEvent::ShardSplit { split }], "shard-split", 1, "0402ac020107"),
+        ]);
     }
 
     #[test]

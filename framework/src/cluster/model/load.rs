@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, ShardId};
+use duractor_journal::{EntityId, ShardId, SharedShardMap, shard_map::PerShard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -52,10 +52,12 @@ impl ShardLoad {
 
 /// A node's load counters.
 pub(crate) struct Load {
-    shards: Vec<Counter>,
+    map: SharedShardMap,
+    shards: PerShard<Counter>,
     rates: Mutex<Rates>,
 }
 
+#[derive(Default)]
 struct Counter {
     commands: AtomicU64,
     top: Mutex<Top>,
@@ -71,24 +73,19 @@ struct Rates {
 }
 
 impl Load {
-    pub(crate) fn new(shards: u16) -> Self {
-        let all = usize::from(shards);
-        let counter = || Counter { commands: AtomicU64::new(0), top: Mutex::default() };
-        let now = Instant::now();
-        let rates = Rates {
-            at: now,
-            counted: vec![0; all],
-            per_s: vec![0; all],
-            window: now,
-            entities: vec![Vec::new(); all],
-        };
-        let shards = (0..all).map(|_| counter()).collect();
-        Self { shards, rates: Mutex::new(rates) }
+    pub(crate) fn new(map: SharedShardMap) -> Self {
+        let (now, (counted, per_s, entities)) = (Instant::now(), Default::default());
+        let rates = Rates { at: now, counted, per_s, window: now, entities };
+        Self { map, shards: PerShard::default(), rates: Mutex::new(rates) }
     }
 
     /// Counts an accepted command.
     pub(crate) fn count(&self, shard: ShardId, entity: &EntityId) {
-        let Some(counter) = self.shards.get(usize::from(shard.0)) else { return };
+        let Some(counter) =
+            self.shards.get_or_grow(shard, || self.map.count(), |_| Counter::default())
+        else {
+            return;
+        };
         let n = counter.commands.fetch_add(1, Relaxed);
         // Sample by hash: a fixed stride would miss entities that are addressed round-robin.
         if mix(n).is_multiple_of(SAMPLE_RATE) {
@@ -99,6 +96,11 @@ impl Load {
     /// Returns the load on each shard, taking a new measurement if one is due.
     pub(crate) fn shards(&self) -> Vec<ShardLoad> {
         let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = usize::from(self.map.count());
+        rates.counted.resize(all, 0);
+        rates.per_s.resize(all, 0);
+        rates.entities.resize(all, Vec::new());
+        self.shards.grow(all as u16, |_| Counter::default());
         self.measure(&mut rates, Instant::now());
         let rows = rates.per_s.iter().zip(&rates.entities).enumerate();
         rows.map(|(n, (per_s, entities))| ShardLoad {
@@ -116,7 +118,7 @@ impl Load {
         }
         let ms = since.as_millis() as u64;
         rates.at = now;
-        for (n, counter) in self.shards.iter().enumerate() {
+        for (n, counter) in self.shards.iter().take(rates.per_s.len()).enumerate() {
             let count = counter.commands.load(Relaxed);
             let new = (count - rates.counted[n]) * 1_000 / ms;
             rates.counted[n] = count;
@@ -131,7 +133,7 @@ impl Load {
             return;
         }
         rates.window = now;
-        for (n, counter) in self.shards.iter().enumerate() {
+        for (n, counter) in self.shards.iter().take(rates.per_s.len()).enumerate() {
             let top =
                 std::mem::take(&mut *counter.top.lock().unwrap_or_else(PoisonError::into_inner));
             rates.entities[n] = top.report(window.as_millis() as u64);
@@ -188,7 +190,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn rates_track_command_load() {
-        let load = Load::new(2);
+        let load = Load::new(SharedShardMap::new(2));
         for _ in 0..20 {
             (0..500).for_each(|_| load.count(ShardId(1), &id("a")));
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -205,7 +207,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hot_entity_is_detected_among_many() {
-        let load = Load::new(1);
+        let load = Load::new(SharedShardMap::new(1));
         // Round-robin, so that a fixed sampling stride would keep seeing the same entities.
         for n in 0..16_000 {
             load.count(ShardId(0), &id(&format!("cold-{}", n % 1_000)));

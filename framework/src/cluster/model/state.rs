@@ -231,6 +231,12 @@ impl ClusterState {
         self.level = self.level.max(event.level());
         match event {
             LaterEvent::ReplicationChanged { factor, .. } => self.replication = *factor,
+            LaterEvent::SplitStarted { .. } => {}
+            LaterEvent::ShardSplit { split } => {
+                let affinity = self.settings.affinity.get(&split.parent).cloned();
+                self.settings.affinity.extend(affinity.map(|it| (ShardId(self.shards), it)));
+                self.shards += 1;
+            }
         }
     }
 

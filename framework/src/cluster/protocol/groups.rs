@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use duractor_journal::{GroupStatus, Journal, JournalError, LogJournal, Member, ShardId};
+use duractor_journal::{
+    EntityId, GroupStatus, Journal, JournalError, LogJournal, Member, ShardId, ShardMap, Term,
+};
 use futures_util::{future::BoxFuture, stream::BoxStream};
 
 /// A journal made of Raft groups. The methods mirror those of [`LogJournal`].
@@ -79,6 +81,32 @@ pub trait Groups: Journal {
         drop((shard, cleanup));
         Box::pin(std::future::ready(Ok(false)))
     }
+
+    /// Returns whether [`split`](Self::split), [`adopt_shard_map`](Self::adopt_shard_map) and
+    /// [`Journal::shard_map`] are implemented. Otherwise the cluster rejects splits.
+    fn can_split(&self) -> bool {
+        false
+    }
+
+    /// See [`LogJournal::split`].
+    fn split(
+        &self,
+        shard: ShardId,
+        epoch: Term,
+        pinned: Vec<EntityId>,
+    ) -> BoxFuture<'_, Result<ShardMap, JournalError>> {
+        drop((epoch, pinned));
+        Box::pin(std::future::ready(Err(cannot_split(shard))))
+    }
+
+    /// See [`LogJournal::adopt_shard_map`].
+    fn adopt_shard_map(&self, map: ShardMap) -> BoxFuture<'_, Result<(), JournalError>> {
+        Box::pin(std::future::ready(Err(cannot_split(ShardId(map.count() - 1)))))
+    }
+}
+
+fn cannot_split(shard: ShardId) -> JournalError {
+    JournalError::Unavailable { shard, reason: "this journal cannot split shards".into() }
 }
 
 impl Groups for LogJournal {
@@ -149,5 +177,22 @@ impl Groups for LogJournal {
         cleanup: BoxFuture<'static, Result<(), String>>,
     ) -> BoxFuture<'_, Result<bool, JournalError>> {
         LogJournal::reclaim(self, shard, cleanup)
+    }
+
+    fn can_split(&self) -> bool {
+        true
+    }
+
+    fn split(
+        &self,
+        shard: ShardId,
+        epoch: Term,
+        pinned: Vec<EntityId>,
+    ) -> BoxFuture<'_, Result<ShardMap, JournalError>> {
+        LogJournal::split(self, shard, epoch, pinned)
+    }
+
+    fn adopt_shard_map(&self, map: ShardMap) -> BoxFuture<'_, Result<(), JournalError>> {
+        LogJournal::adopt_shard_map(self, map)
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duractor_journal::{GroupStatus, Member, NodeId, ShardId, Term};
+use duractor_journal::{GroupStatus, Member, NodeId, ShardId, ShardMap, Term, shard_map::Split};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{
@@ -87,6 +87,9 @@ pub(crate) enum Message {
         revision: u64,
         /// The members, with their addresses.
         members: Vec<(Member, String)>,
+        /// The splits of the initial `shards`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        splits: Vec<Split>,
     },
 }
 
@@ -101,6 +104,9 @@ pub(crate) struct Report {
     /// The load on the shards that the node leads.
     #[serde(default)]
     pub(crate) loads: Vec<ShardLoad>,
+    /// The sender's shard map, if it has a split that its cluster state lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) map: Option<ShardMap>,
 }
 
 /// The rebalancing status, as published by the leader of shard 0.
@@ -316,6 +322,8 @@ pub(crate) enum Operation {
         /// The number of nodes that store each event.
         factor: u8,
     },
+    /// Splits a shard, unless it is already deeper than `depth`.
+    Split { shard: ShardId, depth: u32 },
 }
 
 /// An instruction from the leader of shard 0 to the leader of a group.
@@ -334,6 +342,8 @@ pub(crate) enum Order {
         /// The new leader.
         to: Member,
     },
+    /// Splits the shard, unless there are already more than `shards` shards.
+    Split { shards: u16 },
 }
 
 /// A response to a request.
@@ -567,11 +577,17 @@ mod tests {
             },
             Message::Ask { id: 1, request: Request::Which },
             Message::Response { id: 1, reply: Reply::Rejected { rejection } },
-            Message::Report(Report { groups: vec![group], about: None, loads: Vec::new() }),
+            Message::Report(Report {
+                groups: vec![group],
+                about: None,
+                loads: Vec::new(),
+                map: None,
+            }),
             Message::Overview(Overview { term: Term(7), status: Box::default() }),
             Message::Members {
                 cluster_id: 1,
                 shards: 12,
+                splits: Vec::new(),
                 revision: 3,
                 members: vec![(member, "a:1".into())],
             },
@@ -619,7 +635,12 @@ mod tests {
         let newer = b"\x01{\"type\":\"hello\",\"cluster_id\":1,\"cluster\":\"c\",\"more\":1}";
         assert!(decode(newer).is_ok(), "a newer release may add fields");
         let older = b"\x01{\"type\":\"report\",\"groups\":[]}";
-        let less = Message::Report(Report { groups: Vec::new(), about: None, loads: Vec::new() });
+        let less = Message::Report(Report {
+            groups: Vec::new(),
+            about: None,
+            loads: Vec::new(),
+            map: None,
+        });
         assert_eq!(decode(older).as_ref(), Ok(&less), "an older release may omit fields");
         let reordered = b"\x01{\"groups\":[],\"type\":\"report\"}";
         assert_eq!(decode(reordered), Ok(less), "the type need not come first");

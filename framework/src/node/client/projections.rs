@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use duractor_journal::{Ack, ShardId};
+use duractor_journal::{Ack, ShardId, ShardMap, SharedShardMap, Tenant};
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientAsk, Inner};
 use crate::{
     codec::{command::Command, json::Json},
     entity::{effect::Handle, erased_effect::Options, error::AskError},
-    runtime::wakeups::wakeup_index_of,
+    runtime::wakeups::shard_address,
     services::projection::{
         ConsistencyToken, ProjectionError,
         owner::REQUEST_TIMEOUT,
@@ -57,13 +57,18 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
 }
 
 impl Owners for Inner {
-    fn shards(&self) -> u16 {
-        self.shards
+    fn map(&self) -> &SharedShardMap {
+        &self.map
     }
 
-    fn ask(&self, shard: ShardId, request: Request) -> BoxFuture<'_, Result<Response, AskError>> {
+    fn ask<'a>(
+        &'a self,
+        (shard, map): (ShardId, &'a ShardMap),
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response, AskError>> {
         Box::pin(async move {
-            let (entity, options) = (&wakeup_index_of(shard, self.shards)?, &Options::default());
+            let (entity, options) =
+                (&shard_address(&Tenant::DEFAULT, shard, map)?, &Options::default());
             let payload =
                 &AskProjection { request: Json(request) }.encode().map_err(AskError::Codec)?;
             let (command, version) = (AskProjection::NAME, AskProjection::VERSION);

@@ -90,7 +90,7 @@ impl<E: EventSourced> ClientRef<E> {
         let found = entity::state(&source, &self.id, point, ASK_TIMEOUT).await?;
         let subject = Subject::State { version: found.version };
         let own = declared(E::KIND, subject, Shape::of::<E::State>(), Role::CachedState);
-        let shard = self.id.shard(self.inner.shards);
+        let shard = self.inner.map.of(&self.id);
         self.inner.shapes.check_reads(&[own], shard, deadline(ASK_TIMEOUT)).await?;
         entity::decode(&self.id, &found)
     }
@@ -120,8 +120,8 @@ struct Reads {
 }
 
 impl Remote for Reads {
-    fn shards(&self) -> u16 {
-        self.inner.shards
+    fn map(&self) -> &duractor_journal::SharedShardMap {
+        &self.inner.map
     }
 
     fn is_closed(&self) -> bool {
@@ -143,7 +143,7 @@ impl Remote for Reads {
             let outgoing = Outgoing { entity, command, version, payload, options };
             let reply = self.inner.ask::<ClientRead>(&outgoing, None, (true, until)).await?;
             if has_records {
-                let shard = entity.shard(self.shards());
+                let shard = self.map().of(entity);
                 self.inner.shapes.check_reads(&self.shapes, shard, deadline(ASK_TIMEOUT)).await?;
             }
             Ok(reply)

@@ -70,7 +70,7 @@ impl Backend for ClientBackend {
             closed().map_or(Ok(()), Err)?;
             let outgoing =
                 Outgoing { entity, command, version: *version, payload, options: &options };
-            let shard = entity.shard(inner.shards);
+            let shard = inner.map.of(entity);
             let mut way = Route::new(Some(inner.router.clone()), shard, true, until);
             loop {
                 let attempt = async {

@@ -52,9 +52,7 @@ impl Client {
             let until = deadline(plan.timeout);
             for (Part { entity, .. }, (kind, layout)) in plan.parts.iter().zip(&plan.layouts) {
                 let checked = match closed() {
-                    None => {
-                        inner.shapes.check((*kind, entity.shard(inner.shards)), layout, until).await
-                    }
+                    None => inner.shapes.check((*kind, inner.map.of(entity)), layout, until).await,
                     Some(error) => Err(error),
                 };
                 checked.map_err(|error| {
@@ -65,7 +63,7 @@ impl Client {
                     }
                 })?;
             }
-            plan.send(&inner.router, inner.shards, &closed).await
+            plan.send(&inner.router, &closed).await
         })
     }
 }

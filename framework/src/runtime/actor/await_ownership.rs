@@ -25,10 +25,15 @@ use crate::{
 
 /// Waits until this node owns the shard.
 pub(super) async fn begin(mailbox: &Mailbox) -> Result<OwnershipEpoch, Halt> {
-    let Some(hold) = mailbox.hold() else { return Err(Halt::Deposed) };
-    match timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await {
-        Ok(started) => started.map_err(|_| Halt::Deposed),
-        Err(_) => Err(Halt::Refuse(not_claimed(mailbox.shard))),
+    mailbox.follow_split();
+    loop {
+        let Some(hold) = mailbox.hold() else { return Err(Halt::Deposed) };
+        let settled = timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await;
+        // A split ends the shard's epoch, and changes the map before the next one begins.
+        if !mailbox.follow_split() {
+            let started = settled.map_err(|_| Halt::Refuse(not_claimed(mailbox.shard())))?;
+            return started.map_err(|_| Halt::Deposed);
+        }
     }
 }
 
@@ -40,7 +45,7 @@ impl Incarnation {
         if self.ownership_guard.is_none() && self.is_owner() {
             // Callers check the ownership epoch again before they start any work.
             self.ownership_guard =
-                Some(OwnershipGuard::enter(&self.mailbox.kind.shared, self.mailbox.shard));
+                Some(OwnershipGuard::enter(&self.mailbox.kind.shared, self.mailbox.shard()));
             self.mailbox.working.store(true, SeqCst);
         }
     }
@@ -64,7 +69,7 @@ impl Incarnation {
             let reason =
                 "the shard's owner changed, and the journal did not report the outcome in time"
                     .to_owned();
-            let error = JournalError::OutcomeUnknown { shard: self.mailbox.shard, reason };
+            let error = JournalError::OutcomeUnknown { shard: self.mailbox.shard(), reason };
             if let Some(envelope) = core.take_considered() {
                 self.mailbox.reject(envelope, AskError::journal(error.clone()));
             }
@@ -91,7 +96,7 @@ impl Incarnation {
         }
         let epoch = self.ownership_epoch.epoch;
         let shared = &self.mailbox.kind.shared;
-        if hold.is_held(epoch) && shared.journal.is_confirmed(self.mailbox.shard, epoch) {
+        if hold.is_held(epoch) && shared.journal.is_confirmed(self.mailbox.shard(), epoch) {
             core.pipeline().all_confirmed();
             return self.release();
         }

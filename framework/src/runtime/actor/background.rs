@@ -122,7 +122,7 @@ impl Incarnation {
         inner.entering = Some(due);
         let (mailbox, generation) = (self.mailbox.clone(), self.generation);
         let done = move |result| mailbox.notice(generation, Notice::Entered(result));
-        scheduler.enter(&self.mailbox.id, self.mailbox.shard, Some(due), false, Box::new(done));
+        scheduler.enter(&self.mailbox.id, self.mailbox.shard(), Some(due), false, Box::new(done));
     }
 
     /// Handles the result of a registration in the wakeup index.
@@ -130,7 +130,7 @@ impl Incarnation {
         let Some(inner) = &mut self.background_work.inner else { return };
         let due = inner.entering.take();
         if let Err(error) = result {
-            return self.reject_parked(&rejection(self.mailbox.shard, error));
+            return self.reject_parked(&rejection(self.mailbox.shard(), error));
         }
         inner.entered = [inner.entered, due].into_iter().flatten().min();
         while let Some(inner) = &mut self.background_work.inner
@@ -181,7 +181,7 @@ impl Incarnation {
         let used = core.meta().assigned_numbers() != AssignedNumbers::default();
         let known =
             used || self.background_work.inner.as_ref().is_some_and(|it| it.entered.is_some());
-        let (id, shard) = (&self.mailbox.id, self.mailbox.shard);
+        let (id, shard) = (&self.mailbox.id, self.mailbox.shard());
         let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() else { return };
         let has_left = self.background_work.inner.as_ref().is_some_and(|it| !it.left.is_empty());
         // If the entity was asked to passivate in the middle of work, it is woken again
@@ -199,7 +199,7 @@ impl Incarnation {
 
     /// Returns whether the entity has never had background work, so that nothing needs to be done
     /// when it leaves memory.
-    pub(super) fn is_plain(&self) -> bool {
+    pub(super) fn can_end_without_actor(&self) -> bool {
         let meta = self.core.as_ref().map(|core| core.meta());
         self.background_work
             .inner
@@ -226,7 +226,7 @@ impl Incarnation {
     /// Schedules another wakeup, because the entity has work pending.
     pub(super) fn wake_again(&self) {
         if let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() {
-            scheduler.recheck(&self.mailbox.id, self.mailbox.shard, REWAKE_DELAY);
+            scheduler.recheck(&self.mailbox.id, self.mailbox.shard(), REWAKE_DELAY);
         }
     }
 }
@@ -239,7 +239,7 @@ pub(super) async fn remember(mailbox: &Mailbox) -> Result<(), Halt> {
         // The receiver has been dropped if the actor was killed.
         let _ = result_tx.send(result);
     };
-    scheduler.enter(&mailbox.id, mailbox.shard, None, true, Box::new(done));
+    scheduler.enter(&mailbox.id, mailbox.shard(), None, true, Box::new(done));
     match result_rx.await.unwrap_or(Err(AskError::ShuttingDown)) {
         Ok(()) => Ok(()),
         Err(AskError::NotOwner { .. }) => Err(Halt::Deposed),
@@ -284,7 +284,7 @@ impl Incarnation {
             if settled && !self.mailbox.kind.settings().remember {
                 self.background_work.forget_registration();
                 if let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() {
-                    scheduler.leave(&self.mailbox.id, self.mailbox.shard, None, false);
+                    scheduler.leave(&self.mailbox.id, self.mailbox.shard(), None, false);
                 }
             }
             return;
@@ -365,7 +365,7 @@ impl Incarnation {
         if let Some(next) = due.filter(|due| *due > now).min()
             && let Some(scheduler) = self.mailbox.kind.shared.wakeups.get()
         {
-            scheduler.plan(&self.mailbox.id, self.mailbox.shard, next);
+            scheduler.plan(&self.mailbox.id, self.mailbox.shard(), next);
         }
     }
 
@@ -374,7 +374,7 @@ impl Incarnation {
         if let (Some(work), Some(scheduler)) =
             (origin.and_then(work_key), self.mailbox.kind.shared.wakeups.get())
         {
-            scheduler.crashed(&self.mailbox.id, self.mailbox.shard, work);
+            scheduler.crashed(&self.mailbox.id, self.mailbox.shard(), work);
         }
     }
 }

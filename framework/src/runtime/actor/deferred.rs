@@ -23,7 +23,7 @@ pub(crate) async fn delete_deferred(shared: &NodeContext) {
     let (readers, now) = (&shared.observed.readers, shared.env.clock.now());
     let mut due = Vec::new();
     readers.deferred().retain(|entity, Deferred { to, unread: (position, timestamp), since }| {
-        let shard = entity.shard(shared.journal.shards());
+        let shard = shared.map.of(entity);
         if shared.check_accepts(shard).is_err() {
             return false;
         }
@@ -52,7 +52,7 @@ async fn delete(shared: &NodeContext, entity: EntityId, to: Seq) -> Option<()> {
     let snapshot = shared.snapshots.load(&entity, Criteria::between(to, Seq::MAX)).await.ok()??;
     let keep = mailbox.kind.settings().keep_snapshots;
     let (to, _sharing) =
-        replicator.share(mailbox.shard, snapshot, keep, Saved { oldest: to }).await?;
+        replicator.share(mailbox.shard(), snapshot, keep, Saved { oldest: to }).await?;
     delete_events(&mailbox, to, epoch).await;
     Some(())
 }

@@ -109,7 +109,7 @@ pub(crate) async fn read<C: Command>(
 pub(super) async fn fetch(mailbox: &Mailbox, least: Seq) -> Option<Box<StateMachine>> {
     let replicator = mailbox.kind.shared.replicator.as_ref()?;
     let keep = mailbox.kind.settings().keep_snapshots;
-    match replicator.fetch(mailbox.shard, &mailbox.id, least, keep).await {
+    match replicator.fetch(mailbox.shard(), &mailbox.id, least, keep).await {
         Fetched::Found(found) => snapshot::decode(mailbox, &found).ok(),
         Fetched::Nothing | Fetched::Unknown => None,
     }

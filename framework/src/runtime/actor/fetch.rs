@@ -23,7 +23,7 @@ pub(super) async fn fetch(
     let shared = &mailbox.kind.shared;
     let Some(replicas) = &shared.replicator else { return Err(no_snapshot(reason)) };
     let keep = mailbox.kind.settings().keep_snapshots;
-    match replicas.fetch(mailbox.shard, &mailbox.id, least, keep).await {
+    match replicas.fetch(mailbox.shard(), &mailbox.id, least, keep).await {
         Fetched::Found(found) => {
             // Save it for the next recovery without waiting: the store may spend minutes verifying
             // its file, or may not accept writes.

@@ -17,8 +17,8 @@ pub(crate) mod deferred;
 mod deletion;
 pub(crate) mod detached;
 mod fetch;
+mod hibernation;
 mod newest_state;
-mod parking;
 pub(crate) mod past;
 mod permit;
 mod persisting;
@@ -180,8 +180,8 @@ impl DynIncarnation for Incarnation {
         match note {
             Signal::Wake => return self.run(myself),
             Signal::Passivate => self.passivate(myself),
-            Signal::Park if self.core.is_none() || self.park(myself) => {}
-            Signal::Park => self.mailbox.kind.actors.add(&self.mailbox, self.generation),
+            Signal::Hibernate if self.core.is_none() || self.hibernate(myself) => {}
+            Signal::Hibernate => self.mailbox.kind.actors.add(&self.mailbox, self.generation),
             Signal::Timer(number) => self.timer_fired(number),
             Signal::Saved => self.snapshot_saved(),
         }
@@ -374,8 +374,8 @@ impl Drop for Incarnation {
 
 impl Startable for Mailbox {
     fn spawn(self: Arc<Self>, shard: ActorCell) -> BoxFuture<'static, Option<Spawned>> {
-        match self.take_parked() {
-            Some(parked) => parked.resume(self, shard),
+        match self.take_hibernated() {
+            Some(hibernated) => hibernated.resume(self, shard),
             None => Box::pin(Incarnation::new(self).spawn(shard)),
         }
     }

@@ -43,7 +43,7 @@ pub(super) async fn acquire(mailbox: &Mailbox) -> Result<Option<OwnedSemaphorePe
                     "too many entities are recovering; no permit became available within \
                      {max_wait:?}"
                 );
-                return Err(Halt::Refuse(AskError::Unavailable { shard: mailbox.shard, reason }));
+                return Err(Halt::Refuse(AskError::Unavailable { shard: mailbox.shard(), reason }));
             }
         }
     }

@@ -253,7 +253,7 @@ async fn replicate_snapshot(
     let (covered, sharing) = loop {
         let Some(replicas) = &node.replicator else { break (saved.oldest, None) };
         if let Some((to, guard)) =
-            replicas.share(mailbox.shard, snapshot.clone(), keep, saved).await
+            replicas.share(mailbox.shard(), snapshot.clone(), keep, saved).await
         {
             break (to, Some(guard));
         }

@@ -24,7 +24,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Notes a completed delivery, and occasionally checks whether its receiver has a backlog.
 pub(super) fn delivered(shared: &Arc<NodeContext>, receiver: &EntityId) {
-    let is_local = shared.check_accepts(receiver.shard(shared.journal.shards())).is_ok();
+    let is_local = shared.check_accepts(shared.map.of(receiver)).is_ok();
     if is_local || shared.remote_deliveries.fetch_add(1, Relaxed) % SAMPLE_EVERY != SAMPLE_EVERY - 1
     {
         return;

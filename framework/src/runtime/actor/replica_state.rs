@@ -63,7 +63,7 @@ pub(super) async fn read(
 }
 
 pub(super) fn rejection(mailbox: &Mailbox, halt: Halt) -> AskError {
-    let (entity, shard) = (mailbox.id.clone(), mailbox.shard);
+    let (entity, shard) = (mailbox.id.clone(), mailbox.shard());
     match halt {
         Halt::Quarantine(reason) => AskError::Quarantined { entity, reason: reason.into() },
         Halt::NodeFailed(cause) => AskError::NodeFailed { cause: cause.into() },

@@ -78,9 +78,9 @@ impl Incarnation {
         if envelope.options().is_expired(now) {
             return self.mailbox.reject(envelope, expired());
         }
-        core.set_backpressure(self.mailbox.kind.shared.journal.shortage(self.mailbox.shard));
+        core.set_backpressure(self.mailbox.kind.shared.journal.shortage(self.mailbox.shard()));
         if envelope.options().lease_read {
-            core.set_lease(self.mailbox.kind.shared.journal.has_lease(self.mailbox.shard));
+            core.set_lease(self.mailbox.kind.shared.journal.has_lease(self.mailbox.shard()));
         }
         let (mut traced, has_metadata) = (None, !envelope.options().metadata.is_empty());
         if has_metadata {

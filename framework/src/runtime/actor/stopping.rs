@@ -62,8 +62,8 @@ impl Incarnation {
                     self.passivate(myself);
                 } else if self.is_idle() {
                     self.leave_shard();
-                    if buggify("early_parking") {
-                        self.park(myself);
+                    if buggify("early_hibernation") {
+                        self.hibernate(myself);
                     }
                 }
                 Ok(())
@@ -190,7 +190,7 @@ fn is_about_shard(error: &JournalError) -> bool {
 /// Handles the end of this generation's actor. If the end was unexpected, restarts the entity after
 /// a backoff.
 pub(super) fn ended(mailbox: &Arc<Mailbox>, generation: u32, failure: &str) {
-    if mailbox.ended_by_parking(generation) || !mailbox.died(generation) {
+    if mailbox.ended_by_hibernation(generation) || !mailbox.died(generation) {
         return;
     }
     let shared = &mailbox.kind.shared;

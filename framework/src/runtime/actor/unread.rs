@@ -13,7 +13,7 @@ const MAX_DEFERRED: usize = 100_000;
 pub(super) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>, JournalError> {
     let (node, entity) = (&mailbox.kind.shared, &mailbox.id);
     let readers = &node.observed.readers;
-    let slowest = readers.slowest(entity.kind(), mailbox.shard);
+    let slowest = readers.slowest(entity.kind(), mailbox.shard());
     let Some((projection, needs_after)) = slowest.filter(|_| !defect!(DeletionIgnoresProjections))
     else {
         return Ok(Some(to));

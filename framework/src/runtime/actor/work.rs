@@ -238,7 +238,7 @@ async fn handle(
     let scheduler = mailbox.kind.shared.wakeups.get();
     let crashes = work_key(&origin)
         .zip(scheduler)
-        .map_or(0, |(work, scheduler)| scheduler.crashes(&mailbox.id, mailbox.shard, work));
+        .map_or(0, |(work, scheduler)| scheduler.crashes(&mailbox.id, mailbox.shard(), work));
     if crashes >= limit {
         return abandon(mailbox, origin, "the handler fails on every attempt").await;
     }

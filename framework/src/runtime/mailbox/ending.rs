@@ -197,7 +197,7 @@ impl Mailbox {
     /// Handles a change of the shard's owner or epoch. The actor works out the consequences itself.
     /// See [`Kind::evict`](crate::runtime::node_context::DynRegistry::evict) for `reject`.
     pub(crate) fn evict(self: &Arc<Self>, reject: Option<&AskError>) {
-        if self.drop_if_parked() {
+        if self.drop_if_hibernated() {
             return;
         }
         let mut inner = self.lock();
@@ -226,7 +226,7 @@ impl Mailbox {
     /// Asks the actor to finish and stop, because the node accepts no more commands. Queued
     /// commands are rejected if `reject` is set or there is no actor to handle them.
     pub(crate) fn close(self: &Arc<Self>, reject: bool) {
-        if self.drop_if_parked() {
+        if self.drop_if_hibernated() {
             return;
         }
         let mut inner = self.lock();

@@ -11,10 +11,10 @@
 //! The actor's ractor channel carries only [`Signal`]s. Commands stay in this mailbox's queue, so
 //! an actor that stops or crashes loses none: whether it may stop is decided under the mailbox's
 //! lock, and the next incarnation continues with the same queue. A mailbox has at most one wakeup
-//! in flight. An active entity may also be [parked](parking).
+//! in flight. An active entity may also be [hibernated](hibernation).
 
 mod ending;
-mod parking;
+mod hibernation;
 mod suspension;
 #[cfg(test)]
 mod tests;
@@ -22,9 +22,10 @@ mod tests;
 use std::{
     collections::{BTreeSet, VecDeque},
     mem,
+    sync::atomic::Ordering::SeqCst,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -33,8 +34,8 @@ use duractor_journal::{EntityId, JournalError, Seq, ShardId};
 use ractor::ActorRef;
 use tokio::sync::Notify;
 
-use self::parking::Actors;
-pub(crate) use self::{parking::Parked, suspension::Suspension};
+use self::hibernation::Actors;
+pub(crate) use self::{hibernation::Hibernated, suspension::Suspension};
 use crate::{
     entity::{
         erased::BoxEntity,
@@ -66,8 +67,8 @@ pub(crate) enum Signal {
     Wake,
     /// Passivate if idle.
     Passivate,
-    /// Park if idle.
-    Park,
+    /// Hibernate if idle.
+    Hibernate,
     /// The timer with this number is due.
     Timer(u64),
     /// Saving the snapshot has succeeded or failed.
@@ -147,7 +148,8 @@ pub(crate) struct EntityRegistry {
 /// One entity's mailbox and lifecycle state.
 pub(crate) struct Mailbox {
     pub(crate) id: EntityId,
-    pub(crate) shard: ShardId,
+    /// The entity's shard when its latest incarnation began.
+    shard: AtomicU16,
     pub(crate) kind: Arc<EntityRegistry>,
     inner: Mutex<Inner>,
     /// The number of queued and in-flight commands, plus the tasks working for the entity.
@@ -181,10 +183,10 @@ struct Inner {
     crowding: BTreeSet<(EntityId, u64)>,
     /// Set while a [`Suspension`] exists, and notified once it is in effect.
     suspension: Option<Arc<Notify>>,
-    /// The state of a parked incarnation, until its next actor is spawned.
-    parked: Option<Box<dyn Parked>>,
-    /// The number of this incarnation's actors that have parked, but are not known to have ended.
-    parked_actors: u32,
+    /// The state of a hibernated incarnation, until its next actor is spawned.
+    hibernated: Option<Box<dyn Hibernated>>,
+    /// The number of this incarnation's actors that have hibernated, but are not known to have ended.
+    hibernated_actors: u32,
     /// Whether the next actor is to passivate the entity if it is idle.
     passivates: bool,
 }
@@ -194,7 +196,7 @@ enum Phase {
     Starting,
     Active(ActorRef<Signal>),
     /// Active, but without an actor.
-    Parked(Weak<Mailbox>),
+    Hibernated(Weak<Mailbox>),
     /// Active, and an actor is being spawned.
     Resuming,
     Restarting,
@@ -249,7 +251,7 @@ impl Mailbox {
     pub(crate) fn new(id: &EntityId, kind: &Arc<EntityRegistry>) -> Arc<Self> {
         Arc::new(Self {
             id: id.clone(),
-            shard: id.shard(kind.shared.journal.shards()),
+            shard: kind.shared.map.of(id).0.into(),
             kind: kind.clone(),
             inner: Mutex::new(Inner {
                 phase: Phase::Vacant,
@@ -259,8 +261,8 @@ impl Mailbox {
                 notices: Vec::new(),
                 crowding: BTreeSet::new(),
                 suspension: None,
-                parked: None,
-                parked_actors: 0,
+                hibernated: None,
+                hibernated_actors: 0,
                 passivates: false,
             }),
             load: AtomicU32::new(0),
@@ -316,7 +318,7 @@ impl Mailbox {
             self.accepted_work.fetch_add(1, Relaxed);
             shared.accepted_work.fetch_add(1, Relaxed);
         }
-        shared.load.count(self.shard, &self.id);
+        shared.load.count(self.shard(), &self.id);
         inner.add(envelope);
         if matches!(inner.phase, Phase::Vacant) {
             self.kind.active.fetch_add(1, Relaxed);
@@ -327,10 +329,22 @@ impl Mailbox {
         Ok(None)
     }
 
+    /// Returns the shard under whose epoch the current incarnation runs.
+    pub(crate) fn shard(&self) -> ShardId {
+        ShardId(self.shard.load(SeqCst))
+    }
+
+    /// Follows a split that has moved the entity, and returns whether there was one. Only an
+    /// incarnation that has no epoch yet may call this.
+    pub(crate) fn follow_split(&self) -> bool {
+        let shard = self.kind.shared.map.of(&self.id).0;
+        self.shard.swap(shard, SeqCst) != shard
+    }
+
     /// Returns this node's ownership state for the entity's shard, or `None` before the node has
     /// started.
     pub(crate) fn hold(&self) -> Option<&ShardOwnership> {
-        self.kind.shared.shard(self.shard).map(|shard| &shard.hold)
+        self.kind.shared.shard(self.shard()).map(|shard| &shard.hold)
     }
 
     /// Records that this thread runs application code for the entity until the guard is dropped.
@@ -382,10 +396,10 @@ impl Mailbox {
         }
         inner.phase = Phase::Starting;
         inner.generation += 1;
-        (inner.parked, inner.parked_actors, inner.passivates) = (None, 0, false);
+        (inner.hibernated, inner.hibernated_actors, inner.passivates) = (None, 0, false);
         inner.awake = false;
         inner.notices.clear();
-        if let Some(shard) = self.kind.shared.shard(self.shard) {
+        if let Some(shard) = self.kind.shared.shard(self.shard()) {
             // This fails only if the shard's actor has stopped, which means that the node has too.
             let _ = shard.actor.cast(ShardMessage::Start(self.clone()));
         }
@@ -512,7 +526,7 @@ impl Mailbox {
 
     /// Asks the actor to passivate if it is idle.
     pub(crate) fn request_passivation(self: &Arc<Self>) {
-        if self.drop_if_parked() {
+        if self.drop_if_hibernated() {
             return;
         }
         let mut inner = self.lock();
@@ -529,7 +543,7 @@ impl Mailbox {
 impl Phase {
     /// Returns whether an incarnation has recovered the entity's state.
     fn has_state(&self) -> bool {
-        matches!(self, Self::Active(_) | Self::Parked(_) | Self::Resuming)
+        matches!(self, Self::Active(_) | Self::Hibernated(_) | Self::Resuming)
     }
 }
 

@@ -155,7 +155,7 @@ async fn forwarding_commands_does_not_wake_idle_entities() {
     let follower = OwnershipWatcher::start(mailbox.kind.shared.clone(), Arc::new(vec![kind])).await;
     let mut follower = follower.unwrap();
 
-    let (shard, to) = (mailbox.shard, Member::new(2, 1));
+    let (shard, to) = (mailbox.shard(), Member::new(2, 1));
     let (done, _stopped) = oneshot::channel();
     follower.handle_message(OwnershipMessage::Handoff { number: 0, shard, to, done });
     let waits = one.ask(Get).into_future();
@@ -177,7 +177,7 @@ async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
     let follower = OwnershipWatcher::start(mailbox.kind.shared.clone(), Arc::new(vec![kind])).await;
     let mut follower = follower.unwrap();
     assert!(!mailbox.lock().awake);
-    follower.take(mailbox.shard, Ownership::Other { leader: None });
+    follower.take(mailbox.shard(), Ownership::Other { leader: None });
     assert!(mailbox.hold().unwrap().epoch().is_none(), "singletons are notified immediately");
     assert!(!mailbox.lock().awake, "entities are notified later");
     settle().await;
@@ -185,26 +185,26 @@ async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
     node.kill().await;
 }
 
-fn is_parked(mailbox: &Mailbox) -> bool {
-    matches!(mailbox.lock().phase, Phase::Parked(_))
+fn is_hibernated(mailbox: &Mailbox) -> bool {
+    matches!(mailbox.lock().phase, Phase::Hibernated(_))
 }
 
 #[tokio::test(start_paused = true)]
-async fn parked_entity_continues_without_recovery() {
+async fn hibernated_entity_continues_without_recovery() {
     let World { journal, node, one, mailbox } = world().await;
     let generation = mailbox.generation();
     for total in 1..=3 {
         journal.hold();
         let ask = one.ask(Add(1)).into_future();
         settle().await;
-        assert!(mailbox.tell(generation, Signal::Park));
+        assert!(mailbox.tell(generation, Signal::Hibernate));
         settle().await;
-        assert!(!is_parked(&mailbox), "a commit is in flight");
+        assert!(!is_hibernated(&mailbox), "a commit is in flight");
         journal.release();
         assert_eq!(ask.await.unwrap(), total);
-        assert!(mailbox.tell(generation, Signal::Park));
+        assert!(mailbox.tell(generation, Signal::Hibernate));
         settle().await;
-        assert!(is_parked(&mailbox) && mailbox.is_active());
+        assert!(is_hibernated(&mailbox) && mailbox.is_active());
     }
     assert_eq!((mailbox.generation(), mailbox.failures.load(Relaxed)), (generation, 0));
     mailbox.request_passivation();
@@ -214,15 +214,15 @@ async fn parked_entity_continues_without_recovery() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_cold_entities_are_parked() {
+async fn only_cold_entities_are_hibernated() {
     let World { node, one, mailbox, .. } = world().await;
     assert_eq!(one.ask(Add(1)).await.unwrap(), 1);
     for key in 0..1_500 {
         node.entity::<Sum>(&key.to_string()).unwrap().ask(Get).await.unwrap();
     }
     settle().await;
-    let parked = one.kind.mailboxes.iter().filter(|mailbox| is_parked(mailbox)).count();
-    assert_eq!((parked, is_parked(&mailbox)), (1_501 - 1_024, false));
+    let hibernated = one.kind.mailboxes.iter().filter(|mailbox| is_hibernated(mailbox)).count();
+    assert_eq!((hibernated, is_hibernated(&mailbox)), (1_501 - 1_024, false));
     assert_eq!(node.active_entity_count::<Sum>().unwrap(), 1_501);
     node.shutdown().await;
     assert!(one.kind.mailboxes.is_empty());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duractor_journal::{EntityId, InvalidId, Seq, ShardId, Tenant, Timestamp};
+use duractor_journal::{EntityId, InvalidId, Seq, ShardId, ShardMap, Tenant, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -22,43 +22,75 @@ const SNAPSHOT_EVERY: u64 = 1024;
 /// The mailbox capacity. It is large because one index serves all entities of its shard.
 const MAILBOX: usize = 1 << 16;
 
-/// Returns the id of a shard's wakeup index, given the total number of shards.
-pub(crate) fn wakeup_index_of(shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
-    entity_in(KIND, "", shard, shards)
+/// Returns the id of a shard's wakeup index. Splits pin it, so it never changes.
+pub(crate) fn wakeup_index_of(shard: ShardId, map: &ShardMap) -> Result<EntityId, InvalidId> {
+    entity_in(KIND, "", shard, map)
 }
 
-/// Returns the entity of a kind that represents a shard: the first in a sequence of keys starting
-/// with `prefix` that hashes to that shard.
+/// Returns the first in a sequence of keys starting with `prefix` that hashes to a shard. A split
+/// may move that entity, unless it is pinned.
 pub(crate) fn entity_in(
     kind: &str,
     prefix: &str,
     shard: ShardId,
-    shards: u16,
+    map: &ShardMap,
 ) -> Result<EntityId, InvalidId> {
-    tenant_entity_in(&Tenant::DEFAULT, kind, prefix, shard, shards)
+    first_key((&Tenant::DEFAULT, kind), prefix, shard, |id| map.of(id) == shard)
 }
 
-/// Returns the address for a tenant's requests about a whole shard, from which the shard's owner
-/// takes the tenant. For the default tenant, it is the shard's wakeup index.
-pub(crate) fn shard_address(
-    tenant: &Tenant,
-    shard: ShardId,
-    shards: u16,
-) -> Result<EntityId, InvalidId> {
-    tenant_entity_in(tenant, KIND, "", shard, shards)
-}
-
-fn tenant_entity_in(
-    tenant: &Tenant,
+/// Returns an entity that stores something about a shard, under an id that no split changes. It is
+/// in that shard until the first split, and afterwards in any shard with the same root.
+pub(crate) fn entity_for(
     kind: &str,
     prefix: &str,
     shard: ShardId,
-    shards: u16,
+    map: &ShardMap,
+) -> Result<EntityId, InvalidId> {
+    first_key((&Tenant::DEFAULT, kind), prefix, shard, |id| {
+        id.shard(map.initial()) == map.root(shard)
+    })
+}
+
+/// Returns the address for a tenant's requests about a whole shard, from which the shard's owner
+/// takes the tenant. Every split of the shard changes it, so that the owner can [tell](is_outdated)
+/// whether the sender means the same entities.
+pub(crate) fn shard_address(
+    tenant: &Tenant,
+    shard: ShardId,
+    map: &ShardMap,
+) -> Result<EntityId, InvalidId> {
+    first_key((tenant, KIND), &depth_prefix(map, shard), shard, |id| map.of(id) == shard)
+}
+
+/// Returns whether an entity may be the [address](shard_address) of a shard.
+pub(crate) fn is_address(entity: &EntityId) -> bool {
+    entity.kind() == KIND
+}
+
+/// Returns whether an [address](shard_address) is from another map than this.
+pub(crate) fn is_outdated(entity: &EntityId, map: &ShardMap) -> bool {
+    let prefix = |shard: ShardId| format!("{}{}-", depth_prefix(map, shard), shard.0);
+    !entity.local_key().starts_with(&prefix(map.of(entity)))
+}
+
+/// Returns the beginning of a key that is valid until the shard's next split.
+pub(crate) fn depth_prefix(map: &ShardMap, shard: ShardId) -> String {
+    match map.depth(shard) {
+        0 => String::new(),
+        depth => format!("{depth}."),
+    }
+}
+
+fn first_key(
+    (tenant, kind): (&Tenant, &str),
+    prefix: &str,
+    shard: ShardId,
+    fits: impl Fn(&EntityId) -> bool,
 ) -> Result<EntityId, InvalidId> {
     let mut n = 0_u64;
     loop {
         let id = tenant.entity_id(kind, &format!("{prefix}{}-{n}", shard.0))?;
-        if id.shard(shards) == shard {
+        if fits(&id) {
             return Ok(id);
         }
         n += 1;
@@ -174,11 +206,11 @@ mod tests {
     fn each_shard_has_its_own_index() {
         for shards in [1, 12, 256] {
             for shard in (0..shards).map(ShardId) {
-                assert_eq!(wakeup_index_of(shard, shards).unwrap().shard(shards), shard);
+                assert_eq!(wakeup_index_of(shard, &shards.into()).unwrap().shard(shards), shard);
             }
         }
         // Golden value: existing clusters store their wakeup indexes under these ids.
-        assert_eq!(wakeup_index_of(ShardId(3), 12).unwrap().to_string(), INDEX_3_OF_12);
+        assert_eq!(wakeup_index_of(ShardId(3), &12.into()).unwrap().to_string(), INDEX_3_OF_12);
     }
 
     const INDEX_3_OF_12: &str = "duractor.agenda/3-1";

@@ -15,11 +15,13 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `entity.rs` | the index, stored in the journal |
+//! | `moved.rs` | handing entries to the new shard after a split |
 //! | `scheduler.rs` | the in-memory queue of wakeups; pure |
 //! | `task.rs` | the task that reads the index while this node owns the shard, and wakes entities |
 
 mod entity;
 mod forget;
+mod moved;
 mod scheduler;
 mod task;
 
@@ -28,7 +30,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, InvalidId, ShardId, Timestamp};
+use duractor_journal::{EntityId, ShardId, SharedShardMap, Timestamp, shard_map::PerShard};
 use tokio::{sync::Notify, time::Instant};
 
 use self::{
@@ -36,8 +38,12 @@ use self::{
     scheduler::WakeupQueue,
 };
 pub(crate) use self::{
-    entity::{WakeupIndex, entity_in, shard_address, wakeup_index_of},
+    entity::{
+        WakeupIndex, depth_prefix, entity_for, entity_in, is_address, is_outdated, shard_address,
+        wakeup_index_of,
+    },
     forget::forget_erased,
+    moved::{AdoptWakeups, adopt_wakeups},
     task::{empty_index_epoch, run_wakeups},
 };
 use crate::{
@@ -59,7 +65,8 @@ pub(crate) struct Wakeups {
     shared: Weak<NodeContext>,
     kind: Weak<EntityRegistry>,
     kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
-    shards: Vec<ShardWakeups>,
+    map: SharedShardMap,
+    shards: PerShard<Option<ShardWakeups>>,
 }
 
 /// The wakeup state of one shard.
@@ -80,22 +87,22 @@ impl Wakeups {
         shared: &Arc<NodeContext>,
         kind: &Arc<EntityRegistry>,
         kinds: &Arc<Vec<Arc<dyn DynRegistry>>>,
-    ) -> Result<Arc<Self>, InvalidId> {
-        let count = shared.journal.shards();
-        let of = |shard| {
-            let wakeup_index = wakeup_index_of(ShardId(shard), count)?;
-            Ok(ShardWakeups { wakeup_index, book: Mutex::default(), changed: Notify::new() })
-        };
-        Ok(Arc::new(Self {
+    ) -> Arc<Self> {
+        Arc::new(Self {
             shared: Arc::downgrade(shared),
             kind: Arc::downgrade(kind),
             kinds: Arc::downgrade(kinds),
-            shards: (0..count).map(of).collect::<Result<_, _>>()?,
-        }))
+            map: shared.map.clone(),
+            shards: PerShard::default(),
+        })
     }
 
     fn of(&self, shard: ShardId) -> Option<&ShardWakeups> {
-        self.shards.get(usize::from(shard.0))
+        let new = |shard| {
+            let wakeup_index = wakeup_index_of(shard, &self.map.get()).ok()?;
+            Some(ShardWakeups { wakeup_index, book: Mutex::default(), changed: Notify::new() })
+        };
+        self.shards.get_or_grow(shard, || self.map.count(), new)?.as_ref()
     }
 
     fn change(&self, shard: ShardId, change: impl FnOnce(&mut WakeupQueue)) {

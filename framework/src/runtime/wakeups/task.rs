@@ -69,10 +69,10 @@ pub(crate) async fn run_wakeups(
     }
 }
 
-async fn run(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, is_empty: bool) {
+async fn run(shared: &Arc<NodeContext>, wakeups: &Wakeups, of: &ShardWakeups, is_empty: bool) {
     let mut steps = StepDetector::default();
     steps.check(&*shared.env.clock);
-    let (entries, written) = loop {
+    let (mut entries, written): (Entries, _) = loop {
         if is_empty {
             break Default::default();
         }
@@ -84,6 +84,9 @@ async fn run(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, is_empt
             }
         }
     };
+    let map = shared.map.get();
+    let shard = map.of(&of.wakeup_index);
+    let moved = entries.extract_if(.., |id, _| map.of(id) != shard).collect();
     {
         let (mut book, now) = (of.book(), shared.millis(Instant::now()));
         for (id, entry) in entries {
@@ -99,7 +102,7 @@ async fn run(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, is_empt
         let step = ClockStep::between(written, shared.env.clock.now());
         if let Some(step) = step.filter(ClockStep::is_backward) {
             tracing::warn!(
-                shard = of.wakeup_index.shard(shared.journal.shards()).0,
+                shard = shard.0,
                 by = ?step.size(),
                 "the wall clock stepped back since the shard was last written, or is behind that \
                  of its previous owner"
@@ -107,7 +110,8 @@ async fn run(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, is_empt
             book.clock_went_back(step, now);
         }
     }
-    wake(shared, wakeups, of, steps).await;
+    let hand_over = super::moved::hand_over(shared, &of.wakeup_index, moved);
+    futures_util::future::join(wake(shared, wakeups, of, steps), hand_over).await;
 }
 
 /// Applies this module's planted bugs.

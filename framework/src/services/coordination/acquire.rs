@@ -80,7 +80,7 @@ impl<F: Flavor> PermitHandle<F> {
     pub(super) fn new(session: &Session, name: &str, of: u32) -> Result<Self, CoordinationError> {
         let entity = session.inner.entity_in::<Permits<F>>(&session.tenant, name)?;
         let shared = session.inner.shared.upgrade().ok_or(AskError::ShuttingDown)?;
-        let shard = entity.id().shard(shared.journal.shards());
+        let shard = entity.id().shard(shared.map.initial());
         Ok(Self { session: session.clone(), entity, shard, of })
     }
 

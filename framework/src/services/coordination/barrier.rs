@@ -298,7 +298,7 @@ impl Session {
         }
         let entity = self.inner.entity_in::<Barriers>(&self.tenant, name)?;
         let shared = self.inner.shared.upgrade().ok_or(AskError::ShuttingDown)?;
-        let shard = entity.id().shard(shared.journal.shards());
+        let shard = entity.id().shard(shared.map.initial());
         Ok(Barrier { session: self.clone(), entity, shard, parties })
     }
 }

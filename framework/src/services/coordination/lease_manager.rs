@@ -9,7 +9,7 @@ use duractor_journal::{EntityId, ShardId};
 use tokio::time::Instant;
 
 use super::lease::LeaseTable;
-use crate::runtime::node_context::NodeContext;
+use crate::{runtime::node_context::NodeContext, runtime::wakeups::depth_prefix};
 
 /// All leases that this node has granted.
 #[derive(Default)]
@@ -40,6 +40,15 @@ impl LeaseManager {
         shared.start + std::time::Duration::from_millis((wall + 7_200_000).saturating_sub(first))
     }
 
+    /// Returns whether a lease entity's key is from before or after its shard's current map.
+    pub(crate) fn is_outdated(&self, entity: &EntityId) -> bool {
+        let Some(map) = self.shared.get().and_then(Weak::upgrade).map(|it| it.map.get()) else {
+            return false;
+        };
+        entity.key().trim_end_matches(|it: char| it.is_ascii_digit())
+            != depth_prefix(&map, map.of(entity))
+    }
+
     /// Runs a closure on the lease table of an entity's shard. Returns `None` if this node does not
     /// own the shard. A table from another epoch is discarded.
     pub(crate) fn with<R>(
@@ -48,7 +57,7 @@ impl LeaseManager {
         f: impl FnOnce(&mut LeaseTable, Instant) -> R,
     ) -> Option<R> {
         let shared = self.shared.get()?.upgrade()?;
-        let shard = entity.shard(shared.journal.shards());
+        let shard = shared.map.of(entity);
         let hold = &shared.shard(shard)?.hold;
         // Lock before reading the epoch. Otherwise an epoch that has just ended could replace the
         // next epoch's table and discard its leases.

@@ -4,10 +4,13 @@
 //! Like every entity reply, the reply to a renewal is sent only after the journal confirms that the
 //! node still owned the shard after the request arrived. A deposed owner therefore never
 //! acknowledges a renewal.
+//!
+//! A session has one lease per initial shard, and renews it in every shard with that root. A split
+//! therefore moves locks without their holders having to notice.
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, InvalidId, ShardId};
+use duractor_journal::{EntityId, InvalidId, ShardId, ShardMap};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -16,7 +19,10 @@ use super::{
     lease_manager::LeaseManager,
     permits::Waits,
 };
-use crate::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle};
+use crate::{
+    Command, Context, Effect, EntitySettings, Event, EventSourced, Handle,
+    runtime::wakeups::depth_prefix,
+};
 
 const KIND: &str = "duractor.leases";
 
@@ -30,12 +36,13 @@ impl Leases {
         Self { lease_manager }
     }
 
-    /// Returns the key of a shard's lease entity: the first number that hashes to that shard.
-    pub(crate) fn key(shard: ShardId, shards: u16) -> Result<String, InvalidId> {
+    /// Returns the key of a shard's lease entity: the first that hashes to the shard. Every split of
+    /// the shard changes it.
+    pub(crate) fn key(shard: ShardId, map: &ShardMap) -> Result<String, InvalidId> {
         let mut number = 0_u32;
         loop {
-            let key = number.to_string();
-            if EntityId::new(KIND, &key)?.shard(shards) == shard {
+            let key = format!("{}{number}", depth_prefix(map, shard));
+            if map.of(&EntityId::new(KIND, &key)?) == shard {
                 return Ok(key);
             }
             number += 1;
@@ -66,6 +73,8 @@ pub(crate) enum LeaseStatus {
     Renewed,
     Over,
     TooManySessions,
+    /// The shard was split, and the session does not know that yet.
+    Split,
 }
 
 /// Ends a session and frees everything that it holds.
@@ -90,6 +99,9 @@ impl EventSourced for Leases {
 
 impl Handle<Renew> for Leases {
     fn handle(&self, (): &(), renew: Renew, cx: &Context) -> Effect<Self, LeaseStatus> {
+        if self.lease_manager.is_outdated(cx.id()) {
+            return Effect::reply(LeaseStatus::Split);
+        }
         let Renew { session, era, ttl_ms, next, wanted, waits } = renew;
         let wait = |(kind, key, ticket, since_ms): Waits| {
             let entity = EntityId::from_stored(&kind, &key).ok()?;

@@ -138,8 +138,9 @@ impl Session {
             used.collect()
         };
         let ends = used.into_iter().map(|(shard, held)| async move {
-            let leases = self.inner.leases(shard).ok()?;
-            leases.ask(End { session: self.inner.id.0 }).timeout(ATTEMPT_TIMEOUT).await.ok()?;
+            for leases in self.inner.leases(shard).ok()? {
+                leases.ask(End { session: self.inner.id.0 }).timeout(ATTEMPT_TIMEOUT).await.ok()?;
+            }
             held.iter().for_each(|entity| self.inner.sweep(entity));
             Some(())
         });
@@ -233,9 +234,11 @@ impl Inner {
         EntityRef::find_in(&kinds, tenant, key)
     }
 
-    fn leases(&self, shard: ShardId) -> Result<EntityRef<Leases>, AskError> {
-        let shared = self.shared.upgrade().ok_or(AskError::ShuttingDown)?;
-        self.entity(&Leases::key(shard, shared.journal.shards())?)
+    /// Returns the lease entities of the shards with this root.
+    fn leases(&self, root: ShardId) -> Result<Vec<EntityRef<Leases>>, AskError> {
+        let map = self.shared.upgrade().ok_or(AskError::ShuttingDown)?.map.get();
+        let shards = map.shards().filter(|shard| map.root(*shard) == root);
+        shards.map(|shard| self.entity(&Leases::key(shard, &map)?)).collect()
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -300,7 +303,7 @@ impl Inner {
     /// Returns whether one of the session's tickets is still waiting or holding.
     pub(super) fn wants(&self, entity: &EntityId, ticket: Ticket) -> bool {
         let Some(shared) = self.shared.upgrade() else { return false };
-        let shard = entity.shard(shared.journal.shards());
+        let shard = entity.shard(shared.map.initial());
         let mut state = self.lock();
         let side = state.sides.get_mut(&shard);
         side.is_some_and(|side| side.wants(self.now(), ticket.era, ticket.number))
@@ -395,7 +398,19 @@ impl Inner {
     async fn renew(&self, shard: ShardId, renew: Renew) -> Result<(), CoordinationError> {
         let (era, sent) = (renew.era, self.now());
         let timeout = ATTEMPT_TIMEOUT.min(self.ttl / 4);
-        match self.leases(shard)?.ask(renew).timeout(timeout).await? {
+        let ask =
+            |leases: &EntityRef<Leases>| leases.ask(renew.clone()).timeout(timeout).into_future();
+        let asked: Vec<_> = self.leases(shard)?.iter().map(ask).collect();
+        let statuses = futures_util::future::try_join_all(asked).await?;
+        match statuses
+            .into_iter()
+            .find(|it| *it != LeaseStatus::Renewed)
+            .unwrap_or(LeaseStatus::Renewed)
+        {
+            LeaseStatus::Split => {
+                let reason = "it was split, and this node does not know that yet".to_owned();
+                return Err(AskError::Unavailable { shard, reason }.into());
+            }
             LeaseStatus::Renewed => {
                 if let Some(side) = self.lock().sides.get_mut(&shard) {
                     side.rejected = false;

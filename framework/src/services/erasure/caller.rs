@@ -15,9 +15,7 @@ use super::{
 use crate::{
     codec::json::Json,
     entity::{error::AskError, event_sourced::EventSourced},
-    runtime::{
-        dispatch, entity_ref::EntityRef, node_context::NodeContext, wakeups::wakeup_index_of,
-    },
+    runtime::{dispatch, entity_ref::EntityRef, node_context::NodeContext, wakeups::shard_address},
     services::inspect::{Gap, Listed},
     support::task::deadline,
 };
@@ -43,7 +41,7 @@ pub(super) async fn ask(
     request: Request,
     timeout: Duration,
 ) -> Result<Response, AskError> {
-    let index = wakeup_index_of(shard, shared.journal.shards())?;
+    let index = shard_address(&duractor_journal::Tenant::DEFAULT, shard, &shared.map.get())?;
     let (command, tries) = (AskErasure { request: Json(request) }, (true, deadline(timeout)));
     match dispatch::ask(shared, &index, &command, tries).await {
         Ok(Json(response)) => Ok(response),
@@ -84,27 +82,45 @@ pub(crate) fn erase<'a>(
     if let Err(error) = shared.check_tenant(entity) {
         return std::future::ready(Err(error.into())).boxed();
     }
-    let (shard, entity) = (entity.shard(shared.journal.shards()), entity.clone());
-    let request = Request::Erase { entity: entity.clone(), force };
-    let response = ask(shared, shard, request, ERASE_TIMEOUT);
-    response
-        .map(move |response| match response? {
+    let entity = entity.clone();
+    Box::pin(async move {
+        let request = Request::Erase { entity: entity.clone(), force };
+        match ask_about(shared, &entity, |shard| ask(shared, shard, request.clone(), ERASE_TIMEOUT))
+            .await?
+        {
             Response::Status(status) => Ok(status),
             Response::NotFound => Err(EraseError::NotFound { entity }),
             Response::Deliveries(count) => Err(EraseError::PendingDeliveries { entity, count }),
             Response::Locked => Err(EraseError::Locked { entity }),
             Response::Unsupported(reason) => Err(EraseError::Unsupported { reason }),
-            other => Err(unexpected(shard, other).into()),
-        })
-        .boxed()
+            other => Err(unexpected(shared.map.of(&entity), other).into()),
+        }
+    })
+}
+
+/// Sends a request to an entity's shard, and again if that shard is split meanwhile.
+async fn ask_about<F: Future>(
+    shared: &NodeContext,
+    entity: &EntityId,
+    ask: impl Fn(ShardId) -> F,
+) -> F::Output {
+    loop {
+        let map = shared.map.get();
+        if let Some(response) =
+            shared.map.unless_split(map.of(entity), &map, ask(map.of(entity))).await
+        {
+            return response;
+        }
+    }
 }
 
 pub(crate) async fn status(
     shared: &Arc<NodeContext>,
     entity: &EntityId,
 ) -> Result<Option<ErasureStatus>, AskError> {
-    let Erasure { shard, digest } = Erasure::of(entity, shared.journal.shards());
-    match read(shared, shard, Request::Status { digest }).await? {
+    let Erasure { shard, digest } = Erasure::of(entity, &shared.map);
+    match ask_about(shared, entity, |shard| read(shared, shard, Request::Status { digest })).await?
+    {
         Response::Status(status) => Ok(Some(status)),
         // A release without erasure cannot be a member once anything has been erased.
         Response::NotFound | Response::Unsupported(_) => Ok(None),

@@ -68,8 +68,12 @@ pub(super) async fn prepare(service: &Erasures) {
     }
     if !scanned.is_empty() {
         let digests: Vec<_> = scanned.iter().flat_map(Ready::with_transactions).collect();
-        let needs =
-            try_join_all(service.shards().map(|shard| scan(service, shard, &digests))).await;
+        let map = service.map();
+        let needs = try_join_all(map.shards().map(|shard| scan(service, shard, &digests))).await;
+        if service.shared.map.count() > map.count() {
+            // A split may have hidden coordinators from the scan, so the next round repeats it.
+            return;
+        }
         for ready in scanned {
             finish(ready, needs.clone()).await;
         }
@@ -145,8 +149,18 @@ async fn clean(
     ready: Ready,
     mut needs: Vec<(ShardId, Seq)>,
 ) -> Result<(), AskError> {
-    let (Ready { shard, erasures, missed }, shards) = (ready, service.shared.journal.shards());
+    let (Ready { shard, erasures, missed }, shards) = (ready, &service.map());
     references::clean_wakeup_index(service, shard, &digests(&erasures)).await?;
+    // The entities' former shards have named them too.
+    let mut ancestor = shard;
+    while let Some(split) = shards.origin(ancestor) {
+        ancestor = split.parent;
+        let digests = erasures.iter().map(|open| open.erasure.digest).collect();
+        match ask(&service.shared, ancestor, Request::CleanIndex { digests }, SCAN_TIMEOUT).await? {
+            Response::Redacted { needs: seq, .. } => needs.push((ancestor, seq)),
+            other => return Err(unexpected(ancestor, other)),
+        }
+    }
     let mut events = Vec::new();
     for open in erasures.iter().filter(|open| open.flags & HAS_NOTICE != 0) {
         let notice = Erasure::of(&notice::entity_of(open.erasure, shards)?, shards);

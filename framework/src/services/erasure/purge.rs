@@ -25,7 +25,7 @@ async fn purged(service: &Erasures, shard: ShardId, last: Seq) -> Seq {
         Some(purged) => purged,
         None if last == Seq::ZERO => Seq::ZERO,
         None => {
-            let register = register_of(shard, service.shared.journal.shards());
+            let register = register_of(shard, service.map());
             let stored = service.shared.snapshots.load(&register, Criteria::ALL).await;
             let stored = stored.ok().flatten().map_or(Seq::ZERO, |snapshot| snapshot.seq);
             *service.state().purged.entry(shard).or_insert(stored)
@@ -87,7 +87,7 @@ pub(super) async fn report(service: &Erasures, progress: &Progress) -> Vec<Purge
 
 /// Purges everything that the registers on this node have erased and trimmed so far.
 pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
-    let (shared, shards) = (&service.shared, service.shared.journal.shards());
+    let (shared, map) = (&service.shared, service.shared.map.clone());
     let purger = shared.journal.purger().ok_or("the journal does not implement erasure")?;
     let (mut erased, mut trimmed, mut deleted) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
     let (mut reached, mut vacant) = (Vec::new(), BTreeSet::new());
@@ -113,13 +113,13 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
     let keep = move |entity: &EntityId, seq: Seq| {
         !erased.contains(entity)
             && trimmed.get(entity).is_none_or(|to| seq >= *to)
-            && !dropped.contains(&entity.shard(shards))
+            && !dropped.contains(&map.of(entity))
     };
     shared.snapshots.purge(Box::new(keep)).await?;
 
     let timestamp = shared.env.clock.now();
     let progress = reached.iter().map(|&(shard, seq)| {
-        let entity = register_of(shard, shards);
+        let entity = register_of(shard, &shared.map);
         Snapshot { entity, seq, timestamp, schema_version: 1, state: Bytes::new() }
     });
     shared.snapshots.save(progress.collect(), Retention::newest(1)).await?;

@@ -45,7 +45,7 @@ pub(super) async fn clean_wakeup_index(
     erased: &Digests,
 ) -> Result<(), AskError> {
     let journal = &service.shared.journal;
-    let index = wakeup_index_of(shard, journal.shards())?;
+    let index = wakeup_index_of(shard, &service.map())?;
     if journal.head(&index).await.map_err(AskError::journal)?.last_seq == Seq::ZERO {
         return Ok(());
     }
@@ -115,7 +115,7 @@ async fn trim(
     id: &EntityId,
 ) -> Result<(), AskError> {
     let shared = &service.shared;
-    let shard = id.shard(shared.journal.shards());
+    let shard = shared.map.of(id);
     let (epoch, trimmed) = (service.epoch(shard)?, service.register(shard).await?.trimmed_to(id));
     if shared.journal.head(id).await.map_err(AskError::journal)?.last_seq <= trimmed {
         return Ok(());

@@ -8,7 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use duractor_journal::{
-    EntityId, EventRecord, NewEvent, Position, Seq, ShardId, Timestamp, erasure::Erasure,
+    EntityId, EventRecord, NewEvent, Position, Seq, ShardId, ShardMap, Timestamp, erasure::Erasure,
+    erasure::INHERITED,
 };
 
 use crate::{Event, codec::CodecError};
@@ -88,14 +89,16 @@ pub(super) struct Register {
 
 impl Register {
     /// Applies the next event. Events of later releases are ignored.
-    pub(super) fn apply(&mut self, record: &EventRecord, shards: u16) {
+    pub(super) fn apply(&mut self, record: &EventRecord, shards: &ShardMap) {
         let EventRecord { seq, position, timestamp: at, ref event, .. } = *record;
         self.seq = seq;
         if let Some(erasure) = Erasure::recorded_by(record, shards) {
             self.erased.entry(erasure.digest).or_insert((seq, at));
             let details = event.payload.get(erasure.digest.len()..).unwrap_or_default();
             let (&flags, kind) = details.split_first().unwrap_or((&0, &[]));
-            if flags & IS_NOTICE == 0 {
+            if event.tags.iter().any(|tag| tag == INHERITED) {
+                self.completed.insert(seq, at);
+            } else if flags & IS_NOTICE == 0 {
                 let kind = String::from_utf8_lossy(kind).into_owned();
                 self.open.push_back(Open { seq, position, at, erasure, flags, kind });
             }
@@ -110,7 +113,7 @@ impl Register {
                     self.to_purge = seq;
                 }
                 Step::Prepared { through, mut needs, missed } => {
-                    needs.push((record.entity.shard(shards), seq));
+                    needs.push((shards.of(&record.entity), seq));
                     self.rounds.push_back(Round { through, needs });
                     missed
                         .into_iter()

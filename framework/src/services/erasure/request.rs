@@ -44,7 +44,7 @@ pub(crate) fn inbound(service: Arc<Erasures>, inbound: InboundCommand) {
     let InboundCommand { entity, version, payload, reply, .. } = inbound;
     let answer = async move {
         let request = AskErasure::decode(version, &payload).map_err(AskError::Codec)?.request.0;
-        let response = answer(&service, entity.shard(service.shared.journal.shards()), request);
+        let response = answer(&service, service.shared.map.of(&entity), request);
         encode_reply::<AskErasure>(&Json(response.await?)).map_err(AskError::Codec)
     };
     spawn(async move { reply.send(answer.await) }.boxed());
@@ -65,6 +65,11 @@ async fn answer(
             let oldest = register.open.iter().take(limit);
             let oldest = oldest.filter_map(|open| service.status(&register, open.erasure));
             Ok(Response::Pending { oldest: oldest.collect(), total: register.open.len() })
+        }
+        Request::CleanIndex { digests } => {
+            let erased = Digests(Arc::new(digests.into_iter().collect()));
+            references::clean_wakeup_index(service, shard, &erased).await?;
+            Ok(Response::Redacted { next: None, needs: service.register(shard).await?.to_purge })
         }
         Request::Redact { digests, after } => {
             let erased = Digests(Arc::new(digests.into_iter().collect()));
@@ -141,7 +146,7 @@ async fn erase(
     if let Some(reason) = unsupported(service, entity) {
         return Ok(Response::Unsupported(reason));
     }
-    let erasure = Erasure::of(entity, service.shared.journal.shards());
+    let erasure = Erasure::of(entity, service.map());
     match service.shared.journal.head(entity).await.map_err(AskError::journal)? {
         Head { last_seq: Seq::ZERO, .. } => return Ok(Response::NotFound),
         Head::ERASED => {}
@@ -208,14 +213,14 @@ async fn commit(
 ) -> Result<Option<Response>, AskError> {
     let journal = service.shared.journal.clone();
     let register = service.register(shard).await?;
-    if register.erased.contains_key(&Erasure::of(entity, journal.shards()).digest) {
+    if register.erased.contains_key(&Erasure::of(entity, 1).digest) {
         return Ok(None);
     }
-    let unknown = batches(service, &register, entity, 0)?;
+    let unknown = batches(service, &register, (shard, entity), 0)?;
     let appended = match kind {
         None => journal.append_all(unknown),
         Some(kind) => {
-            let simple = batches(service, &register, entity, NO_TRANSACTIONS)?;
+            let simple = batches(service, &register, (shard, entity), NO_TRANSACTIONS)?;
             let ((sender, mut submitted), until) = (oneshot::channel(), deadline(PATIENCE / 2));
             let submit = move |state: &SystemState| {
                 drop(sender.send(match deliveries(state) {
@@ -246,15 +251,21 @@ async fn commit(
 fn batches(
     service: &Erasures,
     register: &Register,
-    entity: &EntityId,
+    (shard, entity): (ShardId, &EntityId),
     flags: u8,
 ) -> Result<Vec<AppendBatch>, AskError> {
-    let shards = service.shared.journal.shards();
+    let shards = &service.map();
     let erasure = Erasure::of(entity, shards);
     let is_projected = service.shared.observed.readers.follows(entity.kind());
     let flags = if is_projected { flags | HAS_NOTICE } else { flags };
     let events = vec![register::erased(erasure, flags, entity.kind())];
-    let batch = service.batch(erasure.shard, register, events)?;
+    let batch = service.batch(shard, register, events)?;
+    if service.shared.map.of(entity) != shard {
+        return Err(AskError::Unavailable {
+            shard,
+            reason: "it was split during the erasure".to_owned(),
+        });
+    }
     if !is_projected {
         return Ok(vec![batch]);
     }

@@ -7,8 +7,9 @@ use std::{
 };
 
 use duractor_journal::{
-    AppendBatch, EntityId, Member, NewEvent, ReplayRange, Seq, ShardId, Term, Timestamp,
+    AppendBatch, EntityId, Member, NewEvent, ReplayRange, Seq, ShardId, ShardMap, Term, Timestamp,
     erasure::{Erasure, register_of},
+    shard_map::PerShard,
 };
 use futures_util::StreamExt;
 use tokio::{sync::Notify, time::timeout};
@@ -33,7 +34,7 @@ pub(crate) struct Erasures {
     pub(super) kinds: AllKinds,
     pub(super) cluster: Option<Cluster>,
     /// By shard. A writer holds the lock until its events are committed.
-    registers: Vec<tokio::sync::Mutex<Register>>,
+    registers: PerShard<tokio::sync::Mutex<Register>>,
     state: Mutex<State>,
     /// Wakes the task that looks for work.
     pub(super) changed: Notify,
@@ -62,7 +63,7 @@ impl Erasures {
         kinds: &AllKinds,
         cluster: Option<Cluster>,
     ) -> Arc<Self> {
-        let registers = (0..shared.journal.shards()).map(|_| Default::default()).collect();
+        let registers = PerShard::default();
         let (shared, kinds) = (shared.clone(), kinds.clone());
         Arc::new(Self {
             shared,
@@ -76,6 +77,15 @@ impl Erasures {
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn map(&self) -> ShardMap {
+        self.shared.map.get()
+    }
+
+    /// Returns the number of a shard's erasures that are not complete, according to this node.
+    pub(crate) async fn incomplete(&self, shard: ShardId) -> Result<usize, AskError> {
+        Ok(self.register(shard).await?.open.len())
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
@@ -98,8 +108,11 @@ impl Erasures {
         &self,
         shard: ShardId,
     ) -> Result<tokio::sync::MutexGuard<'_, Register>, AskError> {
-        let (journal, shards) = (&self.shared.journal, self.shared.journal.shards());
-        let lock = self.registers.get(usize::from(shard.0)).ok_or(AskError::ShuttingDown)?;
+        let (journal, shards) = (&self.shared.journal, &self.map());
+        let lock = self
+            .registers
+            .get_or_grow(shard, || shards.count(), |_| Default::default())
+            .ok_or(AskError::ShuttingDown)?;
         let mut register = lock.lock().await;
         let Some(purger) = journal.purger() else { return Ok(register) };
         let last = purger.registered(shard).await.map_err(AskError::journal)?;
@@ -125,7 +138,7 @@ impl Erasures {
         events: Vec<NewEvent>,
     ) -> Result<AppendBatch, AskError> {
         Ok(AppendBatch {
-            entity: register_of(shard, self.shared.journal.shards()),
+            entity: register_of(shard, self.map()),
             epoch: self.epoch(shard)?,
             expected_seq: register.seq,
             timestamp: self.shared.env.clock.now(),

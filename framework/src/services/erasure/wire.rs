@@ -33,6 +33,10 @@ pub(super) enum Request {
         digests: Vec<[u8; 32]>,
         after: Option<EntityId>,
     },
+    /// Asks to remove erased entities from the wakeup index of a shard that they were split off.
+    CleanIndex {
+        digests: Vec<[u8; 32]>,
+    },
     /// Erases a tenant's entities among the next ones of the shard. Needs cluster level 5.
     EraseTenant {
         tenant: Tenant,

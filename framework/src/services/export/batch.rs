@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, Seq, ShardId};
+use duractor_journal::{EntityId, Seq, ShardId, ShardMap};
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::{
@@ -46,7 +46,7 @@ pub(crate) async fn import_batch(
 ) -> Result<ImportReport, AskError> {
     shared.check_level(IMPORT_LEVEL)?;
     let preparer = Preparer::new(shared.clone(), StoredSchemas::read(&*shared.journal).await?);
-    let (step, shards) = (batch.step, shared.journal.shards());
+    let (step, shards) = (batch.step, shared.map.get());
     let prepared = shared.env.offload(move || split(&batch, preparer, shards));
     let (parts, mut report) = prepared.await.ok_or(AskError::ShuttingDown)?;
     if step != ImportStep::Check && !report.bad_lines.is_empty() {
@@ -88,7 +88,7 @@ async fn send(
 }
 
 /// Prepares the lines of a batch, and divides them into queries.
-fn split(batch: &ImportBatch, preparer: Preparer, shards: u16) -> (Parts, ImportReport) {
+fn split(batch: &ImportBatch, preparer: Preparer, shards: ShardMap) -> (Parts, ImportReport) {
     let mut splitter = Splitter { preparer, shards, parts: Parts::new(), previous: None };
     let mut report = ImportReport::default();
     let mut lines = match Lines::new(&batch.text[..]) {
@@ -116,7 +116,7 @@ fn split(batch: &ImportBatch, preparer: Preparer, shards: u16) -> (Parts, Import
 
 struct Splitter {
     preparer: Preparer,
-    shards: u16,
+    shards: ShardMap,
     parts: Parts,
     /// The previous line's entity and sequence number, and whether it is a snapshot.
     previous: Option<(EntityId, u64, bool)>,
@@ -140,7 +140,7 @@ impl Splitter {
             ImportStep::Wake => None,
             _ => Some(self.preparer.prepare(&line, Seq(seq))?),
         };
-        let parts = self.parts.entry(line.entity.shard(self.shards)).or_default();
+        let parts = self.parts.entry(self.shards.of(&line.entity)).or_default();
         let has_space = |part: &mut Part| {
             part.bytes < QUERY_BYTES
                 && part.streams.len() < QUERY_ENTITIES

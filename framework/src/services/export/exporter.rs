@@ -102,7 +102,7 @@ pub(crate) async fn export(
             pieces.push_back(Piece { entity, items: Vec::new(), rest: Some(WHOLE) });
         }
     }
-    let (at_ms, shards) = (shared.env.clock.now().0, shared.journal.shards());
+    let (at_ms, shards) = (shared.env.clock.now().0, shared.map.initial());
     let start = Bytes::from(Marker::Start { format: FORMAT, at_ms, shards }.to_line());
     let scan = pieces.is_empty().then_some((ShardId(0), None));
     let exporter = Exporter { shared, schemas, filter, tenant, scan, pieces, lines: Some(0) };
@@ -116,16 +116,21 @@ impl Exporter {
     /// Makes at most one query, and returns the lines that are ready after it.
     async fn next(&mut self) -> Result<Option<Bytes>, AskError> {
         let Some(lines) = self.lines else { return Ok(None) };
-        let (filter, shards) = (self.filter.clone(), self.shared.journal.shards());
+        let (filter, map) = (self.filter.clone(), self.shared.map.get());
         match (self.pieces.front_mut(), self.scan.clone()) {
             (Some(piece), _) => {
                 if let (true, Some(range)) = (piece.items.is_empty(), piece.rest) {
-                    let (entity, shard) = (piece.entity.clone(), piece.entity.shard(shards));
+                    let (entity, shard) = (piece.entity.clone(), map.of(&piece.entity));
                     let query = Query::Read { filter, entity, range };
                     *piece = decode(&ask(&self.shared, shard, query, TIMEOUT).await?)?;
                 }
             }
             (None, Some((shard, after))) => {
+                // A split may have moved the rest of the shard.
+                let shard = after
+                    .as_ref()
+                    .filter(|it| !is_reserved(it.kind()))
+                    .map_or(shard, |it| map.of(it));
                 let query = match self.tenant.clone() {
                     Some(tenant) if self.shared.check_level(TENANT_LEVEL).is_ok() => {
                         Query::ScanTenant { filter, after, tenant }
@@ -134,8 +139,8 @@ impl Exporter {
                 };
                 let reply = ask(&self.shared, shard, query, TIMEOUT).await?;
                 let (pieces, after): (Vec<Piece>, Option<EntityId>) = decode(&reply)?;
-                let shard = ShardId(shard.0 + u16::from(after.is_none()));
-                self.scan = (shard.0 < shards).then_some((shard, after));
+                let next = if after.is_some() { Some(shard) } else { map.next(shard) };
+                self.scan = next.map(|shard| (shard, after));
                 self.pieces = pieces.into();
                 if let Some(tenant) = &self.tenant {
                     self.pieces.retain(|piece| tenant.owns(&piece.entity));

@@ -28,7 +28,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
     let InboundCommand { entity, version, payload, reply, .. } = inbound;
     let answer = async move {
         let query = decode(&Transfer::decode(version, &payload).map_err(AskError::Codec)?.query)?;
-        let answer = answer(&shared, entity.shard(shared.journal.shards()), query).await?;
+        let answer = answer(&shared, shared.map.of(&entity), query).await?;
         encode_reply::<Transfer>(&answer).map_err(AskError::Codec)
     };
     spawn(async move { reply.send(answer.await) }.boxed());

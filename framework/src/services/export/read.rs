@@ -125,7 +125,7 @@ async fn covering_snapshot(
         return Ok(exact);
     }
     newest_snapshot(shared, entity, deleted_to).await.ok_or_else(|| AskError::Unavailable {
-        shard: entity.shard(shared.journal.shards()),
+        shard: shared.map.of(entity),
         reason: format!(
             "the events of {entity} up to {deleted_to} are deleted, and no snapshot that covers \
              them can be read"

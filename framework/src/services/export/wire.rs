@@ -17,7 +17,7 @@ use crate::{
     Command,
     codec::CodecError,
     entity::error::AskError,
-    runtime::{dispatch, node_context::NodeContext, wakeups::wakeup_index_of},
+    runtime::{dispatch, node_context::NodeContext, wakeups::shard_address},
     support::task::deadline,
 };
 
@@ -185,7 +185,7 @@ pub(super) async fn ask(
     query: Query,
     timeout: Duration,
 ) -> Result<Bytes, AskError> {
-    let index = wakeup_index_of(shard, shared.journal.shards())?;
+    let index = shard_address(&duractor_journal::Tenant::DEFAULT, shard, &shared.map.get())?;
     let command = Transfer { query: encode(&query)? };
     drop(query);
     let reason = match dispatch::ask(shared, &index, &command, (true, deadline(timeout))).await {

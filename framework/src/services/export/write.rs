@@ -58,6 +58,12 @@ pub(super) async fn write(
     // Two imports could each suspend an entity that the other waits for.
     let _turn = owned.importing.lock().await;
     let epoch = owned.hold.epoch().ok_or(AskError::NotOwner { shard, leader: None })?;
+    if streams.iter().any(|stream| shared.map.of(&stream.entity) != shard) {
+        return Err(AskError::Unavailable {
+            shard,
+            reason: "it was split during the import".to_owned(),
+        });
+    }
     let mut suspending = Vec::new();
     for stream in &streams {
         suspending.push(suspend(shared, shard, stream).boxed());

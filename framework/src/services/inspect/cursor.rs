@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use duractor_journal::{EntityId, ShardId};
+use duractor_journal::{EntityId, ShardId, ShardMap};
 use serde::{Deserialize, Serialize};
 
 /// The position of a scan. The default is its start. It converts to and from text, and is valid on
@@ -24,9 +24,8 @@ pub struct InvalidCursor;
 
 impl Cursor {
     /// Returns the start of the shard after this one, if there is one.
-    pub(super) fn after_shard(ShardId(shard): ShardId, shards: u16) -> Option<Self> {
-        let next = shard.checked_add(1).filter(|next| *next < shards)?;
-        Some(Self { shard: ShardId(next), ..Self::default() })
+    pub(super) fn after_shard(shard: ShardId, map: &ShardMap) -> Option<Self> {
+        Some(Self { shard: map.next(shard)?, ..Self::default() })
     }
 
     fn parse(text: &str) -> Option<Self> {

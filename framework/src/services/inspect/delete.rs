@@ -24,7 +24,7 @@ use crate::{
         entity_ref::EntityRef,
         node_context::{DynRegistry, NodeContext},
         system_commands,
-        wakeups::wakeup_index_of,
+        wakeups::shard_address,
     },
     support::task::deadline,
 };
@@ -50,8 +50,8 @@ pub(super) async fn request(
     timeout: Duration,
 ) -> Result<bool, AskError> {
     shared.check_level(DELETION_LEVEL)?;
-    let shards = shared.journal.shards();
-    let index = wakeup_index_of(entity.shard(shards), shards)?;
+    let map = shared.map.get();
+    let index = shard_address(&duractor_journal::Tenant::DEFAULT, map.of(entity), &map)?;
     let command = InspectShard { query: Json(Query::Delete { entity: entity.clone() }) };
     // Not safe to retry: the entity may have been created again.
     match dispatch::ask(shared, &index, &command, (false, deadline(timeout))).await {

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{EntityId, Seq, ShardId, Tenant, Timestamp, id::check_kind};
 use duractor_snapshot::Snapshot;
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use super::{
@@ -23,7 +24,7 @@ use crate::{
     },
     runtime::{
         dispatch, node_context::NodeContext, ownership_watcher::AllKinds, remote_inspect,
-        wakeups::wakeup_index_of,
+        wakeups::shard_address,
     },
     services::{query::keys::Search, schemas::StoredSchemas},
     support::task::deadline,
@@ -124,13 +125,15 @@ impl Inspector {
     ) -> Result<Vec<String>, AskError> {
         check_kind(kind)?;
         let limit = if is_reserved(kind) { 0 } else { limit };
-        let mut search = Search::begin(tenant, kind, after, limit, self.shards())?;
-        while let Some((index, request)) = search.next_request()? {
-            self.shared.check_tenant(&index)?;
-            let found = dispatch::ask(&self.shared, &index, &request, (true, deadline(TIMEOUT)));
-            search.add_page(found.await.map_err(|it| failed_read(self.shard_of(&index), it))?);
-        }
-        Ok(search.keys)
+        let ask = |address: EntityId, request| -> BoxFuture<'_, _> {
+            Box::pin(async move {
+                self.shared.check_tenant(&address)?;
+                let found =
+                    dispatch::ask(&self.shared, &address, &request, (true, deadline(TIMEOUT)));
+                found.await.map_err(|it| failed_read(self.shard_of(&address), it))
+            })
+        };
+        Search::begin(tenant, kind, after, limit, &self.shared.map)?.run(&ask).await
     }
 
     /// Describes an entity, without payloads.
@@ -325,7 +328,8 @@ impl Inspector {
         {
             self.shared.check_tenant(entity)?;
         }
-        let (index, query) = (wakeup_index_of(shard, self.shards())?, Json(query));
+        let (index, query) =
+            (shard_address(&Tenant::DEFAULT, shard, &self.shared.map.get())?, Json(query));
         dispatch::ask(&self.shared, &index, &InspectShard { query }, (true, deadline(TIMEOUT)))
             .await
     }
@@ -335,7 +339,7 @@ impl Inspector {
     }
 
     pub(super) fn shard_of(&self, entity: &EntityId) -> ShardId {
-        entity.shard(self.shards())
+        self.shared.map.of(entity)
     }
 }
 

@@ -118,7 +118,7 @@ impl Inspector {
             let step = step.and_then(|reply| reply.parse::<Scanned<T>>());
             let step = step.unwrap_or_else(|error| Scanned {
                 items: Vec::new(),
-                next: Cursor::after_shard(shard, self.shards()),
+                next: Cursor::after_shard(shard, &self.shared.map.get()),
                 gaps: vec![gap(shard, error)],
             });
             all.items.extend(step.items);

@@ -48,7 +48,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
     let InboundCommand { entity, version, payload, options, reply, .. } = inbound;
     let answer = async move {
         let query = InspectShard::decode(version, &payload).map_err(AskError::Codec)?.query.0;
-        let (shard, until) = (entity.shard(shared.journal.shards()), options.deadline);
+        let (shard, until) = (shared.map.of(&entity), options.deadline);
         shared.confirm(shard).await?;
         let answer = answer(&shared, shard, query, until);
         let answer = match until {
@@ -277,15 +277,15 @@ async fn schedules(shared: &NodeContext, shard: ShardId) -> Result<Vec<ScheduleI
 }
 
 async fn prepared(shared: &NodeContext, shard: ShardId) -> Result<Vec<TransactionInfo>, AskError> {
-    let shards = shared.journal.shards();
+    let map = shared.map.get();
     let waiting = shared.observed.prepared.select(|entity, prepared| {
-        (entity.shard(shards) == shard).then(|| (entity.clone(), prepared.clone()))
+        (map.of(entity) == shard).then(|| (entity.clone(), prepared.clone()))
     });
     let mut all = Vec::new();
     for (entity, (tx, seen)) in waiting {
         // An earlier owner, or an earlier process, may have prepared the entity.
         let since = prepared_at(shared, &entity).await.map_or(seen, |at| at.min(seen));
-        let coordinator = coordinator(&tx.id)?.shard(shards);
+        let coordinator = map.of(&coordinator(&tx.id)?);
         let (id, attempt, participants) = (tx.id, tx.attempt, vec![entity]);
         all.push(TransactionInfo { id, attempt, coordinator, participants, since });
     }

@@ -69,7 +69,10 @@ pub(super) async fn step<'a, T: Send + 'a>(
         }
         match last {
             None => {
-                return Ok(Scanned { next: Cursor::after_shard(shard, journal.shards()), ..found });
+                return Ok(Scanned {
+                    next: Cursor::after_shard(shard, &journal.shard_map().get()),
+                    ..found
+                });
             }
             Some(last) if Instant::now() >= end => {
                 return Ok(Scanned { next: at(last, None), ..found });

@@ -175,7 +175,7 @@ pub(crate) async fn snapshot(
     if local.as_ref().map_or(Seq::ZERO, |snapshot| snapshot.seq) >= least {
         return local;
     }
-    let shard = entity.shard(shared.journal.shards());
+    let shard = shared.map.of(entity);
     // The kind's retention is unknown here, and 0 keeps every snapshot.
     match shared.replicator.as_ref()?.fetch(shard, entity, least, 0).await {
         Fetched::Found(found) => Some(found),

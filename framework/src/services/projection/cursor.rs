@@ -1,9 +1,9 @@
-//! A projection's position in a shard, stored as an entity of that shard. It is therefore local to
-//! the worker, and is rolled back with the log if that is restored to an earlier state.
+//! A projection's position in a shard, stored as an entity. Until the shard is split, that entity
+//! is in the shard, and therefore local to the worker.
 
 use std::sync::Arc;
 
-use duractor_journal::{EntityId, InvalidId, NodeId, Position, ShardId};
+use duractor_journal::{EntityId, InvalidId, NodeId, Position, ShardId, ShardMap};
 
 use super::controls::COMMAND_TIMEOUT;
 use crate::{
@@ -16,16 +16,16 @@ use crate::{
         event_sourced::EventSourced,
         settings::EntitySettings,
     },
-    runtime::{dispatch, node_context::NodeContext, readers::Reader, wakeups::entity_in},
+    runtime::{dispatch, node_context::NodeContext, readers::Reader, wakeups::entity_for},
     support::task::deadline,
 };
 
 /// The kind of these entities.
 const KIND: &str = "duractor.cursor";
 
-/// Returns the id of the named cursor in a shard, given the total number of shards.
-pub(super) fn cursor_of(name: &str, shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
-    entity_in(KIND, &format!("{name}@"), shard, shards)
+/// Returns the id of the named cursor in a shard.
+pub(super) fn cursor_of(name: &str, shard: ShardId, map: &ShardMap) -> Result<EntityId, InvalidId> {
+    entity_for(KIND, &format!("{name}@"), shard, map)
 }
 
 /// The names under which a projection's workers store their cursors and dead-letter queues. Each
@@ -67,7 +67,7 @@ pub(super) async fn reach(
     shard: ShardId,
     position: Position,
 ) -> Result<Position, AskError> {
-    let id = cursor_of(name, shard, shared.journal.shards())?;
+    let id = cursor_of(name, shard, &shared.map.get())?;
     dispatch::ask(shared, &id, &Reach { position }, (true, deadline(COMMAND_TIMEOUT))).await
 }
 
@@ -123,7 +123,7 @@ mod tests {
     fn event_encoding_and_keys_are_stable() {
         let reached = Moved::Reached { position: Position::from_u64(300) };
         golden::<Moved>(&[(&[reached], "reached", 1, "ac02")]);
-        let cursor = cursor_of("totals", ShardId(0), 1).unwrap();
+        let cursor = cursor_of("totals", ShardId(0), &1.into()).unwrap();
         assert_eq!(cursor.to_string(), "duractor.cursor/totals@0-0");
     }
 }

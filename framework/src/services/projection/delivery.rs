@@ -184,7 +184,8 @@ impl Session<'_> {
         let Some((&entity, entry)) = due.filter(|_| self.scanned > self.at) else { return Ok(()) };
         let (shard, filter) = (self.worker.shard(), &self.plan.reader.filter);
         let (range, replay_through) = ((entry.after, self.scanned), entry.replay_through);
-        let (records, read) = read_parked(self.shared, (shard, filter), entity, range).await?;
+        let (records, read) =
+            read_parked(self.shared, ((shard, &self.map), filter), entity, range).await?;
         let items: Vec<_> =
             records.into_iter().filter_map(|it| self.plan.sink.select(it)).collect();
         let mut len = items.len();
@@ -237,7 +238,7 @@ fn mask_key(text: &str, key: &str) -> String {
 /// which they are complete.
 pub(super) async fn read_parked(
     shared: &Arc<NodeContext>,
-    (shard, filter): (ShardId, &Filter),
+    (shard, filter): ((ShardId, &duractor_journal::ShardMap), &Filter),
     entity: Digest,
     (after, through): (Position, Position),
 ) -> Result<(Vec<EventRecord>, Position), AskError> {

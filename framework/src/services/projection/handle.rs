@@ -331,8 +331,8 @@ impl Projections {
         entity: Option<&EntityId>,
     ) -> Result<Vec<QueueRef<'_>>, ProjectionError> {
         let (controls, readers) = self.find(projection).await?;
-        let (shards, lineage) = (self.shared.journal.shards(), self.shared.lineage.state().lineage);
-        let wanted = |shard: &ShardId| entity.is_none_or(|it| it.shard(shards) == *shard);
+        let (shards, lineage) = (self.shared.map.get(), self.shared.lineage.state().lineage);
+        let wanted = |shard: &ShardId| entity.is_none_or(|it| shards.of(it) == *shard);
         let mut queues = Vec::new();
         for reader in readers {
             let mut nodes = match self.cluster.as_ref().filter(|_| reader.is_local) {
@@ -341,10 +341,10 @@ impl Projections {
             };
             nodes.dedup();
             let resets = controls.switches(reader.name, reader.version).resets;
-            for shard in (0..shards).map(ShardId).filter(wanted) {
+            for shard in shards.shards().filter(wanted) {
                 for &node in &nodes {
                     let names = Names::new(reader, lineage, resets, node);
-                    let id = queue_of(&names, shard, shards).map_err(AskError::from)?;
+                    let id = queue_of(&names, shard, &shards).map_err(AskError::from)?;
                     queues.push(QueueRef { reader, node, shard, id });
                 }
             }
@@ -359,7 +359,8 @@ impl Projections {
         entry: &Entry,
     ) -> Result<Vec<EventRecord>, AskError> {
         let (end, _) = owner::end(&self.shared, queue.shard).await?;
-        let source = (queue.shard, &queue.reader.filter);
+        let map = self.shared.map.get();
+        let source = ((queue.shard, &map), &queue.reader.filter);
         let (mut records, _) =
             read_parked(&self.shared, source, entity, (entry.after, end)).await?;
         records.retain(|record| !is_reserved(&record.event.name) || is_deletion(record));

@@ -30,6 +30,7 @@ mod plan;
 mod session;
 mod sink;
 mod spec;
+mod split;
 mod start;
 mod status;
 mod takeover;

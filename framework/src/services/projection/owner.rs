@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{Position, ShardId, follow::Backlog};
+use duractor_journal::{Position, ShardId, ShardMap, Tenant, follow::Backlog};
 use futures_util::FutureExt;
 use tokio::time::timeout;
 
@@ -18,7 +18,7 @@ use crate::{
         dispatch,
         node_context::NodeContext,
         readers::{Reader, Readers},
-        wakeups::wakeup_index_of,
+        wakeups::shard_address,
     },
     sharding::router::InboundCommand,
     support::task::{deadline, spawn, until},
@@ -31,10 +31,10 @@ const LONG_POLL: Duration = Duration::from_millis(500);
 
 pub(super) async fn ask(
     shared: &Arc<NodeContext>,
-    shard: ShardId,
+    (shard, map): (ShardId, &ShardMap),
     request: Request,
 ) -> Result<Response, AskError> {
-    let index = wakeup_index_of(shard, shared.journal.shards())?;
+    let index = shard_address(&Tenant::DEFAULT, shard, map)?;
     let (command, tries) =
         (AskProjection { request: Json(request) }, (true, deadline(REQUEST_TIMEOUT)));
     Ok(dispatch::ask(shared, &index, &command, tries).await?.0)
@@ -49,7 +49,21 @@ pub(super) async fn end(
     shared: &Arc<NodeContext>,
     shard: ShardId,
 ) -> Result<(Position, Lineage), AskError> {
-    match ask(shared, shard, Request::End).await {
+    loop {
+        let map = shared.map.get();
+        if let Some(end) = shared.map.unless_split(shard, &map, end_in(shared, (shard, &map))).await
+        {
+            return end;
+        }
+    }
+}
+
+/// Like [`end`], but fails if the shard was split after `map`.
+pub(super) async fn end_in(
+    shared: &Arc<NodeContext>,
+    (shard, map): (ShardId, &ShardMap),
+) -> Result<(Position, Lineage), AskError> {
+    match ask(shared, (shard, map), Request::End).await {
         Ok(Response::End { position, lineage }) => Ok((position, lineage)),
         Ok(_) => Err(unexpected(shard)),
         // The owner runs an older release.
@@ -74,7 +88,7 @@ pub(super) async fn backlog(
         return backlog.await.map_err(AskError::journal);
     }
     let request = Request::Backlog { name: reader.name.to_owned(), version: reader.version, after };
-    match ask(shared, shard, request).await? {
+    match ask(shared, (shard, &shared.map.get()), request).await? {
         Response::Backlog(backlog) => Ok(backlog),
         _ => Err(unexpected(shard)),
     }
@@ -85,7 +99,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
     let InboundCommand { entity, version, payload, reply, .. } = inbound;
     let answer = async move {
         let request = AskProjection::decode(version, &payload).map_err(AskError::Codec)?.request.0;
-        let response = answer(&shared, entity.shard(shared.journal.shards()), request).await?;
+        let response = answer(&shared, shared.map.of(&entity), request).await?;
         encode_reply::<AskProjection>(&Json(response)).map_err(AskError::Codec)
     };
     spawn(async move { reply.send(answer.await) }.boxed());

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, InvalidId, Position, ShardId};
+use duractor_journal::{EntityId, InvalidId, Position, ShardId, ShardMap};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
@@ -21,7 +21,7 @@ use super::{
 use crate::{
     codec::command::Command,
     entity::{erased_effect::BoxError, error::AskError, event_sourced::EventSourced},
-    runtime::{dispatch, node_context::NodeContext, readers::Report, wakeups::entity_in},
+    runtime::{dispatch, node_context::NodeContext, readers::Report, wakeups::entity_for},
     support::task::deadline,
 };
 
@@ -30,13 +30,17 @@ use crate::{
 const SAVE_AFTER: Duration = Duration::from_secs(1);
 
 /// Returns what a cursor stores once its read model is reset. It precedes every event.
-fn reset_mark() -> Position {
+pub(super) fn reset_mark() -> Position {
     Position::new(0, 1)
 }
 
 /// Returns the id of a dead-letter queue.
-pub(super) fn queue_of(names: &Names, shard: ShardId, shards: u16) -> Result<EntityId, InvalidId> {
-    entity_in(Queues::KIND, &format!("{}@", names.own), shard, shards)
+pub(super) fn queue_of(
+    names: &Names,
+    shard: ShardId,
+    map: &ShardMap,
+) -> Result<EntityId, InvalidId> {
+    entity_for(Queues::KIND, &format!("{}@", names.own), shard, map)
 }
 
 /// Sends a command to a dead-letter queue. It is not repeated if its outcome is unknown.
@@ -52,7 +56,9 @@ pub(super) struct Session<'a> {
     pub(super) shared: &'a Arc<NodeContext>,
     pub(super) plan: &'a Plan,
     pub(super) worker: &'a Worker,
-    names: Names,
+    pub(super) names: Names,
+    /// The shard map from before the position was read. The session ends if its shard is split.
+    pub(super) map: ShardMap,
     /// The position up to which some version on this node has handled the shard's events. A worker
     /// holds the lock while it applies later ones, so that each event is live only once.
     handled: &'a Mutex<Position>,
@@ -78,7 +84,7 @@ impl<'a> Session<'a> {
         shared: &'a Arc<NodeContext>,
         (plan, worker): (&'a Plan, &'a Worker),
         handled: &'a Mutex<Position>,
-        resets: u32,
+        (resets, map): (u32, ShardMap),
     ) -> Result<Self, BoxError> {
         let names = Names::new(&plan.reader, worker.lineage(), resets, own_node(shared));
         let (at, is_exact) = resume(shared, (plan, worker), &names.own, resets).await?;
@@ -87,6 +93,7 @@ impl<'a> Session<'a> {
             plan,
             worker,
             names,
+            map,
             handled,
             handled_saved: Position::ZERO,
             at,
@@ -109,8 +116,8 @@ impl<'a> Session<'a> {
     }
 
     /// A [`Projection`](super::Projection) may have a name that leaves no room for a suffix.
-    fn has_short_name(&self) -> bool {
-        queue_of(&self.names, self.worker.shard(), self.worker.shards()).is_ok()
+    pub(super) fn has_short_name(&self) -> bool {
+        queue_of(&self.names, self.worker.shard(), &self.map).is_ok()
             && self.names.handled.len() < 230
     }
 
@@ -128,7 +135,7 @@ impl<'a> Session<'a> {
     }
 
     pub(super) fn queue_id(&self) -> Result<EntityId, InvalidId> {
-        queue_of(&self.names, self.worker.shard(), self.worker.shards())
+        queue_of(&self.names, self.worker.shard(), &self.map)
     }
 
     /// Returns whether failing events may be parked. Older releases would ignore the queue.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use duractor_journal::{
-    Env, Position, ShardId, Tenant,
+    Env, Position, ShardId, ShardMap, SharedShardMap, Tenant,
     encryption::{KeyUsage, Keyring},
 };
 
@@ -194,7 +194,7 @@ pub struct Worker {
 /// What the workers of a node share.
 pub(super) struct Site {
     pub(super) env: Env,
-    pub(super) shards: u16,
+    pub(super) map: SharedShardMap,
     pub(super) data_dir: Arc<Path>,
     pub(super) keyring: Option<Keyring>,
     pub(super) storage_id: Option<u64>,
@@ -219,10 +219,20 @@ impl Worker {
         self.singleton.shard()
     }
 
-    /// Returns the number of shards.
+    /// Returns the number of shards, which each split increases.
     #[must_use]
     pub fn shards(&self) -> u16 {
-        self.site.shards
+        self.site.map.count()
+    }
+
+    /// Returns the current mapping from entities to shards.
+    ///
+    /// After a split, the new shard's worker continues with entities whose earlier events the
+    /// parent's worker has applied. A sink that partitions its rows must therefore do so by the
+    /// shard's [root](ShardMap::root). A parent is always [reset](Sink::reset) before its children.
+    #[must_use]
+    pub fn shard_map(&self) -> ShardMap {
+        self.site.map.get()
     }
 
     /// Returns the [fencing token](Singleton::token), which is below 2^63. For a local sink, it

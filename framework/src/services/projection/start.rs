@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use duractor_journal::{ShardId, id::MAX_SHARDS};
+use duractor_journal::{ShardId, shard_map::PerShard};
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep};
 
@@ -56,7 +56,7 @@ impl Plan {
     ) -> Result<(), NodeError> {
         let (reader, name) = (&self.reader, self.reader.name);
         // Reject a name that is too long for a cursor key here, instead of in every worker.
-        cursor_of(name, ShardId(MAX_SHARDS - 1), MAX_SHARDS)?;
+        cursor_of(name, ShardId(255), &256.into())?;
         if let Some(kind) = reader.kinds.iter().find(|kind| !kinds.contains_key(**kind)) {
             return Err(NodeError::ProjectionWithoutKind { name, kind });
         }
@@ -91,9 +91,9 @@ pub(crate) fn start(
     if plans.is_empty() {
         return Ok(Vec::new());
     }
-    let (shards, keyring) = (shared.journal.shards(), shared.keyring.get().cloned());
+    let (map, keyring) = (shared.map.clone(), shared.keyring.get().cloned());
     let (env, storage_id) = (shared.env.clone(), shared.journal.storage_id());
-    let site = Arc::new(Site { env, shards, data_dir: data_dir.into(), keyring, storage_id });
+    let site = Arc::new(Site { env, map, data_dir: data_dir.into(), keyring, storage_id });
     let (mut tasks, mut teams, mut handled) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut holds_deletions = false;
     for plan in plans {
@@ -107,8 +107,8 @@ pub(crate) fn start(
         ];
         holds_deletions |=
             plan.reader.is_local && complete_kinds[0].len() < plan.reader.kinds.len();
-        let per_shard = || (0..shards).map(|_| Default::default()).collect::<Arc<[_]>>();
-        let handled = handled.entry(plan.reader.name).or_insert_with(per_shard).clone();
+        let handled =
+            handled.entry(plan.reader.name).or_insert_with(Arc::<PerShard<_>>::default).clone();
         let (site, cluster) = (site.clone(), cluster.cloned());
         let team = Arc::new(Team {
             plan,
@@ -120,10 +120,10 @@ pub(crate) fn start(
         });
         teams.push(team.clone());
         if team.plan.reader.is_local {
-            let local = |shard| {
-                spawn(supervise_local(shared.clone(), team.clone(), ShardId(shard)).boxed())
-            };
-            tasks.extend((0..shards).map(|shard| AbortOnDrop::new(&local(shard))));
+            let node = shared.clone();
+            tasks.extend(shared.for_each_shard(move |shard| {
+                AbortOnDrop::new(&spawn(supervise_local(node.clone(), team.clone(), shard).boxed()))
+            }));
         } else {
             let name = team.plan.worker_name();
             let spec = SingletonSpec::each(&name, move |run| worker::run(team.clone(), run))?;

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr, sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, Position, ShardId};
+use duractor_journal::{EntityId, Position, ShardId, ShardMap, SharedShardMap};
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -17,6 +17,9 @@ use crate::{entity::error::AskError, runtime::node_context::NodeContext};
 
 /// The most writes that the text of a token may cover.
 const MAX_WRITES: usize = 256;
+/// How long after another node this one may learn of a split.
+const SPLIT_DELAY: Duration = Duration::from_millis(500);
+
 /// The delay before a failed request is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -116,9 +119,13 @@ impl From<ConsistencyToken> for String {
 
 /// A node or a client, through which the owners of shards are reached.
 pub(crate) trait Owners: Send + Sync {
-    fn shards(&self) -> u16;
+    fn map(&self) -> &SharedShardMap;
 
-    fn ask(&self, shard: ShardId, request: Request) -> BoxFuture<'_, Result<Response, AskError>>;
+    fn ask<'a>(
+        &'a self,
+        shard: (ShardId, &'a ShardMap),
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response, AskError>>;
 
     /// Returns the lineage, if it is known without a request.
     fn lineage(&self) -> Option<u64> {
@@ -127,16 +134,20 @@ pub(crate) trait Owners: Send + Sync {
 }
 
 impl Owners for Arc<NodeContext> {
-    fn shards(&self) -> u16 {
-        self.journal.shards()
+    fn map(&self) -> &SharedShardMap {
+        &self.map
     }
 
-    fn ask(&self, shard: ShardId, request: Request) -> BoxFuture<'_, Result<Response, AskError>> {
+    fn ask<'a>(
+        &'a self,
+        (shard, map): (ShardId, &'a ShardMap),
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response, AskError>> {
         Box::pin(async move {
             let readers = &self.observed.readers;
             match request {
                 Request::End => {
-                    let (position, lineage) = owner::end(self, shard).await?;
+                    let (position, lineage) = owner::end_in(self, (shard, map)).await?;
                     Ok(Response::End { position, lineage })
                 }
                 Request::Wait { name, position, entity }
@@ -145,7 +156,7 @@ impl Owners for Arc<NodeContext> {
                     self.check_open()?;
                     Ok(owner::wait_here(readers, &name, (shard, position), entity).await)
                 }
-                request => owner::ask(self, shard, request).await,
+                request => owner::ask(self, (shard, map), request).await,
             }
         })
     }
@@ -155,8 +166,11 @@ impl Owners for Arc<NodeContext> {
     }
 }
 
-async fn end(owners: &dyn Owners, shard: ShardId) -> Result<(u64, Position), AskError> {
-    match owners.ask(shard, Request::End).await? {
+async fn end(
+    owners: &dyn Owners,
+    (shard, map): (ShardId, &ShardMap),
+) -> Result<(u64, Position), AskError> {
+    match owners.ask((shard, map), Request::End).await? {
         Response::End { position, lineage } => Ok((lineage.number(), position)),
         _ => Err(owner::unexpected(shard)),
     }
@@ -165,8 +179,13 @@ async fn end(owners: &dyn Owners, shard: ShardId) -> Result<(u64, Position), Ask
 /// Returns a token for everything that an entity has committed. It cannot fail, because the write
 /// has succeeded.
 pub(crate) async fn token_of(owners: &dyn Owners, entity: &EntityId) -> ConsistencyToken {
-    let shard = entity.shard(owners.shards());
-    let at = end(owners, shard).await.ok();
+    let map = owners.map().get();
+    let shard = map.of(entity);
+    let at = owners
+        .map()
+        .unless_split(shard, &map, end(owners, (shard, &map)))
+        .await
+        .and_then(Result::ok);
     ConsistencyToken { writes: vec![Write { shard, entity: fingerprint(&digest(entity)), at }] }
 }
 
@@ -182,7 +201,16 @@ pub(crate) async fn wait_for(
         for write in &token.writes {
             let mut write = *write;
             loop {
-                match poll(owners, name, &mut write).await {
+                let map = owners.map().get();
+                // A split may have moved the entity. Its events have kept their positions.
+                let shard = map.of_hash(write.entity.swap_bytes());
+                let polled = owners.map().unless_split(
+                    shard,
+                    &map,
+                    poll(owners, name, (shard, &map), &mut write),
+                );
+                let Some(polled) = polled.await else { continue };
+                match polled {
                     Ok(Response::Behind(error)) => cause = error,
                     Ok(_) => break,
                     Err(ProjectionError::Ask(error)) if is_retryable(&error) => {
@@ -207,16 +235,19 @@ fn is_retryable(error: &AskError) -> bool {
 async fn poll(
     owners: &dyn Owners,
     name: &str,
+    (shard, map): (ShardId, &ShardMap),
     write: &mut Write,
 ) -> Result<Response, ProjectionError> {
-    let Write { shard, entity, at } = *write;
-    if shard.0 >= owners.shards() {
-        return Err(ProjectionError::ForeignToken);
+    let Write { entity, at, .. } = *write;
+    if write.shard.0 >= map.count() {
+        // The node that made the token may have learned of a split first.
+        let known = timeout(SPLIT_DELAY, owners.map().grown(write.shard.0)).await;
+        return known.map(|_| Response::Behind(None)).map_err(|_| ProjectionError::ForeignToken);
     }
     let (current, (lineage, position)) = match owners.lineage().zip(at) {
         Some(known) => known,
         None => {
-            let end = end(owners, shard).await?;
+            let end = end(owners, (shard, map)).await?;
             (end.0, *write.at.get_or_insert(end))
         }
     };
@@ -224,7 +255,7 @@ async fn poll(
         return Err(ProjectionError::ForeignToken);
     }
     let name = name.to_owned();
-    match owners.ask(shard, Request::Wait { name: name.clone(), position, entity }).await? {
+    match owners.ask((shard, map), Request::Wait { name: name.clone(), position, entity }).await? {
         response @ (Response::Reached | Response::Behind(_)) => Ok(response),
         Response::Parked => Err(ProjectionError::Parked { name }),
         Response::Unknown => Err(ProjectionError::Unknown { name, version: None }),

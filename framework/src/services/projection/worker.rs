@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Position, ShardId, follow::Page};
+use duractor_journal::{Position, ShardId, ShardMap, follow::Page, shard_map::PerShard};
 use futures_util::{
     FutureExt, StreamExt,
     future::{BoxFuture, Fuse, FusedFuture},
@@ -19,13 +19,14 @@ use tokio::{
 
 use super::{
     controls::control,
+    cursor::{Names, own_node},
     missed::warn_if_missed,
     owner,
     plan::Plan,
     session::Session,
     sink::{Site, Worker},
     spec::FailurePolicy,
-    takeover,
+    split, takeover,
 };
 use crate::{
     cluster::Cluster,
@@ -59,7 +60,7 @@ pub(super) struct Team {
     pub(super) site: Arc<Site>,
     pub(super) cluster: Option<Cluster>,
     /// See [`Session`]. There is one per shard, and all versions share them.
-    pub(super) handled: Arc<[Mutex<Position>]>,
+    pub(super) handled: Arc<PerShard<Mutex<Position>>>,
     /// The kinds that should not have deleted events, when resuming and when starting over.
     pub(super) complete_kinds: [Vec<&'static str>; 2],
     /// Each worker holds a read lock, so that the sink is closed only after them.
@@ -123,7 +124,8 @@ impl Run<'_> {
     async fn sessions(mut self) -> Result<(), BoxError> {
         let (shared, plan, shard) = (self.shared, &self.team.plan, self.worker.shard());
         loop {
-            let mut in_sink = None;
+            let (map, mut in_sink) = (shared.map.get(), None);
+            self.team.handled.grow(map.count(), |_| Mutex::default());
             if plan.reader.is_local {
                 let (_, lineage) = owner::end(shared, shard).await?;
                 self.worker.singleton = self.worker.singleton.clone().in_lineage(lineage);
@@ -148,7 +150,7 @@ impl Run<'_> {
                         ..retired
                     }
                 });
-                if self.idle(orders, &mut changes).await {
+                if self.idle(orders, &mut changes, &map).await {
                     continue;
                 }
                 return Ok(());
@@ -158,9 +160,19 @@ impl Run<'_> {
                 () = self.older_versions_started() => {}
                 () = self.ending() => return Ok(()),
             }
-            let handled = &self.team.handled[usize::from(shard.0)];
-            let resets = orders.switches.resets;
-            let mut session = Session::open(shared, (plan, &self.worker), handled, resets).await?;
+            let (handled, resets) = (&self.team.handled[shard], orders.switches.resets);
+            let names = Names::new(&plan.reader, self.worker.lineage(), resets, own_node(shared));
+            let inherited = tokio::select! {
+                biased;
+                inherited = split::inherited(shared, &names, shard) => inherited?,
+                again = self.idle(orders, &mut changes, &map) => if again { continue } else { return Ok(()) },
+            };
+            let mut session =
+                Session::open(shared, (plan, &self.worker), handled, (resets, map.clone())).await?;
+            if let Some(position) = inherited {
+                session.inherit(position).await?;
+            }
+            session.hand_over().await?;
             let end = self.end().await;
             if let Some(end) = end.filter(|end| session.at > *end && session.at.index() > 0) {
                 return Err(format!(
@@ -181,7 +193,7 @@ impl Run<'_> {
                 true => {
                     self.update(|report| report.error = None);
                     session.save().await?;
-                    Ok(self.idle(orders, &mut changes).await)
+                    Ok(self.idle(orders, &mut changes, &map).await)
                 }
                 false => self.follow(&mut session, (orders, &mut changes), (end, in_sink)).await,
             };
@@ -194,7 +206,7 @@ impl Run<'_> {
             match followed {
                 Ok(false) => return saved,
                 Ok(true) => saved?,
-                Err(_) if self.orders().0.is_retired => {}
+                Err(_) if self.orders().0.is_retired || shared.map.was_split(shard, &map) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -239,12 +251,12 @@ impl Run<'_> {
         }
     }
 
-    /// Waits for other orders. Returns `false` if the worker should finish instead.
-    async fn idle(&self, orders: Orders, changes: &mut Changes<'_>) -> bool {
+    /// Waits for other orders or a split. Returns `false` if the worker should finish instead.
+    async fn idle(&self, orders: Orders, changes: &mut Changes<'_>, map: &ShardMap) -> bool {
         while self.still(orders) {
             tokio::select! {
                 biased;
-                () = self.ending() => return false,
+                () = self.ending() => return false, () = self.shared.map.until_split(self.worker.shard(), map) => break,
                 () = changes.changed() => {}
             }
         }
@@ -292,7 +304,7 @@ impl Run<'_> {
     ) -> Result<bool, BoxError> {
         let (shared, Team { plan, cluster, complete_kinds, .. }) = (self.shared, &**self.team);
         let (shard, cluster) = (self.worker.shard(), cluster.as_ref());
-        let stream = pages(shared, shard, plan.reader.filter.clone(), session.at);
+        let stream = pages(shared, (shard, &session.map), plan.reader.filter.clone(), session.at);
         let mut feed = Feed { stream, ahead: VecDeque::new() };
         // The check reads the index of the whole shard, so the events do not wait for it.
         let kinds = &complete_kinds[usize::from(session.at == Position::ZERO)];
@@ -358,7 +370,7 @@ impl Run<'_> {
                 () = &mut check => Ok(()),
                 () = &mut takeover => {
                     // The versions take turns, so that an older one cannot undo the switch.
-                    let _turn = self.team.handled[0].lock().await;
+                    let _turn = self.team.handled[ShardId(0)].lock().await;
                     takeover::activate(shared, cluster, plan, &self.worker).await
                 }
                 page = feed.next() => feed.reading_ahead(session.deliver(page?)).await,

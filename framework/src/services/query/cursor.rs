@@ -63,6 +63,7 @@ impl EventCursor {
             return false;
         };
         lineage == of_other
+            && marks.len() >= ends.len()
             && marks.iter().zip(ends).all(|(it, end)| it.complete() >= end.complete())
     }
 

@@ -68,8 +68,9 @@ pub(crate) async fn state(
     point: AsOf,
     timeout: Duration,
 ) -> Result<StateImage, QueryError> {
-    let (shard, entity) = (entity.shard(source.shards()), entity.clone());
-    let reply = source.ask(shard, Request::State { entity: entity.clone(), point }, timeout).await;
+    let (shard, id, entity) = (source.map().of(entity), entity, entity.clone());
+    let reply =
+        source.ask_about(id, Request::State { entity: entity.clone(), point }, timeout).await;
     match reply.map_err(|error| QueryError::of_read(shard, error))?.body {
         Body::State(Ok(found)) => Ok(found),
         Body::State(Err(NoState::Deleted(deleted_to))) => {
@@ -101,8 +102,9 @@ pub(crate) fn records(source: Source, entity: EntityId, from: Seq, timeout: Dura
     let next = move |from| {
         let (source, entity) = (source.clone(), entity.clone());
         async move {
-            let shard = entity.shard(source.shards());
-            let reply = source.ask(shard, Request::History { entity, from }, timeout).await?;
+            let (shard, request) =
+                (source.map().of(&entity), Request::History { entity: entity.clone(), from });
+            let reply = source.ask_about(&entity, request, timeout).await?;
             let records = reply.body.into_page().ok_or_else(|| unexpected(shard))?.records;
             let next = records.last().map(|last| last.seq.next());
             Ok::<_, AskError>(next.map(|next| (records, next)))

@@ -6,7 +6,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, ListedEntity, ShardId, Tenant};
+use duractor_journal::{EntityId, ListedEntity, ShardId, SharedShardMap, Tenant, wait::Boxed};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -16,8 +17,9 @@ use crate::{
         error::AskError,
         system_state::{deletion::is_marker, is_reserved},
     },
-    runtime::{node_context::NodeContext, wakeups::shard_address},
+    runtime::{dispatch, node_context::NodeContext, wakeups::shard_address},
     sharding::router::InboundCommand,
+    support::task::deadline,
 };
 
 /// The number of entities, of any kind, that one request scans. The limit ensures a reply before
@@ -50,12 +52,9 @@ pub(crate) struct Found {
 pub(crate) struct Search {
     tenant: Tenant,
     kind: String,
-    shards: u16,
-    /// The current position.
-    shard: ShardId,
+    map: SharedShardMap,
     after: Option<EntityId>,
     max: usize,
-    pub(crate) keys: Vec<String>,
 }
 
 impl Search {
@@ -70,35 +69,56 @@ impl Search {
         kind: &str,
         after: Option<&str>,
         max: usize,
-        shards: u16,
+        map: &SharedShardMap,
     ) -> Result<Self, AskError> {
         let after = after.map(|key| tenant.entity_id(kind, key)).transpose();
         let after = after.map_err(AskError::InvalidId)?;
-        let shard = after.as_ref().map_or(ShardId(0), |after| after.shard(shards));
-        let (tenant, kind) = (tenant.clone(), kind.to_owned());
-        Ok(Self { tenant, kind, shards, shard, after, max, keys: Vec::new() })
+        Ok(Self { tenant: tenant.clone(), kind: kind.to_owned(), map: map.clone(), after, max })
     }
 
-    /// Returns the next request and the entity to send it to, or `None` if the search is complete.
-    pub(crate) fn next_request(&self) -> Result<Option<(EntityId, Keys)>, AskError> {
-        let missing = self.max.saturating_sub(self.keys.len());
-        if missing == 0 || self.shard.0 >= self.shards {
-            return Ok(None);
-        }
-        let address = shard_address(&self.tenant, self.shard, self.shards)?;
-        let (kind, after) = (self.kind.clone(), self.after.clone());
-        Ok(Some((address, Keys { kind, after, max: missing as u64 })))
+    /// Asks one shard after another, through `ask`, and returns the keys.
+    pub(crate) fn run<'a>(
+        mut self,
+        ask: &'a Ask<'a>,
+    ) -> BoxFuture<'a, Result<Vec<String>, AskError>> {
+        Box::pin(async move {
+            let (mut map, mut keys) = (self.map.get(), Vec::new());
+            let mut next = Some(self.after.as_ref().map_or(ShardId(0), |after| map.of(after)));
+            while let Some(shard) = next.filter(|_| keys.len() < self.max) {
+                let (kind, after, max) =
+                    (self.kind.clone(), self.after.clone(), (self.max - keys.len()) as u64);
+                let asked =
+                    ask(shard_address(&self.tenant, shard, &map)?, Keys { kind, after, max });
+                let Some(found) = self.map.unless_split(shard, &map, asked).await.transpose()?
+                else {
+                    map = self.map.get();
+                    next = Some(self.after.as_ref().map_or(shard, |after| map.of(after)));
+                    continue;
+                };
+                keys.extend(found.keys);
+                self.after = found.next;
+                if self.after.is_none() {
+                    next = map.next(shard);
+                }
+            }
+            Ok(keys)
+        })
     }
 
-    /// Adds a page of results and advances the position.
-    pub(crate) fn add_page(&mut self, found: Found) {
-        self.keys.extend(found.keys);
-        self.after = found.next;
-        if self.after.is_none() {
-            self.shard.0 += 1;
-        }
+    /// Runs the search from a node.
+    pub(crate) async fn run_on(self, shared: &Arc<NodeContext>) -> Result<Vec<String>, AskError> {
+        let ask = |address: EntityId, request: Keys| -> BoxFuture<'_, _> {
+            Box::pin(async move {
+                shared.check_tenant(&address)?;
+                dispatch::ask(shared, &address, &request, (true, deadline(REQUEST_TIMEOUT))).await
+            })
+        };
+        Boxed::new(self.run(&ask)).await
     }
 }
+
+/// Sends a request to the owner of an address.
+type Ask<'a> = dyn Fn(EntityId, Keys) -> BoxFuture<'a, Result<Found, AskError>> + Sync + 'a;
 
 impl Found {
     /// Selects the undeleted entities of a kind from a scan of [`SCAN_LIMIT`] entities. A shorter
@@ -127,7 +147,7 @@ impl Found {
 pub(crate) fn arrived(shared: Arc<NodeContext>, arrived: InboundCommand) {
     tokio::spawn(async move {
         let InboundCommand { entity, version, payload, reply, .. } = arrived;
-        let shard = entity.shard(shared.journal.shards());
+        let shard = shared.map.of(&entity);
         reply.send(execute(&shared, &Tenant::of(&entity), shard, version, &payload).await);
     });
 }
@@ -171,8 +191,8 @@ mod tests {
         assert_eq!(&found[..], bytes);
     }
 
-    #[test]
-    fn search_resumes_after_last_scanned_entity() {
+    #[tokio::test]
+    async fn search_resumes_after_last_scanned_entity() {
         let mut scanned = vec![id("other", "1"); SCAN_LIMIT];
         (scanned[3], scanned[5]) = (id("k", "a"), id("k", "b"));
         let last = scanned[SCAN_LIMIT - 1].clone();
@@ -183,12 +203,14 @@ mod tests {
         let end = Found::among(scanned[..9].to_vec(), &Tenant::DEFAULT, "k", 9);
         assert_eq!(end, Found { keys: vec!["a".into(), "b".into()], next: None });
 
-        let mut search = Search::begin(&Tenant::DEFAULT, "k", None, 5, 2).expect("valid");
-        for (shard, missing, found) in [(0, 5, found(9)), (0, 3, end), (1, 1, found(1))] {
-            let (wakeup_index, keys) = search.next_request().expect("valid").expect("not done");
-            assert_eq!((wakeup_index.shard(2), keys.max), (ShardId(shard), missing));
-            search.add_page(found);
-        }
-        assert!(search.next_request().expect("valid").is_none(), "enough keys were found");
+        let pages = std::sync::Mutex::new(vec![(1, 1, found(1)), (0, 3, end), (0, 5, found(9))]);
+        let ask = |address: EntityId, keys: Keys| -> BoxFuture<'_, _> {
+            let (shard, missing, found) = pages.lock().expect("unpoisoned").pop().expect("a page");
+            assert_eq!((address.shard(2), keys.max), (ShardId(shard), missing));
+            Box::pin(async { Ok(found) })
+        };
+        let search = Search::begin(&Tenant::DEFAULT, "k", None, 5, &SharedShardMap::new(2));
+        let keys = search.expect("valid").run(&ask).await.expect("found");
+        assert_eq!(keys, ["a", "b", "a", "b", "a"]);
     }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use duractor_journal::{
-    EventRecord, Position, ShardId,
+    EventRecord, Position, ShardId, ShardMap,
     follow::{Filter, Page},
 };
 use futures_util::{
@@ -150,19 +150,28 @@ impl Merge {
 
     fn look_up(&self) -> Lookup {
         let timeout = self.timeout.or(Some(DEFAULT_TIMEOUT));
-        let ends = (0..self.source.shards()).map(ShardId).map(|shard| {
+        let source = self.source.clone();
+        let end = move |source: &Source, shard, map: &ShardMap| {
             let from = (Filter::default(), Position::ZERO);
-            let mut reader = Reader::new(self.source.clone(), shard, from, timeout);
+            let mut reader = Reader::new(source.clone(), (shard, map), from, timeout);
             async move {
                 let end = reader.end().await.map_err(|error| QueryError::of_read(shard, error))?;
                 Ok::<_, QueryError>((reader.lineage, Mark::after(end.acknowledged)))
             }
-        });
-        let place = |ends: Vec<(u64, Mark)>| {
-            let lineage = ends.iter().map(|end| end.0).min().unwrap_or_default();
-            Place::At { lineage, marks: ends.into_iter().map(|end| end.1).collect() }
         };
-        try_join_all(ends).map(move |ends| ends.map(place)).boxed().shared()
+        let look_up = async move {
+            let ends = loop {
+                let map = source.map().get();
+                let ends: Vec<_> = map.shards().map(|shard| end(&source, shard, &map)).collect();
+                match try_join_all(ends).await {
+                    Err(_) if source.map().count() > map.count() => {}
+                    ends => break ends?,
+                }
+            };
+            let lineage = ends.iter().map(|end| end.0).min().unwrap_or_default();
+            Ok(Place::At { lineage, marks: ends.into_iter().map(|end| end.1).collect() })
+        };
+        look_up.boxed().shared()
     }
 
     pub(crate) fn is_caught_up(&self) -> bool {
@@ -239,8 +248,24 @@ impl Merge {
         }
     }
 
-    /// Receives pages until no lane `needs` one.
+    /// Receives pages until no lane `needs` one. A split fails its shard's lane, and all lanes then
+    /// start again from the cursor.
     fn poll_lanes(
+        &mut self,
+        cx: &mut Context<'_>,
+        needs: impl Fn(&Lane) -> bool,
+    ) -> Poll<Result<(), QueryError>> {
+        loop {
+            let polled = ready!(self.poll_current_lanes(cx, &needs));
+            if polled.is_ok() || !(1..self.source.map().count().into()).contains(&self.lanes.len())
+            {
+                return Poll::Ready(polled);
+            }
+            self.restart();
+        }
+    }
+
+    fn poll_current_lanes(
         &mut self,
         cx: &mut Context<'_>,
         needs: impl Fn(&Lane) -> bool,
@@ -277,26 +302,29 @@ impl Merge {
             };
             self.place = place?;
         }
-        let shards = self.source.shards();
-        let (lineage, marks) = match self.place.clone() {
+        let map = self.source.map().get();
+        let shards = map.count();
+        let (lineage, mut marks) = match self.place.clone() {
             Place::At { lineage, marks } => (Some(lineage), marks),
             Place::Start | Place::Now => (None, vec![Mark::default(); shards.into()]),
         };
+        // A new shard has its parent's records with their positions.
+        map.inherit(&mut marks);
         if marks.len() != usize::from(shards) {
             let cursor = marks.len();
             return Poll::Ready(Err(QueryError::OtherShardCount { cursor, current: shards }));
         }
         (self.lineage, self.lookup) = (lineage, None);
         let lanes = (0..shards).map(ShardId).zip(marks);
-        self.lanes = lanes.map(|(shard, mark)| self.lane(shard, mark)).collect();
+        self.lanes = lanes.map(|(shard, mark)| self.lane((shard, &map), mark)).collect();
         Poll::Ready(Ok(()))
     }
 
-    fn lane(&self, shard: ShardId, mark: Mark) -> Lane {
+    fn lane(&self, (shard, map): (ShardId, &ShardMap), mark: Mark) -> Lane {
         let (source, is_live, lineage) = (self.source.clone(), self.is_live, self.lineage);
         let timeout = self.timeout.or((!is_live).then_some(DEFAULT_TIMEOUT));
         let from = (Filter::clone(&self.filter), mark.complete());
-        let reader = Reader::new(source.clone(), shard, from, timeout);
+        let reader = Reader::new(source.clone(), (shard, map), from, timeout);
         let (sender, pages) = mpsc::channel(1);
         let task = spawn(Box::pin(async move {
             let closing = async {

@@ -52,7 +52,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
     let answer = async move {
         // Both commands have the same fields.
         let request = NodeRead::decode(version, &payload).map_err(AskError::Codec)?.request.0;
-        let (shard, is_client) = (entity.shard(shared.journal.shards()), command != NodeRead::NAME);
+        let (shard, is_client) = (shared.map.of(&entity), command != NodeRead::NAME);
         let until = options.deadline.unwrap_or_else(|| deadline(2 * LONG_POLL));
         let answer = tokio::select! {
             biased;
@@ -76,8 +76,7 @@ async fn answer(
 ) -> Result<Reply, AskError> {
     let hold = &shared.shard(shard).ok_or(AskError::ShuttingDown)?.hold;
     if let Request::History { entity, .. } | Request::State { entity, .. } = &request
-        && (entity.shard(shared.journal.shards()) != shard
-            || (is_client && is_reserved(entity.kind())))
+        && (shared.map.of(entity) != shard || (is_client && is_reserved(entity.kind())))
     {
         return Err(unknown(entity));
     }
@@ -139,7 +138,7 @@ async fn page(
     let is_visible = |record: &EventRecord| {
         !is_client
             // A store's cache needs these. They name the entity only by its digest.
-            || Erasure::recorded_by(record, shared.journal.shards()).is_some()
+            || Erasure::recorded_by(record, 1).is_some()
             || !is_reserved(record.entity.kind())
                 && (!is_reserved(&record.event.name) || is_deletion(record))
     };

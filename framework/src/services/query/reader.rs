@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
-    Position, ShardId,
+    Position, ShardId, ShardMap,
     follow::{Filter, Page, Pages},
 };
 use futures_util::{
@@ -42,11 +42,11 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 /// without limit. Any other ends the stream, as does a shutdown.
 pub(crate) fn pages(
     shared: &Arc<NodeContext>,
-    shard: ShardId,
+    (shard, map): (ShardId, &ShardMap),
     filter: Filter,
     after: Position,
 ) -> BoxStream<'static, Result<Page, AskError>> {
-    let reader = Reader::new(Source::Node(shared.clone()), shard, (filter, after), None);
+    let reader = Reader::new(Source::Node(shared.clone()), (shard, map), (filter, after), None);
     let next = |mut reader: Reader| async move {
         match reader.next().await {
             Err(AskError::ShuttingDown) => Ok(None),
@@ -60,6 +60,8 @@ pub(crate) fn pages(
 pub(super) struct Reader {
     source: Source,
     shard: ShardId,
+    /// The reader fails if the shard is split after this map, because it would miss the moved entities.
+    map: ShardMap,
     filter: Filter,
     after: Position,
     /// How long a request is retried, or `None` for no limit.
@@ -76,13 +78,24 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn new(
         source: Source,
-        shard: ShardId,
+        (shard, map): (ShardId, &ShardMap),
         (filter, after): (Filter, Position),
         timeout: Option<Duration>,
     ) -> Self {
         let has_states = source.node().is_none_or(|shared| states::may_select(shared, &filter));
         let (local, remote_until) = (None, Instant::now());
-        Self { source, shard, filter, after, timeout, has_states, local, remote_until, lineage: 0 }
+        Self {
+            source,
+            shard,
+            map: map.clone(),
+            filter,
+            after,
+            timeout,
+            has_states,
+            local,
+            remote_until,
+            lineage: 0,
+        }
     }
 
     /// Looks up the end of the shard.
@@ -110,7 +123,14 @@ impl Reader {
         loop {
             // Only the owner is sure to know all deletions.
             let wants_states = self.has_states && self.after < states::end();
-            let local = if wants_states { None } else { self.next_local().await? };
+            let (current, known, shard) = (self.source.map().clone(), self.map.clone(), self.shard);
+            let local = match wants_states {
+                true => None,
+                false => current
+                    .unless_split(shard, &known, self.next_local())
+                    .await
+                    .ok_or_else(|| was_split(shard))??,
+            };
             let page = match local {
                 Some(page) => page,
                 None => {
@@ -167,7 +187,9 @@ impl Reader {
             let poll =
                 if matches!(request, Request::Page { .. }) { 2 * LONG_POLL } else { RETRY_DELAY };
             let limit = left(self.timeout).map_or(limit, |left| limit.min(left.max(poll)));
-            let error = match self.source.ask(self.shard, request.clone(), limit).await {
+            let asked = self.source.ask((self.shard, &self.map), request.clone(), limit);
+            let asked = self.source.map().unless_split(self.shard, &self.map, asked).await;
+            let error = match asked.ok_or_else(|| was_split(self.shard))? {
                 Ok(reply) => {
                     self.lineage = reply.lineage;
                     return Ok(reply.body);
@@ -195,4 +217,8 @@ async fn keeps_up(shared: &NodeContext, shard: ShardId) -> bool {
     }
     shared.journal.has_replica(shard)
         && matches!(timeout(STALL_TIMEOUT, shared.journal.barrier(shard)).await, Ok(Ok(_)))
+}
+
+fn was_split(shard: ShardId) -> AskError {
+    AskError::Unavailable { shard, reason: "it was split while it was read".to_owned() }
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, ShardId};
+use duractor_journal::{EntityId, ShardId, ShardMap, SharedShardMap, Tenant};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -10,13 +10,13 @@ use super::wire::{NodeRead, Reply, Request};
 use crate::{
     codec::json::Json,
     entity::error::AskError,
-    runtime::{dispatch, node_context::NodeContext, wakeups::wakeup_index_of},
+    runtime::{dispatch, node_context::NodeContext, wakeups::shard_address},
     support::task::deadline,
 };
 
 /// A client's connection to the cluster.
 pub(crate) trait Remote: Send + Sync {
-    fn shards(&self) -> u16;
+    fn map(&self) -> &SharedShardMap;
 
     fn is_closed(&self) -> bool;
 
@@ -37,10 +37,10 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    pub(crate) fn shards(&self) -> u16 {
+    pub(crate) fn map(&self) -> &SharedShardMap {
         match self {
-            Self::Node(shared) => shared.journal.shards(),
-            Self::Client(client) => client.shards(),
+            Self::Node(shared) => &shared.map,
+            Self::Client(client) => client.map(),
         }
     }
 
@@ -59,15 +59,33 @@ impl Source {
         }
     }
 
-    /// Sends a request to a shard's owner, and follows the shard if it moves.
+    /// Sends a request about an entity to its owner, and follows the entity if a split moves it.
+    pub(super) async fn ask_about(
+        &self,
+        entity: &EntityId,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Reply, AskError> {
+        loop {
+            let map = self.map().get();
+            let asked = self.ask((map.of(entity), &map), request.clone(), timeout);
+            if let Some(reply) = self.map().unless_split(map.of(entity), &map, asked).await {
+                return reply;
+            }
+        }
+    }
+
+    /// Sends a request to a shard's owner, and follows the shard if it moves. It fails if the shard
+    /// was split after `map`.
     pub(super) fn ask(
         &self,
-        shard: ShardId,
+        (shard, map): (ShardId, &ShardMap),
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Reply, AskError>> {
+        let address = shard_address(&Tenant::DEFAULT, shard, map);
         Box::pin(async move {
-            let (index, until) = (wakeup_index_of(shard, self.shards())?, deadline(timeout));
+            let (index, until) = (address?, deadline(timeout));
             let reply = match self {
                 Self::Node(shared) => {
                     let read = NodeRead { request: Json(request) };

@@ -217,7 +217,7 @@ impl Recorder {
 
     async fn record(&mut self, via_owner: bool) -> Result<(), Failure> {
         let shared = self.shared.clone();
-        let entity = store::entity(shared.journal.shards()).map_err(AskError::from)?;
+        let entity = store::entity(shared.map.initial()).map_err(AskError::from)?;
         while !self.is_recorded {
             let tries = (true, deadline(RETRY_MAX));
             // A stale read is harmless, because the append then fails.

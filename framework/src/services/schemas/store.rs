@@ -45,13 +45,13 @@ pub(super) struct Append {
 }
 
 /// Returns the id of the stream.
-pub(super) fn entity(shards: u16) -> Result<EntityId, InvalidId> {
-    entity_in(KIND, "", SHARD, shards)
+pub(crate) fn entity(shards: u16) -> Result<EntityId, InvalidId> {
+    entity_in(KIND, "", SHARD, &shards.into())
 }
 
 /// Reads the encoded events from this node's replica.
 pub(super) async fn read(journal: &dyn Journal) -> Result<Vec<Bytes>, AskError> {
-    let mut chunks = journal.replay(&entity(journal.shards())?, ReplayRange::ALL);
+    let mut chunks = journal.replay(&entity(journal.shard_map().initial())?, ReplayRange::ALL);
     let mut events = Vec::new();
     while let Some(chunk) = chunks.next().await {
         events.extend(chunk.map_err(AskError::Journal)?.into_iter().map(|it| it.event.payload));
@@ -103,7 +103,7 @@ impl Append {
         let schema = Recorded::schemas()[0];
         let event = |payload: &Bytes| NewEvent::new(schema.name, schema.version, payload.clone());
         let mut batch = AppendBatch {
-            entity: entity(journal.shards())?,
+            entity: entity(journal.shard_map().initial())?,
             epoch: Term(0),
             expected_seq: Seq(self.after),
             timestamp: env.clock.now(),

@@ -131,7 +131,7 @@ impl StoredSchemas {
     /// Returns [`AskError::Journal`] if the log cannot be read.
     pub fn read_stopped(log: &LogReader) -> Result<Self, AskError> {
         let mut events = Vec::new();
-        for chunk in log.entity(&store::entity(log.shards())?) {
+        for chunk in log.entity(&store::entity(log.shard_map().initial())?) {
             events.extend(chunk.map_err(AskError::Journal)?.into_iter().map(|it| it.event.payload));
         }
         Ok(Self(store::catalog(&events)))

@@ -14,10 +14,7 @@ use crate::{
     entity::{erased_effect::Options, error::AskError, system_state::Call},
     runtime::{dispatch, node_context::NodeContext, stores::Stores},
     services::{
-        query::{
-            keys::{REQUEST_TIMEOUT, Search},
-            source::Source,
-        },
+        query::{keys::Search, source::Source},
         transaction::{TransactionError, TransactionReplies, remote::Plan},
     },
     support::task::deadline,
@@ -79,7 +76,7 @@ impl Target<'_> {
     ) -> Result<C::Reply, AskError> {
         let reply = self.backend.send(self, call, options).await?;
         decode_reply::<C>(&reply).map_err(|error| AskError::OutcomeUnknown {
-            shard: self.entity.shard(self.backend.source().shards()),
+            shard: self.backend.source().map().of(self.entity),
             reason: format!("the reply cannot be decoded: {error}"),
         })
     }
@@ -128,13 +125,7 @@ impl Backend for NodeBackend {
     ) -> BoxFuture<'a, Result<Vec<String>, AskError>> {
         Box::pin(async move {
             self.0.admit_tenant(tenant, 1)?;
-            let mut search = Search::begin(tenant, kind, after, max, self.0.journal.shards())?;
-            while let Some((address, request)) = search.next_request()? {
-                self.0.check_tenant(&address)?;
-                let tries = (true, deadline(REQUEST_TIMEOUT));
-                search.add_page(dispatch::ask(&self.0, &address, &request, tries).await?);
-            }
-            Ok(search.keys)
+            Search::begin(tenant, kind, after, max, &self.0.map)?.run_on(&self.0).await
         })
     }
 

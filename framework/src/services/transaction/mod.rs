@@ -305,14 +305,16 @@ impl Transaction {
         let deadline = deadline(self.timeout);
         let (shared, parts) = (self.shared, Arc::<[Part]>::from(self.parts));
         let id = self.request_id.map(|id| transaction_key(&id, &parts));
-        let shards = shared.journal.shards();
-        let shard = parts[0].entity.shard(shards);
-        let together = parts.iter().all(|part| part.entity.shard(shards) == shard);
-        // On a single shard, an entity without deduplication would execute a retry again.
-        let repeatable = id.is_some() && (!together || self.all_deduplicate);
         let mut wait = BACKOFF_MIN;
         let mut unknown = false;
         loop {
+            let map = shared.map.get();
+            let shard = map.of(&parts[0].entity);
+            let together = parts.iter().all(|part| map.of(&part.entity) == shard);
+            // On a single shard, an entity without deduplication would execute a retry again.
+            let was_together =
+                parts.iter().all(|part| part.entity.shard(map.initial()) == map.root(shard));
+            let repeatable = id.is_some() && (!was_together || self.all_deduplicate);
             let work = (shared.clone(), parts.clone(), id.clone(), self.metadata.clone());
             // Spawn a task, so that entities do not stay locked if the caller drops this future.
             // Use the node's runtime, because the caller's may shut down or be paused until its
@@ -324,7 +326,17 @@ impl Transaction {
                         single_shard::ask(&shared, &parts, id, &metadata, (repeatable, deadline))
                             .await
                     }
-                    false => two_phase::run(&shared, &parts, id, &metadata, deadline).await,
+                    false => {
+                        if was_together
+                            && let Some(id) = &id
+                            && let Some(replies) =
+                                single_shard::committed_before_split(&shared, &parts, id, deadline)
+                                    .await?
+                        {
+                            return Ok(replies);
+                        }
+                        two_phase::run(&shared, &parts, id, &metadata, deadline).await
+                    }
                 }
             });
             let error = match attempt.await {

@@ -111,7 +111,6 @@ impl Plan {
     pub(crate) async fn send(
         self,
         router: &Arc<Router>,
-        shards: u16,
         closed: &(dyn Fn() -> Option<AskError> + Sync),
     ) -> Result<TransactionReplies, TransactionError> {
         let Self { parts, request_id, timeout, once, metadata, .. } = self;
@@ -123,7 +122,7 @@ impl Plan {
             CommitStatus::Unknown => TransactionError::OutcomeUnknown { error },
         };
         let (shard, until, has_id) =
-            (entity.shard(shards), deadline(timeout), request_id.is_some());
+            (router.map().of(entity), deadline(timeout), request_id.is_some());
         let mut way = Route::new(Some(router.clone()), shard, has_id && !once, until + GRACE);
         let options = &Options { metadata, ..Options::default() };
         let mut request = Transact { parts, request_id, timeout_ms: 0, once };
@@ -133,7 +132,7 @@ impl Plan {
             let (command, version) = (Transact::NAME, Transact::VERSION);
             let outgoing = Outgoing { entity, command, version, payload, options };
             match way.try_remote(&outgoing, None).await {
-                Ok((node, reply)) => match request.outcome(&reply, node, shards) {
+                Ok((node, reply)) => match request.outcome(&reply, node, &router.map().get()) {
                     Err(error) if way.unknown() => return Err(error.after_unknown(shard)),
                     outcome => return outcome,
                 },
@@ -157,7 +156,7 @@ impl Transact {
         &self,
         reply: &[u8],
         node: Member,
-        shards: u16,
+        map: &duractor_journal::ShardMap,
     ) -> Result<TransactionReplies, TransactionError> {
         let unreadable = |error| TransactionError::OutcomeUnknown { error: AskError::Codec(error) };
         Err(match decode_reply::<Self>(reply).map_err(unreadable)? {
@@ -167,7 +166,7 @@ impl Transact {
             Verdict::Failed(entity, rejection) => {
                 let part = self.parts.iter().find(|part| part.entity == entity);
                 let command = part.map_or(Self::NAME, |part| &part.command);
-                let error = rejection.ask_error(node, &entity, command, shards);
+                let error = rejection.ask_error(node, &entity, command, map);
                 TransactionError::Failed { entity, error }
             }
             Verdict::Aborted => TransactionError::Aborted,
@@ -179,7 +178,7 @@ impl Transact {
 /// Drives a client's transaction.
 pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
     let InboundCommand { entity, version, payload, options, reply, .. } = inbound;
-    let shard = entity.shard(shared.journal.shards());
+    let shard = shared.map.of(&entity);
     let drive = async move {
         let Transact { parts, request_id, timeout_ms, once } =
             Transact::decode(version, &payload).map_err(AskError::Codec)?;

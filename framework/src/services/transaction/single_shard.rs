@@ -3,7 +3,10 @@
 //! The shard's owner has each entity evaluate its command, appends all proposed writes as one entry
 //! of the shard's log, and reports the outcome to the entities.
 
-use std::sync::{Arc, Weak};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use duractor_journal::{AppendBatch, CommitStatus, JournalError, RequestId, ShardId};
@@ -45,7 +48,45 @@ pub(super) async fn ask(
     metadata: &Metadata,
     tries: (bool, Instant),
 ) -> Result<Vec<Bytes>, TransactionError> {
-    let first = &parts[0];
+    ask_at(shared, (&parts[0], parts), request_id, metadata, tries).await
+}
+
+/// Returns the replies of a transaction that committed on a single shard, before a split separated
+/// its entities. Only those entities remember it, so a two-phase commit would execute it again.
+pub(super) async fn committed_before_split(
+    shared: &Arc<NodeContext>,
+    parts: &[Part],
+    id: &str,
+    deadline: Instant,
+) -> Result<Option<Vec<Bytes>>, TransactionError> {
+    let (map, mut found) = (shared.map.get(), None::<Vec<Bytes>>);
+    let shards: BTreeMap<_, _> = parts.iter().map(|part| (map.of(&part.entity), part)).collect();
+    for (shard, part) in shards {
+        match ask_at(shared, (part, parts), Some(id.to_owned()), &Metadata::new(), (true, deadline))
+            .await
+        {
+            Ok(replies) => {
+                let all = found.get_or_insert_with(|| replies.clone());
+                all.iter_mut()
+                    .zip(replies)
+                    .filter(|it| it.0.is_empty())
+                    .for_each(|(to, it)| *to = it);
+            }
+            Err(TransactionError::Conflict { .. }) if !shared.map.was_split(shard, &map) => {}
+            Err(error) => return Err(error.after_unknown(shard)),
+        }
+    }
+    Ok(found)
+}
+
+/// Sends a transaction to the owner of `first`.
+async fn ask_at(
+    shared: &Arc<NodeContext>,
+    (first, parts): (&Part, &[Part]),
+    request_id: Option<String>,
+    metadata: &Metadata,
+    tries: (bool, Instant),
+) -> Result<Vec<Bytes>, TransactionError> {
     let command = DoTogether { parts: parts.to_vec(), request_id };
     let done =
         dispatch::ask_tracking_attempts(shared, &first.entity, &command, metadata, tries).await;
@@ -64,7 +105,7 @@ pub(super) async fn ask(
         }
     };
     // An earlier attempt that got no reply may still commit, whatever stopped this one.
-    let shard = first.entity.shard(shared.journal.shards());
+    let shard = shared.map.of(&first.entity);
     Err(if unknown { error.after_unknown(shard) } else { error })
 }
 
@@ -80,7 +121,7 @@ pub(crate) fn inbound(
         Err(error) => return reply.send(Err(AskError::Codec(error))),
     };
     tokio::spawn(async move {
-        let shard = entity.shard(shared.journal.shards());
+        let shard = shared.map.of(&entity);
         let done = execute(&shared, shard, &kinds, command, &options).await;
         let encode = |done| encode_reply::<DoTogether>(&done).map_err(AskError::Codec);
         reply.send(done.and_then(encode));
@@ -116,6 +157,10 @@ async fn execute(
     let until = deadline.min(Instant::now() + PREPARE_TIMEOUT);
     let metadata = options.metadata.clone();
     let options = Options { request_id, deadline: Some(until), metadata, ..Options::default() };
+    let is_here = |part: &Part| shared.map.of(&part.entity) == shard;
+    if !parts.iter().all(is_here) {
+        return recall(shared, kinds, (shard, &parts), (&options, until)).await;
+    }
     let asked: Vec<_> = parts.iter().map(|part| consider(kinds, part, &options)).collect();
     let mut voted = Vec::with_capacity(asked.len());
     for (asked, part) in asked.into_iter().zip(&parts) {
@@ -127,6 +172,32 @@ async fn execute(
         voted.push(response);
     }
     write(shared, &parts, voted, (options.request_id.is_some(), deadline)).await
+}
+
+/// Answers for a transaction whose entities a split has separated. It is done if an entity of this
+/// shard remembers it. Otherwise it conflicts, and the caller chooses its method again.
+async fn recall(
+    shared: &Arc<NodeContext>,
+    kinds: &Weak<Vec<Arc<dyn DynRegistry>>>,
+    (shard, parts): (ShardId, &[Part]),
+    (options, until): (&Options, Instant),
+) -> Result<Together, AskError> {
+    let (mut replies, mut has_committed) = (vec![Bytes::new(); parts.len()], false);
+    for (part, reply) in parts.iter().zip(&mut replies).filter(|_| options.request_id.is_some()) {
+        if shared.map.of(&part.entity) != shard {
+            continue;
+        }
+        match await_vote(consider(kinds, part, options), part, until).await {
+            Vote::Repeat(remembered) => (*reply, has_committed) = (remembered, true),
+            Vote::Ready(ready, _) => ready.settle.settle(Settled::Aborted),
+            Vote::Failed(error) if !checked_duplicate(&error) => return Err(without_effect(error)),
+            Vote::Stopped(_) | Vote::Failed(_) => {}
+        }
+    }
+    Ok(match has_committed {
+        true => Together::Done(replies),
+        false => Together::Stopped { part: 0, reason: Stopped::Conflict },
+    })
 }
 
 fn invalid(error: &dyn std::fmt::Display) -> AskError {
@@ -337,7 +408,7 @@ fn rejected(shared: &Arc<NodeContext>, waiting: Vec<Waiting>, error: JournalErro
 }
 
 fn outcome_unknown(shared: &Arc<NodeContext>, parts: &[Part], reason: &str) -> AskError {
-    let shard = parts[0].entity.shard(shared.journal.shards());
+    let shard = shared.map.of(&parts[0].entity);
     AskError::OutcomeUnknown { shard, reason: reason.to_owned() }
 }
 

@@ -145,7 +145,7 @@ async fn prepare(
             }
             // The earlier attempt may still commit, whatever the other entities reply to this one.
             Ok(Promise::Stopped(Stopped::UnderWay)) => {
-                let shard = entity.shard(shared.journal.shards());
+                let shard = shared.map.of(&entity);
                 let reason =
                     "an earlier attempt of the transaction is still in progress".to_owned();
                 in_progress = Some(AskError::OutcomeUnknown { shard, reason });

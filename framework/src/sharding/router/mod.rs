@@ -28,13 +28,15 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use bytes::Bytes;
 use duractor_journal::{
-    Ack, CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, Transport,
+    Ack, CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, SharedShardMap, Transport,
     buggify::buggify,
+    id::MAX_SHARDS,
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
@@ -104,12 +106,14 @@ pub(crate) struct Outgoing<'a> {
 /// Routes commands to entities on other nodes, and accepts commands for local ones.
 pub(crate) struct Router {
     transport: Arc<dyn Transport>,
-    shards: u16,
+    map: SharedShardMap,
     host: OnceLock<Arc<dyn Host>>,
     pending: PendingRequests<Result<Bytes, Rejection>>,
     late: Arc<DeferredReplies>,
     /// Each shard's leader as last reported by other nodes, or 0 if unknown.
     leaders: Vec<AtomicU64>,
+    /// The members on which each shard should be placed, its preferred leader first.
+    replicas: Mutex<Vec<Vec<Member>>>,
     /// The number of fire-and-forget commands in flight.
     unattended: AtomicUsize,
     /// The number of sessions that have started.
@@ -127,14 +131,19 @@ impl Drop for Unattended {
 
 impl Router {
     /// Starts listening for frames from other nodes.
-    pub(crate) fn start(transport: Arc<dyn Transport>, shards: u16, env: &Env) -> Arc<Self> {
+    pub(crate) fn start(
+        transport: Arc<dyn Transport>,
+        map: SharedShardMap,
+        env: &Env,
+    ) -> Arc<Self> {
         let router = Arc::new(Self {
             late: DeferredReplies::new(transport.clone(), Channel::Entities),
             transport,
-            shards,
+            map,
+            replicas: Mutex::default(),
             host: OnceLock::new(),
             pending: PendingRequests::new(env.entropy.next_u64()),
-            leaders: (0..shards).map(|_| AtomicU64::new(0)).collect(),
+            leaders: (0..MAX_SHARDS).map(|_| AtomicU64::new(0)).collect(),
             unattended: AtomicUsize::new(0),
             sessions: AtomicU64::new(0),
         });
@@ -179,14 +188,23 @@ impl Router {
         }
     }
 
+    pub(crate) fn map(&self) -> &SharedShardMap {
+        &self.map
+    }
+
+    /// Records the members on which each shard should be placed. They know its leader.
+    pub(crate) fn set_placement(&self, replicas: Vec<Vec<Member>>) {
+        *self.replicas.lock().unwrap_or_else(PoisonError::into_inner) = replicas;
+    }
+
     /// Returns a shard's leader as last reported by other nodes.
     pub(crate) fn known(&self, shard: ShardId) -> Option<Member> {
         let known = self.leaders.get(usize::from(shard.0))?.load(Relaxed);
         (known != 0).then(|| Member::from_u64(known))
     }
 
-    /// Chooses the next node to try for a shard: a leader from `hints`, the last known leader, or
-    /// any peer. No node is tried twice before all have been tried, because a hint may name a dead
+    /// Chooses the next node to try for a shard: a leader from `hints`, the last known leader, a
+    /// replica, or any peer. No node is tried twice before all have been tried, because a hint may name a dead
     /// node and any other node may know better.
     pub(crate) fn target(
         &self,
@@ -203,6 +221,10 @@ impl Router {
             return Some(*hint);
         }
         let peers = self.transport.peers();
+        let replicas = self.replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let placed = replicas.get(usize::from(shard.0)).into_iter().flatten();
+        hints.extend(placed.filter(|member| peers.contains(member)));
+        drop(replicas);
         let next = tried.next(self.me(), &hints, &peers);
         next.or_else(|| {
             tried.round.clear();
@@ -221,7 +243,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<Bytes, AskError> {
         let Outgoing { entity, command, version, payload, options } = outgoing;
-        let shard = entity.shard(self.shards);
+        let shard = self.map.of(entity);
         // A client does not know the cluster level. That release would drop the frame as malformed.
         if entity.tenant().is_some()
             && is_client(self.me())
@@ -292,7 +314,7 @@ impl Router {
                 Err(unavailable(format!("node {to} does not support relaying commands")))
             }
             Ok(Ok(reply)) => {
-                reply.map_err(|rejection| rejection.ask_error(to, entity, command, self.shards))
+                reply.map_err(|rejection| rejection.ask_error(to, entity, command, &self.map.get()))
             }
             Ok(Err(_)) => {
                 let reason = format!("the link to node {to} was lost before it replied");
@@ -349,11 +371,11 @@ impl Router {
             return self.reply(back, Err(AskError::UnknownCommand { kind, command }));
         }
         let Some(host) = self.host.get() else {
-            let shard = entity.shard(self.shards);
+            let shard = self.map.of(&entity);
             return self.reply(back, Err(AskError::NotOwner { shard, leader: None }));
         };
         let (router, is_delivery) = (Arc::downgrade(self), origin.is_some());
-        let shard = entity.shard(self.shards);
+        let shard = self.map.of(&entity);
         let options = Options {
             request_id,
             expected_revision: ask.expected_revision.map(Seq),
@@ -509,7 +531,11 @@ mod tests {
 
     #[test]
     fn known_leader_is_targeted_without_listing_links() {
-        let router = Router::start(Wire::new(RejectingTransport), 1, &Env::production());
+        let router = Router::start(
+            Wire::new(RejectingTransport),
+            duractor_journal::SharedShardMap::new(1),
+            &Env::production(),
+        );
         let mut tried = TriedNodes::default();
         assert_eq!(router.target(ShardId(0), [None, Some(PEER)], &mut tried), Some(PEER));
         router.learn(ShardId(0), Some(PEER));
@@ -521,7 +547,11 @@ mod tests {
     /// rejected immediately.
     #[tokio::test]
     async fn oversized_command_is_not_retried() {
-        let router = Router::start(Wire::new(RejectingTransport), 1, &Env::production());
+        let router = Router::start(
+            Wire::new(RejectingTransport),
+            duractor_journal::SharedShardMap::new(1),
+            &Env::production(),
+        );
         let entity = EntityId::new("order", "1").expect("valid");
         let (payload, options) = (Bytes::from(vec![0; 99]), Options::default());
         let outgoing = Outgoing {
@@ -556,7 +586,11 @@ mod tests {
     async fn metadata_is_sent_only_to_peers_that_understand_it() {
         for (version, kind) in [(ProtocolVersion::V1, 1), (ProtocolVersion::V2, 6)] {
             let link = Wire::new(Recording(version, Default::default()));
-            let router = Router::start(link.clone(), 1, &Env::production());
+            let router = Router::start(
+                link.clone(),
+                duractor_journal::SharedShardMap::new(1),
+                &Env::production(),
+            );
             let metadata = Metadata::new().with("k", "v").expect("valid");
             let (payload, options) = (&Bytes::new(), &Options { metadata, ..Options::default() });
             let entity = &EntityId::new("order", "1").expect("valid");
@@ -577,7 +611,11 @@ mod tests {
         ];
         for (version, ack, kinds) in cases {
             let link = Wire::new(Recording(version, Default::default()));
-            let router = Router::start(link.clone(), 1, &Env::production());
+            let router = Router::start(
+                link.clone(),
+                duractor_journal::SharedShardMap::new(1),
+                &Env::production(),
+            );
             let (payload, options) = (&Bytes::new(), &Options { ack, ..Options::default() });
             let entity = &EntityId::new("order", "1").expect("valid");
             let outgoing = Outgoing { entity, command: "Add", version: 1, payload, options };
@@ -592,7 +630,11 @@ mod tests {
     /// them exhausted memory while a shard had no leader. Fix: they are counted and limited.
     #[test]
     fn fire_and_forget_commands_are_bounded() {
-        let router = Router::start(Arc::new(NoPeers(ME)), 1, &Env::production());
+        let router = Router::start(
+            Arc::new(NoPeers(ME)),
+            duractor_journal::SharedShardMap::new(1),
+            &Env::production(),
+        );
         let mut open: Vec<_> =
             (0..MAX_WAITING).map(|_| router.unattended().expect("room")).collect();
         assert!(matches!(router.unattended(), Err(AskError::NodeBusy { .. })));

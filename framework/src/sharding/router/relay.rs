@@ -133,7 +133,11 @@ mod tests {
     #[tokio::test]
     async fn older_release_rejects_relay_request() {
         let older = Wire::new(Older::default());
-        let router = Router::start(older.clone(), 1, &Env::production());
+        let router = Router::start(
+            older.clone(),
+            duractor_journal::SharedShardMap::new(1),
+            &Env::production(),
+        );
         let entity = EntityId::new("order", "1").expect("valid");
         let (payload, options) = (Bytes::new(), Options::default());
         let (entity, payload, options) = (&entity, &payload, &options);

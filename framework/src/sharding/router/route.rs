@@ -53,6 +53,16 @@ impl Route {
         }
     }
 
+    /// Returns the shard of the next attempt.
+    pub(crate) fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    /// Sets the shard of the next attempt, which a split may have changed.
+    pub(crate) fn set_shard(&mut self, shard: ShardId) {
+        self.shard = shard;
+    }
+
     /// Returns whether an unacknowledged attempt may have taken effect, or may still do so.
     pub(crate) fn unknown(&self) -> bool {
         self.retry_state.unknown

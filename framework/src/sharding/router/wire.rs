@@ -7,7 +7,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duractor_journal::{Ack, CommitStatus, EntityId, Member, RequestId, Seq, Tenant, Timestamp};
+use duractor_journal::{
+    Ack, CommitStatus, EntityId, Member, RequestId, Seq, ShardMap, Tenant, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -167,13 +169,13 @@ impl Rejection {
         node: Member,
         entity: &EntityId,
         command: &str,
-        shards: u16,
+        map: &ShardMap,
     ) -> AskError {
         let Some(reason) = self.reason::<ErrorDetail>() else {
             let (effect, is_transient) = (self.effect(), self.is_transient);
             return AskError::Remote { node, error: self.text, effect, may_pass: is_transient };
         };
-        let shard = entity.shard(shards);
+        let shard = map.of(entity);
         let (entity, with_node) = (entity.clone(), |text: String| format!("node {node}: {text}"));
         match reason {
             ErrorDetail::UnknownCommand => AskError::UnknownCommand {
@@ -325,9 +327,10 @@ pub(crate) fn any_bytes(data: &[u8]) {
         Frame::Ready { .. } | Frame::Reply { reply: Ok(_), .. } => {}
         Frame::Reply { reply: Err(rejection), .. } => {
             let entity = EntityId::new("order", "17").expect("a valid id");
-            let error = rejection.ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let error = rejection.ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
             // The error may be relayed to a further caller.
-            let relayed = Rejection::from(&error).ask_error(Member::new(3, 1), &entity, "Pay", 12);
+            let relayed =
+                Rejection::from(&error).ask_error(Member::new(3, 1), &entity, "Pay", &12.into());
             assert_eq!(
                 relayed.commit_status(),
                 error.commit_status(),
@@ -503,7 +506,8 @@ mod tests {
             AskError::Aborted { cause: reason(), effect: CommitStatus::None },
         ];
         for error in errors {
-            let received = Rejection::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let received =
+                Rejection::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
             assert_eq!(
                 received.commit_status(),
                 error.commit_status(),
@@ -516,7 +520,7 @@ mod tests {
             );
             // The same must hold if a third node relays the error.
             let further =
-                Rejection::from(&received).ask_error(Member::new(3, 1), &entity, "Pay", 12);
+                Rejection::from(&received).ask_error(Member::new(3, 1), &entity, "Pay", &12.into());
             assert_eq!(
                 further.is_transient(),
                 error.is_transient(),
@@ -533,7 +537,8 @@ mod tests {
         let entity = EntityId::new("order", "17").unwrap();
         let limit =
             AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 };
-        let received = Rejection::from(&limit).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+        let received =
+            Rejection::from(&limit).ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
         assert!(matches!(received, AskError::LimitReached { limit: 4, .. }), "{received:?}");
         assert_eq!(received.to_string(), limit.to_string());
     }
@@ -550,7 +555,8 @@ mod tests {
             AskError::Lost { entity: entity.clone() },
         ];
         for error in errors {
-            let received = Rejection::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let received =
+                Rejection::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
             let next = RetryState::new(shard, true).failed(Some(Member::new(2, 1)), received);
             assert!(matches!(next, Next::Again { .. }), "{error:?}: {next:?}");
         }
@@ -564,7 +570,7 @@ mod tests {
         let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
         let relayed = |error: AskError| {
             let rejection = Rejection::from(&error.into_delivery(shard));
-            rejection.ask_error(Member::new(2, 1), &entity, "Pay", 12)
+            rejection.ask_error(Member::new(2, 1), &entity, "Pay", &12.into())
         };
         let full = || JournalError::DiskFull { message: "f".into() };
         let behind = AskError::Aborted { cause: full().to_string(), effect: CommitStatus::None };
@@ -589,7 +595,7 @@ mod tests {
             let Ok(Frame::Reply { id: 7, reply: Err(rejection) }) = Frame::decode(frame) else {
                 panic!("{frame:?}")
             };
-            let received = rejection.ask_error(Member::new(2, 1), &entity, "Pay", 12);
+            let received = rejection.ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
             assert!(
                 matches!(&received, AskError::Remote { error, .. } if error == "new"),
                 "{received}"

@@ -6,6 +6,7 @@
 mod app;
 mod archive;
 mod growing;
+mod split;
 mod writer;
 
 use std::{

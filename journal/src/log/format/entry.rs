@@ -104,6 +104,7 @@ impl Ops {
             let header = Header::parse_unstamped(&bytes[at..])?;
             let fits = header.shard == shard
                 && header.kind.is_write()
+                && (header.kind != Kind::Split || header.frame_bytes() == bytes.len())
                 && (linked == 0 || header.kind == Kind::Batch)
                 && header.position.index() == 0
                 && u32::from(header.position.offset()) == records
@@ -126,6 +127,12 @@ impl Ops {
         }
         let fits = records as usize <= Position::MAX_RECORDS_PER_ENTRY;
         (count > 0 && linked == 0 && fits).then_some(Self { bytes, count, records, tag: 0 })
+    }
+
+    /// Returns the split, if that is what the entry holds.
+    pub(crate) fn split(&self) -> Option<Op> {
+        let header = Header::parse_unstamped(&self.bytes).filter(|it| it.kind == Kind::Split)?;
+        Some(Op { header, payload: self.bytes.slice(HEADER_BYTES..header.frame_bytes()) })
     }
 
     /// Iterates over the writes in order. The payloads share the entry's buffer.

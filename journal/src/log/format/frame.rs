@@ -59,6 +59,9 @@ pub(crate) enum Kind {
     /// A deletion that may extend beyond the entity's last event. It is followed by a batch with a
     /// placeholder for the last deleted event, so that indexes need no special case.
     Skip = 17,
+    /// A split of the shard, which is the only write of its entry. The payload is the new
+    /// [shard map](super::splits).
+    Split = 18,
     /// Encrypted files only: the wrapped data key, directly after the file's header.
     Key = 32,
 }
@@ -66,16 +69,19 @@ pub(crate) enum Kind {
 impl Kind {
     pub(crate) fn from_u8(kind: u8) -> Option<Kind> {
         use Kind::*;
-        const ALL: [Kind; 17] = [
+        const ALL: [Kind; 18] = [
             Batch, Delete, Claim, Mark, End, Entity, Order, OrderTop, Directory, Shards, Trailer,
-            Entry, Vote, Applied, Group, Together, Skip,
+            Entry, Vote, Applied, Group, Together, Skip, Split,
         ];
         ALL.get(usize::from(kind).wrapping_sub(1)).copied().or((kind == Key as u8).then_some(Key))
     }
 
     /// Returns whether frames of this kind are part of an entry.
     pub(crate) fn is_write(self) -> bool {
-        matches!(self, Kind::Batch | Kind::Delete | Kind::Claim | Kind::Together | Kind::Skip)
+        matches!(
+            self,
+            Kind::Batch | Kind::Delete | Kind::Claim | Kind::Together | Kind::Skip | Kind::Split
+        )
     }
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! LOCK                          held by the process that has the log open
 //! META                          format version, log id, number of shards
+//! SPLITS-13                     the shard map with 13 shards (see `splits`); only after a split
 //! SCRUB                         how far the scrub has got (see `progress`); optional
 //! 0000000000000007.log          segment 7: frames in write order
 //! 0000000000000001-0000000000000006.g2.sealed

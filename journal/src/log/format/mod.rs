@@ -10,3 +10,4 @@ pub(crate) mod label;
 pub(crate) mod layout;
 pub(crate) mod markers;
 pub(crate) mod progress;
+pub(crate) mod splits;

@@ -1,8 +1,6 @@
 //! Reading a range of a shard's log with its deletions.
 
-use std::collections::VecDeque;
-
-use super::replay::{Extent, read_frames, take_chunk};
+use super::replay::{Extent, places_after, read_frames, take_chunk};
 use crate::{
     changes::Changes,
     error::JournalError,
@@ -11,14 +9,10 @@ use crate::{
         format::codec::{Decoder, SKIPPED},
         segment::{
             file_set::{FileSet, Source},
-            index::BatchLocation,
             read_mode::{ReadMiss, ReadMode},
         },
     },
 };
-
-/// Number of batches per lookup in a segment's index.
-const LOOKUP_BATCH: usize = 1024;
 
 /// Implements [`Journal::changes`](crate::Journal::changes). `set` must have been taken after
 /// `through` was applied. Call this on a thread that may block.
@@ -32,7 +26,7 @@ pub(crate) fn changes(
     let (mut at, mut bytes, mut decoder) = (after, 0, Decoder::new(None));
     'files: for source in set.of(shard) {
         loop {
-            let mut places = places_after(source, shard, at)?;
+            let mut places = places_after(set, source, shard, at)?;
             places.retain(|place| place.last() > at && place.position <= through);
             if places.is_empty() {
                 break;
@@ -58,12 +52,11 @@ pub(crate) fn changes(
         }
     }
     for source in set.of(shard) {
+        let Some(label) = set.label(shard, source) else { continue };
         match source {
-            Source::Sealed(sealed) => {
-                changes.compacted |= sealed.shard(shard).is_some_and(|row| row.last > after);
-            }
+            Source::Sealed(_) => changes.compacted |= label.last > after,
             Source::Live(live) => live.with(|index| {
-                let all = index.shards.get(&shard).map_or(&[][..], |known| &known.deletions);
+                let all = index.shards.get(&label.shard).map_or(&[][..], |known| &known.deletions);
                 let upto = |end: Position| all.partition_point(|(position, ..)| *position <= end);
                 let within = all.get(upto(after)..upto(changes.through)).unwrap_or_default();
                 changes.deleted.extend(within.iter().filter_map(|(_, at, to)| {
@@ -78,18 +71,8 @@ pub(crate) fn changes(
     changes.compacted |= changes.records.len() < count;
     changes.records.retain(|record| record.position > after);
     let erased = set.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
-    changes.records.retain(|record| erased.entry(&record.entity).is_none());
-    changes.deleted.retain(|(entity, _)| erased.entry(entity).is_none());
+    let is_visible = |entity: &_| erased.entry(entity).is_none() && set.owns(shard, entity);
+    changes.records.retain(|record| is_visible(&record.entity));
+    changes.deleted.retain(|(entity, _)| is_visible(entity));
     Ok(changes)
-}
-
-fn places_after(
-    source: &Source,
-    shard: ShardId,
-    after: Position,
-) -> Result<VecDeque<BatchLocation>, JournalError> {
-    Ok(match source {
-        Source::Live(live) => live.order(shard, after, LOOKUP_BATCH).into(),
-        Source::Sealed(sealed) => sealed.order(shard, after)?.into(),
-    })
 }

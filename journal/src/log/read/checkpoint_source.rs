@@ -20,11 +20,12 @@ use crate::{
             active::Live,
             cursor::Cursor,
             erased::Erased,
-            file_set::{FileSet, Source},
+            file_set::{FileSet, Label, Source},
             index::Run,
             read_mode::{ReadMiss, ReadMode},
         },
     },
+    shard_map::ShardMap,
 };
 
 /// Maximum size of a chunk, unless it consists of a single larger batch.
@@ -37,7 +38,7 @@ const MAX_CHUNK_BYTES: usize = 256 << 10;
 /// entity's batches.
 pub(crate) struct Image {
     cut: Cut,
-    shards: u16,
+    map: ShardMap,
     /// The per-file parts, which keep their files alive.
     parts: Vec<Part>,
     place: ImageCursor,
@@ -50,10 +51,10 @@ pub(crate) struct Image {
 
 /// One file's data for the shard.
 enum Part {
-    /// A sealed file. `whole` is set if none of its data is after the cut.
-    Sealed { cursor: Cursor, whole: bool },
+    /// A sealed file with the shard's last position in it. `whole` is set if that is within the cut.
+    Sealed { cursor: Cursor, last: Position, whole: bool },
     /// A segment, with its entities and the offset of the cut.
-    Live { live: Arc<Live>, entities: VecDeque<(u64, EntityId)>, end: u64 },
+    Live { live: Arc<Live>, label: Label, entities: VecDeque<(u64, EntityId)>, end: u64 },
 }
 
 /// The entity that is currently being emitted.
@@ -99,28 +100,30 @@ impl Image {
     /// Returns any read error.
     pub(crate) fn open(
         files: &Arc<FileSet>,
-        shards: u16,
         shard: ShardId,
         at: LogId,
         epoch: Term,
     ) -> Result<Image, JournalError> {
         let cut = Cut { shard, at, epoch };
-        let mut parts = Vec::new();
+        let (mut parts, map) = (Vec::new(), files.map().clone());
+        if map.children(shard).any(|(_, split)| split.index > at.index) {
+            let reason = format!("it was split after entry {}", at.index);
+            return Err(JournalError::Unavailable { shard, reason });
+        }
         for source in files.of(shard) {
+            let Some(label) = files.label(shard, source) else { continue };
             parts.push(match source {
-                Source::Live(live) => Part::live(live, &cut),
+                Source::Live(live) => Part::live(live, label, &map, &cut),
                 Source::Sealed(sealed) => {
-                    let Some(row) = sealed.shard(shard) else { continue };
-                    let whole = cut.holds(row.last);
-                    let wanted = move |hash: u64| ShardId::of_hash(hash, shards) == shard;
-                    Part::Sealed { cursor: Cursor::new(sealed.clone(), Box::new(wanted))?, whole }
+                    let cursor = Cursor::of_shard(sealed.clone(), &map, shard)?;
+                    Part::Sealed { cursor, last: label.last, whole: cut.holds(label.last) }
                 }
             });
         }
         let erased = files.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?.clone();
         let image = Image {
             cut,
-            shards,
+            map,
             parts,
             place: ImageCursor::Start,
             current: None,
@@ -151,14 +154,12 @@ impl Image {
         since: Position,
         after: Option<EntityId>,
     ) -> Result<(), JournalError> {
-        let shard = self.cut.shard;
         self.parts.retain(|part| match part {
-            Part::Sealed { cursor, .. } => {
-                let sealed = cursor.sealed();
-                sealed.trailer.deletions > 0 && sealed.shard(shard).is_some_and(|r| r.last > since)
+            Part::Sealed { cursor, last, .. } => {
+                cursor.sealed().trailer.deletions > 0 && *last > since
             }
-            Part::Live { live, .. } => live.with(|index| {
-                let last = index.shards.get(&shard).and_then(|known| known.deletions.last());
+            Part::Live { live, label, .. } => live.with(|index| {
+                let last = index.shards.get(&label.shard).and_then(|known| known.deletions.last());
                 last.is_some_and(|(position, ..)| *position > since)
             }),
         });
@@ -196,7 +197,7 @@ impl Image {
             ImageCursor::Start | ImageCursor::End => None,
         };
         for part in &mut self.parts {
-            part.seek(entity.as_ref(), &self.cut)?;
+            part.seek(entity.as_ref(), &self.map, &self.cut)?;
         }
         match &place {
             ImageCursor::Entity(entity) => {
@@ -240,7 +241,7 @@ impl Image {
                 self.current = Some(self.begin(entity)?);
                 continue;
             };
-            match current.next(&self.cut, self.shards)? {
+            match current.next(&self.cut, &self.map)? {
                 Some(batch) if !chunk.is_empty() && chunk.len() + batch.payload.len() > max => {
                     current.batches.push_front(batch);
                     break;
@@ -334,9 +335,9 @@ impl Image {
 }
 
 impl Part {
-    fn live(live: &Arc<Live>, cut: &Cut) -> Part {
+    fn live(live: &Arc<Live>, label: Label, map: &ShardMap, cut: &Cut) -> Part {
         let end = live.with(|index| {
-            let places = index.shards.get(&cut.shard).map_or(&[][..], |known| &known.places);
+            let places = index.shards.get(&label.shard).map_or(&[][..], |known| &known.places);
             let end = places.partition_point(|place| cut.holds(place.position));
             // Anything indexed from now on is after the cut, and later in the file than these
             // batches.
@@ -345,10 +346,11 @@ impl Part {
             };
             end.checked_sub(1).map_or(0, |last| after(&places[last]))
         });
-        let entities = live.entities(cut.shard).map(|id| (id.hash64(), id));
-        let mut entities: Vec<_> = entities.collect();
+        let entities = live.entities(label.shard).map(|id| (id.hash64(), id));
+        let mut entities: Vec<_> =
+            entities.filter(|(hash, _)| map.of_hash(*hash) == cut.shard).collect();
         entities.sort_unstable();
-        Part::Live { live: live.clone(), entities: entities.into(), end }
+        Part::Live { live: live.clone(), label, entities: entities.into(), end }
     }
 
     fn front(&self) -> Option<(u64, &EntityId)> {
@@ -359,13 +361,18 @@ impl Part {
     }
 
     /// Moves to the first entity at or after the given one.
-    fn seek(&mut self, entity: Option<&EntityId>, cut: &Cut) -> Result<(), JournalError> {
+    fn seek(
+        &mut self,
+        entity: Option<&EntityId>,
+        map: &ShardMap,
+        cut: &Cut,
+    ) -> Result<(), JournalError> {
         match (self, entity) {
             (Part::Sealed { cursor, .. }, Some(entity)) => cursor.seek(entity.hash64(), entity),
             (Part::Sealed { cursor, .. }, None) => cursor.rewind(),
             (part @ Part::Live { .. }, entity) => {
-                if let Part::Live { live, .. } = part {
-                    *part = Part::live(&live.clone(), cut);
+                if let Part::Live { live, label, .. } = part {
+                    *part = Part::live(&live.clone(), *label, map, cut);
                 }
                 if let (Part::Live { entities, .. }, Some(entity)) = (part, entity) {
                     let hash = entity.hash64();
@@ -384,7 +391,7 @@ impl Part {
         entity: &EntityId,
     ) -> Result<Option<(FileBatches, Option<Seq>)>, JournalError> {
         match self {
-            Part::Sealed { cursor, whole } => {
+            Part::Sealed { cursor, whole, .. } => {
                 let source = Source::Sealed(cursor.sealed().clone());
                 let whole = *whole;
                 Ok(cursor.take(entity)?.map(|index| {
@@ -392,7 +399,7 @@ impl Part {
                     (FileBatches { source, runs, last_seq, whole }, index.deleted_to)
                 }))
             }
-            Part::Live { live, entities, end } => {
+            Part::Live { live, entities, end, .. } => {
                 if entities.front().is_none_or(|(_, front)| front != entity) {
                     return Ok(None);
                 }
@@ -413,7 +420,7 @@ impl Part {
 
 impl Current {
     /// Returns the next retained batch, or `None` after the last one up to the cut.
-    fn next(&mut self, cut: &Cut, shards: u16) -> Result<Option<Batch>, JournalError> {
+    fn next(&mut self, cut: &Cut, map: &ShardMap) -> Result<Option<Batch>, JournalError> {
         loop {
             if let Some(batch) = self.batches.pop_front() {
                 if !cut.holds(batch.header.position) {
@@ -432,7 +439,7 @@ impl Current {
             match self.files_to_read.front() {
                 None => break,
                 Some(file_batches) if file_batches.runs.is_empty() => self.finish_file(cut)?,
-                Some(_) => self.read(shards, cut)?,
+                Some(_) => self.read(map, cut)?,
             }
         }
         if self.last_seq > self.deleted_to.max(self.sent) {
@@ -461,7 +468,7 @@ impl Current {
     }
 
     /// Reads more batches.
-    fn read(&mut self, shards: u16, cut: &Cut) -> Result<(), JournalError> {
+    fn read(&mut self, map: &ShardMap, cut: &Cut) -> Result<(), JournalError> {
         let Some(file_batches) = self.files_to_read.front_mut() else { return Ok(()) };
         if file_batches.whole {
             let sent = self.sent.0;
@@ -474,7 +481,7 @@ impl Current {
         let read =
             read_frames(&file_batches.source, &extents, ReadMode::Blocking, |header, payload| {
                 let head = decode_batch_head(payload).filter(|_| header.kind == Kind::Batch)?;
-                let fits = head.entity == *entity && entity.shard(shards) == cut.shard;
+                let fits = head.entity == *entity && map.of(entity) == cut.shard;
                 let last = Seq(head.first_seq.0.checked_add(head.count - 1)?);
                 let (header, payload) = (*header, payload.clone());
                 fits.then(|| {

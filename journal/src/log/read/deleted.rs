@@ -17,6 +17,7 @@ use crate::{
         sealed::Sealed,
     },
     record::EventRecord,
+    shard_map::ShardMap,
 };
 
 /// The filter of one tail. Its reads block on the disk.
@@ -68,7 +69,7 @@ impl DeletedFilter {
         let mut deleted = BTreeMap::new();
         // Search from newest to oldest, because each deletion extends further than earlier ones.
         for source in sources {
-            let found = self.look_up(set.shards(), source, &pending)?;
+            let found = self.look_up(set.map(), source, &pending)?;
             if !found.is_empty() {
                 deleted.extend(found);
                 pending.retain(|entity| !deleted.contains_key(entity));
@@ -81,7 +82,7 @@ impl DeletedFilter {
     /// Returns the deletion points that one file records for these entities.
     fn look_up(
         &mut self,
-        shards: u16,
+        map: &ShardMap,
         source: &Source,
         entities: &[EntityId],
     ) -> Result<Vec<(EntityId, Seq)>, JournalError> {
@@ -89,10 +90,11 @@ impl DeletedFilter {
         if let Source::Sealed(sealed) = source {
             let known = self.files.entry(sealed.path.clone()).or_default();
             known.lookups += entities.len() as u64;
-            if known.kinds.is_none() && known.lookups > sealed.trailer.entities / u64::from(shards)
+            if known.kinds.is_none()
+                && known.lookups > sealed.trailer.entities / u64::from(map.count())
             {
                 // If the index is damaged, single lookups fail only for the affected entities.
-                known.kinds = deleting_kinds(sealed, shards, self.shard).ok();
+                known.kinds = deleting_kinds(sealed, map, self.shard).ok();
                 known.lookups = 0;
             }
             kinds = known.kinds.as_ref();
@@ -112,11 +114,10 @@ impl DeletedFilter {
 /// Returns the kinds of a shard's entities that have a deletion in a file.
 fn deleting_kinds(
     sealed: &Arc<Sealed>,
-    shards: u16,
+    map: &ShardMap,
     shard: ShardId,
 ) -> Result<BTreeSet<String>, JournalError> {
-    let is_here = move |hash: u64| ShardId::of_hash(hash, shards) == shard;
-    let mut cursor = Cursor::new(sealed.clone(), Box::new(is_here))?;
+    let mut cursor = Cursor::of_shard(sealed.clone(), map, shard)?;
     let mut kinds = BTreeSet::new();
     while let Some(entity) = cursor.front().map(|(_, entity)| entity.clone()) {
         if cursor.take(&entity)?.is_some_and(|index| index.deleted_to.is_some()) {

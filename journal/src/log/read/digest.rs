@@ -47,7 +47,7 @@ pub(crate) fn digest(
     index: u64,
     from: &[u8],
 ) -> Result<(Digest, usize), JournalError> {
-    let image = Image::open(files, files.shards(), shard, LogId { term: 0, index }, Term(0))?;
+    let image = Image::open(files, shard, LogId { term: 0, index }, Term(0))?;
     #[cfg(feature = "planted")]
     let is_exact = !crate::planted::is_in_scrub(crate::planted::Scrub::IgnoresCut);
     #[cfg(not(feature = "planted"))]

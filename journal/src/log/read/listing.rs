@@ -41,26 +41,25 @@ pub(crate) fn list(
     after: Option<&EntityId>,
     max: usize,
 ) -> Result<Vec<ListedEntity>, JournalError> {
-    let shards = files.shards();
-    let is_here = move |hash: u64| ShardId::of_hash(hash, shards) == shard;
     let after = after.map(|after| (after.hash64(), after));
     let mut fresh: BTreeSet<(u64, EntityId)> = BTreeSet::new();
     let mut cursors = Vec::new();
     for source in files.of(shard) {
+        let Some(label) = files.label(shard, source) else { continue };
         match source {
             Source::Live(live) => {
-                let known = live.entities(shard).map(|entity| (entity.hash64(), entity));
+                let known = live.entities(label.shard).filter(|entity| files.owns(shard, entity));
+                let known = known.map(|entity| (entity.hash64(), entity));
                 fresh.extend(known.filter(|(hash, entity)| Some((*hash, entity)) > after));
             }
-            Source::Sealed(sealed) if sealed.shard(shard).is_some() => {
-                let mut cursor = Cursor::new(sealed.clone(), Box::new(is_here))?;
+            Source::Sealed(sealed) => {
+                let mut cursor = Cursor::of_shard(sealed.clone(), files.map(), shard)?;
                 if let Some((hash, entity)) = after {
                     cursor.seek(hash, entity)?;
                     cursor.take(entity)?;
                 }
                 cursors.push(cursor);
             }
-            Source::Sealed(_) => {}
         }
     }
     let erased = files.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?;

@@ -18,7 +18,7 @@ use crate::{
             framing::Framing,
         },
         segment::{
-            file_set::{Files, Source},
+            file_set::{FileSet, Files, Source},
             index::{BatchLocation, Run},
             read_mode::{ReadMiss, ReadMode},
         },
@@ -179,12 +179,13 @@ impl Replay {
     }
 
     fn next_by(&mut self, access: ReadMode) -> Result<Vec<EventRecord>, ReadMiss> {
-        let mut records = Vec::new();
-        while records.is_empty() && self.range.from <= self.range.to && self.range.max > 0 {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        // A short history is one chunk, even if it is spread over several files.
+        while (records.is_empty() || bytes < CHUNK_BYTES / 4) && !self.is_done() {
             let Some(source) = self.source() else {
                 return Err(self.gap("the end of the log").into());
             };
-            self.read_chunk(&source, access, &mut records)?;
+            bytes += self.read_chunk(&source, access, &mut records)?;
         }
         Ok(records)
     }
@@ -218,12 +219,13 @@ impl Replay {
         None
     }
 
+    /// Reads the next runs, and returns their size.
     fn read_chunk(
         &mut self,
         source: &Source,
         access: ReadMode,
         out: &mut Vec<EventRecord>,
-    ) -> Result<(), ReadMiss> {
+    ) -> Result<u64, ReadMiss> {
         let extents = take_chunk(&mut self.runs, Extent::from);
         let (decoder, range) = (&mut self.decoder, &mut self.range);
         let mut gap = None;
@@ -246,7 +248,7 @@ impl Replay {
         })?;
         match gap {
             Some(seq) => Err(self.gap(&format!("event {seq}")).into()),
-            None => Ok(()),
+            None => Ok(extents.iter().map(|extent| extent.len).sum()),
         }
     }
 
@@ -254,6 +256,24 @@ impl Replay {
         let what = format!("events of {} are missing before {found}", self.entity);
         JournalError::corrupt("the log", 0, what)
     }
+}
+
+/// Returns some of a file's batches that may have records of a shard after `after`, in order.
+pub(super) fn places_after(
+    set: &FileSet,
+    source: &Source,
+    shard: ShardId,
+    after: Position,
+) -> Result<VecDeque<BatchLocation>, JournalError> {
+    let Some(label) = set.label(shard, source).filter(|label| after < label.through) else {
+        return Ok(VecDeque::new());
+    };
+    let mut places = match source {
+        Source::Live(live) => live.order(label.shard, after, LOOKUP_BATCH),
+        Source::Sealed(sealed) => sealed.order(label.shard, after)?,
+    };
+    places.retain(|place| place.last() > after && place.position <= label.through);
+    Ok(places.into())
 }
 
 /// A reader of a shard's undeleted records in commit order.
@@ -299,7 +319,9 @@ impl Tail {
             self.deleted.apply(&set, &source, &mut records)?;
             let erased =
                 set.erased(self.shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
-            records.retain(|record| erased.entry(&record.entity).is_none());
+            records.retain(|it| {
+                erased.entry(&it.entity).is_none() && set.owns(self.shard, &it.entity)
+            });
         }
         Ok(records)
     }
@@ -318,17 +340,11 @@ impl Tail {
     /// Searches the files once. Returns `None` if nothing was found, and otherwise whether it was
     /// in the first file.
     fn look_up_once(&mut self) -> Result<Option<bool>, JournalError> {
-        for (at, source) in self.files.now().of(self.shard).iter().enumerate() {
-            let places = match source {
-                Source::Live(live) => live.order(self.shard, self.after, LOOKUP_BATCH),
-                Source::Sealed(sealed) => {
-                    let mut places = sealed.order(self.shard, self.after)?;
-                    places.retain(|place| place.last() > self.after);
-                    places
-                }
-            };
+        let set = self.files.now();
+        for (at, source) in set.of(self.shard).iter().enumerate() {
+            let places = places_after(&set, source, self.shard, self.after)?;
             if !places.is_empty() {
-                self.places = places.into();
+                self.places = places;
                 self.source = Some(source.clone());
                 return Ok(Some(at == 0));
             }

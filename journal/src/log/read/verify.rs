@@ -33,7 +33,7 @@ pub(crate) fn verify_source(set: &FileSet, source: &Source) -> Result<u64, Journ
     // Drops the blocks that a packed file has cached.
     durable(source).0.evict(0, 0);
     match source {
-        Source::Sealed(sealed) if set.replaced_events(sealed) > 0 => {
+        Source::Sealed(sealed) if has_replaced(set, source, sealed) => {
             verify_unreplaced(set, source, sealed)
         }
         _ => {
@@ -41,6 +41,13 @@ pub(crate) fn verify_source(set: &FileSet, source: &Source) -> Result<u64, Journ
             Ok(verify_frames(source.path(), file, salt, FILE_HEADER_BYTES..end)?.0)
         }
     }
+}
+
+/// Returns whether a file may have events of a shard that a later file replaces.
+fn has_replaced(set: &FileSet, source: &Source, sealed: &Sealed) -> bool {
+    let is_replaced =
+        |shard| sealed.shard(shard).is_none() && set.replaced_after(shard, sealed.header.last);
+    set.replaced_events(sealed) > 0 || set.shards_in(source).any(is_replaced)
 }
 
 /// Returns a source's file, its salt and the end of its durable frames.
@@ -85,9 +92,9 @@ fn verify_unreplaced(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<
     for row in &rows {
         frames += order(sealed, row)?;
     }
-    let shards = set.shards();
-    let counts = |hash: u64| rows.iter().any(|row| row.shard == ShardId::of_hash(hash, shards));
-    for page in 0..if rows.is_empty() { 0 } else { sealed.trailer.pages } {
+    let is_current = |shard| !set.replaced_after(shard, sealed.header.last);
+    let counts = |hash: u64| is_current(set.map().of_hash(hash));
+    for page in 0..if set.shards_in(source).any(is_current) { sealed.trailer.pages } else { 0 } {
         for (hash, offset) in sealed.page(page, ReadMode::Blocking).map_err(ReadMiss::into_error)? {
             if counts(hash) {
                 frames += entity(source, sealed, offset)?;
@@ -111,22 +118,21 @@ pub(crate) fn damaged_shards(set: &FileSet, source: &Source) -> BTreeSet<ShardId
                 let extents: Vec<_> = runs.into_iter().map(Extent::from).collect();
                 read_frames(source, &extents, ReadMode::Blocking, |_, _| Some(())).is_err()
             });
-            damaged.extend(damage.map(|entity| entity.shard(set.shards())));
+            damaged.extend(damage.map(|entity| set.map().of(entity)));
         }
         Source::Sealed(sealed) => {
-            let shards = set.shards();
             for page in 0..sealed.trailer.pages {
                 let Ok(rows) = sealed.page(page, ReadMode::Blocking) else {
-                    damaged.extend(sealed.shards.iter().map(|row| row.shard));
+                    damaged.extend(set.shards_in(source));
                     continue;
                 };
                 let damage = rows.iter().filter(|row| entity(source, sealed, row.1).is_err());
-                damaged.extend(damage.map(|(hash, _)| ShardId::of_hash(*hash, shards)));
+                damaged.extend(damage.map(|(hash, _)| set.map().of_hash(*hash)));
             }
         }
     }
     damaged.retain(|shard| !set.replaced_after(*shard, source.last_segment()));
-    damaged
+    damaged.into_iter().map(|shard| set.holder(shard)).collect()
 }
 
 fn order(sealed: &Sealed, row: &ShardRow) -> Result<u64, JournalError> {

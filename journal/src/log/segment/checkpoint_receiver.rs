@@ -35,6 +35,7 @@ use crate::{
         frame::{HEADER_BYTES, Header, Kind},
         layout::{Encoding, FileHeader, FileKind, sealed_name},
     },
+    shard_map::ShardMap,
 };
 
 /// The log into which checkpoints are received.
@@ -44,7 +45,7 @@ pub(crate) struct Destination {
     /// The log's directory, followed by the properties that all of its files share.
     pub dir: PathBuf,
     pub log_id: u64,
-    pub shards: u16,
+    pub map: ShardMap,
     pub packing: Packing,
 }
 
@@ -251,7 +252,7 @@ impl CheckpointReceiver {
         if !follows {
             return Err(damaged("entities are not in order"));
         }
-        if entity.shard(self.destination.shards) != self.cut.shard {
+        if self.destination.map.of(entity) != self.cut.shard {
             return Err(damaged("an entity belongs to another shard"));
         }
         Ok(())
@@ -272,10 +273,14 @@ impl CheckpointReceiver {
         self.stage(membership, Base::Image)
     }
 
-    /// Completes the file without any chunk, so that installing it drops the shard's data and log.
-    pub(crate) fn finish_dropped(mut self) -> Result<Staged, JournalError> {
+    /// Completes the file without any chunk, so that installing it leaves the shard with `base`.
+    pub(crate) fn finish_empty(
+        mut self,
+        membership: Option<(LogId, Bytes)>,
+        base: Base,
+    ) -> Result<Staged, JournalError> {
         self.place = ImageCursor::End;
-        self.stage(None, Base::Dropped)
+        self.stage(membership, base)
     }
 
     fn stage(

@@ -7,7 +7,11 @@ use super::{
     read_mode::{ReadMiss, ReadMode},
     sealed::Sealed,
 };
-use crate::{error::JournalError, id::EntityId};
+use crate::{
+    error::JournalError,
+    id::{EntityId, ShardId},
+    shard_map::ShardMap,
+};
 
 /// A filter on entity hashes. The frames of entities that it excludes are never read.
 pub(crate) type HashFilter = Box<dyn Fn(u64) -> bool + Send>;
@@ -29,6 +33,16 @@ impl Cursor {
         let mut cursor = Self { sealed, filter, page: 0, rows: VecDeque::new(), front: None };
         cursor.step()?;
         Ok(cursor)
+    }
+
+    /// Creates a cursor over the entities of one shard.
+    pub(crate) fn of_shard(
+        sealed: Arc<Sealed>,
+        map: &ShardMap,
+        shard: ShardId,
+    ) -> Result<Self, JournalError> {
+        let map = map.clone();
+        Self::new(sealed, Box::new(move |hash| map.of_hash(hash) == shard))
     }
 
     /// Creates a cursor after the last entity, without reading the file.

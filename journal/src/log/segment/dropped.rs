@@ -2,12 +2,18 @@
 //!
 //! A file whose row [drops](super::footer::ShardRow::drops) a shard hides the shard in all older
 //! files. Those are rewritten without any trace of it, and finally the row itself is removed. The
-//! log then looks as if it had never stored the shard, apart from the vote.
+//! log then looks as if it had never stored the shard, apart from the vote. A shard that was split
+//! off another keeps its row, because its entities would otherwise count as its parent's again.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{build::ShardMark, file_set::FileSet, footer::Base, sealed::Sealed};
-use crate::id::ShardId;
+use super::{
+    build::ShardMark,
+    file_set::{FileSet, Source},
+    footer::Base,
+    sealed::Sealed,
+};
+use crate::id::{Position, ShardId};
 
 /// Returns the dropped shards, each with the file that drops it, oldest first.
 pub(crate) fn drops(set: &FileSet) -> impl Iterator<Item = (ShardId, &Arc<Sealed>)> {
@@ -20,7 +26,8 @@ pub(crate) fn drops(set: &FileSet) -> impl Iterator<Item = (ShardId, &Arc<Sealed
 pub(crate) fn due(set: &FileSet) -> impl Iterator<Item = &Arc<Sealed>> {
     drops(set).flat_map(|(shard, dropping)| {
         let first = dropping.header.first;
-        let last = is_absent_before(set, shard, first).then_some(dropping);
+        let is_initial = set.map().origin(shard).is_none();
+        let last = (is_initial && is_absent_before(set, shard, first)).then_some(dropping);
         holders_before(set, shard, first).chain(last)
     })
 }
@@ -30,7 +37,13 @@ fn holders_before(
     shard: ShardId,
     segment: u64,
 ) -> impl Iterator<Item = &Arc<Sealed>> {
-    set.sealed.iter().filter(move |it| it.header.first < segment && it.shard(shard).is_some())
+    // A shard that was split off keeps an empty row, which says that it inherits nothing there.
+    let is_initial = set.map().origin(shard).is_none();
+    set.sealed.iter().filter(move |it| {
+        let label = || set.label(shard, &Source::Sealed(Arc::clone(it)));
+        it.header.first < segment
+            && label().is_some_and(|it| is_initial || it.last > Position::ZERO)
+    })
 }
 
 /// Returns whether no file before a segment can have anything of a shard.
@@ -50,8 +63,9 @@ pub(super) fn prune(
         marks.remove(&shard);
     }
     marks.retain(|shard, mark| {
-        let is_complete = || is_absent_before(set, *shard, first);
-        let removed = mark.checkpoint.take_if(|it| it.base != Base::Image && is_complete());
+        let is_complete =
+            || set.map().origin(*shard).is_none() && is_absent_before(set, *shard, first);
+        let removed = mark.checkpoint.take_if(|it| it.base.drops() && is_complete());
         removed.is_none_or(|checkpoint| checkpoint.base == Base::Refilled)
     });
 }

@@ -25,6 +25,7 @@ use crate::{
         frame::{HEADER_BYTES, Kind},
         framing::Framing,
     },
+    shard_map::ShardMap,
 };
 
 /// The most runs of one file that are read on a thread that must not block.
@@ -40,8 +41,6 @@ pub(super) struct RegisterRuns<'a> {
 
 /// The erased entities of one shard.
 pub(crate) struct Erased {
-    shard: ShardId,
-    shards: u16,
     pub(super) register: EntityId,
     /// The salt of the file that replaces the shard, if any. Another file may have another register.
     pub(super) floor: Option<u64>,
@@ -57,14 +56,12 @@ pub(crate) struct Erased {
 }
 
 impl Erased {
-    pub(super) fn new(shard: ShardId, shards: u16) -> Arc<Self> {
-        Arc::new(Self::unread(shard, shards, register_of(shard, shards)))
+    pub(super) fn new(shard: ShardId, map: &ShardMap) -> Arc<Self> {
+        Arc::new(Self::unread(register_of(shard, map)))
     }
 
-    fn unread(shard: ShardId, shards: u16, register: EntityId) -> Self {
+    fn unread(register: EntityId) -> Self {
         Self {
-            shard,
-            shards,
             register,
             floor: None,
             written: AtomicU64::new(0),
@@ -78,7 +75,7 @@ impl Erased {
     /// Returns an empty copy, for files that start with another checkpoint.
     pub(super) fn restart(&self, floor: Option<u64>) -> Arc<Self> {
         let omitted = AtomicU64::new(self.omitted.load(Ordering::Acquire));
-        let unread = Self::unread(self.shard, self.shards, self.register.clone());
+        let unread = Self::unread(self.register.clone());
         Arc::new(Self { floor, omitted, ..unread })
     }
 
@@ -123,7 +120,7 @@ impl Erased {
                 }
                 let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
                 for record in records.drain(..) {
-                    if let Some(erasure) = Erasure::recorded_by(&record, self.shards) {
+                    if let Some(erasure) = Erasure::recorded_by(&record, 1) {
                         entries.entry(erasure.digest).or_insert(record.position.index());
                         self.any.store(true, Ordering::Release);
                     }
@@ -159,7 +156,7 @@ impl Erased {
         if self.is_empty() || !self.has_hash(entity.hash64()) {
             return None;
         }
-        self.entries().get(&Erasure::of(entity, self.shards).digest).copied()
+        self.entries().get(&Erasure::of(entity, 1).digest).copied()
     }
 
     /// Returns whether a rewrite may omit an entity, because a durable marker covers its erasure.

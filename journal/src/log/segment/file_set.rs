@@ -13,7 +13,7 @@ use std::{
 use super::{
     active::Live,
     erased::{Erased, RegisterRuns},
-    footer::ShardRow,
+    footer::{Base, ShardRow},
     head_cache::CachedHead,
     index::{EntityIndex, Run},
     read_mode::{ReadMiss, ReadMode},
@@ -21,9 +21,10 @@ use super::{
 };
 use crate::{
     error::JournalError,
-    id::{EntityId, Seq, ShardId},
+    id::{EntityId, Position, Seq, ShardId},
     journal::Head,
     log::format::framing::Framing,
+    shard_map::ShardMap,
 };
 
 /// A file to read from.
@@ -57,6 +58,16 @@ impl Source {
         }
     }
 
+    /// Returns the last position that the file lists under a shard, if it lists the shard.
+    fn last_of(&self, shard: ShardId) -> Option<Position> {
+        match self {
+            Source::Live(live) => {
+                live.with(|index| index.shards.get(&shard).map(|known| known.last))
+            }
+            Source::Sealed(sealed) => sealed.shard(shard).map(|row| row.last),
+        }
+    }
+
     /// Returns the entity's latest deletion in this file among the entries up to `upto`. Sealing
     /// guarantees that all deletions in a sealed file are within that bound.
     fn deleted_by(&self, entity: &EntityId, upto: u64) -> Result<Option<Seq>, JournalError> {
@@ -87,6 +98,20 @@ impl Source {
     }
 }
 
+/// The shard under which a file lists the records of some shard.
+///
+/// A split copies nothing, so files from before it list the new shard's records under an ancestor,
+/// until they are rewritten. Readers must therefore keep only the records that their shard
+/// [owns](FileSet::owns).
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Label {
+    pub shard: ShardId,
+    /// Later positions belong to the ancestor alone.
+    pub through: Position,
+    /// The last position in the file, up to `through`.
+    pub last: Position,
+}
+
 /// An entity's head, and the files that hold its events.
 pub(crate) type EntitySources = (Head, Vec<(Source, Vec<Run>)>);
 
@@ -96,19 +121,27 @@ pub(crate) type EntitySources = (Head, Vec<(Source, Vec<Run>)>);
 ///
 /// A file that *replaces* a shard holds all of that shard's data up to that point, so older files
 /// are not consulted for the shard.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct FileSet {
     pub sealed: Vec<Arc<Sealed>>,
     /// The unsealed segments. The last one is being written.
     pub live: Vec<Arc<Live>>,
     /// All files, oldest first.
     chain: Vec<Source>,
-    /// For each replaced shard, the index in `chain` at which its data starts.
-    floors: BTreeMap<ShardId, usize>,
-    /// Number of shards.
-    shards: u16,
+    /// Where the data of each replaced shard starts.
+    floors: BTreeMap<ShardId, Floor>,
+    map: ShardMap,
     /// The erased entities, by shard.
     erased: Vec<Arc<Erased>>,
+}
+
+/// Two indexes into a file set's chain.
+#[derive(Clone, Copy)]
+struct Floor {
+    /// The first file that is valid for the shard.
+    first: usize,
+    /// The file with the shard's checkpoint. It is a later one only if the data is inherited.
+    checkpoint: usize,
 }
 
 impl FileSet {
@@ -122,8 +155,19 @@ impl FileSet {
         self.floors.clear();
         for (at, source) in self.chain.iter().enumerate() {
             let Source::Sealed(sealed) = source else { continue };
-            let replaced = sealed.shards.iter().filter(|row| row.replaces());
-            self.floors.extend(replaced.map(|row| (row.shard, at)));
+            for row in &sealed.shards {
+                let first = match row.checkpoint.as_ref().map(|checkpoint| checkpoint.base) {
+                    None => continue,
+                    Some(Base::Inherited { from }) => {
+                        self.chain.partition_point(|it| it.last_segment() < from)
+                    }
+                    Some(_) => at,
+                };
+                self.floors.insert(row.shard, Floor { first, checkpoint: at });
+            }
+        }
+        for shard in self.map.shards().skip(self.erased.len()) {
+            self.erased.push(Erased::new(shard, &self.map));
         }
         for n in 0..self.erased.len() {
             let floor = self.checkpoint(ShardId(n as u16)).map(|(file, _)| file.header.salt);
@@ -140,25 +184,27 @@ impl FileSet {
 
     /// Returns the files that are valid for a shard, oldest first.
     pub(crate) fn of(&self, shard: ShardId) -> &[Source] {
-        let from = self.floors.get(&shard).copied().unwrap_or(0);
-        &self.chain[from..]
+        &self.chain[self.floors.get(&self.holder(shard)).map_or(0, |floor| floor.first)..]
     }
 
     /// Returns the files that are valid for an entity, oldest first.
     fn of_entity(&self, entity: &EntityId) -> &[Source] {
         // Usually no shard has been replaced, so the hash is not needed.
-        if self.floors.is_empty() { &self.chain } else { self.of(entity.shard(self.shards)) }
+        if self.floors.is_empty() { &self.chain } else { self.of(self.map.of(entity)) }
     }
 
     /// Returns whether a file after segment `after` replaces the shard, which makes its data in
     /// that segment and earlier ones obsolete.
     pub(crate) fn replaced_after(&self, shard: ShardId, after: u64) -> bool {
-        self.floors.get(&shard).is_some_and(|at| self.chain[*at].first_segment() > after)
+        let floor = self.floors.get(&self.holder(shard));
+        floor.is_some_and(|floor| self.chain[floor.first].first_segment() > after)
     }
 
     /// Returns the newest file that replaces a shard, with its row for that shard.
     pub(crate) fn checkpoint(&self, shard: ShardId) -> Option<(&Arc<Sealed>, &ShardRow)> {
-        let Source::Sealed(sealed) = &self.chain[*self.floors.get(&shard)?] else { return None };
+        let Source::Sealed(sealed) = &self.chain[self.floors.get(&shard)?.checkpoint] else {
+            return None;
+        };
         Some((sealed, sealed.shard(shard)?))
     }
 
@@ -179,9 +225,54 @@ impl FileSet {
         self.of(shard).iter().map(bytes).sum()
     }
 
-    /// Returns the number of shards.
-    pub(crate) fn shards(&self) -> u16 {
-        self.shards
+    pub(crate) fn map(&self) -> &ShardMap {
+        &self.map
+    }
+
+    /// Replaces the shard map with one that has more splits.
+    pub(crate) fn set_map(&mut self, map: ShardMap) {
+        self.map = map;
+    }
+
+    /// Returns the shard as part of which a shard's entities are stored. That is the shard itself,
+    /// unless it was split off and has no checkpoint on this node yet.
+    pub(crate) fn holder(&self, mut shard: ShardId) -> ShardId {
+        while let Some(split) = self.map.origin(shard).filter(|_| !self.floors.contains_key(&shard))
+        {
+            shard = split.parent;
+        }
+        shard
+    }
+
+    /// Returns whether an entity whose records are stored under a shard's [`Label`] belongs to it.
+    pub(crate) fn owns(&self, shard: ShardId, entity: &EntityId) -> bool {
+        self.map.splits().is_empty() || self.map.of(entity) == shard
+    }
+
+    /// Returns where a file has a shard's records, or `None` if it has none.
+    pub(crate) fn label(&self, mut shard: ShardId, source: &Source) -> Option<Label> {
+        let mut through = Position::MAX;
+        loop {
+            if let Some(last) = source.last_of(shard) {
+                return Some(Label { shard, through, last: last.min(through) });
+            }
+            let split = self.map.origin(shard)?;
+            if self
+                .checkpoint(shard)
+                .is_some_and(|(file, _)| source.first_segment() > file.header.last)
+            {
+                return None;
+            }
+            (shard, through) = (split.parent, through.min(split.position()));
+        }
+    }
+
+    /// Returns the shards that may have records in a file.
+    pub(crate) fn shards_in<'a>(
+        &'a self,
+        source: &'a Source,
+    ) -> impl Iterator<Item = ShardId> + 'a {
+        self.map.shards().filter(|shard| self.label(*shard, source).is_some())
     }
 
     /// Returns the oldest full segment if `is_allowed` allows sealing it.
@@ -321,7 +412,7 @@ impl FileSet {
         after: u64,
         marked: &[Option<u64>],
     ) -> Result<Option<Seq>, JournalError> {
-        let shard = usize::from(entity.shard(self.shards).0);
+        let shard = usize::from(self.map.of(entity).0);
         let Some(upto) = marked.get(shard).copied().flatten() else { return Ok(None) };
         let newer = |source: &&Source| source.last_segment() > after;
         // Search from newest to oldest, because each deletion extends further than all earlier
@@ -340,7 +431,7 @@ impl FileSet {
         entity: &EntityId,
         marked: &[Option<u64>],
     ) -> Option<Seq> {
-        let shard = usize::from(entity.shard(self.shards).0);
+        let shard = usize::from(self.map.of(entity).0);
         let upto = marked.get(shard).copied().flatten()?;
         self.live.iter().rev().find_map(|live| live.with(|index| index.deleted_by(entity, upto)))
     }
@@ -354,8 +445,8 @@ impl FileSet {
         shard: ShardId,
         access: ReadMode,
     ) -> Result<&Arc<Erased>, ReadMiss> {
-        let unknown = || JournalError::UnknownShard { shard, shards: self.shards };
-        let erased = self.erased.get(usize::from(shard.0)).ok_or_else(unknown)?;
+        let unknown = || JournalError::UnknownShard { shard, shards: self.map.count() };
+        let erased = self.erased.get(usize::from(self.holder(shard).0)).ok_or_else(unknown)?;
         let Some(from) = erased.missing() else { return Ok(erased) };
         let (head, sources) = self.find_stored(&erased.register, from, access)?;
         let files = sources.iter().map(|(source, runs)| match source {
@@ -378,18 +469,20 @@ impl FileSet {
     }
 
     pub(crate) fn is_erased(&self, entity: &EntityId, access: ReadMode) -> Result<bool, ReadMiss> {
-        Ok(self.erased(entity.shard(self.shards), access)?.entry(entity).is_some())
+        Ok(self.erased(self.map.of(entity), access)?.entry(entity).is_some())
     }
 
-    /// Records that a shard's register has events up to `last` in the index.
-    pub(crate) fn register_written(&self, shard: ShardId, last: Seq) {
-        self.erased.get(usize::from(shard.0)).inspect(|erased| erased.written(last));
+    /// Records that a register has events up to `last` in the index, if it is that of `shard`. A
+    /// shard also writes the register of its next child.
+    pub(crate) fn register_written(&self, shard: ShardId, register: &EntityId, last: Seq) {
+        let erased = self.erased.get(usize::from(shard.0));
+        erased.filter(|erased| erased.register == *register).inspect(|erased| erased.written(last));
     }
 
     /// Returns whether a rewrite may omit an entity because it is erased. `marked` holds each
     /// shard's last entry that a durable marker covers. An unreadable register omits nothing.
     pub(crate) fn omit(&self, entity: &EntityId, marked: &[Option<u64>]) -> bool {
-        let shard = entity.shard(self.shards);
+        let shard = self.map.of(entity);
         let marked = marked.get(usize::from(shard.0)).copied().flatten();
         self.erased(shard, ReadMode::Blocking).is_ok_and(|erased| erased.omit(entity, marked))
     }
@@ -401,10 +494,12 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// Creates an empty set for a log with `shards` shards.
-    pub(crate) fn new(shards: u16) -> Self {
-        let erased = (0..shards).map(|shard| Erased::new(ShardId(shard), shards)).collect();
-        Self { current: RwLock::new(Arc::new(FileSet { shards, erased, ..FileSet::default() })) }
+    /// Creates an empty set for a log with these shards.
+    pub(crate) fn new(shards: impl Into<ShardMap>) -> Self {
+        let (sealed, live, chain, floors, erased) = Default::default();
+        let mut set = FileSet { sealed, live, chain, floors, map: shards.into(), erased };
+        set.arrange();
+        Self { current: RwLock::new(Arc::new(set)) }
     }
 
     /// Returns a snapshot of the current set.

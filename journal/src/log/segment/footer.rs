@@ -30,6 +30,9 @@ const CHECKPOINT: u8 = 2;
 const DROPPED: u8 = 3;
 const REFILLED: u8 = 4;
 
+/// The tag of [`Base::Inherited`], which needs cluster level 6.
+const INHERITED: u8 = 5;
+
 /// The offsets of the parts of a sealed file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Trailer {
@@ -121,6 +124,16 @@ pub(crate) enum Base {
     Dropped,
     /// Nothing, followed in this file by the group's log from its first entry.
     Refilled,
+    /// The shard's share of its parent's data, which stays where it is: in the files from the one
+    /// that holds segment `from` up to this one.
+    Inherited { from: u64 },
+}
+
+impl Base {
+    /// Returns whether the shard's data was dropped.
+    pub(crate) fn drops(self) -> bool {
+        matches!(self, Self::Dropped | Self::Refilled)
+    }
 }
 
 impl ShardRow {
@@ -132,7 +145,7 @@ impl ShardRow {
     /// Returns whether the shard's data in older files was dropped, and may still have to be
     /// removed from them.
     pub(crate) fn drops(&self) -> bool {
-        self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.base != Base::Image)
+        self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.base.drops())
     }
 
     /// Returns whether this file makes the shard's data in older files obsolete.
@@ -168,7 +181,11 @@ fn put_group(out: &mut Vec<u8>, row: &ShardRow) {
         Base::Image => CHECKPOINT,
         Base::Dropped => DROPPED,
         Base::Refilled => REFILLED,
+        Base::Inherited { .. } => INHERITED,
     });
+    if let Base::Inherited { from } = checkpoint.base {
+        put_varint(out, from);
+    }
     out.push(u8::from(checkpoint.membership.is_some()));
     if let Some((id, members)) = &checkpoint.membership {
         put_varint(out, id.term);
@@ -185,6 +202,7 @@ fn read_group(reader: &mut Reader<'_>, row: &mut ShardRow) -> Option<()> {
         CHECKPOINT => Base::Image,
         DROPPED => Base::Dropped,
         REFILLED => Base::Refilled,
+        INHERITED => Base::Inherited { from: reader.varint()? },
         _ => return None,
     };
     let membership = match reader.byte()? {

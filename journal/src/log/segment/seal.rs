@@ -10,8 +10,8 @@ use super::{
     build::{Builder, ShardMark},
     cursor::Cursor,
     dropped,
-    file_set::FileSet,
-    footer::{Base, ShardRow},
+    file_set::{FileSet, Source},
+    footer::Base,
     index::{Run, ShardIndex},
     packed::Packing,
     sealed::Sealed,
@@ -22,7 +22,7 @@ use crate::{
     id::{EntityId, Seq, ShardId},
     log::format::{
         codec::decode_batch_name,
-        frame::{HEADER_BYTES, Kind},
+        frame::{HEADER_BYTES, Header, Kind},
         framing::Framing,
         layout::{FileHeader, FileKind, create_atomically, sealed_name},
     },
@@ -59,14 +59,17 @@ impl Sealing<'_> {
             // Keep every shard: its later entries may be in segments that still exist.
             index.shards.iter().map(|(shard, i)| (*shard, mark(i))).collect()
         });
-        dropped::prune(self.set, (live.id, live.id), &mut marks);
-        let shards = marks.keys().filter(|shard| !self.set.replaced_after(**shard, live.id));
-        let entities = shards.flat_map(|shard| live.entities(*shard));
+        let entities = marks.keys().flat_map(|shard| live.entities(*shard));
         let mut entities: Vec<_> = entities.map(|id| (id.hash64(), id)).collect();
+        entities
+            .retain(|(hash, _)| !self.set.replaced_after(self.set.map().of_hash(*hash), live.id));
+        dropped::prune(self.set, (live.id, live.id), &mut marks);
+        self.mark_children((live.id, live.id), &mut marks);
         entities.sort_unstable();
         self.build((live.id, live.id, 1), &marks, |builder| {
             let mut buffer = Vec::new();
-            for (_, entity) in &entities {
+            for (hash, entity) in &entities {
+                let shard = self.set.holder(self.set.map().of_hash(*hash));
                 self.check_stopped()?;
                 if self.set.omit(entity, self.marked) {
                     continue;
@@ -88,7 +91,7 @@ impl Sealing<'_> {
                     &mut buffer,
                     |run, bytes| {
                         self.check_stopped()?;
-                        copy(builder, bytes, from, run, deleted_to)
+                        copy(builder, bytes, from, run, (shard, deleted_to))
                     },
                 )?;
                 builder.entity(entity, known.last_seq, deleted_to)?;
@@ -107,6 +110,7 @@ impl Sealing<'_> {
         let generation = inputs.iter().map(|i| i.header.generation).max().unwrap_or(0) + 1;
         let mut marks = merged_marks(inputs);
         dropped::prune(self.set, (first.header.first, last_segment), &mut marks);
+        self.mark_children((first.header.first, last_segment), &mut marks);
         self.build((first.header.first, last_segment, generation), &marks, |builder| {
             let mut buffer = Vec::new();
             let mut cursors = Vec::new();
@@ -128,6 +132,7 @@ impl Sealing<'_> {
                 if self.set.omit(&entity, self.marked) {
                     continue;
                 }
+                let shard = self.set.holder(self.set.map().of(&entity));
                 for (input, runs) in &parts {
                     let from = (input.path.as_path(), Framing::plain(input.header.salt));
                     read_runs(
@@ -137,7 +142,7 @@ impl Sealing<'_> {
                         &mut buffer,
                         |run, bytes| {
                             self.check_stopped()?;
-                            copy(builder, bytes, from, run, deleted_to)
+                            copy(builder, bytes, from, run, (shard, deleted_to))
                         },
                     )?;
                 }
@@ -145,6 +150,23 @@ impl Sealing<'_> {
             }
             Ok(())
         })
+    }
+
+    /// Gives each shard that was split off a row, if the new file would otherwise appear to list
+    /// that shard's records under an ancestor. The file holds the segments `first` to `last`.
+    fn mark_children(&self, (first, last): (u64, u64), marks: &mut BTreeMap<ShardId, ShardMark>) {
+        let (set, map) = (self.set, self.set.map());
+        let inputs =
+            || set.sources().iter().filter(|it| (first..=last).contains(&it.first_segment()));
+        for child in map.shards().skip(map.initial().into()) {
+            if set.checkpoint(child).is_some_and(|(file, _)| first <= file.header.last) {
+                let valid =
+                    inputs().filter(|input| !set.replaced_after(child, input.last_segment()));
+                let labels = valid.filter_map(|input| set.label(child, input));
+                let mark = marks.entry(child).or_default();
+                mark.last = labels.map(|label| label.last).fold(mark.last, Ord::max);
+            }
+        }
     }
 
     fn check_stopped(&self) -> Result<(), Failure> {
@@ -236,13 +258,13 @@ fn read_runs(
     Ok(())
 }
 
-/// Copies the batches of a run that contain undeleted events.
+/// Copies the batches of a run that contain undeleted events, and lists them under `shard`.
 fn copy(
     builder: &mut Builder<&dyn DiskFile>,
     stretch: &mut [u8],
     (path, framing): (&Path, Framing<'_>),
     run: &Run,
-    deleted_to: Option<Seq>,
+    (shard, deleted_to): (ShardId, Option<Seq>),
 ) -> Result<(), Failure> {
     let mut at = 0;
     while at < stretch.len() {
@@ -259,7 +281,7 @@ fn copy(
             .ok_or_else(|| JournalError::corrupt(path, offset, "frame has invalid contents"))?;
         let last = head.first_seq.plus(head.count - 1);
         if last > deleted_to.unwrap_or_default() {
-            builder.batch(header, frame, (head.first_seq.0, last.0))?;
+            builder.batch(Header { shard, ..header }, frame, (head.first_seq.0, last.0))?;
         }
     }
     Ok(())
@@ -291,17 +313,14 @@ pub(crate) fn current_entities(
     sealed: &Arc<Sealed>,
     wanted: impl Fn(u64) -> bool + Send + 'static,
 ) -> Result<Cursor, JournalError> {
-    let replaced = |row: &&ShardRow| set.replaced_after(row.shard, sealed.header.last);
-    let replaced: Vec<ShardId> =
-        sealed.shards.iter().filter(replaced).map(|row| row.shard).collect();
-    if !replaced.is_empty() && replaced.len() == sealed.shards.len() {
+    let is_replaced = |shard| set.replaced_after(shard, sealed.header.last);
+    if set.shards_in(&Source::Sealed(sealed.clone())).all(is_replaced) {
         return Ok(Cursor::at_end(sealed.clone()));
     }
-    let shards = set.shards();
-    Cursor::new(
-        sealed.clone(),
-        Box::new(move |hash| wanted(hash) && !replaced.contains(&ShardId::of_hash(hash, shards))),
-    )
+    let map = set.map().clone();
+    let replaced: Vec<bool> = map.shards().map(is_replaced).collect();
+    let filter = move |hash| wanted(hash) && !replaced[usize::from(map.of_hash(hash).0)];
+    Cursor::new(sealed.clone(), Box::new(filter))
 }
 
 /// Returns the smallest entity at the front of any cursor.

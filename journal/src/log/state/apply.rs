@@ -149,6 +149,11 @@ impl Machine {
         self.deletions.clear();
     }
 
+    /// Returns the writer epoch that a claim or a split in this entry installs.
+    pub(crate) fn next_epoch(&self, id: LogId) -> Term {
+        Term((self.epoch.0 + 1).max(id.term))
+    }
+
     /// Supplies the data that was requested.
     pub(crate) fn fetched(&mut self, fetched: Fetched) {
         match fetched {
@@ -252,7 +257,11 @@ impl Machine {
             && Reader::new(&op.payload).bytes() == Some(REGISTER.as_bytes())
         {
             self.update(placed.live, placed.entry.id, updates);
-            files.now().register_written(self.shard, appended.last_seq);
+            if let Some(register) =
+                decode_batch_name(&op.payload).and_then(|batch| batch.name.to_id())
+            {
+                files.now().register_written(self.shard, &register, appended.last_seq);
+            }
             self.heads.clear();
         }
     }
@@ -396,8 +405,13 @@ impl Machine {
     ) -> Result<Outcome, Pause> {
         let position = Position::new(id.index, op.header.position.offset());
         match op.header.kind {
-            Kind::Claim => {
-                self.epoch = Term((self.epoch.0 + 1).max(id.term));
+            // The caller has already created the new shard. The new epoch fences the old map's writers.
+            Kind::Split if op.header.term != self.epoch => {
+                let (shard, stale, current) = (self.shard, op.header.term, self.epoch);
+                Ok(self.reject(position, JournalError::StaleEpoch { shard, stale, current }))
+            }
+            Kind::Claim | Kind::Split => {
+                self.epoch = self.next_epoch(id);
                 updates.push(IndexUpdate::Other(self.epoch, position));
                 Ok(Outcome::Claimed(self.epoch))
             }

@@ -19,16 +19,18 @@ use crate::{
     encryption::Keyring,
     env::Env,
     error::JournalError,
-    id::{MAX_SHARDS, ShardId},
+    id::{MAX_SHARDS, ShardId, Term},
     log::{
         format::{
             framing::{Framing, read_start},
             layout::{FileHeader, FileKind, FileName, Meta, parse_name},
             progress::PROGRESS_FILE,
+            splits,
         },
         segment::{
             active::Live,
             file_set::Files,
+            footer::ShardRow,
             scan::{Scanned, Tail, scan, zero_tail},
             sealed::Sealed,
         },
@@ -83,7 +85,8 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
         group.replica.vote_floor = vote_floor::find(&names, ShardId(shard));
         group
     };
-    let groups = (0..meta.shards).map(group).collect();
+    let map = splits::load(disk, dir, &names, meta.shards)?;
+    let groups = (0..map.count()).map(group).collect();
     let found = list(disk, dir, names, &meta, config.keyring.as_ref())?;
     // A log that has been opened before always has a segment.
     if config.log_id.is_some() && found.files.is_empty() {
@@ -93,7 +96,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
         dir: config.dir.clone(),
         lock,
         meta,
-        files: Files::new(meta.shards),
+        files: Files::new(map),
         active: None,
         spare: None,
         next_segment: found.next_segment,
@@ -112,7 +115,7 @@ fn check(config: &LogConfig) -> Result<(), JournalError> {
         Err(JournalError::Incompatible { path: config.dir.clone(), reason: reason.into() })
     };
     if config.shards == 0 || config.shards > MAX_SHARDS {
-        return reject("shards must be 1 to 256");
+        return reject("shards must be 1 to 1024");
     }
     if !(16 << 10..=1 << 30).contains(&config.segment_bytes) {
         return reject("segment_bytes must be 16 KiB to 1 GiB");
@@ -323,7 +326,7 @@ impl Opened {
         scanned: &Scanned,
     ) -> Result<(), JournalError> {
         if needs_recovery(scanned) {
-            let flagged = recovery_flag::set_all(disk, &self.dir, self.meta.shards);
+            let flagged = recovery_flag::set_all(disk, &self.dir, self.groups.len() as u16);
             flagged.map_err(|error| match error.kind() {
                 io::ErrorKind::StorageFull => JournalError::DiskFull { message: error.to_string() },
                 _ => JournalError::io("creating recovery flags in", &self.dir, &error),
@@ -344,7 +347,11 @@ impl Opened {
     }
 
     fn take_sealed(&mut self, sealed: Sealed) -> Result<Arc<Sealed>, JournalError> {
-        for row in &sealed.shards {
+        let initial = self.meta.shards;
+        // A row with only inherited records says nothing about the group's log.
+        let is_inherited =
+            |row: &ShardRow| row.shard.0 >= initial && row.term == Term(0) && !row.replaces();
+        for row in sealed.shards.iter().filter(|row| !is_inherited(row)) {
             self.group(&sealed.path, row.shard)?.sealed(row);
         }
         self.active = None;

@@ -7,6 +7,7 @@ use crate::{
     encryption::Keyring,
     error::JournalError,
     id::DEFAULT_SHARDS,
+    log::format::splits,
     log::{
         format::{
             framing::read_start,
@@ -15,6 +16,7 @@ use crate::{
         segment::packed::Packing,
     },
     record::Limits,
+    shard_map::ShardMap,
 };
 
 /// The settings of a [`LogJournal`](crate::LogJournal). Create one with [`LogConfig::new`], and
@@ -24,7 +26,7 @@ use crate::{
 pub struct LogConfig {
     /// The log's directory. It is created if necessary, and locked by one process at a time.
     pub dir: PathBuf,
-    /// The number of shards in a new log, from 1 to 256. Defaults to 12. An existing log keeps the
+    /// The number of shards in a new log, from 1 to 1024. Defaults to 12. An existing log keeps the
     /// number that it was created with, and opening it with a different one fails.
     pub shards: u16,
     /// The expected [id](crate::LogJournal::log_id) of the log in the directory.
@@ -173,4 +175,16 @@ pub struct LogUsage {
     pub segments: usize,
     /// The total size of these files in bytes.
     pub bytes: u64,
+}
+
+impl LogConfig {
+    /// Reads the shard map of the log, without opening it. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the map's file is unreadable or damaged.
+    pub fn shard_map(&self, disk: &dyn Disk) -> Result<ShardMap, JournalError> {
+        let names = disk.list(&self.dir).unwrap_or_default();
+        splits::load(disk, &self.dir, &names, self.shards)
+    }
 }

@@ -35,6 +35,7 @@ use crate::{
         read::condemned::CondemnedFiles,
         segment::{active::Live, checkpoint_receiver::Staged as StagedCheckpoint, file_set::Files},
     },
+    shard_map::{PerShard, SharedShardMap},
     wait::until,
 };
 
@@ -95,7 +96,11 @@ pub(crate) struct LogContext {
     pub env: Env,
     pub log_id: u64,
     pub files: Arc<Files>,
-    pub groups: Vec<Arc<Group>>,
+    pub groups: PerShard<Arc<Group>>,
+    /// The map of `files`, for those who wait for it to change.
+    pub map: SharedShardMap,
+    /// Held while a new shard map is stored.
+    pub adopting: tokio::sync::Mutex<()>,
     state: Mutex<State>,
     /// Lock-free check that `state` is no longer `Open`.
     stopped: AtomicBool,
@@ -174,11 +179,13 @@ impl LogContext {
             scrubbing: Throttle::new(config.scrub_bytes_per_s),
             condemned: CondemnedFiles::default(),
             purge: PurgeWork::default(),
+            map: SharedShardMap::new(files.now().map()),
+            adopting: tokio::sync::Mutex::default(),
             config,
             env,
             log_id,
             files,
-            groups,
+            groups: groups.into_iter().collect(),
             state: Mutex::new(State::Open),
             stopped: AtomicBool::new(false),
             queued_bytes: AtomicUsize::new(0),
@@ -201,7 +208,39 @@ impl LogContext {
     }
 
     pub(crate) fn group(&self, shard: ShardId) -> &Arc<Group> {
-        &self.groups[usize::from(shard.0)]
+        &self.groups[shard]
+    }
+
+    /// Returns whether a shard was split off a local replica that has not applied the split yet.
+    /// The shard's own replica must wait, because the parent still decides writes to its entities.
+    pub(crate) fn awaits_split(&self, shard: ShardId) -> bool {
+        let set = self.files.now();
+        let (holder, mut shard) = (set.holder(shard), shard);
+        while let Some(split) = set.map().origin(shard).filter(|_| shard != holder) {
+            let parent = self.group(split.parent).replica().state();
+            if parent.last.is_some() && parent.applied.unwrap_or_default().index < split.index {
+                return true;
+            }
+            shard = split.parent;
+        }
+        false
+    }
+
+    /// Returns the index of the entry that last split a shard, or 0 if there is none.
+    pub(crate) fn last_split(&self, shard: ShardId) -> u64 {
+        self.map.get().children(shard).last().map_or(0, |(_, split)| split.index)
+    }
+
+    /// Checks that a checkpoint at this index cannot overlap with another local replica.
+    pub(crate) fn check_checkpoint(&self, shard: ShardId, index: u64) -> Result<(), JournalError> {
+        let reason = if index < self.last_split(shard) {
+            "the checkpoint is from before a split"
+        } else if self.awaits_split(shard) {
+            "the local replica of its parent has not applied the split yet"
+        } else {
+            return Ok(());
+        };
+        Err(JournalError::Unavailable { shard, reason: reason.into() })
     }
 
     /// Returns the bytes of a segment reserved for votes and markers while no next segment is
@@ -300,7 +339,7 @@ impl LogContext {
 
     /// Wakes all waiting tasks so that they recheck their conditions.
     pub(crate) fn wake_all(&self) {
-        for group in &self.groups {
+        for group in self.groups.iter() {
             group.durable.notify_waiters();
             group.applied.notify_waiters();
         }
@@ -337,7 +376,7 @@ impl LogContext {
         let mut replica = group.replica();
         let before = replica.entries.recent_bytes();
         let result = change(&mut replica);
-        let share = self.config.recent_bytes / self.groups.len().max(1);
+        let share = self.config.recent_bytes / usize::from(self.map.count());
         let others = self.recent_bytes.load(Ordering::Relaxed).saturating_sub(before);
         if let Some(applied) = replica.applied {
             while replica.entries.recent_bytes() > share

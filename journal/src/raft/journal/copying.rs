@@ -58,7 +58,7 @@ impl LogJournal {
             }],
             done: Box::new(move |result| drop(done.send(result))),
         };
-        self.propose(entity.shard(self.shards()), write);
+        self.propose(self.log.map().of(entity), write);
         Box::pin(async move { outcome.await.unwrap_or(Err(JournalError::Closed)).map(drop) })
     }
 

@@ -10,24 +10,17 @@ use crate::{
     env::Env,
     error::JournalError,
     id::{Position, ShardId, Term},
-    log::{
-        LogConfig,
-        format::{
-            chunk::{ChunkBuilder, Cut, ImageCursor},
-            entry::LogId,
-        },
-        group_log::GroupLog,
-        node_log::NodeLog,
-    },
+    log::segment::footer::Base,
+    log::{LogConfig, format::entry::LogId, group_log::GroupLog, node_log::NodeLog},
     raft::types::{RaftMembership, RaftVote, decode_vote, encode_membership, encode_vote},
     transport::Member,
     wait::Boxed,
 };
 
 /// A new group's first log index is its term shifted by this many bits.
-const INDEX_BITS: u32 = 16;
+pub(super) const INDEX_BITS: u32 = 16;
 /// Each checkpoint ends a segment, so full-sized ones would be wasted.
-const SEGMENT_BYTES: u64 = 256 << 10;
+pub(super) const SEGMENT_BYTES: u64 = 256 << 10;
 
 impl LogJournal {
     /// Moves every group to one term, which is at least `least` and above every term and writer
@@ -69,13 +62,13 @@ impl LogJournal {
     }
 }
 
-fn highest_term(group: &GroupLog) -> u64 {
+pub(super) fn highest_term(group: &GroupLog) -> u64 {
     let state = group.state();
     let voted = state.vote.as_deref().and_then(decode_vote).map_or(0, |vote| vote.leader_id.term);
     voted.max(state.epoch.0).max(state.last.map_or(0, |last| last.term))
 }
 
-async fn raise(groups: &[GroupLog], me: Member, term: u64) -> Result<(), JournalError> {
+pub(super) async fn raise(groups: &[GroupLog], me: Member, term: u64) -> Result<(), JournalError> {
     for group in groups {
         if term > Position::MAX_INDEX >> (INDEX_BITS + 1) {
             let reason = format!("term {term} is too high");
@@ -103,14 +96,5 @@ async fn install_empty_checkpoint(
     let members =
         RaftMembership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, EmptyNode {})]))
             .map_err(|error| JournalError::Membership { shard, reason: error.to_string() })?;
-    let log = group.clone();
-    let stage = move || {
-        let mut chunk = ChunkBuilder::new(&Cut { shard, at, epoch }, &ImageCursor::Start);
-        chunk.end();
-        let mut receiver = log.checkpoint_receiver(at, epoch)?;
-        receiver.take(&chunk.finish())?;
-        receiver.finish(Some((at, encode_membership(&members))))
-    };
-    let staged = group.env().offload(stage).await.unwrap_or(Err(JournalError::Closed))?;
-    group.install(staged).await
+    group.install_empty((at, epoch), Some((at, encode_membership(&members))), Base::Image).await
 }

@@ -4,14 +4,12 @@ mod copying;
 mod lineage;
 mod moved;
 mod operations;
+mod split;
 mod startup;
 
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize},
-    },
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -22,7 +20,7 @@ use tokio::{sync::oneshot, task::AbortHandle, time::Instant};
 use super::{
     log_store::DamageReporter,
     members::{self, Change},
-    propose::{Gate, Proposals, Write},
+    propose::{AllProposals, Gate, Proposals, Write},
     registry::ReplicaRegistry,
     repair_worker::RepairWorker,
     replica::Replica,
@@ -62,7 +60,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// # let dir = tempfile::tempdir()?; let dir = dir.path();
 /// let journal = LogJournal::open(LogConfig::new(dir), Env::production()).await?;
 /// let entity = EntityId::new("order", "17")?;
-/// let epoch = journal.claim(entity.shard(journal.shards())).await?;
+/// let epoch = journal.claim(journal.shard_map().of(&entity)).await?;
 /// let appended = journal
 ///     .append(AppendBatch {
 ///         entity: entity.clone(),
@@ -80,9 +78,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct LogJournal {
     log: Arc<NodeLog>,
     registry: Arc<ReplicaRegistry>,
-    proposals: Vec<Arc<Proposals>>,
-    /// Total bytes waiting in `proposals`.
-    all_waiting: Arc<AtomicUsize>,
+    proposals: Arc<AllProposals>,
     supervisor: ActorRef<SupervisorMessage>,
     tasks: Vec<AbortHandle>,
     me: Member,
@@ -141,8 +137,9 @@ impl LogJournal {
     }
 
     fn known(&self, shard: ShardId) -> Result<&Arc<Proposals>, JournalError> {
-        let unknown = JournalError::UnknownShard { shard, shards: self.shards() };
-        self.proposals.get(usize::from(shard.0)).ok_or(unknown)
+        self.proposals
+            .get(shard)
+            .ok_or_else(|| JournalError::UnknownShard { shard, shards: self.shards() })
     }
 
     /// Returns whether the log has never stored an entry or a vote.
@@ -189,6 +186,10 @@ impl LogJournal {
         voters: BTreeSet<Member>,
     ) -> Result<(), JournalError> {
         self.known(shard)?;
+        if self.log.map().get().origin(shard).is_some() {
+            let reason = "the group was created by a split".into();
+            return Err(JournalError::Membership { shard, reason });
+        }
         self.start(shard);
         let replica = self.running(shard, Instant::now() + STARTUP_TIMEOUT).await?;
         members::initialize(&replica, voters).await
@@ -362,7 +363,12 @@ impl LogJournal {
         me: Member,
     ) -> Result<Vec<ShardId>, JournalError> {
         let (log, _) = NodeLog::open(config, env).await?;
-        let forced = members::force_single_voter(&log, me).await;
+        let forced = async {
+            split::complete_all(&log).await?;
+            let forced = members::force_single_voter(&log, me).await?;
+            split::start_missing(&log, me).await.map(|()| forced)
+        };
+        let forced = forced.await;
         log.shutdown().await;
         forced
     }

@@ -7,7 +7,7 @@ use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use super::LogJournal;
 use crate::{
     changes::{Changes, Hold},
-    check::{check_batch, check_together},
+    check::{check_batch, check_together_in},
     encryption::KeyUsage,
     error::JournalError,
     follow::{Backlog, Filter, Pages},
@@ -30,6 +30,7 @@ use crate::{
     },
     record::{AppendBatch, Limits},
     scrub::ScrubStatus,
+    shard_map::SharedShardMap,
     stats::JournalStats,
 };
 
@@ -50,7 +51,7 @@ impl LogJournal {
         if let Err(error) = check_batch(&batch, &self.log.config().limits) {
             return done(Err(error));
         }
-        let shard = batch.entity.shard(self.shards());
+        let shard = self.log.map().of(&batch.entity);
         let write = Write {
             kind: Kind::Batch,
             epoch: batch.epoch,
@@ -84,6 +85,14 @@ impl Journal for LogJournal {
         self.log.shards()
     }
 
+    fn shard_map(&self) -> SharedShardMap {
+        self.log.map().clone()
+    }
+
+    fn enable_early_elections(&self) {
+        self.repair_worker.peers.early_elections.store(true, Ordering::Relaxed);
+    }
+
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
         let claimed = self.propose_and_wait(shard, (Kind::Claim, Term(0), vec![0; HEADER_BYTES]));
         Box::pin(async move {
@@ -101,7 +110,8 @@ impl Journal for LogJournal {
         let Some((available, error)) = self.log.shortage() else {
             // The log receives only a few entries per shard at a time, so writes that are not yet
             // proposed count as queued too.
-            let queued_bytes = self.log.queued_bytes() + self.all_waiting.load(Ordering::Relaxed);
+            let queued_bytes =
+                self.log.queued_bytes() + self.proposals.waiting.load(Ordering::Relaxed);
             let is_busy = queued_bytes > self.log.config().queue_bytes;
             return is_busy
                 .then_some(Backpressure { bytes: 0, error: JournalError::Busy { queued_bytes } });
@@ -131,11 +141,11 @@ impl Journal for LogJournal {
     }
 
     fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
-        let checked = check_together(&batches, &self.log.config().limits, self.shards());
+        let checked = check_together_in(&batches, &self.log.config().limits, &self.log.map().get());
         if let Err(error) = checked {
             return done(Err(error));
         }
-        let Some(shard) = batches.first().map(|batch| batch.entity.shard(self.shards())) else {
+        let Some(shard) = batches.first().map(|batch| self.log.map().of(&batch.entity)) else {
             return done(Ok(Vec::new()));
         };
         let linked = batches.into_iter().map(|batch| LinkedBatch {
@@ -221,7 +231,7 @@ impl Journal for LogJournal {
     }
 
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-        self.with_repair(self.log.replay(entity, range), entity.shard(self.shards()))
+        self.with_repair(self.log.replay(entity, range), self.log.map().of(entity))
     }
 
     fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
@@ -229,7 +239,7 @@ impl Journal for LogJournal {
             (self.log.clone(), entity.clone(), self.damage_reporter.clone());
         Box::pin(async move {
             let head = log.head(&entity).await;
-            head.inspect_err(|error| damage_reporter.report(entity.shard(log.shards()), error))
+            head.inspect_err(|error| damage_reporter.report(log.map().of(&entity), error))
         })
     }
 
@@ -239,7 +249,7 @@ impl Journal for LogJournal {
         to: Seq,
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
-        let shard = entity.shard(self.shards());
+        let shard = self.log.map().of(entity);
         let deleted =
             self.propose_and_wait(shard, (Kind::Delete, epoch, encode_delete(entity, to)));
         Box::pin(async move { deleted.await.map(drop) })
@@ -377,7 +387,7 @@ impl Journal for LogJournal {
         let (supervisor, log) = (self.supervisor.clone(), self.log.clone());
         // Stop accepting writes as of this call, and complete the accepted ones.
         let mut drains: Vec<BoxFuture<'static, ()>> = Vec::new();
-        for proposals in &self.proposals {
+        for proposals in self.proposals.iter() {
             let proposals = proposals.clone();
             let mut drain: BoxFuture<'static, ()> =
                 Box::pin(async move { proposals.drain().await });

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
 };
 
@@ -27,7 +27,7 @@ use crate::{
         log_store::DamageReporter,
         members,
         peers::Peers,
-        propose::Proposals,
+        propose::AllProposals,
         registry::ReplicaRegistry,
         repair_worker::RepairWorker,
         runtime,
@@ -103,11 +103,9 @@ impl LogJournal {
         let me = replication.transport.me();
         let (log, requests) = NodeLog::open(config, env).await?;
         let shards = log.shards();
-        let (peers, wanted) = Peers::new(replication.transport.clone(), shards);
-        let registry = ReplicaRegistry::new(shards);
-        let all_waiting = Arc::<AtomicUsize>::default();
-        let proposals: Vec<_> =
-            (0..shards).map(|n| Proposals::new(ShardId(n), all_waiting.clone())).collect();
+        let (peers, wanted) = Peers::new(replication.transport.clone());
+        let registry = ReplicaRegistry::new(log.map().clone());
+        let proposals = AllProposals::new(log.map().clone());
         let (damaged, reports) = mpsc::unbounded_channel();
         let damage_reporter = DamageReporter(damaged);
         let common = Common {
@@ -157,7 +155,6 @@ impl LogJournal {
             log,
             registry,
             proposals,
-            all_waiting,
             supervisor,
             tasks,
             me,
@@ -247,7 +244,7 @@ async fn serve_log_requests(
 }
 
 /// Fails all pending writes once the log has stopped.
-async fn end_with_log(log: Arc<NodeLog>, proposals: Vec<Arc<Proposals>>) {
+async fn end_with_log(log: Arc<NodeLog>, proposals: Arc<AllProposals>) {
     let reason = log.stopped().await;
     proposals.iter().for_each(|proposals| proposals.end(reason.clone()));
 }

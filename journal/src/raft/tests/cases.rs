@@ -267,7 +267,7 @@ async fn leadership_transfer_uses_data_lane() {
 
     *cluster.net.full.lock().expect("lock") = true;
     let port = TestTransport { me: member(9), net: cluster.net.clone() };
-    let (requester, _wanted) = Peers::new(Arc::new(port), 1);
+    let (requester, _wanted) = Peers::new(Arc::new(port));
     // A transfer between nonexistent members has no effect.
     let transfer = Call::Transfer { from: RaftVote::new(0, 0), to: 0, last: None };
     let response = requester.call(member(1), SHARD, &transfer, Duration::from_secs(10)).await;
@@ -314,7 +314,7 @@ async fn transfer_fails_once_another_member_leads() {
 #[tokio::test(start_paused = true)]
 async fn unsolicited_vote_needs_no_request() {
     let port = Arc::new(TestTransport { me: member(1), net: Arc::default() });
-    let (peers, _wanted) = Peers::new(port, 1);
+    let (peers, _wanted) = Peers::new(port);
     let (_node, log) = open_empty_log().await;
     let (me, timeout) = (member(1).to_u64(), Duration::from_secs(1));
     let (lease, lagging) = (Arc::new(Lease::new(me, Timing::default())), Arc::default());
@@ -443,7 +443,7 @@ async fn cached_lease_is_invalidated_when_leadership_may_change() {
 #[tokio::test(start_paused = true)]
 async fn entries_wait_for_link_capacity() {
     let single_frame = Arc::new(SingleFrameTransport::default());
-    let (peers, _wanted) = Peers::new(single_frame.clone(), 1);
+    let (peers, _wanted) = Peers::new(single_frame.clone());
     let timeout = Duration::from_millis(600);
     let lease = Arc::new(Lease::new(member(1).to_u64(), Timing::default()));
     let (_node, log) = open_empty_log().await;
@@ -494,7 +494,7 @@ async fn timeout_scales_with_entry_size() {
         delay: Duration::from_secs(1),
         ..SingleFrameTransport::default()
     });
-    let (peers, _wanted) = Peers::new(single_frame, 1);
+    let (peers, _wanted) = Peers::new(single_frame);
     let (_node, log) = open_empty_log().await;
     let (me, timeout) = (member(1).to_u64(), Duration::from_millis(600));
     let lease = Arc::new(Lease::new(me, Timing::default()));
@@ -550,7 +550,7 @@ async fn lease_is_measured_from_before_probe_is_sent() {
         stall: Duration::from_secs(1),
         ..SingleFrameTransport::default()
     });
-    let (peers, _wanted) = Peers::new(single_frame, 1);
+    let (peers, _wanted) = Peers::new(single_frame);
     let (_node, log) = open_empty_log().await;
     let first = LogId { term: 1, index: 0 };
     log.append(vec![Entry { id: first, body: Body::Blank }], Box::new(|_| {}));
@@ -584,7 +584,7 @@ async fn checkpoint_keeps_later_entries() {
     let cluster = Cluster::new(2).await;
     let leader = member(9);
     let (peers, _wanted) =
-        Peers::new(Arc::new(TestTransport { me: leader, net: cluster.net.clone() }), 1);
+        Peers::new(Arc::new(TestTransport { me: leader, net: cluster.net.clone() }));
     let timeout = Duration::from_secs(1);
     let lease = Arc::new(Lease::new(member(1).to_u64(), Timing::default()));
     let (_node, log) = open_empty_log().await;
@@ -763,7 +763,7 @@ async fn partial_checkpoint_is_removed() {
     let begin = async |more: u64| {
         let LogId { term, index } = replica.log.state().last.expect("entries");
         let at = LogId { term, index: index + more };
-        let cut = GroupCut { at, epoch: Term(1), members: None };
+        let cut = GroupCut { at, epoch: Term(1), members: None, map: None };
         checkpoint_receive::begin(&replica, member(9), vote, cut).await
     };
     let received = || {
@@ -805,8 +805,12 @@ async fn abandoned_checkpoint_does_not_block_others() {
     let begin = async |shard: u16| {
         let replica = node.replica(ShardId(shard)).expect("runs");
         let LogId { term, index } = replica.log.state().last.expect("entries");
-        let cut =
-            GroupCut { at: LogId { term, index: index + 1000 }, epoch: Term(1), members: None };
+        let cut = GroupCut {
+            at: LogId { term, index: index + 1000 },
+            epoch: Term(1),
+            members: None,
+            map: None,
+        };
         let vote = RaftVote::new_committed(9, member(9).to_u64());
         checkpoint_receive::begin(&replica, member(9), vote, cut).await
     };

@@ -124,7 +124,7 @@ fn calls_match_golden_bytes() {
     response(&[b"\x1e\x01\x00"], |r| matches!(r, Response::Beats(all) if *all == [true, false]));
     call(
         &[b"\x1f", VOTE, AT, b"\x01"],
-        |c| matches!(c, Call::Takeover(r) if is_vote(&r.vote) && r.leadership_transfer),
+        |c| matches!(c, Call::EarlyElection(r) if is_vote(&r.vote) && r.leadership_transfer),
     );
     call(&[b"\x04"], |c| matches!(c, Call::ReadIndex));
     call(

@@ -386,7 +386,7 @@ async fn restarted_replica_honors_leader_lease() {
     cluster.nodes[index] = again.expect("opens");
 
     let (requester, _wanted) =
-        Peers::new(Arc::new(TestTransport { me: member(9), net: cluster.net.clone() }), 1);
+        Peers::new(Arc::new(TestTransport { me: member(9), net: cluster.net.clone() }));
     let vote = RaftVote::new(99, 9);
     let ask = Call::PreVote(openraft::raft::VoteRequest::new(vote, None));
     let mut rejected = 0;

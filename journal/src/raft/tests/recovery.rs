@@ -289,7 +289,7 @@ async fn lost_vote_is_not_given_again() {
     nodes.start(1).await;
 
     let (outsider, _wanted) =
-        Peers::new(Arc::new(TestTransport { me: member(9), net: nodes.net.clone() }), 1);
+        Peers::new(Arc::new(TestTransport { me: member(9), net: nodes.net.clone() }));
     let is_granted = async || {
         let response = outsider.call(member(1), SHARD, &Call::Vote(request(3)), LONG).await;
         let Ok(Response::Vote(response)) = response else { panic!("{response:?}") };

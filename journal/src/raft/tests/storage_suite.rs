@@ -174,7 +174,16 @@ impl StoreBuilder<Group, SuiteStore, SuiteMachine, Logs> for Machines {
         let (entries, log) = (logs[0].group(SHARD), logs[1].group(SHARD));
         self.0.lock().expect("lock").push(log.clone());
         let applier = log.take_over().await;
-        let machine = Machine::new(log.clone(), applier, Arc::default(), damage_reporter());
+        let machine = Machine::new(
+            log.clone(),
+            applier,
+            Arc::default(),
+            damage_reporter(),
+            crate::raft::peers::Peers::new(Arc::new(crate::transport::NoPeers(
+                crate::Member::new(1, 1),
+            )))
+            .0,
+        );
         let machine = SuiteMachine { machine, log, all: self.clone() };
         Ok((logs, SuiteStore(store(&entries), entries), machine))
     }

@@ -142,7 +142,7 @@ pub(crate) struct ClusterArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GroupArgs {
     /// Number of shards (Raft groups) in a multi-node cluster.
-    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=256))]
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub shards: u16,
     /// Use plain TCP between nodes instead of mutual TLS.
     #[arg(long)]

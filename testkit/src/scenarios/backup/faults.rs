@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{NodeId, ShardId};
+use duractor_journal::NodeId;
 
 use super::{store::Bucket, world::World};
 use crate::{
@@ -61,7 +61,7 @@ pub(super) fn inject(world: &Arc<World>, bucket: &Bucket, rng: &mut Rng) {
             "freeze"
         }
         9..=11 => {
-            world.hand_over(ShardId(rng.below(world.run.plan.shards.into()) as u16), node);
+            world.hand_over(world.any_shard(rng), node);
             "hand_over"
         }
         12 if world.is_whole() && rng.chance(0.5) => {

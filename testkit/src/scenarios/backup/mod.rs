@@ -37,13 +37,16 @@ use self::{
     world::World,
 };
 use super::deployment::{Deployment, RECOVERY};
-use crate::simulator::{
-    env::paused_runtime,
-    machines::Site,
-    network::Stop,
-    report::{Checked, Report, Violation, violated, watched},
-    rng::Rng,
-    watchdog::watch_seed,
+use crate::{
+    simulator::splits::has_splits,
+    simulator::{
+        env::paused_runtime,
+        machines::Site,
+        network::Stop,
+        report::{Checked, Report, Violation, violated, watched},
+        rng::Rng,
+        watchdog::watch_seed,
+    },
 };
 
 pub use planted::Defect;
@@ -64,7 +67,7 @@ pub fn run(seed: u64, defect: Option<Defect>, trace: bool) -> Report {
     let mut report = watched(|report| {
         paused_runtime()?.block_on(async {
             let mut rng = Rng::new(seed);
-            let run = Run::new(&mut rng, trace);
+            let run = Run::new(&mut rng, has_splits(seed).then_some(seed), trace);
             run.log_step(90, || format!("{:?}", run.plan));
             let checked = back_up_and_restore(&run, &mut rng).await;
             let mut notes = run.notes();
@@ -123,7 +126,8 @@ async fn live(
         None => world.until_whole().await?,
     }
 
-    let clients = load.start(world, rng);
+    let mut clients = load.start(world, rng);
+    clients.spawn(world.split_some(run.plan.splits, run.plan.load_ms));
     faults::impair(world, bucket, rng);
     let mut leader = world.leader().map(|process| process.boot);
     let mut copies = Vec::new();

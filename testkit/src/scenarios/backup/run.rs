@@ -24,6 +24,8 @@ pub(super) struct Plan {
     /// One node is standalone. A fourth node joins under load, so that replicas move.
     pub(super) nodes: u32,
     pub(super) shards: u16,
+    /// The seed of the shard splits, if there are any.
+    pub(super) splits: Option<u64>,
     pub(super) segment_bytes: u64,
     pub(super) encrypted: bool,
     pub(super) entity_keys: bool,
@@ -38,7 +40,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    fn draw(rng: &mut Rng) -> Self {
+    fn draw(rng: &mut Rng, splits: Option<u64>) -> Self {
         let mut backup = BackupSection::default();
         backup.interval_ms = [100, 200, 400][rng.index(3)];
         backup.full_interval_ms = [0, 200, 500, 1_000][rng.index(4)];
@@ -49,6 +51,7 @@ impl Plan {
         Self {
             nodes: [1, 3, 3, 3, 4][rng.index(5)],
             shards: 2 + rng.below(3) as u16,
+            splits,
             segment_bytes: 16 << (10 + rng.below(3)),
             encrypted: rng.chance(0.3),
             entity_keys: rng.chance(0.3),
@@ -83,11 +86,11 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(rng: &mut Rng, trace: bool) -> Arc<Self> {
+    pub(super) fn new(rng: &mut Rng, splits: Option<u64>, trace: bool) -> Arc<Self> {
         let mut key = [0; 32];
         rng.fill(&mut key);
         let notes = Mutex::new(Notes { trace: Trace::new(trace), ..Notes::default() });
-        Arc::new(Self { plan: Plan::draw(rng), began: Instant::now(), key, notes })
+        Arc::new(Self { plan: Plan::draw(rng, splits), began: Instant::now(), key, notes })
     }
 
     pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {

@@ -35,7 +35,8 @@ pub(crate) async fn check(world: &Arc<World>) {
 
 /// Returns the number of load-based leadership moves.
 async fn moves(journal: &dyn Journal) -> Result<u64, String> {
-    let entity = state_entity(journal.shards()).map_err(|error| error.to_string())?;
+    let entity =
+        state_entity(journal.shard_map().get().initial()).map_err(|error| error.to_string())?;
     let records = journal.replay(&entity, ReplayRange::ALL).try_collect::<Vec<_>>().await;
     let (mut state, mut moves) = (ClusterState::default(), 0);
     for record in records.map_err(|error| error.to_string())?.iter().flatten() {

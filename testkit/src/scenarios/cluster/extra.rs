@@ -2,7 +2,10 @@
 //! deliveries and load-based leadership moves.
 
 use super::Planted;
-use crate::simulator::rng::{Rng, mix};
+use crate::{
+    simulator::rng::{Rng, mix},
+    simulator::splits::has_splits,
+};
 
 /// The optional workloads of a seed. They use a separate random generator, so that regression seeds
 /// keep their behavior. Every fourth seed has none of them.
@@ -26,6 +29,8 @@ pub(crate) struct Extra {
     pub(crate) cycle: Option<Cycle>,
     /// Whether an operator changes the replication factor.
     pub(crate) replication: bool,
+    /// The seed of the shard splits, if there are any.
+    pub(crate) splits: Option<u64>,
 }
 
 /// A ring of entities that deliver to each other.
@@ -74,6 +79,7 @@ impl Extra {
             seed: rng.next_u64(),
             cycle: (planted.is_none() && matches!(seed % 5, 0 | 4)).then(|| Cycle::draw(seed)),
             replication: planted.is_none() && seed % 7 == 5,
+            splits: (planted.is_none() && has_splits(seed)).then_some(seed),
         }
     }
 }

@@ -100,7 +100,7 @@ fn check_no_lost_entries(world: &World) {
             && !world.place(member.node).sim().disk().has_flipped_bits()
     };
     for cluster in &clusters {
-        for shard in (0..world.plan.shards).map(ShardId) {
+        for shard in world.shard_map().shards() {
             let forgetful = cluster.groups().group(shard).forgetful;
             if let Some(member) = forgetful.into_iter().find(&is_sound) {
                 world.violated(format!("A: {member} lost acknowledged entries of {shard}"));
@@ -175,7 +175,7 @@ fn restart(world: &Arc<World>, node: NodeId, away_ms: u64) {
 }
 
 fn transfer(world: &Arc<World>, to: NodeId, rng: &mut Rng) {
-    let shard = ShardId(rng.below(u64::from(world.plan.shards)) as u16);
+    let shard = ShardId(rng.below(world.shard_map().count().into()) as u16);
     let from = leader(world, rng);
     let world = world.clone();
     tokio::spawn(async move {

@@ -86,7 +86,7 @@ fn worker(n: usize) -> String {
 /// Returns the names of all singletons and workers that should be running.
 pub(super) fn singletons(world: &World) -> Vec<String> {
     let (plan, workers) = (&world.plan, world.plan.extra.workers);
-    let shards = if workers > 0 { plan.shards } else { 0 };
+    let shards = if workers > 0 { world.shard_map().count() } else { 0 };
     let singletons = (0..plan.singletons).map(worker);
     let workers = (0..workers).map(|n| format!("{WORKERS}-{n}"));
     let shard_workers = (0..shards).map(|n| format!("{SHARD_WORKERS}@{n}"));

@@ -79,6 +79,7 @@ use crate::{
         rare,
         storage::{Report, Violation},
     },
+    simulator::splits::split_some,
     simulator::{
         disk::SimDisk,
         env::paused_runtime,
@@ -117,6 +118,9 @@ fn run_one(seed: u64, planted: Option<Planted>, defect: Option<Defect>, trace: b
         plan.extra = Extra::draw(seed, planted);
         if defect == Some(Defect::OutboxBlocksWork) {
             plan.extra.cycle = Some(Cycle::draw(seed));
+        }
+        if defect == Some(Defect::SplitLosesWakeups) {
+            (plan.extra.splits, plan.deliveries) = (Some(seed), 2);
         }
         if planted.is_none() {
             plan.harden(seed);
@@ -178,6 +182,12 @@ async fn all(world: &Arc<World>) -> u64 {
     }
     if world.plan.client_node {
         workloads.add("external client".to_owned(), client_node::run(world.clone()));
+    }
+    if let Some(seed) = world.plan.extra.splits {
+        let world = world.clone();
+        workloads.add("splits".to_owned(), async move {
+            world.add("splits", split_some(world.clone(), seed, world.plan.load_ms).await);
+        });
     }
     workloads.add("fault injector".to_owned(), faults::inject_faults(world.clone()));
     let load = Duration::from_millis(world.plan.load_ms);

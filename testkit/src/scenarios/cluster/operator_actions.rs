@@ -250,7 +250,7 @@ fn led(world: &World, node: NodeId) -> Vec<ShardId> {
         let later = known[usize::from(shard.0)].is_some_and(|(term, _)| term > own.term.0);
         own.role == Role::Leader && !later
     };
-    (0..world.plan.shards).map(ShardId).filter(leads).collect()
+    world.shard_map().shards().filter(leads).collect()
 }
 
 /// Returns each shard's term and leader according to the other nodes.
@@ -262,7 +262,7 @@ fn leaders(world: &World, but: NodeId) -> Vec<Option<(u64, u32)>> {
         let known = groups.filter_map(|group| Some((group.term.0, group.leader?.node.0)));
         known.max()
     };
-    (0..world.plan.shards).map(ShardId).map(of).collect()
+    world.shard_map().shards().map(of).collect()
 }
 
 /// Drains, stops, starts and resumes a node without any faults, checking each guarantee strictly.
@@ -303,7 +303,7 @@ pub(crate) async fn rehearse(world: &Arc<World>) {
 
 /// Manually transfers some shards to a node, ignoring failures.
 async fn hand_over_to(world: &World, node: NodeId, rng: &mut Rng) {
-    let shards: Vec<ShardId> = (0..world.plan.shards).map(ShardId).collect();
+    let shards: Vec<ShardId> = world.shard_map().shards().collect();
     for shard in shards.into_iter().filter(|_| rng.chance(0.7)) {
         let clusters = world.processes().into_iter().filter_map(|process| process.up().cluster);
         let mut leads =

@@ -199,17 +199,20 @@ pub(super) fn plant(_bug: Option<Planted>) {}
 pub enum Defect {
     /// The outbox limit also applies to work that was already accepted.
     OutboxBlocksWork,
+    /// A split drops the wakeups of the entities that it moves.
+    SplitLosesWakeups,
 }
 
 impl Defect {
     /// All defects.
-    pub const ALL: &'static [Defect] = &[Defect::OutboxBlocksWork];
+    pub const ALL: &'static [Defect] = &[Defect::OutboxBlocksWork, Defect::SplitLosesWakeups];
 
     /// Returns the name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Defect::OutboxBlocksWork => "outbox-blocks-work",
+            Defect::SplitLosesWakeups => "split-loses-wakeups",
         }
     }
 }
@@ -219,6 +222,7 @@ impl Defect {
 pub(super) fn plant_defect(defect: Option<Defect>) {
     duractor::planted::plant_defect(defect.map(|defect| match defect {
         Defect::OutboxBlocksWork => duractor::planted::Defect::OutboxBlocksWork,
+        Defect::SplitLosesWakeups => duractor::planted::Defect::SplitLosesWakeups,
     }));
 }
 

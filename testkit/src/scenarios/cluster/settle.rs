@@ -75,7 +75,7 @@ fn is_replica(world: &World, id: NodeId, account: usize) -> bool {
     let (Some(cluster), Some(entity)) = (process.up().cluster, find(world, &host, account)) else {
         return false;
     };
-    let voters = cluster.groups().group(entity.id().shard(world.plan.shards)).voters;
+    let voters = cluster.groups().group(cluster.shard_map().of(entity.id())).voters;
     voters.contains(&cluster.me())
 }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use duractor::{AskError, Env, NodeBuilder, cluster::balance::Rules};
-use duractor_journal::{JournalError, NodeId};
+use duractor_journal::{JournalError, NodeId, ShardMap};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     scenarios::{bank::Book, storage},
+    simulator::splits,
     simulator::{
         env::{SIM_START, SimEnv},
         faults,
@@ -73,6 +74,10 @@ pub(crate) struct Observations {
 }
 
 impl World {
+    pub(crate) fn shard_map(&self) -> ShardMap {
+        splits::shard_map(self, self.plan.shards)
+    }
+
     pub(crate) fn new(
         plan: Plan,
         planted: Option<Planted>,

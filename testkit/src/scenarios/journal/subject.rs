@@ -41,6 +41,7 @@ pub(crate) fn real() -> Open {
     Arc::new(|config, env, replication| {
         Box::pin(async move {
             let journal = LogJournal::open_replicated(config, env, replication).await?;
+            duractor_journal::Journal::enable_early_elections(&*journal);
             Ok(Arc::new(Real(journal)) as Arc<dyn Subject>)
         })
     })

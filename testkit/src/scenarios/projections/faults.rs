@@ -2,8 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::ShardId;
-
 use super::world::World;
 use crate::{
     scenarios::deployment::Deployment,
@@ -48,7 +46,7 @@ pub(super) fn inject(world: &Arc<World>, rng: &mut Rng) {
             "freeze"
         }
         8..=11 => {
-            world.hand_over(ShardId(rng.below(world.shards().into()) as u16), node);
+            world.hand_over(world.any_shard(rng), node);
             "hand_over"
         }
         12 if world.is_whole() && rng.chance(0.5) => {

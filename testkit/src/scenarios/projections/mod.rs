@@ -35,12 +35,15 @@ use tokio::{
 
 use self::{check::Truth, entities::Kind, queries::QueryReader, run::Run, world::World};
 use super::deployment::{Deployment, RECOVERY};
-use crate::simulator::{
-    env::paused_runtime,
-    machines::Site,
-    report::{Checked, Report, violated, watched},
-    rng::Rng,
-    watchdog::watch_seed,
+use crate::{
+    simulator::splits::has_splits,
+    simulator::{
+        env::paused_runtime,
+        machines::Site,
+        report::{Checked, Report, violated, watched},
+        rng::Rng,
+        watchdog::watch_seed,
+    },
 };
 
 pub use planted::Defect;
@@ -60,7 +63,8 @@ pub fn run(seed: u64, defect: Option<Defect>, trace: bool) -> Report {
     let mut report = watched(|report| {
         paused_runtime()?.block_on(async {
             let mut rng = Rng::new(seed);
-            let run = Run::new(&mut rng, trace);
+            let splits = has_splits(seed) || defect == Some(Defect::SplitRepeatsEvents);
+            let run = Run::new(&mut rng, splits.then_some(seed), trace);
             run.log_step(90, || format!("{:?}", run.plan));
             let world = World::new(&run, &mut rng);
             world.database.tables().is_unfenced = defect == Some(Defect::SinkUnfenced);
@@ -90,6 +94,7 @@ async fn live(world: &Arc<World>, rng: &mut Rng) -> Checked {
     }
 
     let mut clients = start_clients(world, rng);
+    clients.spawn(world.split_some(run.plan.splits, run.plan.load_ms));
     let reader = QueryReader::new(world, Kind::Kept, rng.chance(0.3), rng);
     let reader = tokio::spawn(reader.follow());
     faults::impair(world, rng);

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     scenarios::deployment::Deployment,
+    simulator::network::Stop,
     simulator::{machines::Site, rng::Rng},
 };
 
@@ -28,8 +29,11 @@ pub(super) async fn upgrade(world: Arc<World>, release: Release, mut rng: Rng) {
         let node = nodes.swap_remove(rng.index(nodes.len()));
         world.hosts().releases.insert(node, release);
         world.log_step(41, || format!("node {node} gets the versions {release:?}"));
-        // A process that is still starting has not registered its projections yet.
-        world.shut_down(node).await;
+        // A process that is still starting may have registered the old versions.
+        match world.process(node) {
+            Some(_) => world.shut_down(node).await,
+            None => world.stop(node, Stop::Killed),
+        }
         world.start(node, false);
         for _ in 0..20 {
             pause(100, &mut rng).await;

@@ -19,6 +19,8 @@ pub enum Defect {
     CursorSkipsPage,
     /// The sink applies a batch without checking the stored token and position.
     SinkUnfenced,
+    /// The worker of a shard that was split off starts from the first event.
+    SplitRepeatsEvents,
 }
 
 impl Defect {
@@ -31,6 +33,7 @@ impl Defect {
         Defect::TokenIgnoresTakeover,
         Defect::CursorSkipsPage,
         Defect::SinkUnfenced,
+        Defect::SplitRepeatsEvents,
     ];
 
     /// Returns the name used on the command line.
@@ -44,6 +47,7 @@ impl Defect {
             Defect::TokenIgnoresTakeover => "takeover-unawaited",
             Defect::CursorSkipsPage => "cursor-skips-page",
             Defect::SinkUnfenced => "sink-unfenced",
+            Defect::SplitRepeatsEvents => "split-repeats-events",
         }
     }
 }
@@ -59,6 +63,7 @@ pub(super) fn plant(defect: Option<Defect>) {
         Defect::TakeoverTooEarly => Some(Bug::TakeoverTooEarly),
         Defect::TokenIgnoresTakeover => Some(Bug::TokenIgnoresTakeover),
         Defect::CursorSkipsPage => Some(Bug::CursorSkipsPage),
+        Defect::SplitRepeatsEvents => Some(Bug::SplitRepeatsEvents),
         Defect::SinkUnfenced => None,
     }));
 }

@@ -74,6 +74,8 @@ pub(super) struct Plan {
     /// Whether the last node joins under load, so that replicas move.
     pub(super) joins_late: bool,
     pub(super) shards: u16,
+    /// The seed of the shard splits, if there are any.
+    pub(super) splits: Option<u64>,
     pub(super) segment_bytes: u64,
     pub(super) snapshot_every: u64,
     pub(super) load_ms: u64,
@@ -90,7 +92,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    fn draw(rng: &mut Rng) -> Self {
+    fn draw(rng: &mut Rng, splits: Option<u64>) -> Self {
         let nodes = [1, 3, 3, 4, 4, 5][rng.index(6)];
         let upgrades: [Option<Release>; 6] =
             [None, None, None, Some(&[1, 2]), Some(&[1, 2]), Some(&[2])];
@@ -98,6 +100,7 @@ impl Plan {
             nodes,
             joins_late: nodes > 3 && rng.chance(0.4),
             shards: 2 + rng.below(2) as u16,
+            splits,
             segment_bytes: 16 << (10 + rng.below(3)),
             snapshot_every: 2 + rng.below(4),
             load_ms: 2_500 + rng.below(2_500),
@@ -150,9 +153,9 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(rng: &mut Rng, trace: bool) -> Arc<Self> {
+    pub(super) fn new(rng: &mut Rng, splits: Option<u64>, trace: bool) -> Arc<Self> {
         let notes = Mutex::new(Notes { trace: Trace::new(trace), ..Notes::default() });
-        Arc::new(Self { plan: Plan::draw(rng), began: Instant::now(), notes })
+        Arc::new(Self { plan: Plan::draw(rng, splits), began: Instant::now(), notes })
     }
 
     pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {

@@ -61,6 +61,15 @@ impl Tables {
         self.partitions.entry((caller.model, caller.version, caller.shard)).or_default()
     }
 
+    /// Returns an entity's row, which then belongs to the caller's shard. A split may have moved it.
+    fn row(&mut self, caller: Caller, entity: Entity) -> &mut Vec<u64> {
+        let mut all = self.partitions.iter_mut().filter(|((model, version, _), _)| {
+            (*model, *version) == (caller.model, caller.version)
+        });
+        let list = all.find_map(|(_, it)| it.lists.remove(&entity)).unwrap_or_default();
+        self.partition(caller).lists.entry(entity).or_insert(list)
+    }
+
     /// Stores the caller's token, and returns the position.
     pub(super) fn claim(&mut self, caller: Caller) -> Result<Position, SinkError> {
         let partition = self.partition(caller);
@@ -94,7 +103,7 @@ impl Tables {
             sometimes!(change.is_replay, "events_replayed");
             sometimes!(change.position <= batch.after, "events_redelivered");
             sometimes!(change.event().is_none(), "deletions_projected");
-            let list = self.partition(caller).lists.entry(Entity::of(&change.entity)).or_default();
+            let list = self.row(caller, Entity::of(&change.entity));
             match change.event() {
                 Some(fact) => fact.fold_into(list),
                 None => list.clear(),
@@ -117,14 +126,13 @@ impl Tables {
     ) -> Result<(), SinkError> {
         let (after, through) = range.unwrap_or_default();
         self.fence(caller, after)?;
-        let partition = self.partition(caller);
         for (entity, number) in numbers {
-            let list = partition.lists.entry(*entity).or_default();
+            let list = self.row(caller, *entity);
             let is_skipped = range.is_none() && list.contains(number);
             sometimes!(is_skipped, "duplicates_skipped");
             list.extend((!is_skipped).then_some(number));
         }
-        partition.position = through;
+        self.partition(caller).position = through;
         Ok(())
     }
 
@@ -169,9 +177,13 @@ impl Tables {
     }
 
     fn check(&self, run: &Run, model: Model, promise: &Promise) {
-        let (version, shard) = (self.shown(model), promise.entity.id().shard(run.plan.shards));
-        let is_kept = self.partitions.get(&(model, version, shard)).is_some_and(|it| {
-            promise.is_kept_by(&it.lists) || it.reset_at.is_some_and(|at| at >= promise.began)
+        let (version, root) = (self.shown(model), promise.entity.id().shard(run.plan.shards));
+        let may_hold = |shard: ShardId| shard == root || shard.0 >= run.plan.shards;
+        let is_kept = self.partitions.iter().any(|(&(of, its, shard), it)| {
+            (of, its) == (model, version)
+                && may_hold(shard)
+                && (promise.is_kept_by(&it.lists)
+                    || it.reset_at.is_some_and(|at| at >= promise.began))
         });
         if !is_kept {
             let Promise { entity, number, .. } = promise;

@@ -31,5 +31,10 @@ pub(crate) fn is_fully_replicated<S: Site>(site: &S, shards: u16) -> bool {
             !group.changing && voters.len() == copies(leader) && voters.is_subset(&present)
         })
     };
-    clusters.iter().all(joined) && (0..shards).map(ShardId).all(replicated)
+    let shards = clusters.iter().map(|cluster| cluster.shard_map().count()).fold(shards, u16::max);
+    let is_current = |cluster: &Cluster| {
+        cluster.state().shards == shards && cluster.shard_map().count() == shards
+    };
+    clusters.iter().all(|it| joined(it) && is_current(it))
+        && (0..shards).map(ShardId).all(replicated)
 }

@@ -182,7 +182,7 @@ fn visible(reason: &str, user: &User) -> (String, bool) {
 fn quarantined(found: inspect::Quarantine, node: &Node, user: &User) -> Quarantined {
     let (EntityName { kind, key, tenant }, (reason, redacted)) =
         (name(&found.entity), visible(&found.reason, user));
-    let shard = found.entity.shard(node.journal().shards()).0;
+    let shard = node.journal().shard_map().of(&found.entity).0;
     let (node, since_ms) = (number_of(found.owner), found.since.0);
     Quarantined { kind, key, shard, node, since_ms, reason, redacted, tenant }
 }

@@ -45,7 +45,7 @@ pub(super) async fn start(
     changes.always.push(ERASED.to_owned());
     let mut stream = Merge::new(source.clone(), changes);
     stream.is_live = true;
-    let mut follower = Follower { stream, shards: source.shards(), table };
+    let mut follower = Follower { stream, shards: source.map().initial(), table };
     follower.restart().await?;
     Ok(Box::pin(async move {
         loop {

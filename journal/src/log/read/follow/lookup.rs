@@ -46,7 +46,8 @@ impl Lookup {
     /// Returns the files that may have records after `after`, oldest first.
     fn sources<'a>(&self, set: &'a FileSet, after: Position) -> &'a [Source] {
         let sources = set.of(self.shard);
-        let is_read = |source: &Source| last_of(source, self.shard).is_some_and(|it| it <= after);
+        let is_read =
+            |source: &Source| last_of(set, source, self.shard).is_some_and(|it| it <= after);
         &sources[sources.iter().rposition(is_read).map_or(0, |read| read + 1)..]
     }
 
@@ -59,26 +60,27 @@ impl Lookup {
         access: ReadMode,
     ) -> Result<Option<Window>, ReadMiss> {
         for source in self.sources(set, after) {
+            let Some(label) = set.label(self.shard, source).filter(|it| after < it.through) else {
+                continue;
+            };
             let selected = match source {
-                Source::Live(live) => live.with(|index| match index.shards.get(&self.shard) {
-                    Some(index) => self.select_live(index, (after, end)),
+                Source::Live(live) => live.with(|index| match index.shards.get(&label.shard) {
+                    Some(index) => self.select_live(index, (after, end.min(label.through))),
                     None => Ok(None),
                 })?,
-                Source::Sealed(sealed) if !self.has_records(sealed, after) => None,
+                Source::Sealed(sealed) if !has_records(sealed, label.shard, after) => None,
                 Source::Sealed(_) if access == ReadMode::Cached => {
                     return Err(ReadMiss::WouldBlock);
                 }
-                Source::Sealed(sealed) => Some(self.select_sealed(sealed, after)?),
+                Source::Sealed(sealed) => Some(self.select_sealed(sealed, label.shard, after)?),
             };
-            if let Some((places, through)) = selected {
+            if let Some((mut places, through)) = selected {
+                places.retain(|place| place.position <= label.through);
+                let through = through.min(label.through);
                 return Ok(Some(Window { source: source.clone(), places: places.into(), through }));
             }
         }
         Ok(None)
-    }
-
-    fn has_records(&self, sealed: &Sealed, after: Position) -> bool {
-        sealed.shard(self.shard).is_some_and(|row| row.last_batch > after)
     }
 
     fn hits(
@@ -106,14 +108,16 @@ impl Lookup {
     fn select_sealed(
         &mut self,
         sealed: &Sealed,
+        shard: ShardId,
         after: Position,
     ) -> Result<Selected, JournalError> {
         if self.plan.uses_index()
-            && let Some(Some(selected)) = self.query(sealed, after, |it, plan| it.select(plan))
+            && let Some(Some(selected)) =
+                self.query(sealed, shard, after, |it, plan| it.select(plan))
         {
             return Ok(selected);
         }
-        let mut places = sealed.order(self.shard, after)?;
+        let mut places = sealed.order(shard, after)?;
         places.retain(|place| place.last() > after);
         let through = places.last().map(BatchLocation::last).ok_or_else(|| {
             JournalError::corrupt(&sealed.path, 0, "the commit order ends before its last batch")
@@ -126,10 +130,11 @@ impl Lookup {
     fn query<T>(
         &mut self,
         sealed: &Sealed,
+        shard: ShardId,
         after: Position,
         query: impl FnOnce(&ShardBlocks<'_>, &Plan) -> Result<T, JournalError>,
     ) -> Option<T> {
-        let blocks = ShardBlocks::open(sealed, self.shard, after);
+        let blocks = ShardBlocks::open(sealed, shard, after);
         let error = match blocks.and_then(|it| it.map(|it| query(&it, &self.plan)).transpose()) {
             Ok(Some(found)) => return Some(found),
             Ok(None) if sealed.trailer.events < MIN_EVENTS => return None,
@@ -153,18 +158,24 @@ impl Lookup {
     ) -> Result<u64, JournalError> {
         let (mut events, mut budget) = (0_u64, EXACT_BLOCKS);
         for source in self.sources(set, after) {
+            let Some(label) = set.label(self.shard, source).filter(|it| after < it.through) else {
+                continue;
+            };
             match source {
-                Source::Sealed(sealed) if !self.has_records(sealed, after) => {}
+                Source::Sealed(sealed) if !has_records(sealed, label.shard, after) => {}
                 Source::Sealed(sealed) => {
-                    let counted = self.query(sealed, after, |it, plan| it.count(plan, &mut budget));
-                    let all = sealed.shard(self.shard).map_or(0, |row| row.events);
+                    let counted = self
+                        .query(sealed, label.shard, after, |it, plan| it.count(plan, &mut budget));
+                    let all = sealed.shard(label.shard).map_or(0, |row| row.events);
                     events = events.saturating_add(counted.unwrap_or(all));
                 }
                 Source::Live(live) => {
                     let mut at = after;
                     while let Some((found, through)) = live.with(|index| {
-                        let index = index.shards.get(&self.shard);
-                        index.map_or(Ok(None), |index| self.count_live(index, (at, end)))
+                        let index = index.shards.get(&label.shard);
+                        index.map_or(Ok(None), |index| {
+                            self.count_live(index, (at, end.min(label.through)))
+                        })
                     })? {
                         (events, at) = (events.saturating_add(found), through);
                     }
@@ -198,10 +209,10 @@ fn next_batches(index: &ShardIndex, (after, end): (Position, Position)) -> Optio
 }
 
 /// Returns the last position that a shard has used in a file, if any.
-pub(super) fn last_of(source: &Source, shard: ShardId) -> Option<Position> {
-    let last = match source {
-        Source::Live(live) => live.with(|index| index.shards.get(&shard).map(|known| known.last)),
-        Source::Sealed(sealed) => sealed.shard(shard).map(|row| row.last),
-    };
-    last.filter(|last| *last > Position::ZERO)
+pub(super) fn last_of(set: &FileSet, source: &Source, shard: ShardId) -> Option<Position> {
+    set.label(shard, source).map(|label| label.last).filter(|last| *last > Position::ZERO)
+}
+
+fn has_records(sealed: &Sealed, shard: ShardId, after: Position) -> bool {
+    sealed.shard(shard).is_some_and(|row| row.last_batch > after)
 }

@@ -99,7 +99,8 @@ impl Follow {
         if set.checkpoint(self.shard).is_none_or(|(_, row)| !row.drops()) {
             return end;
         }
-        let last = set.of(self.shard).iter().rev().find_map(|source| last_of(source, self.shard));
+        let last =
+            set.of(self.shard).iter().rev().find_map(|source| last_of(set, source, self.shard));
         end.min(last.map_or(Position::ZERO, |last| Position::after_entry(last.index())))
     }
 
@@ -161,6 +162,7 @@ impl Follow {
             decode(&mut self.decoder, &self.filter, (header, frame), &mut records)
         })?;
         records.retain(|record| record.position > self.after && self.filter.matches(record));
+        records.retain(|record| set.owns(self.shard, &record.entity));
         if !records.is_empty() {
             self.deleted.apply(set, source, &mut records)?;
             let erased = set.erased(self.shard, access)?;

@@ -58,7 +58,9 @@ impl Writer {
             live.with(|index| index.replaced(cut.shard, cut.at));
         }
         self.shared.change(&group, |replica| match base {
-            Base::Image => replica.installed(cut.at, cut.epoch, membership),
+            Base::Image | Base::Inherited { .. } => {
+                replica.installed(cut.at, cut.epoch, membership)
+            }
             Base::Dropped | Base::Refilled => replica.dropped(),
         });
         drop(machine);
@@ -73,7 +75,10 @@ impl Writer {
     fn prepare(&self, staged: &StagedCheckpoint) -> Result<(Vec<Entry>, u64), JournalError> {
         self.shared.check_not_failed()?;
         let shard = staged.cut.shard;
-        let drops = staged.base != Base::Image;
+        let drops = staged.base.drops();
+        if staged.base == Base::Image {
+            self.shared.check_checkpoint(shard, staged.cut.at.index)?;
+        }
         let applied = self.shared.group(shard).replica().applied.filter(|_| !drops);
         if let Some(applied) = applied.filter(|applied| applied.index > staged.cut.at.index) {
             let at = staged.cut.at.index;

@@ -420,8 +420,8 @@ impl Writer {
     /// are written at the start of the next segment.
     fn marks(&mut self) -> bool {
         let mut all = true;
-        for n in 0..self.shared.groups.len() {
-            let group = self.shared.groups[n].clone();
+        let shared = self.shared.clone();
+        for group in shared.groups.iter() {
             if !group.unmarked.swap(false, Ordering::AcqRel) {
                 continue;
             }

@@ -1,5 +1,7 @@
 //! One group's part of the node's log, on which Raft's log store and state machine are built.
 
+mod split;
+
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -26,6 +28,7 @@ use super::{
         entries::{EntryLocation, Lookup},
         entry_reader::{Stored, read_entries_by},
         file_set::FileSet,
+        footer::Base,
         head_cache::CachedHead,
         read_mode::{ReadMiss, ReadMode, cached_first},
     },
@@ -301,6 +304,12 @@ impl GroupLog {
         let mut applied = None;
         let mut failed = None;
         for (entry, spot) in entries.iter().zip(self.spots(entries)) {
+            if let Some(op) = split::of(entry).filter(|_| spot.is_some()) {
+                if let Some(upto) = applied.take() {
+                    self.applied(upto, membership.take());
+                }
+                self.split(entry.id, &op).await?;
+            }
             match self.apply_one(entry, spot).await {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(error) => {
@@ -431,9 +440,8 @@ impl GroupLog {
     ///
     /// Returns any read error.
     pub(crate) async fn image(&self, at: LogId, epoch: Term) -> Result<Image, JournalError> {
-        let (files, shards) = (self.shared.files.now(), self.shared.config.shards);
-        let shard = self.group.shard;
-        let job = move || Image::open(&files, shards, shard, at, epoch);
+        let (files, shard) = (self.shared.files.now(), self.group.shard);
+        let job = move || Image::open(&files, shard, at, epoch);
         self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
@@ -495,7 +503,7 @@ impl GroupLog {
     pub(crate) async fn acquire_checkpoint_permit(&self) -> Option<OwnedSemaphorePermit> {
         let shared = &self.shared;
         let here = shared.files.now().bytes_of(self.group.shard).max(shared.config.segment_bytes);
-        let all = here.saturating_mul(shared.config.shards.into());
+        let all = here.saturating_mul(shared.map.count().into());
         let space = shared.env.disk.check_space(shared.dir(), all);
         shared.full.copies.permit(space.is_ok()).await
     }
@@ -521,8 +529,8 @@ impl GroupLog {
     ) -> Result<CheckpointReceiver, JournalError> {
         let shared = &self.shared;
         let (env, dir) = (shared.env.clone(), shared.dir().clone());
-        let (shards, packing) = (shared.config.shards, shared.config.packing());
-        let site = Destination { env, dir, log_id: shared.log_id, shards, packing };
+        let (map, packing) = (shared.map.get(), shared.config.packing());
+        let site = Destination { env, dir, log_id: shared.log_id, map, packing };
         CheckpointReceiver::begin(site, self.group.shard, at, epoch)
     }
 
@@ -545,7 +553,7 @@ impl GroupLog {
             })?;
             let known = log.group.replica().vote_floor;
             log.group.replica().vote_floor = known.max(Some(floor));
-            log.checkpoint_receiver(LogId::default(), Term(0))?.finish_dropped()
+            log.checkpoint_receiver(LogId::default(), Term(0))?.finish_empty(None, Base::Dropped)
         };
         let staged = self.shared.env.offload(stage).await.unwrap_or(Err(JournalError::Closed))?;
         self.install(staged).await

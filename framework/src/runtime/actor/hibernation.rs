@@ -1,4 +1,4 @@
-//! The incarnation's side of [parking](crate::runtime::mailbox::Parked).
+//! The incarnation's side of [hibernation](crate::runtime::mailbox::Hibernated).
 
 use std::{mem, sync::Arc};
 
@@ -10,7 +10,7 @@ use super::{Incarnation, background::BackgroundWork};
 use crate::{
     entity::state_machine::StateMachine,
     runtime::{
-        mailbox::{Mailbox, Parked, Signal},
+        mailbox::{Hibernated, Mailbox, Signal},
         node_context::Spawned,
     },
     sharding::ownership::OwnershipEpoch,
@@ -23,7 +23,7 @@ struct State {
     ownership_epoch: OwnershipEpoch,
     next_timer: u64,
     unproven: bool,
-    is_plain: bool,
+    can_end_without_actor: bool,
 }
 
 impl Incarnation {
@@ -34,34 +34,34 @@ impl Incarnation {
         kind.actors.examine(2, kind.shared.millis(Instant::now()));
     }
 
-    /// Parks the incarnation if it is idle, and returns whether it did.
-    pub(super) fn park(&mut self, myself: &ActorRef<Signal>) -> bool {
+    /// Hibernates the incarnation if it is idle, and returns whether it did.
+    pub(super) fn hibernate(&mut self, myself: &ActorRef<Signal>) -> bool {
         // The actor must have seen the end of a snapshot's save, because that signal wakes nothing.
         let is_saving = self.core.as_ref().is_some_and(|core| core.is_saving());
         if !self.is_idle() || is_saving || self.watch.is_some() {
             return false;
         }
-        let is_plain = self.is_plain();
-        let is_parked = self.mailbox.park(|| {
+        let can_end_without_actor = self.can_end_without_actor();
+        let is_hibernated = self.mailbox.hibernate(|| {
             Box::new(State {
                 core: self.core.take(),
                 background_work: mem::take(&mut self.background_work),
                 ownership_epoch: self.ownership_epoch,
                 next_timer: self.next_timer,
                 unproven: self.unproven,
-                is_plain,
+                can_end_without_actor,
             })
         });
-        if is_parked {
+        if is_hibernated {
             myself.stop(None);
         }
-        is_parked
+        is_hibernated
     }
 }
 
-impl Parked for State {
-    fn is_plain(&self) -> bool {
-        self.is_plain
+impl Hibernated for State {
+    fn can_end_without_actor(&self) -> bool {
+        self.can_end_without_actor
     }
 
     fn resume(

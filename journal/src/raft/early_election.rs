@@ -1,7 +1,7 @@
-//! Takeovers: early elections after the link to the leader has closed.
+//! Early elections after the link to the leader has closed.
 //!
-//! A closed link usually means that the leader's process has ended, but it proves nothing. A
-//! takeover therefore still waits for the [short promise](super::promise), after which the old
+//! A closed link usually means that the leader's process has ended, but it proves nothing. An
+//! early election therefore still waits for the [short promise](super::promise), after which the old
 //! leader serves no reads. Its ownership lasts longer, which the winner reports as its
 //! [overlap](crate::Journal::overlap).
 //!
@@ -39,9 +39,11 @@ pub(crate) fn vote_for(replica: &Replica, leader: Member) -> Option<RaftVote> {
     follows.then_some(metrics.vote)
 }
 
-/// Returns whether the leader of this vote limits its reads to the short promise.
-fn allows_takeover(replica: &Replica, vote: &RaftVote) -> bool {
-    replica.peers.knows_beats(Member::from_u64(vote.leader_id.voted_for))
+/// Returns whether early elections are enabled, and the leader of this vote limits its reads to the
+/// short promise.
+fn allows_early_election(replica: &Replica, vote: &RaftVote) -> bool {
+    replica.peers.early_elections.load(std::sync::atomic::Ordering::Relaxed)
+        && replica.peers.knows_beats(Member::from_u64(vote.leader_id.voted_for))
 }
 
 /// Orders candidates by their logs, and otherwise differently in each shard, which spreads the
@@ -63,7 +65,7 @@ async fn outwait_promise(replica: &Replica) -> bool {
 pub(crate) async fn attempt(replica: Arc<Replica>, vote: RaftVote) {
     // Requests that arrived just before the link closed may not have renewed the promise yet.
     let is_silent = async || outwait_promise(&replica).await || outwait_promise(&replica).await;
-    if !allows_takeover(&replica, &vote) || !is_silent().await || !replica.may_stand() {
+    if !allows_early_election(&replica, &vote) || !is_silent().await || !replica.may_stand() {
         return;
     }
     let Ok(end) = log_end(&replica).await else { return };
@@ -79,7 +81,7 @@ pub(crate) async fn attempt(replica: Arc<Replica>, vote: RaftVote) {
     {
         return;
     }
-    let poll = Call::Takeover(VoteRequest::new(RaftVote::new(term, me.to_u64()), end.last));
+    let poll = Call::EarlyElection(VoteRequest::new(RaftVote::new(term, me.to_u64()), end.last));
     let timeout = Duration::from_millis(replica.timing.election_min_ms);
     let ask = |voter: &Member| replica.peers.call(*voter, replica.shard, &poll, timeout);
     let responses = join_all(polled.iter().map(ask)).await;
@@ -106,7 +108,7 @@ pub(crate) async fn reply(replica: &Replica, request: VoteRequest<Group>) -> Res
     let follows_same_leader = end.vote.committed
         && end.vote.leader_id.term + 1 == request.vote.leader_id.term
         && end.vote.leader_id.voted_for != me.to_u64()
-        && allows_takeover(replica, &end.vote);
+        && allows_early_election(replica, &end.vote);
     if is_poll || !follows_same_leader || !replica.promise.may_vote(Length::Short) {
         let is_better = rank(replica, request.last_log_id, candidate) > rank(replica, end.last, me);
         let agrees = is_silent && follows_same_leader && is_better;

@@ -1,6 +1,6 @@
-//! Parking: stopping the actor of a rarely used entity while its state stays in memory.
+//! Hibernation: stopping the actor of a rarely used entity while its state stays in memory.
 //!
-//! An actor takes several times as much memory as a small entity. A parked entity still counts as
+//! An actor takes several times as much memory as a small entity. A hibernated entity still counts as
 //! active and needs no recovery: the next signal spawns a new actor for the same incarnation.
 
 use std::{
@@ -15,7 +15,7 @@ use ractor::ActorCell;
 use super::{Inner, Mailbox, Phase, Signal};
 use crate::runtime::node_context::{ShardMessage, Spawned};
 
-/// The number of actors per kind up to which none is parked.
+/// The number of actors per kind up to which none is hibernated.
 const KEPT_ACTORS: usize = 1024;
 /// An entity with more recent uses than this keeps its actor, because spawning one costs about as
 /// much as a command.
@@ -23,10 +23,10 @@ const MAX_COLD_USES: u64 = 2;
 /// Each sweep examines this fraction of the actors.
 const SWEEPS_PER_ROUND: usize = 8;
 
-/// The state of a parked incarnation.
-pub(crate) trait Parked: Send {
+/// The state of a hibernated incarnation.
+pub(crate) trait Hibernated: Send {
     /// Returns whether the incarnation can end without an actor.
-    fn is_plain(&self) -> bool;
+    fn can_end_without_actor(&self) -> bool;
 
     /// Spawns an actor that continues the incarnation.
     fn resume(
@@ -58,7 +58,7 @@ impl Actors {
         self.examine(count, now);
     }
 
-    /// Asks the cold entities among the next `count` to park, while there are too many actors.
+    /// Asks the cold entities among the next `count` to hibernate, while there are too many actors.
     pub(crate) fn examine(&self, count: usize, now: u64) {
         for _ in 0..count {
             let next = Some(self.lock()).filter(|all| all.len() > KEPT_ACTORS);
@@ -71,7 +71,7 @@ impl Actors {
                 Phase::Active(actor) if inner.generation == generation => {
                     if mailbox.usage.heat(now) <= MAX_COLD_USES {
                         // An actor that declines records itself again.
-                        let _ = actor.cast(Signal::Park);
+                        let _ = actor.cast(Signal::Hibernate);
                     } else {
                         drop(inner);
                         self.add(&mailbox, generation);
@@ -84,23 +84,26 @@ impl Actors {
 }
 
 impl Mailbox {
-    /// Parks the incarnation if it has no work at all. Its actor must then stop.
-    pub(crate) fn park(self: &Arc<Self>, state: impl FnOnce() -> Box<dyn Parked>) -> bool {
+    /// Hibernates the incarnation if it has no work at all. Its actor must then stop.
+    pub(crate) fn hibernate(self: &Arc<Self>, state: impl FnOnce() -> Box<dyn Hibernated>) -> bool {
         let mut inner = self.lock();
         if self.is_busy() || inner.awake || !inner.notices.is_empty() || self.is_suspending() {
             return false;
         }
-        inner.phase = Phase::Parked(Arc::downgrade(self));
-        inner.parked = Some(state());
-        inner.parked_actors += 1;
+        inner.phase = Phase::Hibernated(Arc::downgrade(self));
+        inner.hibernated = Some(state());
+        inner.hibernated_actors += 1;
         true
     }
 
-    /// Passivates a parked entity, unless that needs an actor. Returns whether it did.
-    pub(super) fn drop_if_parked(self: &Arc<Self>) -> bool {
+    /// Passivates a hibernated entity, unless that needs an actor. Returns whether it did.
+    pub(super) fn drop_if_hibernated(self: &Arc<Self>) -> bool {
         let mut inner = self.lock();
-        let is_idle = matches!(inner.phase, Phase::Parked(_)) && !self.is_busy();
-        let Some(state) = inner.parked.take_if(|it| is_idle && it.is_plain()) else { return false };
+        let is_idle = matches!(inner.phase, Phase::Hibernated(_)) && !self.is_busy();
+        let Some(state) = inner.hibernated.take_if(|it| is_idle && it.can_end_without_actor())
+        else {
+            return false;
+        };
         self.unregister(&mut inner);
         drop(inner);
         // The application's state may panic when it is dropped, and no actor would contain that.
@@ -109,27 +112,27 @@ impl Mailbox {
         true
     }
 
-    /// Returns the state for the actor that is being spawned, if the incarnation was parked.
-    pub(crate) fn take_parked(&self) -> Option<Box<dyn Parked>> {
-        self.lock().parked.take()
+    /// Returns the state for the actor that is being spawned, if the incarnation was hibernated.
+    pub(crate) fn take_hibernated(&self) -> Option<Box<dyn Hibernated>> {
+        self.lock().hibernated.take()
     }
 
-    /// Returns whether the end of one of this generation's actors is explained by parking.
-    pub(crate) fn ended_by_parking(&self, generation: u32) -> bool {
+    /// Returns whether the end of one of this generation's actors is explained by hibernation.
+    pub(crate) fn ended_by_hibernation(&self, generation: u32) -> bool {
         let mut inner = self.lock();
-        let is_explained = inner.generation == generation && inner.parked_actors > 0;
-        inner.parked_actors -= u32::from(is_explained);
+        let is_explained = inner.generation == generation && inner.hibernated_actors > 0;
+        inner.hibernated_actors -= u32::from(is_explained);
         is_explained
     }
 }
 
 impl Inner {
-    /// Has an actor spawned if the incarnation is parked.
+    /// Has an actor spawned if the incarnation is hibernated.
     pub(super) fn resume(&mut self) {
-        let Phase::Parked(mailbox) = &self.phase else { return };
+        let Phase::Hibernated(mailbox) = &self.phase else { return };
         let Some(mailbox) = mailbox.upgrade() else { return };
         self.phase = Phase::Resuming;
-        if let Some(shard) = mailbox.kind.shared.shard(mailbox.shard) {
+        if let Some(shard) = mailbox.kind.shared.shard(mailbox.shard()) {
             // This fails only if the shard's actor has stopped, which means that the node has too.
             let _ = shard.actor.cast(ShardMessage::Start(mailbox.clone()));
         }

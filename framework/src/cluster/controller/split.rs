@@ -1,0 +1,110 @@
+//! Splitting a shard.
+//!
+//! The cluster leader records `split-started`, and orders the shard's leader to split until the
+//! result is recorded. That node commits the split in the shard's own log, and reports its new shard
+//! map. The cluster leader records `shard-split`, from which all other nodes learn of it.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{JournalError, ShardId};
+
+use super::{
+    context::{ClusterContext, lock},
+    handoff_hooks::HandoffHooks,
+    state_store::StateStore,
+};
+use crate::cluster::model::{
+    error::{ClusterError, RejectReason},
+    event::{LaterEvent, SPLIT_LEVEL, state_entity},
+    lineage::lineage_entity,
+};
+
+/// Starts a split on the cluster leader, unless the shard is already deeper than `depth`.
+pub(super) async fn start(
+    (shared, records): (&ClusterContext, &mut StateStore),
+    (shard, depth): (ShardId, u32),
+    reason: String,
+) -> Result<(), ClusterError> {
+    if shard.0 >= records.map.count() {
+        return Err(RejectReason::UnknownShard { shard }.into());
+    }
+    match records.splitting {
+        _ if records.map.depth(shard) > depth => return Ok(()),
+        Some(other) if other == shard => return Ok(()),
+        Some(other) => {
+            return Err(RejectReason::NotNow { reason: format!("{other} is being split") }.into());
+        }
+        None => {}
+    }
+    if let Err(error) = records.map.split(shard, []) {
+        return Err(RejectReason::CannotSplit { shard, reason: error.to_string() }.into());
+    }
+    if let Some((_, member)) = shared.view().oldest(&records.state).filter(|it| it.0 < SPLIT_LEVEL)
+    {
+        return Err(RejectReason::OlderRelease { node: member.node }.into());
+    }
+    records.record(&LaterEvent::SplitStarted { shard, reason }).await
+}
+
+/// Makes this node's journal adopt the splits that are recorded or were reported.
+pub(super) async fn adopt(
+    shared: &ClusterContext,
+    records: &StateStore,
+) -> Result<(), JournalError> {
+    let reported = lock(&shared.reported_map).take();
+    for map in reported.into_iter().chain([records.map.clone()]) {
+        if map.count() > shared.groups.shards() {
+            shared.groups.adopt_shard_map(map).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Records the splits that the cluster leader's journal has, and the cluster state lacks.
+pub(super) async fn record(
+    shared: &ClusterContext,
+    records: &mut StateStore,
+) -> Result<(), ClusterError> {
+    let map = shared.groups.shard_map().get();
+    while let Some(split) = map.origin(ShardId(records.map.count())) {
+        records.record(&LaterEvent::ShardSplit { split: split.clone() }).await?;
+    }
+    Ok(())
+}
+
+/// Splits a shard that this node leads, unless there are already more than `shards` shards. Its
+/// work stops as for a handoff, in which singletons get `finish` to return.
+pub(super) async fn run(
+    shared: &ClusterContext,
+    hooks: Option<Arc<dyn HandoffHooks>>,
+    (shard, shards): (ShardId, u16),
+    finish: Duration,
+) -> Result<(), JournalError> {
+    let (groups, rejected) = (&shared.groups, |reason| JournalError::Membership { shard, reason });
+    if groups.shards() < shards {
+        return Err(rejected("its leader has not learned of the previous split yet".to_owned()));
+    }
+    if groups.shards() > shards {
+        return Ok(());
+    }
+    let check = async || match &hooks {
+        Some(hooks) => hooks.check_split(shard).await.map_err(rejected),
+        None => Ok(Vec::new()),
+    };
+    // Avoid a needless pause. The check that counts follows the claim.
+    check().await?;
+    let _stopped = match hooks.clone() {
+        Some(hooks) => Some(hooks.hand_over(shard, shared.me, finish).await),
+        None => None,
+    };
+    // Fences all earlier writes, including an earlier attempt of this split.
+    let epoch = groups.claim(shard).await?;
+    if groups.shards() > shards {
+        return Ok(());
+    }
+    let (mut pinned, initial) = (check().await?, groups.shard_map().initial());
+    if shard == ShardId(0) {
+        pinned.extend([state_entity(initial), lineage_entity(initial)].into_iter().flatten());
+    }
+    groups.split(shard, epoch, pinned).await.map(drop)
+}

@@ -1,0 +1,91 @@
+//! Carrying a projection's progress across a shard split.
+//!
+//! The new shard has its parent's events for the moved entities, with their positions. Before the
+//! parent's worker reads anything after the split, it hands its position and the moved entities'
+//! dead letters to the new shard. That shard's worker waits for them.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{Position, ShardId};
+use tokio::time::sleep;
+
+use super::{
+    cursor::{Names, reach},
+    parked::{Digest, Record, Step},
+    session::{Session, ask_queue, queue_of, reset_mark},
+};
+use crate::{AskError, BoxError, runtime::node_context::NodeContext};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What a new shard's start cursor stores once the read model has that position itself.
+const USED: Position = Position::MAX;
+
+/// Returns the name of the cursor that stores where a new shard's worker starts.
+fn start_cursor(names: &Names) -> String {
+    format!("{:016x}~start", xxhash_rust::xxh3::xxh3_64(names.own.as_bytes()))
+}
+
+/// Waits for the parent's worker, and returns the position at which a new shard's worker starts.
+/// Returns `None` if the worker has a position of its own.
+pub(super) async fn inherited(
+    shared: &Arc<NodeContext>,
+    names: &Names,
+    shard: ShardId,
+) -> Result<Option<Position>, AskError> {
+    if shared.map.get().origin(shard).is_none() {
+        return Ok(None);
+    }
+    loop {
+        match reach(shared, &start_cursor(names), shard, Position::ZERO).await? {
+            Position::ZERO => sleep(POLL_INTERVAL).await,
+            position => return Ok(Some(position).filter(|it| *it != USED)),
+        }
+    }
+}
+
+impl Session<'_> {
+    /// Moves the read model to the inherited position. If it is cleared later, it starts over.
+    pub(super) async fn inherit(&mut self, position: Position) -> Result<(), BoxError> {
+        if position > self.at.max(reset_mark()) && !defect!(SplitRepeatsEvents) {
+            self.apply(Vec::new(), position, None).await?;
+            self.save().await?;
+        }
+        reach(self.shared, &start_cursor(&self.names), self.worker.shard(), USED).await?;
+        Ok(())
+    }
+
+    /// Lets the workers of the shards that were split off this one start.
+    pub(super) async fn hand_over(&mut self) -> Result<(), BoxError> {
+        let (shared, map, shard) = (self.shared, self.map.clone(), self.worker.shard());
+        let start = start_cursor(&self.names);
+        let hash = |entity: &Digest| entity.first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
+        for (child, _) in map.children(shard) {
+            if reach(shared, &start, child, Position::ZERO).await? != Position::ZERO {
+                continue;
+            }
+            // The child passes on those that later splits have moved again.
+            let at_split = map.prefix(child.0 + 1);
+            for (entity, entry) in
+                self.queue.entries.iter().filter(|it| at_split.of_hash(hash(it.0)) == child)
+            {
+                let record =
+                    Record { turn: 0, step: Step::Park { entity: *entity, entry: entry.clone() } };
+                ask_queue(shared, &queue_of(&self.names, child, &map)?, &record).await?;
+            }
+            if !self.plan.reader.is_local && self.has_short_name() {
+                let handled = self
+                    .replay_through()
+                    .await
+                    .min(at_split.splits().last().map_or(Position::ZERO, |it| it.position()));
+                reach(shared, &self.names.handled, child, handled).await?;
+            }
+            reach(shared, &start, child, self.at.max(reset_mark())).await?;
+        }
+        let moved = self.queue.entries.keys().filter(|entity| map.of_hash(hash(entity)) != shard);
+        for entity in moved.copied().collect::<Vec<_>>() {
+            self.record(Step::Advance { entity, rest: None }).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! Splitting shards. The `cluster`, `backup` and `projections` scenarios also split under faults.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+use std::{collections::BTreeSet, time::Duration};
+
+use duractor::{
+    AskError, EntityId, ShardId,
+    cluster::{ClusterError, RejectReason},
+};
+use duractor_testkit::sim::World;
+
+use crate::growing::{Count, Counter, TIMEOUT, sim};
+
+const KEYS: u64 = 60;
+
+async fn split(world: &World, node: u32, shard: u16) -> ShardId {
+    world.cluster(node).unwrap().split(ShardId(shard), "a test").await.unwrap()
+}
+
+#[test]
+fn no_command_fails_while_shards_are_split() {
+    for nodes in [3, 5] {
+        let outcome = sim(nodes).shards(2).run(1, async move |world: World| {
+            // These callers neither retry nor send request ids.
+            world.clients(12, move |world, n| async move {
+                let node = world.node(1 + n as u32 % nodes).unwrap();
+                let key = world.rng().below(KEYS).to_string();
+                node.entity::<Counter>(&key).unwrap().ask(Count).await.unwrap();
+            });
+            for (expected, (node, shard)) in (2..).zip([(1, 1), (2, 0), (3, 2), (nodes, 1)]) {
+                world.advance(Duration::from_millis(700)).await;
+                assert_eq!(split(&world, node, shard).await, ShardId(expected));
+            }
+            world.advance(Duration::from_secs(5)).await;
+            let map = world.cluster(1).unwrap().shard_map();
+            let id = |key: u64| EntityId::new("counter", &key.to_string()).unwrap();
+            assert_eq!((0..KEYS).map(|key| map.of(&id(key))).collect::<BTreeSet<_>>().len(), 6);
+        });
+        outcome.passed();
+    }
+}
+
+#[test]
+fn listing_locks_and_erasures_carry_over() {
+    let outcome = sim(4).shards(1).run(1, async |world: World| {
+        let node = world.node(4).unwrap();
+        let counter = |key: u64| node.entity::<Counter>(&key.to_string()).unwrap();
+        let mut guards = Vec::new();
+        for key in 0..KEYS {
+            counter(key).ask(Count).await.unwrap();
+        }
+        for key in 0..8 {
+            node.erase(counter(key).id()).await.unwrap();
+            guards.push(node.lock(&key.to_string()).unwrap().acquire().await.unwrap());
+        }
+        let mut keys = node.keys::<Counter>(None, 10).await.unwrap();
+
+        for shard in [0, 1, 0] {
+            split(&world, 2, shard).await;
+        }
+        // Longer than a lease.
+        world.advance(Duration::from_secs(30)).await;
+
+        keys.extend(node.keys::<Counter>(keys.last().map(String::as_str), 100).await.unwrap());
+        let mut keys: Vec<u64> = keys.iter().map(|key| key.parse().unwrap()).collect();
+        keys.sort_unstable();
+        assert_eq!(keys, (8..KEYS).collect::<Vec<_>>());
+        for (key, guard) in (0..).zip(guards) {
+            let erased = counter(key).ask(Count).await;
+            assert!(matches!(erased, Err(AskError::Erased { .. })), "{erased:?}");
+            let holder = node.lock(&key.to_string()).unwrap().holder().await.unwrap();
+            assert_eq!(holder.unwrap().token, guard.token());
+            guard.release().await.unwrap();
+        }
+    });
+    outcome.passed();
+}
+
+#[test]
+fn node_that_missed_splits_catches_up_and_serves_them() {
+    let outcome = sim(3).shards(2).run(1, async |world: World| {
+        let count = async |expected| {
+            for key in 0..KEYS {
+                let reply = world.ask::<Counter, _>(key.to_string(), Count).await;
+                assert_eq!(reply.unwrap(), expected);
+            }
+        };
+        count(1).await;
+        world.crash(3);
+        for (round, shard) in (2..).zip([0, 2, 1]) {
+            split(&world, 1, shard).await;
+            count(round).await;
+        }
+        world.restart(3);
+        let is_ready = async || world.node(3).is_some_and(|it| it.readiness().is_ok());
+        world.until("node 3 is ready", TIMEOUT, is_ready).await;
+        world.crash(1);
+        count(5).await;
+
+        let unknown = world.cluster(3).unwrap().split(ShardId(5), "a test").await;
+        assert!(matches!(unknown, Err(ClusterError::Refused(RejectReason::UnknownShard { .. }))));
+    });
+    outcome.passed();
+}
