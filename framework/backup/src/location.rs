@@ -129,7 +129,11 @@ impl Location {
         let name = names::manifest(number);
         let manifest: Manifest = self.read_json(&name).await?;
         let shards = manifest.positions().len();
-        if shards == 0 || manifest.points.iter().any(|point| point.positions.len() != shards) {
+        let counts = manifest
+            .map
+            .as_ref()
+            .map_or(shards..=shards, |map| map.initial().into()..=map.count().into());
+        if shards == 0 || manifest.points.iter().any(|it| !counts.contains(&it.positions.len())) {
             return Err(BackupError::damaged(&name, "its restore points are malformed"));
         }
         Ok(manifest)

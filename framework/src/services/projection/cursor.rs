@@ -16,7 +16,12 @@ use crate::{
         event_sourced::EventSourced,
         settings::EntitySettings,
     },
-    runtime::{dispatch, node_context::NodeContext, readers::Reader, wakeups::entity_for},
+    runtime::{
+        dispatch,
+        node_context::NodeContext,
+        readers::Reader,
+        wakeups::{entity_for, entity_in},
+    },
     support::task::deadline,
 };
 
@@ -69,6 +74,18 @@ pub(super) async fn reach(
 ) -> Result<Position, AskError> {
     let id = cursor_of(name, shard, &shared.map.get())?;
     dispatch::ask(shared, &id, &Reach { position }, (true, deadline(COMMAND_TIMEOUT))).await
+}
+
+/// Makes sure that a shard's log has an entry after `position`.
+pub(super) async fn write_after(
+    shared: &Arc<NodeContext>,
+    (shard, map): (ShardId, &ShardMap),
+    position: Position,
+) -> Result<(), AskError> {
+    let id = entity_in(KIND, "~end@", shard, map)?;
+    dispatch::ask(shared, &id, &Reach { position }, (true, deadline(COMMAND_TIMEOUT)))
+        .await
+        .map(drop)
 }
 
 pub(crate) struct Cursors;

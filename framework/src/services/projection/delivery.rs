@@ -10,6 +10,7 @@ use futures_util::TryStreamExt;
 use tokio::time::sleep;
 
 use super::{
+    cursor::write_after,
     parked::{Attempt, Digest, Entry, List, MAX_PARKED, Step, digest},
     plan::Item,
     session::{Session, ask_queue},
@@ -181,8 +182,15 @@ impl Session<'_> {
     /// has to wait until the worker has read past it.
     pub(super) async fn redeliver(&mut self) -> Result<(), BoxError> {
         let due = self.queue.entries.iter().find(|(_, entry)| entry.is_due);
-        let Some((&entity, entry)) = due.filter(|_| self.scanned > self.at) else { return Ok(()) };
+        let Some((&entity, entry)) = due else { return Ok(()) };
         let (shard, filter) = (self.worker.shard(), &self.plan.reader.filter);
+        if self.scanned <= self.at {
+            // Changing the queue adds a log entry, but after a split perhaps to another shard.
+            if self.map.depth(shard) > 0 {
+                write_after(self.shared, (shard, &self.map), self.at).await?;
+            }
+            return Ok(());
+        }
         let (range, replay_through) = ((entry.after, self.scanned), entry.replay_through);
         let (records, read) =
             read_parked(self.shared, ((shard, &self.map), filter), entity, range).await?;

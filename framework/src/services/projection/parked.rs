@@ -1,4 +1,4 @@
-//! A worker's dead-letter queue, stored as an entity of the worker's shard.
+//! A worker's dead-letter queue, stored as an entity, like its [cursor](super::cursor).
 //!
 //! The queue has one entry per parked entity: the position from which its events are withheld. The
 //! events stay in the journal. An entry has a digest instead of the key, which erasure must remove.

@@ -174,6 +174,24 @@ impl Merge {
         look_up.boxed().shared()
     }
 
+    /// Waits for the splits that the cursor's node knew of, and this one does not yet.
+    fn await_splits(&self) -> Lookup {
+        let (source, place) = (self.source.clone(), self.place.clone());
+        let limit = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
+        let wait = async move {
+            let is_standalone = source.node().is_some_and(|it| it.router.is_none());
+            if let Place::At { marks, .. } = &place
+                && let Ok(count) = u16::try_from(marks.len() - 1)
+                && !is_standalone
+            {
+                // The caller reports the mismatch.
+                let _ = tokio::time::timeout(limit, source.map().grown(count)).await;
+            }
+            Ok(place)
+        };
+        wait.boxed().shared()
+    }
+
     pub(crate) fn is_caught_up(&self) -> bool {
         !self.lanes.is_empty() && self.lanes.iter().all(Lane::is_caught_up)
     }
@@ -294,8 +312,12 @@ impl Merge {
 
     /// Starts the lanes.
     fn poll_start(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), QueryError>> {
-        if self.place == Place::Now {
-            let (mut lookup, task) = self.lookup.take().unwrap_or_else(|| (self.look_up(), None));
+        let known = usize::from(self.source.map().count());
+        let is_ahead = matches!(&self.place, Place::At { marks, .. } if marks.len() > known);
+        if self.place == Place::Now || is_ahead {
+            let (mut lookup, task) = self.lookup.take().unwrap_or_else(|| {
+                (if is_ahead { self.await_splits() } else { self.look_up() }, None)
+            });
             let Poll::Ready(place) = lookup.poll_unpin(cx) else {
                 self.lookup = Some((lookup, task));
                 return Poll::Pending;
