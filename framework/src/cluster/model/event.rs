@@ -305,7 +305,7 @@ mod tests {
             serde_json::from_str(r#"{"parent":4,"term":2,"index":300,"pinned":[7]}"#).unwrap();
         crate::golden::<LaterEvent>(&[
             (&[changed], "replication-changed", 1, "050172"),
-            (&[started], "split-started", 1, "040172"),
+            (&[started], "split-started", 1, "017204"),
             (&[LaterEvent::ShardSplit { split }], "shard-split", 1, "0402ac020107"),
         ]);
     }
