@@ -181,16 +181,19 @@ impl Session<'_> {
     /// Delivers some parked events of an entity that is due. This must advance the position, so it
     /// has to wait until the worker has read past it.
     pub(super) async fn redeliver(&mut self) -> Result<(), BoxError> {
-        let due = self.queue.entries.iter().find(|(_, entry)| entry.is_due);
-        let Some((&entity, entry)) = due else { return Ok(()) };
-        let (shard, filter) = (self.worker.shard(), &self.plan.reader.filter);
-        if self.scanned <= self.at {
-            // Changing the queue adds a log entry, but after a split perhaps to another shard.
-            if self.map.depth(shard) > 0 {
-                write_after(self.shared, (shard, &self.map), self.at).await?;
-            }
-            return Ok(());
+        self.redeliver_batch().await?;
+        // Changing the queue adds a log entry to read past, but after a split perhaps to another shard.
+        let shard = self.worker.shard();
+        if self.map.depth(shard) > 0 && self.queue.entries.values().any(|entry| entry.is_due) {
+            write_after(self.shared, (shard, &self.map), self.at).await?;
         }
+        Ok(())
+    }
+
+    async fn redeliver_batch(&mut self) -> Result<(), BoxError> {
+        let due = self.queue.entries.iter().find(|(_, entry)| entry.is_due);
+        let Some((&entity, entry)) = due.filter(|_| self.scanned > self.at) else { return Ok(()) };
+        let (shard, filter) = (self.worker.shard(), &self.plan.reader.filter);
         let (range, replay_through) = ((entry.after, self.scanned), entry.replay_through);
         let (records, read) =
             read_parked(self.shared, ((shard, &self.map), filter), entity, range).await?;

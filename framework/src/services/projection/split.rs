@@ -78,7 +78,12 @@ impl Session<'_> {
                     .replay_through()
                     .await
                     .min(at_split.splits().last().map_or(Position::ZERO, |it| it.position()));
-                reach(shared, &self.names.handled, child, handled).await?;
+                // Only the first version hands this over. Afterwards, it omits the moved entities.
+                if reach(shared, &self.names.handled, child, Position::ZERO).await?
+                    == Position::ZERO
+                {
+                    reach(shared, &self.names.handled, child, handled.max(reset_mark())).await?;
+                }
             }
             reach(shared, &start, child, self.at.max(reset_mark())).await?;
         }

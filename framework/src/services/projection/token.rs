@@ -17,9 +17,6 @@ use crate::{entity::error::AskError, runtime::node_context::NodeContext};
 
 /// The most writes that the text of a token may cover.
 const MAX_WRITES: usize = 256;
-/// How long after another node this one may learn of a split.
-const SPLIT_DELAY: Duration = Duration::from_millis(500);
-
 /// The delay before a failed request is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -240,9 +237,9 @@ async fn poll(
 ) -> Result<Response, ProjectionError> {
     let Write { entity, at, .. } = *write;
     if write.shard.0 >= map.count() {
-        // The node that made the token may have learned of a split first.
-        let known = timeout(SPLIT_DELAY, owners.map().grown(write.shard.0)).await;
-        return known.map(|_| Response::Behind(None)).map_err(|_| ProjectionError::ForeignToken);
+        // The token's node may have learned of a split first. The owner would then reject this map.
+        end(owners, (shard, map)).await?;
+        return Err(ProjectionError::ForeignToken);
     }
     let (current, (lineage, position)) = match owners.lineage().zip(at) {
         Some(known) => known,
