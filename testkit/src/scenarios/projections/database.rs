@@ -159,7 +159,8 @@ impl DatabaseSink {
     }
 
     async fn clear(&self, caller: Caller) -> Result<(), SinkError> {
-        self.request(("reset".into(), caller, 1.0), move |tables, _| tables.reset(caller)).await
+        self.request(("reset".into(), caller, 1.0), move |tables, run| tables.reset(run, caller))
+            .await
     }
 }
 

@@ -36,7 +36,7 @@ use tokio::{
 use self::{check::Truth, entities::Kind, queries::QueryReader, run::Run, world::World};
 use super::deployment::{Deployment, RECOVERY};
 use crate::{
-    simulator::splits::has_splits,
+    simulator::splits::{self, has_splits},
     simulator::{
         env::paused_runtime,
         machines::Site,
@@ -117,10 +117,21 @@ async fn live(world: &Arc<World>, rng: &mut Rng) -> Checked {
     };
     world.until_whole().await?;
     sometimes!(lacks_a_replica(world), "seeds_with_remote_shards");
+    world.eventually("removed replicas to stop", async || no_extra_replica(world)).await?;
     let truth = Truth::read(world, rng).await?;
     truth.check_query(&mut reader).await?;
     reader.close().await;
     truth.check_read_models().await
+}
+
+/// Fails while a node has not learned that it lost a replica, which may still have deleted events.
+fn no_extra_replica(world: &World) -> Result<(), String> {
+    let clusters: Vec<_> = world.processes().iter().filter_map(|it| it.up().cluster).collect();
+    let replicas = |shard| clusters.iter().filter(|it| it.journal().has_replica(shard)).count();
+    // Every member has shard 0.
+    let extra =
+        splits::shard_map(world, world.shards()).shards().skip(1).find(|it| replicas(*it) > 3);
+    extra.map_or(Ok(()), |shard| Err(format!("{shard} has an extra replica")))
 }
 
 /// Starts the writers and the operator, which run until the load ends.

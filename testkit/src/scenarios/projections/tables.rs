@@ -136,13 +136,16 @@ impl Tables {
         Ok(())
     }
 
-    pub(super) fn reset(&mut self, caller: Caller) -> Result<(), SinkError> {
+    pub(super) fn reset(&mut self, run: &Run, caller: Caller) -> Result<(), SinkError> {
         self.claim(caller)?;
         let reset_at = Some(Instant::now());
         let empty = Partition { token: caller.token, reset_at, ..Partition::default() };
         let lists = std::mem::replace(self.partition(caller), empty).lists;
         sometimes!(!lists.is_empty(), "shards_reset");
-        self.cleared.push((caller.model, lists));
+        // A shard that was split off may have continued a row after its parent's reset removed it.
+        if caller.shard.0 < run.plan.shards {
+            self.cleared.push((caller.model, lists));
+        }
         Ok(())
     }
 
