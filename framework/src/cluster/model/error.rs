@@ -131,14 +131,6 @@ pub enum RejectReason {
         /// The unknown shard.
         shard: ShardId,
     },
-    /// The shard has reached a limit on splitting.
-    #[error("cannot split {shard}: {reason}")]
-    CannotSplit {
-        /// The shard.
-        shard: ShardId,
-        /// The limit.
-        reason: String,
-    },
     /// The group has changed since this step was planned.
     #[error("{shard} has changed since this step was planned: {reason}")]
     Stale {
@@ -179,6 +171,14 @@ pub enum RejectReason {
     OlderRelease {
         /// One of the nodes that run an older release.
         node: NodeId,
+    },
+    /// The shard has reached a limit on splitting.
+    #[error("cannot split {shard}: {reason}")]
+    CannotSplit {
+        /// The shard.
+        shard: ShardId,
+        /// The limit.
+        reason: String,
     },
 }
 
