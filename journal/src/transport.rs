@@ -152,8 +152,10 @@ impl ProtocolVersion {
     pub const V3: Self = Self(3);
     /// Adds the messages for idle groups and for early elections.
     pub const V4: Self = Self(4);
+    /// Adds the compact forms of reachability in cluster reports.
+    pub const V5: Self = Self(5);
     /// The highest version that this release supports.
-    pub const CURRENT: Self = Self::V4;
+    pub const CURRENT: Self = Self::V5;
 }
 
 /// The reason that a frame was not accepted. The frame was not sent.

@@ -566,6 +566,12 @@ impl World {
         self.inner.machines.net.counts().sent
     }
 
+    /// Returns the total size in bytes of the frames sent by or to a node so far.
+    #[must_use]
+    pub fn traffic(&self, node: u32) -> u64 {
+        self.inner.machines.net.traffic(node)
+    }
+
     /// Returns how often each kind of fault has been injected so far.
     #[must_use]
     pub fn faults(&self) -> BTreeMap<&'static str, u64> {

@@ -31,6 +31,20 @@ async fn ready(world: &World, node: u32) {
     world.until("the node is ready", TIMEOUT, is_ready).await;
 }
 
+/// Checks that the traffic of an idle node is at most proportional to the number of its peers.
+async fn check_idle_traffic(world: &World, nodes: u32) {
+    world.advance(Duration::from_secs(4)).await;
+    let before: Vec<_> = (1..=nodes).map(|node| world.traffic(node)).collect();
+    world.advance(Duration::from_secs(3)).await;
+    let rate = |(node, before)| (world.traffic(node) - before) / 3;
+    let mut rates: Vec<u64> = (1..).zip(before).map(rate).collect();
+    rates.sort_unstable();
+    let (median, most) = (rates[rates.len() / 2], rates[rates.len() - 1]);
+    println!("{nodes} idle nodes: {median} bytes/s at the median node, {most} at the busiest");
+    assert!(median < 25_000, "{rates:?}");
+    assert!(most < 12_000 * u64::from(nodes), "{rates:?}");
+}
+
 /// Starts with the default number of shards, and follows the advice, which must lead to `shards`.
 fn run(nodes: u32, shards: u16) {
     let sim = sim(nodes).shards(12).zones(ZONES).ends_within(Duration::from_secs(3_600));
@@ -45,11 +59,7 @@ fn run(nodes: u32, shards: u16) {
         assert_eq!(cluster.state().shards, shards);
         balanced(&world).await;
 
-        world.advance(Duration::from_secs(4)).await;
-        let before = world.frames_sent();
-        world.advance(Duration::from_secs(2)).await;
-        let rate = (world.frames_sent() - before) / 2 / u64::from(nodes);
-        println!("{nodes} idle nodes with {shards} shards each send {rate} frames per second");
+        check_idle_traffic(&world, nodes).await;
 
         cluster.set_replication(4, "a test").await.unwrap();
         balanced(&world).await;
@@ -71,6 +81,15 @@ fn run(nodes: u32, shards: u16) {
             ready(&world, node).await;
         }
         count(&world, 4).await;
+    });
+    outcome.passed();
+}
+
+#[test]
+fn three_idle_nodes() {
+    let outcome = sim(3).shards(12).run(1, async |world: World| {
+        balanced(&world).await;
+        check_idle_traffic(&world, 3).await;
     });
     outcome.passed();
 }

@@ -11,6 +11,7 @@ use std::{
 
 use duractor_journal::{
     Backpressure, Env, JournalError, Member, NodeId, Role, ShardId, ShardMap, Term, Transport,
+    transport::ProtocolVersion,
 };
 use futures_util::FutureExt;
 use tokio::{
@@ -35,14 +36,18 @@ use crate::{
             state::{ClusterState, Phase},
             view::{GroupReport, View},
         },
-        planner::{balance_status::BalanceStatus, moves::RunningStep, reachability::reached},
+        planner::{
+            balance_status::BalanceStatus,
+            moves::RunningStep,
+            reachability::{complement, reached},
+        },
         protocol::{
             connect::Connect,
             groups::Groups,
             peer_filter::PeerFilter,
             queries::QueryHandlers,
             rpc::RpcClient,
-            wire::{Message, Report},
+            wire::{Message, Overview, Report},
         },
     },
     config::Config,
@@ -110,8 +115,8 @@ pub(crate) struct ClusterContext {
     lost: Mutex<BTreeMap<Member, Instant>>,
     /// The unhealthy members, which should not lead, each with the reason.
     unhealthy: Mutex<BTreeMap<Member, String>>,
-    /// The latest balance status from the leader of shard 0, with its term and arrival time.
-    overview: Mutex<Option<(Term, BalanceStatus, Instant)>>,
+    /// The latest balance status from the leader of shard 0, with its arrival time.
+    overview: Mutex<Option<(Overview, Instant)>>,
     /// This node's load counters.
     pub(crate) load: OnceLock<Weak<Load>>,
     /// Whether this node is about to stop and is transferring its leaderships.
@@ -300,12 +305,18 @@ impl ClusterContext {
         .collect()
     }
 
-    /// Builds this node's report to the leader of shard 0.
-    pub(crate) fn report(&self) -> Message {
-        let (about, loads) = (Some(self.about()), self.own_loads());
+    /// Builds this node's report to the leader of shard 0, or to any node if `leader` is `None`.
+    pub(crate) fn report(&self, leader: Option<Member>) -> Message {
+        let (mut about, loads, state) = (self.about(), self.own_loads(), self.state());
+        // The leader takes the complement in its own state. If a member has joined since its last
+        // overview, that member counts as reachable until the next one.
+        let is_compact = leader.is_some_and(|it| self.gate.version(it) >= ProtocolVersion::V5)
+            && self.recent_overview().is_some_and(|it| it.status.revision == state.revision);
+        let misses =
+            is_compact.then(|| complement(&state, self.me, &std::mem::take(&mut about.reaches)));
         let map = Some(self.groups.shard_map().get())
-            .filter(|map| map.count() > self.state().shards.max(map.initial()));
-        Message::Report(Report { groups: self.led(), about, loads, map })
+            .filter(|map| map.count() > state.shards.max(map.initial()));
+        Message::Report(Report { groups: self.led(), about: Some(about), loads, map, misses })
     }
 
     /// Returns this node's status for its report.
@@ -416,18 +427,21 @@ impl ClusterContext {
     }
 
     /// Stores the balance status from the leader of shard 0.
-    pub(crate) fn take_overview(&self, term: Term, status: BalanceStatus) {
+    pub(crate) fn take_overview(&self, new: Overview) {
         let mut overview = lock(&self.overview);
-        if overview.as_ref().is_none_or(|(known, _, _)| *known <= term) {
-            *overview = Some((term, status, Instant::now()));
+        if overview.as_ref().is_none_or(|(known, _)| known.term <= new.term) {
+            *overview = Some((new, Instant::now()));
         }
+    }
+
+    /// Returns the overview as it was received, if it is recent.
+    pub(crate) fn recent_overview(&self) -> Option<Overview> {
+        lock(&self.overview).clone().filter(|(_, at)| at.elapsed() < REPORT_TTL).map(|it| it.0)
     }
 
     /// Returns the balance status, if a recent one is available.
     pub(crate) fn overview(&self) -> Option<BalanceStatus> {
-        let overview = lock(&self.overview);
-        let fresh = overview.as_ref().filter(|(_, _, at)| at.elapsed() < REPORT_TTL);
-        fresh.map(|(_, status, _)| status.clone())
+        self.recent_overview().map(|overview| *overview.expanded().status)
     }
 
     /// Returns the unhealthy members from the most recent balance status of any leader of shard 0,

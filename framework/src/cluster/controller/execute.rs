@@ -314,7 +314,7 @@ pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
             // Send a report first, so that two nodes that stop together do not transfer shards to
             // each other.
             for peer in shared.gate.peers() {
-                shared.calls.tell(peer, &shared.report());
+                shared.calls.tell(peer, &shared.report(None));
             }
             let mut led: Vec<ShardId> = shared.led().iter().map(|group| group.shard).collect();
             led.retain(|shard| shared.groups.group(*shard).voters.len() > 1);

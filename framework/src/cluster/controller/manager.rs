@@ -2,6 +2,7 @@
 //! requests, and makes decisions while this node leads shard 0.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
@@ -9,7 +10,9 @@ use std::{
     },
 };
 
-use duractor_journal::{JournalError, Member, Role, ShardId, Transport};
+use duractor_journal::{
+    JournalError, Member, Role, ShardId, Transport, transport::ProtocolVersion,
+};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::{
     sync::oneshot,
@@ -33,15 +36,16 @@ use crate::{
     cluster::planner::{desired::placement, placement::Place},
     cluster::{
         data_dir::identity::{Identity, Stage},
-        model::{error::ClusterError, event::ClusterEvent, view::View},
+        model::{error::ClusterError, event::ClusterEvent, state::Phase, view::View},
         planner::{
             balance::{Balancer, Rules},
             balance_status::{digest, overview},
             health::{HealthTracker, Rules as HealthRules},
             moves::MoveTracker,
             plan::{Step, plan},
+            reachability::HealthSummary,
         },
-        protocol::wire::{Message, Order, Overview, Reply, Request},
+        protocol::wire::{Message, Order, Overview, Reply, Request, encode},
     },
     net::link::JOINING_INCARNATION,
 };
@@ -277,13 +281,13 @@ impl ManagerState {
             Some(leader) => leader == shared.me && shared.about().stopping,
         };
         if to_all {
-            let message = shared.report();
+            let message = shared.report(None);
             for peer in shared.gate.peers() {
                 shared.calls.tell(peer, &message);
             }
         }
         let Some(leader) = leader.filter(|leader| *leader != shared.me) else { return };
-        shared.calls.tell(leader, &shared.report());
+        shared.calls.tell(leader, &shared.report(Some(leader)));
         let known = self.decider.records.state.members.get(&shared.me);
         if known.is_some_and(|known| known.address != shared.address) {
             let request = Request::Moved { address: shared.address.clone() };
@@ -387,11 +391,16 @@ impl ManagerState {
         if shared.silent_for(&view.groups).iter().any(|(_, silent)| *silent >= REPORT_GRACE) {
             status.failures_survived = Some(0);
         }
-        shared.take_overview(term, status.clone());
-        let message = Message::Overview(Overview { term, status: Box::new(status) });
+        let health = Some(HealthSummary::of(state.in_phase(&[Phase::Joined]), view));
+        let overview = Overview { term, status: Box::new(status), health };
+        shared.take_overview(overview.clone());
+        let compact = encode(&Message::Overview(overview.clone()));
+        let expanded = LazyCell::new(|| encode(&Message::Overview(overview.expanded())));
         for (member, known) in &state.members {
             if known.level >= 2 && *member != shared.me && shared.gate.is_admitted(*member) {
-                shared.calls.tell(*member, &message);
+                let is_compact = shared.gate.version(*member) >= ProtocolVersion::V5;
+                let frame = if is_compact { &compact } else { &*expanded };
+                shared.calls.tell_encoded(*member, frame.clone());
             }
         }
     }

@@ -63,7 +63,7 @@ impl Readiness {
             is_new = false;
             // Peers may still have the report with which the previous process announced its stop.
             // If one of them stopped next, it would not transfer its leaderships to this node.
-            let report = shared.report();
+            let report = shared.report(None);
             for peer in shared.gate.peers() {
                 shared.calls.tell(peer, &report);
             }

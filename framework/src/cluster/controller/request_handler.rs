@@ -24,7 +24,8 @@ use super::{
 use crate::{
     cluster::{
         model::error::RejectReason,
-        protocol::wire::{Message, Overview, Reply, Report, Request, decode},
+        planner::reachability::complement,
+        protocol::wire::{Message, Reply, Report, Request, decode},
     },
     net::link::is_client,
 };
@@ -151,16 +152,17 @@ impl RequestHandler {
                     .tell(from, &Message::Response { id, reply: Reply::Rejected { rejection } });
             }
             Message::Response { id, reply } => shared.calls.on_response(from, id, reply),
-            Message::Report(Report { groups, about, loads, map }) if known => {
+            Message::Report(Report { groups, mut about, loads, map, misses }) if known => {
+                if let (Some(about), Some(misses)) = (&mut about, misses) {
+                    about.reaches = complement(&shared.state(), from, &misses);
+                }
                 if map.is_some() {
                     *super::context::lock(&shared.reported_map) = map;
                 }
                 shared.reported(from, groups);
                 shared.record_status(from, about, loads);
             }
-            Message::Overview(Overview { term, status }) if known => {
-                shared.take_overview(term, *status);
-            }
+            Message::Overview(overview) if known => shared.take_overview(overview),
             // `Members` is only for clients.
             Message::Report(_) | Message::Overview(_) | Message::Members { .. } => {}
         }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     dry_run::{RebalancePlan, WhatIf, forecast},
     moves::MoveStatus,
-    reachability::{MemberHealth, sights},
+    reachability::MemberHealth,
     safety_checks::{DrainStatus, drain_status, failures_survived},
 };
 use crate::cluster::model::{
@@ -104,7 +104,7 @@ pub(crate) fn digest(term: Term, state: &ClusterState, view: &View) -> u64 {
     digest.finish()
 }
 
-/// Builds the balance status. `moves` are the moves in progress.
+/// Builds the balance status, without the members' health. `moves` are the moves in progress.
 pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>) -> BalanceStatus {
     // A dry run without a hypothetical change cannot fail.
     let RebalancePlan { moves: wanted, unknown, held_back, .. } =
@@ -134,7 +134,7 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
         unknown,
         drains: present.filter_map(|(member, _)| drain_status(state, view, *member)).collect(),
         absent: absent.map(|(member, _)| member.to_string()).collect(),
-        sights: sights(state, view),
+        sights: Vec::new(),
         commands_per_s: loads.iter().map(|load| load.commands_per_s).sum(),
         hot_shards: hot_shards(&loads, u64::from(state.shards.max(1))),
         hot_entities: hot_entities(&loads),

@@ -57,20 +57,69 @@ pub(crate) fn seen(view: &View, member: Member) -> (Vec<Member>, Vec<Member>) {
     (names(reach), names(miss))
 }
 
-/// Returns the health of every joined member.
-pub(crate) fn sights(state: &ClusterState, view: &View) -> Vec<MemberHealth> {
-    let text = |some: Vec<Member>| some.iter().map(ToString::to_string).collect();
-    let sight = |member: Member| {
-        let (reach, miss) = seen(view, member);
-        MemberHealth {
-            member: member.to_string(),
-            reached_by: text(reach),
-            missed_by: text(miss),
-            log_delay_ms: view.about.get(&member).map_or(0, |about| about.log_delay_ms),
-            sick: view.sick.get(&member).cloned(),
+/// The health of all joined members, as sent between nodes. It lists only the exceptions from full
+/// reachability, whereas a list of [`MemberHealth`] names every pair of members.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HealthSummary {
+    /// Each joined member's node number, incarnation and log latency, which is `None` if it does
+    /// not report.
+    joined: Vec<(u32, u32, Option<u64>)>,
+    /// The reporting members that are joining or leaving.
+    others: BTreeSet<Member>,
+    /// The members that no reporting member reaches.
+    unreachable: BTreeSet<Member>,
+    /// The remaining pairs in which the first member does not reach the second.
+    broken: BTreeSet<(Member, Member)>,
+    /// The unhealthy members, each with the reason.
+    unhealthy: Vec<(Member, String)>,
+}
+
+impl HealthSummary {
+    pub(crate) fn of(joined: impl Iterator<Item = Member>, view: &View) -> Self {
+        let mut summary = Self { others: view.about.keys().copied().collect(), ..Self::default() };
+        for member in joined {
+            let delay = view.about.get(&member).map(|about| about.log_delay_ms);
+            summary.joined.push((member.node.0, member.incarnation, delay));
+            summary.others.remove(&member);
+            summary.unhealthy.extend(view.sick.get(&member).map(|why| (member, why.clone())));
+            let (reach, miss) = seen(view, member);
+            if reach.is_empty() {
+                summary.unreachable.insert(member);
+            } else {
+                summary.broken.extend(miss.into_iter().map(|by| (by, member)));
+            }
         }
-    };
-    state.in_phase(&[Phase::Joined]).map(sight).collect()
+        summary
+    }
+
+    /// Returns the health of every joined member.
+    pub(crate) fn expand(&self) -> Vec<MemberHealth> {
+        let joined = self.joined.iter().map(|&(node, of, delay)| (Member::new(node, of), delay));
+        let mut reporting = self.others.clone();
+        reporting.extend(joined.clone().filter_map(|(member, delay)| delay.and(Some(member))));
+        let text = |some: Vec<&Member>| some.iter().map(ToString::to_string).collect();
+        let health = |(member, delay): (Member, Option<u64>)| {
+            let (miss, reach) = reporting.iter().filter(|by| **by != member).partition(|by| {
+                self.unreachable.contains(&member) || self.broken.contains(&(**by, member))
+            });
+            MemberHealth {
+                member: member.to_string(),
+                reached_by: text(reach),
+                missed_by: text(miss),
+                log_delay_ms: delay.unwrap_or(0),
+                sick: self.unhealthy.iter().find(|it| it.0 == member).map(|it| it.1.clone()),
+            }
+        };
+        joined.map(health).collect()
+    }
+}
+
+/// Returns the cluster's members other than `me` and those `listed`. This converts between the
+/// members that `me` reaches and those that it misses.
+pub(crate) fn complement(state: &ClusterState, me: Member, listed: &[Member]) -> Vec<Member> {
+    let listed: BTreeSet<_> = listed.iter().chain([&me]).collect();
+    let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
+    present.map(|(member, _)| *member).filter(|member| !listed.contains(member)).collect()
 }
 
 /// Selects the members to ask, in the given round, to probe a member that `me` cannot reach. They
@@ -107,6 +156,29 @@ mod tests {
         assert_eq!(reached(&view.about), [m(1), m(2), m(3)].into());
         assert_eq!(seen(&view, m(3)), (vec![m(2)], vec![m(1)]));
         assert_eq!(seen(&view, m(1)), (vec![m(2)], vec![]), "a member does not report on itself");
+    }
+
+    #[test]
+    fn summary_lists_only_exceptions_and_loses_nothing() {
+        // Node 3 does not report, node 4 is dead, and node 5 is still joining.
+        let mut view = view(&[(1, &[2, 5]), (2, &[1, 3, 5]), (5, &[1, 2, 3])]);
+        view.sick.insert(m(2), "slow".into());
+        view.about.get_mut(&m(2)).unwrap().log_delay_ms = 9;
+        let summary = HealthSummary::of((1..=4).map(m), &view);
+        assert_eq!(summary.broken, [(m(1), m(3))].into());
+        let joined = serde_json::to_string(&summary.joined).unwrap();
+        assert_eq!(joined, "[[1,1,0],[2,1,9],[3,1,null],[4,1,null]]");
+        let line = |it: &MemberHealth| {
+            let (reach, miss) = (it.reached_by.join(" "), it.missed_by.join(" "));
+            format!("{} [{reach}] [{miss}] {} {:?}", it.member, it.log_delay_ms, it.sick)
+        };
+        let expected = [
+            "1.1 [2.1 5.1] [] 0 None",
+            "2.1 [1.1 5.1] [] 9 Some(\"slow\")",
+            "3.1 [2.1 5.1] [1.1] 0 None",
+            "4.1 [] [1.1 2.1 5.1] 0 None",
+        ];
+        assert_eq!(summary.expand().iter().map(line).collect::<Vec<_>>(), expected);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
     transport::{Channel, Priority},
@@ -26,7 +27,12 @@ impl RpcClient {
 
     /// Sends a one-way message to a peer. Returns `false` if it cannot be sent now.
     pub(crate) fn tell(&self, to: Member, message: &Message) -> bool {
-        self.transport.send(to, Channel::Cluster, Priority::Control, encode(message)).is_ok()
+        self.tell_encoded(to, encode(message))
+    }
+
+    /// Like [`tell`](Self::tell), for a message that is encoded once for many peers.
+    pub(crate) fn tell_encoded(&self, to: Member, frame: Bytes) -> bool {
+        self.transport.send(to, Channel::Cluster, Priority::Control, frame).is_ok()
     }
 
     /// Sends a response that may be large, without delaying heartbeats.

@@ -20,6 +20,7 @@ use crate::cluster::{
     planner::{
         balance_status::BalanceStatus,
         dry_run::{RebalancePlan, WhatIf},
+        reachability::HealthSummary,
         safety_checks::DrainStatus,
     },
 };
@@ -107,6 +108,10 @@ pub(crate) struct Report {
     /// The sender's shard map, if it has a split that its cluster state lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) map: Option<ShardMap>,
+    /// The members that the sender does not reach, in place of [`MemberReport::reaches`]. Sent
+    /// only to peers of version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) misses: Option<Vec<Member>>,
 }
 
 /// The rebalancing status, as published by the leader of shard 0.
@@ -116,6 +121,19 @@ pub(crate) struct Overview {
     pub(crate) term: Term,
     /// The status.
     pub(crate) status: Box<BalanceStatus>,
+    /// The members' health, in place of [`BalanceStatus::sights`]. Sent only to peers of version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) health: Option<HealthSummary>,
+}
+
+impl Overview {
+    /// Moves the members' health into the status, where every release expects it.
+    pub(crate) fn expanded(mut self) -> Self {
+        if let Some(health) = self.health.take() {
+            self.status.sights = health.expand();
+        }
+        self
+    }
 }
 
 /// A request from one node to another.
@@ -506,6 +524,21 @@ mod tests {
     }
 
     #[test]
+    fn compact_reachability_matches_golden_bytes() {
+        let report = concat!(
+            "\x01",
+            r#"{"type":"report","groups":[],"about":null,"loads":[],"#,
+            r#""misses":[{"node":2,"incarnation":1}]}"#
+        );
+        assert_eq!(encode(&decode(report.as_bytes()).unwrap()), report);
+        let health = Some(HealthSummary::default());
+        let overview = Overview { term: Term(7), status: Box::default(), health };
+        let golden =
+            br#","health":{"joined":[],"others":[],"unreachable":[],"broken":[],"unhealthy":[]}}"#;
+        assert!(encode(&Message::Overview(overview)).ends_with(golden));
+    }
+
+    #[test]
     fn intents_match_golden_bytes() {
         let ask = Message::Ask { id: 1, request: Request::Intent };
         let mut all = vec![(ask, r#"{"type":"ask","id":1,"request":{"ask":"intent"}}"#.to_owned())];
@@ -582,8 +615,13 @@ mod tests {
                 about: None,
                 loads: Vec::new(),
                 map: None,
+                misses: Some(vec![member]),
             }),
-            Message::Overview(Overview { term: Term(7), status: Box::default() }),
+            Message::Overview(Overview {
+                term: Term(7),
+                status: Box::default(),
+                health: Some(HealthSummary::default()),
+            }),
             Message::Members {
                 cluster_id: 1,
                 shards: 12,
@@ -640,6 +678,7 @@ mod tests {
             about: None,
             loads: Vec::new(),
             map: None,
+            misses: None,
         });
         assert_eq!(decode(older).as_ref(), Ok(&less), "an older release may omit fields");
         let reordered = b"\x01{\"groups\":[],\"type\":\"report\"}";

@@ -265,6 +265,11 @@ impl SimNetwork {
         self.shared.lock().counts.clone()
     }
 
+    /// Returns the bytes sent by or to a node so far.
+    pub(crate) fn traffic(&self, node: u32) -> u64 {
+        self.shared.lock().traffic.get(&NodeId(node)).copied().unwrap_or(0)
+    }
+
     /// Returns a hash of every delivered frame and its arrival time.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {

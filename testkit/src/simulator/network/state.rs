@@ -76,6 +76,8 @@ pub(super) struct State {
     order: u64,
     sessions: u64,
     pub(super) counts: NetCounts,
+    /// The bytes sent by or to each node.
+    pub(super) traffic: BTreeMap<NodeId, u64>,
     pub(super) hash: u64,
     /// The time until which the delivery task sleeps.
     pub(super) sleeps_until: u64,
@@ -96,6 +98,7 @@ impl State {
             order: 0,
             sessions: 0,
             counts: NetCounts::default(),
+            traffic: BTreeMap::new(),
             hash: 0,
             sleeps_until: 0,
             after_control: BTreeMap::new(),
@@ -386,6 +389,9 @@ impl State {
             return Err(SendError::Full);
         }
         line.reserve(class, frame.len());
+        for node in [from.node, to.node] {
+            *self.traffic.entry(node).or_default() += frame.len() as u64;
+        }
         let sent = Sent { from, to, session, channel, class, frame, copy: false };
         match self.ends.get_mut(&from.node) {
             Some(end) if end.frozen => end.outbox.push(sent),
