@@ -31,7 +31,8 @@ async fn ready(world: &World, node: u32) {
     world.until("the node is ready", TIMEOUT, is_ready).await;
 }
 
-/// Checks that the traffic of an idle node is at most proportional to the number of its peers.
+/// Checks that a typical idle node's traffic does not grow with the cluster, and that the cluster
+/// leader's is at most proportional to its size.
 async fn check_idle_traffic(world: &World, nodes: u32) {
     world.advance(Duration::from_secs(4)).await;
     let before: Vec<_> = (1..=nodes).map(|node| world.traffic(node)).collect();
@@ -41,8 +42,8 @@ async fn check_idle_traffic(world: &World, nodes: u32) {
     rates.sort_unstable();
     let (median, most) = (rates[rates.len() / 2], rates[rates.len() - 1]);
     println!("{nodes} idle nodes: {median} bytes/s at the median node, {most} at the busiest");
-    assert!(median < 25_000, "{rates:?}");
-    assert!(most < 12_000 * u64::from(nodes), "{rates:?}");
+    assert!(median < 12_000, "{rates:?}");
+    assert!(most < 8_000 * u64::from(nodes), "{rates:?}");
 }
 
 /// Starts with the default number of shards, and follows the advice, which must lead to `shards`.
@@ -95,7 +96,6 @@ fn three_idle_nodes() {
 }
 
 #[test]
-#[ignore = "takes a long time"]
 fn sixteen_nodes() {
     run(16, 26);
 }

@@ -371,8 +371,8 @@ mod tests {
         };
         let mut sent = Vec::new();
         send_message(&mut sent, &message).await.ok().unwrap();
-        assert_eq!(sent, golden(4), "{message:?}");
-        for (highest, agreed) in [(1, 1), (2, 2), (3, 3), (4, 4), (9, 4)] {
+        assert_eq!(sent, golden(5), "{message:?}");
+        for (highest, agreed) in [(1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (9, 5)] {
             let read = read_message::<_, M>(&mut golden(highest).as_slice()).await.ok().unwrap();
             assert_eq!((&read.0, read.1), (&message, ProtocolVersion(agreed)));
         }
@@ -395,7 +395,7 @@ mod tests {
 
         let mut sent = Vec::new();
         send_rejection(&mut sent, &Rejection::new(ConnectionRejectReason::Cluster, "no")).await;
-        assert_eq!(sent, b"DURALINK\x05\x01\x00\x04\x00\x04\x00\x09\x02no");
+        assert_eq!(sent, b"DURALINK\x05\x01\x00\x05\x00\x04\x00\x09\x02no");
     }
 
     #[test]
