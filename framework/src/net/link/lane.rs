@@ -24,6 +24,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 const MAX_COPY_BYTES: usize = 16 << 10;
 /// After this many consecutive single-frame batches, the writer stops yielding to other senders.
 const LONE_BATCH_LIMIT: u32 = 8;
+/// How often the writer yields to other senders before one write.
+const MAX_YIELDS: u32 = 4;
 
 /// Starts a lane's reader and writer tasks. They end with the link, and the link ends with them.
 pub(crate) fn start(link: &Arc<Link>, class: Priority, wire: Wire) {
@@ -78,7 +80,7 @@ async fn transmit(queue: &LaneQueue, class: Priority, mut wire: WriteHalf<Wire>)
             // because the runtime would first poll for other work and I/O events, which takes
             // microseconds.
             if lone_batches < LONE_BATCH_LIMIT {
-                tokio::task::yield_now().await;
+                gather(queue).await;
             }
             continue;
         }
@@ -102,6 +104,18 @@ async fn transmit(queue: &LaneQueue, class: Priority, mut wire: WriteHalf<Wire>)
         wire.write_all(&buffer).await?;
         buffer.clear();
         wire.flush().await?;
+    }
+}
+
+/// Yields for as long as other tasks add frames to the queue.
+async fn gather(queue: &LaneQueue) {
+    let length = || queue.frames.lock().unwrap_or_else(PoisonError::into_inner).len();
+    for _ in 0..MAX_YIELDS {
+        let before = length();
+        tokio::task::yield_now().await;
+        if length() == before {
+            break;
+        }
     }
 }
 
@@ -204,6 +218,17 @@ mod tests {
         let (_, kept) = next_record(&mut buffer, 5).unwrap().unwrap();
         assert!(buffer.try_reclaim(BUFFER_BYTES), "the buffer is still referenced");
         assert_eq!(kept, &b"event"[..]);
+    }
+
+    #[tokio::test]
+    async fn a_steady_sender_delays_a_write_only_briefly() {
+        let queue = LaneQueue::default();
+        let mut gathering = std::pin::pin!(gather(&queue));
+        for _ in 0..MAX_YIELDS {
+            assert!(gathering.as_mut().now_or_never().is_none());
+            queue.frames.lock().unwrap().push_back((1, Bytes::new()));
+        }
+        assert!(gathering.now_or_never().is_some());
     }
 
     /// Cause: the writer yielded to other senders before every write. Consequence: a lone frame
