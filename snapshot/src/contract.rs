@@ -24,10 +24,12 @@ pub trait Subject: Sized {
 
 /// Generates one test per contract case for a type that implements
 /// [`Subject`](crate::contract::Subject). The calling crate needs Tokio with its macros.
+///
+/// An attribute before the type, such as `#[ignore]`, applies to each test.
 #[macro_export]
 macro_rules! snapshot_store_contract {
-    ($subject:ty) => {
-        $crate::snapshot_store_contract!($subject:
+    (#[$attribute:meta] $subject:ty) => {
+        $crate::snapshot_store_contract!(#[$attribute] $subject:
             none_for_unknown, none_for_too_old_criteria, the_newest, bounded_by_seq,
             bounded_by_timestamp, overwrite_at_the_same_seq, delete_one, delete_a_range,
             a_mismatched_timestamp_deletes_nothing, delete_of_an_unknown_entity,
@@ -38,13 +40,17 @@ macro_rules! snapshot_store_contract {
             calls_take_effect_in_order, reopened, closed,
         );
     };
-    ($subject:ty: $($case:ident),* $(,)?) => {
+    (#[$attribute:meta] $subject:ty: $($case:ident),* $(,)?) => {
         $(
             #[tokio::test]
+            #[$attribute]
             async fn $case() {
                 $crate::contract::$case::<$subject>().await;
             }
         )*
+    };
+    ($subject:ty $(: $($case:ident),* $(,)?)?) => {
+        $crate::snapshot_store_contract!(#[cfg(true)] $subject $(: $($case),*)?);
     };
 }
 

@@ -32,6 +32,7 @@ pages! {
     EventQueries: "event-queries.md",
     ReadModels: "read-models.md",
     Projections: "projections.md",
+    Postgres: "postgres.md",
     Sinks: "sinks.md",
     Testing: "testing.md",
     ProcessTests: "process-tests.md",

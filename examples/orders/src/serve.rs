@@ -205,12 +205,13 @@ pub async fn serve_member(
 ///
 /// Returns an error if the node cannot start or an address cannot be bound.
 pub async fn serve_configured(
-    config: Config,
+    mut config: Config,
     mode: Mode,
     listen: SocketAddr,
     outside: &Outside,
     ready: impl FnOnce(Listening),
 ) -> Result<(), Box<dyn Error>> {
+    config.journal.set_backend(duractor_postgres::Postgres);
     // The admin server starts first, so that it answers probes while the node waits for others.
     let (stop, admin) = (stop(), Admin::new(config.clone())?);
     admin.set_ready(false);

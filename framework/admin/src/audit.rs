@@ -257,7 +257,11 @@ impl AuditLog {
         let line = self.stored(serde_json::to_string(&entry)? + "\n")?;
         let disk = &self.env.disk;
         let file = match disk.open(&self.path()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(&self.path())?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                // A node whose data is in a database has not created its directory.
+                duractor_journal::disk::create_dir_durably(&**disk, &self.dir)?;
+                disk.create(&self.path())?
+            }
             file => file?,
         };
         let end = file.len()?;

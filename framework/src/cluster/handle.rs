@@ -26,7 +26,6 @@ use super::{
         request_handler::{Rejected, RequestHandler},
         state_store::StateStore,
     },
-    data_dir::identity::Identity,
     links::watch_certificate,
     model::{
         error::{ClusterError, RejectReason},
@@ -45,7 +44,7 @@ use super::{
     status::{ClusterStatus, not_ready, status},
 };
 use crate::{
-    config::Config,
+    config::{Config, backend::SharedStorage},
     net::link::{Certificates, LinkTraffic},
     support::task::{deadline, or_clean_up},
 };
@@ -101,6 +100,8 @@ impl Cluster {
     /// With `cluster.bootstrap_expect = N`, an empty node waits without a time limit. It joins a
     /// cluster if there is one; otherwise nodes 1 to N form one once all of them are running. Drop
     /// the future to stop waiting.
+    ///
+    /// With `journal.url`, the node finds its cluster in the database, or creates it there.
     ///
     /// A [restored](crate::restore) directory forms a new cluster, and must be node 1's.
     ///
@@ -190,8 +191,14 @@ impl Cluster {
     ) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let run = async move {
             parts.load_keys().await?;
-            let identity = parts.establish(new, restorer.as_deref()).await?;
-            let cluster = Self::run(parts, identity).await?;
+            let opened = if parts.config.journal.url.is_empty() {
+                parts.open(parts.establish(new, restorer.as_deref()).await?).await?
+            } else if restorer.is_some() {
+                return Err(RejectReason::needs_embedded("restoring a backup").into());
+            } else {
+                parts.open_shared().await?
+            };
+            let cluster = Self::run(parts, opened).await?;
             let founded = cluster.or_shut_down(founding::wait(&cluster.shared)).await;
             if founded.is_err() {
                 cluster.shutdown().await;
@@ -232,18 +239,24 @@ impl Cluster {
         mut parts: ClusterComponents,
         confirm: &str,
     ) -> Result<Vec<ShardId>, ClusterError> {
+        if !parts.config.journal.url.is_empty() {
+            return Err(RejectReason::needs_embedded("forcing a new cluster").into());
+        }
         parts.load_keys().await?;
         parts.force(confirm).await
     }
 
-    async fn run(parts: ClusterComponents, identity: Identity) -> Result<Self, ClusterError> {
-        let Opened { identity, address, gate, groups } = parts.open(identity).await?;
+    async fn run(parts: ClusterComponents, opened: Opened) -> Result<Self, ClusterError> {
+        let Opened { identity, address, gate, groups, storage } = opened;
         let ClusterComponents { config, env, connect, discovery, entities, rules, .. } = parts;
         let rules = rules.unwrap_or_else(|| Rules::of_margin(config.cluster.load_margin_percent));
         let records = StateStore::new(groups.clone(), env.clone())?;
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
         let shared = ClusterContext::new((config, env), identity, address, gate.clone(), groups);
         let _ = shared.connect.set(connect.clone());
+        if let Some(storage) = storage {
+            shared.storage.get_or_init(|| storage);
+        }
         if !entities {
             shared.hook_registry.no_members();
         }
@@ -284,6 +297,11 @@ impl Cluster {
     #[must_use]
     pub fn journal(&self) -> Arc<dyn Journal> {
         self.shared.groups.clone()
+    }
+
+    /// Returns the database's stores, if `journal.url` is set.
+    pub(crate) fn shared_storage(&self) -> Option<&SharedStorage> {
+        self.shared.storage.get()
     }
 
     /// Returns the journal with its Raft group operations.

@@ -44,7 +44,8 @@ pub(super) struct TcpConnector {
 /// certificates nor other nodes.
 pub(super) fn configured(config: &Config, env: &Env) -> Result<Arc<dyn Connect>, ClusterError> {
     let has_links = !config.tls.key.as_os_str().is_empty() || config.net.insecure;
-    if !has_links && !is_alone(config) {
+    // Other nodes can join through the database at any time.
+    if !has_links && (!is_alone(config) || !config.journal.url.is_empty()) {
         return Err(ClusterError::Links {
             reason: "set tls.ca, tls.cert and tls.key; or, only for nodes on a single machine, \
                      net.insecure"

@@ -41,6 +41,7 @@ mod reload;
 pub(crate) mod restoring;
 mod splitting;
 mod start;
+mod start_shared;
 pub mod status;
 
 #[cfg(feature = "fuzzing")]

@@ -99,6 +99,9 @@ impl Cluster {
     #[must_use]
     pub fn split_advice(&self) -> Vec<SplitAdvice> {
         let (state, balance) = (self.state(), self.shared.overview().unwrap_or_default());
+        if state.has_shared_storage() {
+            return Vec::new();
+        }
         advise(
             &self.shard_map(),
             (state.placed_nodes().len() as u64, state.replication.into()),

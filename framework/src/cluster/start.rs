@@ -23,7 +23,11 @@ use super::{
         wire::Intent,
     },
 };
-use crate::{config::Config, net::link::JOINING_INCARNATION, support::task::or_clean_up};
+use crate::{
+    config::{Config, backend::SharedStorage},
+    net::link::JOINING_INCARNATION,
+    support::task::or_clean_up,
+};
 
 /// The components from which a cluster node starts.
 #[derive(Clone)]
@@ -57,6 +61,7 @@ pub(super) struct Opened {
     pub(super) address: String,
     pub(super) gate: Arc<PeerFilter>,
     pub(super) groups: Arc<dyn Groups>,
+    pub(super) storage: Option<SharedStorage>,
 }
 
 impl ClusterComponents {
@@ -181,7 +186,7 @@ impl ClusterComponents {
         Ok((joiner, address))
     }
 
-    fn address(&self) -> String {
+    pub(super) fn address(&self) -> String {
         let bound = self.connect.address();
         let chosen = self.config.net.advertise.is_empty().then_some(bound).flatten();
         chosen.unwrap_or_else(|| self.config.advertised().to_owned())
@@ -220,7 +225,9 @@ impl ClusterComponents {
         let transport = self.connect.connect(identity.member()).await?;
         let gate = PeerFilter::new(transport);
         match self.open_groups(&identity, gate.clone()).await {
-            Ok(groups) => Ok(Opened { identity, address: self.address(), gate, groups }),
+            Ok(groups) => {
+                Ok(Opened { identity, address: self.address(), gate, groups, storage: None })
+            }
             Err(error) => {
                 drop(gate);
                 self.connect.disconnect().await;

@@ -33,7 +33,7 @@ pub struct ClusterStatus {
     pub ready: bool,
     /// The revision of this node's copy of the cluster state.
     pub revision: u64,
-    /// The number of nodes that store each event.
+    /// The number of nodes that store each event, which is 0 if a database stores them.
     pub replication: u8,
     /// All members that have not been removed.
     pub members: Vec<MemberStatus>,
@@ -173,7 +173,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     let groups: Vec<GroupStatus> = groups.collect();
     let forgetful = forgetful(&groups);
     let voters = groups.iter().map(|group| &group.voters).filter(|voters| !voters.is_empty());
-    let survived_here = failures_survived(voters, |voter| shared.reaches(voter));
+    let survived_here = failures_survived(&state, voters, |voter| shared.reaches(voter));
     // A failed replica has the role `Outside` until it is restarted.
     let is_local = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
     let groups = groups.into_iter().filter(is_local).map(|group| GroupRow {

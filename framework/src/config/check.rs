@@ -63,6 +63,17 @@ impl Config {
                 format!("only one source of keys may be set; {first} is ({})", origin(first));
             reject(second, "<set>".into(), what);
         }
+        if !self.journal.url.is_empty() {
+            if self.encryption.is_enabled() {
+                let what = "encryption keys do not apply to a database; remove them, and encrypt \
+                            the database's storage";
+                reject("journal.url", "<set>".into(), what.into());
+            }
+            if self.backup.restore_if_empty {
+                let what = "a backup cannot be restored into the database of journal.url";
+                reject("backup.restore_if_empty", "true".into(), what.into());
+            }
+        }
         let files =
             [("tls.ca", &self.tls.ca), ("tls.cert", &self.tls.cert), ("tls.key", &self.tls.key)];
         if let Some((given, _)) = files.iter().find(|(_, path)| !path.as_os_str().is_empty()) {

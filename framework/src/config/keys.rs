@@ -246,6 +246,43 @@ pub const KEYS: &[Key] = &[
     ),
     key("deny.nodes", "", Names, "Numbers of nodes whose certificates are rejected"),
     key("deny.certificates", "", Names, "SHA-256 fingerprints of certificates that are rejected"),
+    key(
+        "journal.url",
+        "",
+        Path,
+        "Database that stores all events and snapshots instead of the nodes",
+    ),
+    key("journal.schema", "duractor", Name, "Schema of the cluster's tables in that database"),
+    key(
+        "journal.lease_ms",
+        "3000",
+        Number(500, 600_000),
+        "Time after which other nodes take over the shards of a node that does not reach the database",
+    ),
+    key(
+        "journal.poll_ms",
+        "250",
+        Number(10, 60_000),
+        "Interval at which a node polls the database for changes",
+    ),
+    key(
+        "journal.notify",
+        "true",
+        Switch,
+        "Use LISTEN and NOTIFY to see changes before the next poll",
+    ),
+    key(
+        "journal.connections",
+        "6",
+        Number(1, 256),
+        "Maximum number of a node's connections for reads and snapshots",
+    ),
+    key(
+        "journal.timeout_ms",
+        "10000",
+        Number(100, 600_000),
+        "Time limit of one request to the database",
+    ),
     key("backup.url", "", Path, "Where backups are written; enables continuous backup"),
     key("backup.interval_ms", "1000", Number(50, 3_600_000), "Time between two restore points"),
     key(
@@ -365,7 +402,7 @@ impl Key {
     /// Returns whether the key's value is never shown.
     #[must_use]
     pub fn is_secret(&self) -> bool {
-        matches!(self.kind(), Kind::Token | Kind::Url | Kind::Command)
+        matches!(self.kind(), Kind::Token | Kind::Url | Kind::Database | Kind::Command)
     }
 
     /// Returns a description of the allowed values.
@@ -383,6 +420,7 @@ impl Key {
             (Kind::Fingerprints, _) => "a list of SHA-256 fingerprints".into(),
             (Kind::Token, _) => "printable ASCII characters without spaces, or empty".into(),
             (Kind::Url, _) => "an HTTP or HTTPS URL, or empty".into(),
+            (Kind::Database, _) => "a URL such as postgres://USER@HOST/DATABASE, or empty".into(),
             (Kind::Location, _) => "a file://, s3://, gs:// or az:// URL, or empty".into(),
             (Kind::Command, _) => "a shell command, or empty".into(),
             (Kind::Variable, _) => "the name of an environment variable, or empty".into(),

@@ -16,6 +16,8 @@ pub(super) enum Kind {
     Token,
     /// A secret HTTP or HTTPS URL.
     Url,
+    /// The secret URL of a database.
+    Database,
     /// A shell command, which may contain secrets.
     Command,
     /// The name of an environment variable.
@@ -47,6 +49,7 @@ impl Kind {
             "log.compression" => Self::Compression,
             "admin.webhook_url" => Self::Url,
             "tenants.overrides" => Self::TenantLimits,
+            "journal.url" => Self::Database,
             "backup.url" => Self::Location,
             _ if is_number => {
                 let unit = UNITS.iter().find(|(suffix, _)| name.ends_with(suffix));

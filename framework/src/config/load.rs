@@ -130,11 +130,13 @@ impl Config {
         changed.retain(|key, value| self.origin_of(key, value) == PROGRAM);
         let mut config = build(sources, changed, &provenance.warnings)?;
         config.encryption.loaded = self.encryption.loaded();
+        config.journal.backend = self.journal.backend.clone();
         Ok(config)
     }
 
     /// Returns whether this configures a node of a cluster, and not a standalone node: a file was
-    /// given, or `node.number` or any `cluster`, `net`, `tls` or `discovery` key was set.
+    /// given, or `node.number`, `journal.url` or any `cluster`, `net`, `tls` or `discovery` key
+    /// was set.
     #[must_use]
     pub fn is_clustered(&self) -> bool {
         let is_for_clusters = |key: &str| {
@@ -143,6 +145,7 @@ impl Config {
         };
         let values = self.values().unwrap_or_default();
         self.provenance.as_ref().is_some_and(|it| !it.sources.documents.is_empty())
+            || !self.journal.url.is_empty()
             || values.iter().any(|(k, v)| is_for_clusters(k) && self.origin_of(k, v) != DEFAULT)
     }
 

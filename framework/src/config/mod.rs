@@ -26,6 +26,7 @@
 //! ```
 
 mod admin;
+pub mod backend;
 mod backup;
 mod check;
 mod encryption;
@@ -34,6 +35,7 @@ mod error;
 mod file;
 #[cfg(feature = "cli")]
 mod flags;
+mod journal;
 pub mod keys;
 mod kind;
 mod load;
@@ -59,6 +61,7 @@ pub use erasure::ErasureSection;
 pub use error::{ConfigError, Problem};
 #[cfg(feature = "cli")]
 pub use flags::Flags;
+pub use journal::JournalSection;
 pub use load::Loader;
 pub use projections::ProjectionsSection;
 pub use reloadable::Reloadable;

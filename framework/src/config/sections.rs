@@ -1,6 +1,6 @@
 //! The configuration types. See [`keys`](super::keys) for each key's meaning and allowed values.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use duractor_journal::{Limits, LogConfig, NodeId, Timing};
 use serde::{Deserialize, Serialize};
@@ -8,10 +8,12 @@ use serde_json::Value;
 
 use super::{
     admin::AdminSection,
+    backend::BackendSettings,
     backup::BackupSection,
     encryption::{EncryptionSection, LogCompression},
     erasure::ErasureSection,
     error::{ConfigError, Problem, redact},
+    journal::JournalSection,
     keys::{KEYS, Key},
     projections::ProjectionsSection,
     sources::{PROGRAM, Provenance},
@@ -76,6 +78,9 @@ pub struct Config {
     /// The rate limits of tenants.
     #[serde(default)]
     pub tenants: TenantsSection,
+    /// Settings of a journal in an external database.
+    #[serde(default)]
+    pub journal: JournalSection,
 }
 
 /// An effective setting. Returned by [`Config::settings`].
@@ -269,6 +274,24 @@ impl Default for ScrubSection {
 }
 
 impl Config {
+    /// Returns the settings with which a [`Backend`](super::backend::Backend) opens `journal.url`.
+    #[must_use]
+    pub fn backend_settings(&self) -> BackendSettings {
+        let journal = &self.journal;
+        BackendSettings {
+            url: journal.url.clone(),
+            schema: journal.schema.clone(),
+            cluster: self.cluster.name.clone(),
+            shards: self.cluster.shards,
+            limits: self.log_config().limits,
+            lease: Duration::from_millis(journal.lease_ms),
+            poll: Duration::from_millis(journal.poll_ms),
+            notify: journal.notify,
+            connections: journal.connections,
+            timeout: Duration::from_millis(journal.timeout_ms),
+        }
+    }
+
     /// Returns this node's number.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
@@ -358,6 +381,7 @@ impl Config {
         tree["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
         tree["log"]["compression"] = tree["log_compression"].take();
         tree["encryption"]["key_command"] = self.encryption.key_command.expose().into();
+        tree["journal"]["url"] = self.journal.url.expose().into();
         for (name, secret) in self.admin.secrets() {
             tree["admin"][name] = secret.expose().into();
         }

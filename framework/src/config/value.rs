@@ -136,6 +136,7 @@ fn element(key: &Key, text: &str) -> Result<String, String> {
         (Kind::Url, _) => url(text),
         (Kind::Compression, _) if matches!(text, "auto" | "lz4" | "none") => Ok(()),
         (Kind::Compression, _) => Err("it is none of these".into()),
+        (Kind::Database, _) => super::journal::url(text),
         (Kind::Location, _) => super::backup::location(text),
         (_, Allowed::Name | Allowed::Names) => name(text),
         (_, Allowed::DnsName) if is_srv(text) => Ok(()),

@@ -230,6 +230,9 @@ impl NodeBuilder {
     }
 
     /// Sets the journal. Defaults to one in the node's data directory.
+    ///
+    /// A node from [`Node::clustered`] fails to start with this; give it a
+    /// [`backend`](Self::backend) instead.
     pub fn journal(self, journal: Arc<dyn Journal>) -> Self {
         Self { journal: Some(journal), ..self }
     }
@@ -367,6 +370,7 @@ impl NodeBuilder {
         let lease_manager = Arc::new(LeaseManager::default());
         self = self.with_system_kinds(&lease_manager);
         // Validate before anything is written.
+        self.check_storage()?;
         let registered = self.check()?;
         let Some(mut cluster_setup) = self.cluster_setup.take() else {
             if self.journal.is_none() {
@@ -445,11 +449,15 @@ impl NodeBuilder {
         let retentions = self.retentions();
         let keyring = self.storage.keyring(self.cluster.as_ref(), &self.env).await?;
         let log = self.storage.log(&self.dir, self.shards, keyring.clone());
+        let database = self.cluster.as_ref().and_then(Cluster::shared_storage);
+        let snapshots = self.snapshots.or(database.map(|it| it.snapshots.clone()));
         let (journal, snapshots) =
-            stores(self.journal, self.snapshots, &self.dir, &self.env, log).await?;
+            stores(self.journal, snapshots, &self.dir, &self.env, log).await?;
         let transport = self.replicas.as_ref().map(|(transport, _)| transport.clone());
         let (remote, listening) = match self.replicas {
             None => ((None, None), None),
+            // Every node reads the same snapshots.
+            Some(_) if database.is_some() => ((None, self.router), None),
             Some((transport, voters)) => {
                 let start = || Router::start(transport.clone(), journal.shard_map(), &self.env);
                 let router = self.router.unwrap_or_else(start);

@@ -17,17 +17,20 @@ use crate::{
 pub(super) struct Storage {
     pub(super) log: LogConfig,
     pub(super) encryption: EncryptionSection,
+    /// Whether the configuration asks for a database instead.
+    pub(super) has_url: bool,
 }
 
 impl Default for Storage {
     fn default() -> Self {
-        Self { log: LogConfig::new(""), encryption: EncryptionSection::default() }
+        Self { log: LogConfig::new(""), encryption: EncryptionSection::default(), has_url: false }
     }
 }
 
 impl Storage {
     pub(super) fn configure(&mut self, config: &Config) {
         self.log = config.log_config();
+        self.has_url = !config.journal.url.is_empty();
         if config.encryption.is_enabled() && self.encryption.loaded().is_none() {
             self.encryption = config.encryption.clone();
         }

@@ -140,6 +140,12 @@ pub enum NodeError {
         /// What is wrong.
         reason: &'static str,
     },
+    /// The node was given two places for the same data.
+    #[error("conflicting storage settings: {reason}")]
+    StorageConflict {
+        /// The conflict and its remedy.
+        reason: &'static str,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -45,6 +45,7 @@ const CRATES: &[&str] = &[
     "framework/backup/src",
     "framework/derive/src",
     "framework/sinks/src",
+    "journal/postgres/src",
     "testkit/src",
     "testkit/src/bin/bench",
     "testkit/src/bin/crash",

@@ -35,7 +35,12 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     };
     let variables = drill.as_ref().map(Drill::variables).unwrap_or_default();
     let mut nodes = Nodes::start(dir.path(), options, &outside, &variables).await?;
-    println!("  {} servers started, data in {}", options.nodes, dir.path().display());
+    let place = if options.journal_url.is_some() {
+        "PostgreSQL".into()
+    } else {
+        dir.path().to_string_lossy()
+    };
+    println!("  {} servers started, data in {place}", options.nodes);
 
     let mut found = Found::default();
     let (mut options, mut checkouts) = (options.clone(), buyers::checkouts(options));

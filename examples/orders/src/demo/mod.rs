@@ -92,6 +92,10 @@ pub struct Options {
     /// schemas orders_demo and orders_demo_v1 are dropped first.
     #[arg(long, value_name = "URL", value_parser = AddressParser, conflicts_with = "from")]
     postgres: Option<Address>,
+    /// Store all events and snapshots in this PostgreSQL database instead of on the nodes. The
+    /// schema orders_demo_journal is dropped first. Requires three or more nodes.
+    #[arg(long, value_name = "URL", value_parser = AddressParser, conflicts_with_all = ["from", "disaster"])]
+    journal_url: Option<Address>,
     /// Inject a fault, to show that the check detects it.
     #[arg(long, value_name = "FAULT", hide = true)]
     plant: Option<Plant>,
@@ -114,6 +118,12 @@ pub(crate) enum Plant {
 /// Returns an error if the server fails to start or stops responding, or if the demo is
 /// interrupted.
 pub async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
+    if let Some(address) = &options.journal_url {
+        if options.nodes < 3 {
+            return Err("--journal-url needs --nodes 3 or more".into());
+        }
+        reporting::drop_schemas(address, nodes::JOURNAL_SCHEMA).await?;
+    }
     reporting::prepare(options).await?;
     if options.keep {
         return keep::run(options).await;

@@ -27,6 +27,8 @@ use crate::{
 /// The versions that the nodes report before and after the restart.
 pub(super) const OLD: &str = "1.0.0";
 pub(super) const NEW: &str = "2.0.0";
+/// The schema of the events and snapshots, with `--journal-url`.
+pub(super) const JOURNAL_SCHEMA: &str = "orders_demo_journal";
 /// Timeout for the nodes to converge.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Polling interval.
@@ -57,6 +59,9 @@ impl Nodes {
     ) -> Result<Self, String> {
         let (count, old) = (options.nodes, options.from.clone());
         let reporting = reporting::arguments(options);
+        let journal = options.journal_url.iter().flat_map(|url| {
+            [("DURACTOR_JOURNAL_URL", &*url.text), ("DURACTOR_JOURNAL_SCHEMA", JOURNAL_SCHEMA)]
+        });
         let ports = free_addresses(2 * usize::from(count)).map_err(|error| error.to_string())?;
         let (links, addresses) = ports.split_at(usize::from(count));
         let options = certs::Options {
@@ -70,8 +75,12 @@ impl Nodes {
             (1..).zip(addresses).map(|(number, address)| format!("--peer={number}={address}"));
         let outside = outside.iter().cloned().chain(peers).chain(reporting).collect();
         let addresses = addresses.to_vec();
-        let variables =
-            variables.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+        let variables = variables
+            .iter()
+            .copied()
+            .chain(journal)
+            .map(|(name, value)| (name, value.to_owned()))
+            .collect();
         let mut nodes = Self { configs, addresses, servers: Vec::new(), outside, variables, old };
         for number in 1..=count {
             let server = nodes.spawn(number, OLD, number == 1).await?;

@@ -10,6 +10,7 @@ use super::{
     Options,
     check::{Expected, Found},
 };
+use crate::reporting::Address;
 
 /// How long the table may take to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,10 +25,14 @@ pub(super) fn arguments(options: &Options) -> Vec<String> {
 /// Drops the tables of an earlier demo, whose positions mean nothing to a new cluster.
 pub(super) async fn prepare(options: &Options) -> Result<(), String> {
     let Some(address) = &options.postgres else { return Ok(()) };
-    let client = address.database.connect().await.map_err(describe)?;
-    let drop = "SET client_min_messages = warning;
-        DROP SCHEMA IF EXISTS orders_demo, orders_demo_v1 CASCADE";
-    client.batch_execute(drop).await.map_err(describe)
+    drop_schemas(address, "orders_demo, orders_demo_v1").await
+}
+
+pub(super) async fn drop_schemas(address: &Address, names: &str) -> Result<(), String> {
+    let client = address.database.clone().primary().connect().await.map_err(describe)?;
+    let drop =
+        format!("SET LOCAL client_min_messages = warning; DROP SCHEMA IF EXISTS {names} CASCADE");
+    client.batch_execute(&drop).await.map_err(describe)
 }
 
 /// Waits until the table has every order as it was acknowledged, and records those that it lacks.

@@ -100,7 +100,7 @@ impl Answer for Measure {
             fsync.as_ref().err().map(|error| format!("cannot measure an fsync: {error}")),
             disk.as_ref().err().map(|error| format!("cannot read the free disk space: {error}")),
         ];
-        let cluster = node.cluster();
+        let (cluster, has_log) = (node.cluster(), policy.config.journal.url.is_empty());
         NodeDiagnostics {
             node: context.me().node.0,
             at_ms: env.clock.now().0,
@@ -112,7 +112,7 @@ impl Answer for Measure {
             file_limit: getrlimit(Resource::Nofile).current,
             open_files,
             timings: cluster.map(|cluster| timings(cluster.config())).unwrap_or_default(),
-            errors: errors.into_iter().flatten().collect(),
+            errors: errors.into_iter().flatten().filter(|_| has_log).collect(),
         }
     }
 }

@@ -244,6 +244,9 @@ fn failure_tolerance(status: &Status) -> Option<Finding> {
         Status { cluster_id: None, .. } => {
             ("the node is standalone".to_owned(), "run a cluster of three nodes in production")
         }
+        Status { replication: 0, .. } => {
+            ("no second node reaches the database".to_owned(), "run at least two nodes")
+        }
         Status { nodes, .. } if nodes.len() < 3 => {
             (format!("it has only {}", count(nodes.len(), "node")), "run at least three nodes")
         }

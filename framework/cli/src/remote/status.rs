@@ -43,6 +43,10 @@ impl Remote<'_> {
 
 fn show_status(out: &Output, status: &Status) {
     let Status { cluster, nodes, shards, replication, .. } = status;
+    let storage = match replication {
+        0 => "stored in a database".to_owned(),
+        factor => format!("replication factor {factor}"),
+    };
     let up = nodes.iter().filter(|node| node.up).count();
     let led = shards.iter().filter(|shard| shard.leader.is_some()).count();
     let id = status.cluster_id.as_ref().map_or("standalone".to_owned(), |id| format!("id {id}"));
@@ -51,10 +55,7 @@ fn show_status(out: &Output, status: &Status) {
         ("Cluster", format!("{cluster} ({id})")),
         ("Health", name(status.health)),
         ("Nodes", format!("{up} of {} up", nodes.len())),
-        (
-            "Shards",
-            format!("{led} of {} with a leader, replication factor {replication}", shards.len()),
-        ),
+        ("Shards", format!("{led} of {} with a leader, {storage}", shards.len())),
         ("Survives", count(status.failures_survived as usize, "node failure")),
         ("Rebalancing", optional(status.rebalance.as_ref().map(describe_rebalance))),
         lineage,

@@ -61,7 +61,23 @@ impl Postgres {
         Ok(client)
     }
 
-    pub(super) fn manager(&self) -> Manager {
+    /// Connects only to a server that accepts writes, like `target_session_attrs=read-write`.
+    #[must_use]
+    pub fn primary(mut self) -> Self {
+        self.config.target_session_attrs(tokio_postgres::config::TargetSessionAttrs::ReadWrite);
+        self
+    }
+
+    /// For `duractor-postgres`, which drives one connection itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn parts(&self) -> (&Config, MakeRustlsConnect) {
+        (&self.config, self.tls.clone())
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn manager(&self) -> Manager {
         Manager::new(self.config.clone(), self.tls.clone())
     }
 }

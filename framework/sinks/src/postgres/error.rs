@@ -31,7 +31,7 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
 
 /// Returns an error's message with those of its causes. It omits the server's `DETAIL`, which can
 /// quote a whole row.
-fn describe(error: &(dyn Error + 'static)) -> String {
+pub fn describe(error: &(dyn Error + 'static)) -> String {
     if let Some(db) = causes(error).find_map(|cause| cause.downcast_ref::<DbError>()) {
         return format!("PostgreSQL: {} (SQLSTATE {})", db.message(), db.code().code());
     }

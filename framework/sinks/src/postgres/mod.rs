@@ -19,6 +19,8 @@ mod tls;
 mod views;
 
 pub use database::Postgres;
+#[doc(hidden)]
+pub use error::describe;
 pub use handler::{Handler, Transaction};
 pub use sink::PostgresSink;
 pub use tokio_postgres;

@@ -50,7 +50,10 @@ use crate::{
             wire::{Message, Overview, Report},
         },
     },
-    config::Config,
+    config::{
+        Config,
+        backend::{LiveNode, SharedStorage},
+    },
     support::task::spawn,
 };
 
@@ -86,6 +89,10 @@ pub(crate) struct ClusterContext {
     pub(crate) gate: Arc<PeerFilter>,
     pub(crate) calls: RpcClient,
     pub(crate) groups: Arc<dyn Groups>,
+    /// The database's stores, if `journal.url` is set.
+    pub(crate) storage: OnceLock<SharedStorage>,
+    /// Whether this node reaches that database, but not most other nodes.
+    pub(crate) is_isolated: AtomicBool,
     pub(crate) hook_registry: HookRegistry,
     /// The clients connected to this node.
     pub(crate) clients: ConnectedClients,
@@ -161,6 +168,8 @@ impl ClusterContext {
             gate,
             calls,
             groups,
+            storage: OnceLock::new(),
+            is_isolated: AtomicBool::new(false),
             hook_registry: HookRegistry::new(),
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
@@ -193,6 +202,11 @@ impl ClusterContext {
     pub(crate) fn settings(&self) -> Arc<Config> {
         let reloaded = self.connect.get().and_then(|connect| connect.reloaded());
         reloaded.unwrap_or_else(|| self.config.clone())
+    }
+
+    /// Returns the nodes that are registered in the database, if there is one and it is reachable.
+    pub(crate) fn live_nodes(&self) -> Vec<LiveNode> {
+        self.storage.get().and_then(|storage| storage.leases.nodes().ok()).unwrap_or_default()
     }
 
     pub(crate) fn identity(&self) -> Identity {

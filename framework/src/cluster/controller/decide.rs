@@ -77,6 +77,11 @@ impl Decider {
         self.shared.set_state(&self.records.state);
         self.check_reports(&request)?;
         match request {
+            Request::Join { .. } if self.shared.storage.get().is_some() => {
+                let reason = "this cluster's data is in a database; set journal.url as on its \
+                              other nodes";
+                Err(RejectReason::OtherCluster { reason: reason.into() }.into())
+            }
             Request::Join { node, address, token, about, only_if_new } => {
                 self.join(node, address, token, about, only_if_new).await
             }
@@ -244,7 +249,14 @@ impl Decider {
         reason: String,
     ) -> Result<Reply, ClusterError> {
         let settings = &self.records.state.settings;
+        let is_shared = self.records.state.has_shared_storage();
         let event = match operation {
+            Operation::Replication { .. } if is_shared => {
+                return Err(RejectReason::needs_embedded("setting the replication factor").into());
+            }
+            Operation::Split { .. } if is_shared => {
+                return Err(RejectReason::needs_embedded("splitting a shard").into());
+            }
             Operation::Drain { node, mode } => return self.drain(node, mode, reason).await,
             Operation::Replication { factor } => return self.replicate(factor, reason).await,
             Operation::Split { shard, depth } => {

@@ -167,7 +167,7 @@ fn respond_after(
 
 /// Changes a group that this node leads, provided that it has not changed since the step was
 /// planned. Repeating a completed change has no effect.
-async fn run(
+pub(super) async fn run(
     shared: &ClusterContext,
     shard: ShardId,
     order: Order,

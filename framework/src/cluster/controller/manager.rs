@@ -27,6 +27,7 @@ use super::{
     founding,
     handoff_hooks::HookLookup,
     handshake::{check_membership, notify_clients, reject_peer, send_hello},
+    leasing::{self, Candidate},
     lineage_store,
     probe::Prober,
     split,
@@ -95,6 +96,7 @@ pub(crate) struct ManagerState {
     /// Whether this node led shard 0 at the last tick.
     leading: bool,
     prober: Prober,
+    candidate: Candidate,
     ticking: Arc<AtomicBool>,
     reached: BTreeSet<String>,
     /// The revision of the placement that the router has.
@@ -125,6 +127,7 @@ impl Actor for Manager {
             last_overview: None,
             leading: false,
             prober,
+            candidate: Candidate::default(),
             ticking,
             reached,
             placed: None,
@@ -176,6 +179,7 @@ impl Actor for Manager {
 
 impl ManagerState {
     async fn tick(&mut self) -> Result<(), ClusterError> {
+        self.candidate.update(&self.shared);
         if self.shared.removal().is_some() {
             return Ok(());
         }
@@ -219,7 +223,8 @@ impl ManagerState {
                 );
             }
         }
-        let present = state.present();
+        let mut present = state.present();
+        present.extend(shared.live_nodes().into_iter().map(|node| (node.member, node.address)));
         let others = present.iter().filter(|(member, _)| **member != shared.me);
         let wanted: BTreeSet<String> = others.map(|(_, address)| address.clone()).collect();
         for address in self.reached.difference(&wanted) {
@@ -252,7 +257,10 @@ impl ManagerState {
         let peers: Vec<_> =
             present.into_iter().filter(|(member, _)| *member != shared.me).collect();
         let mut identity = shared.identity();
-        if self.decider.records.state.revision == 0 || identity.peers == peers {
+        if self.decider.records.state.revision == 0
+            || identity.peers == peers
+            || shared.storage.get().is_some()
+        {
             return Ok(());
         }
         identity.peers = peers;
@@ -299,6 +307,7 @@ impl ManagerState {
     /// Runs one iteration as the leader of shard 0.
     async fn lead(&mut self) -> Result<(), ClusterError> {
         self.decider.records.refresh_all().await?;
+        leasing::admit(&self.shared, &mut self.decider.records).await?;
         let address = self.shared.address.clone();
         self.decider.moved(self.shared.me, address).await?;
         if !std::mem::replace(&mut self.leading, true) {

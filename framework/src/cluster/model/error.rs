@@ -180,6 +180,12 @@ pub enum RejectReason {
         /// The limit.
         reason: String,
     },
+    /// The operation does not apply to a cluster whose data is in a database.
+    #[error("{operation} is not possible with journal.url")]
+    NeedsEmbeddedJournal {
+        /// The operation.
+        operation: String,
+    },
 }
 
 // The former name. A deprecated type alias would break `use Refusal::*`.
@@ -191,6 +197,10 @@ fn list(shards: &[ShardId]) -> String {
 }
 
 impl RejectReason {
+    pub(crate) fn needs_embedded(operation: &str) -> Self {
+        Self::NeedsEmbeddedJournal { operation: operation.into() }
+    }
+
     /// Returns whether the rejection is permanent because the member was removed or replaced.
     pub(crate) fn is_final(&self) -> bool {
         matches!(self, RejectReason::Removed { .. } | RejectReason::Replaced { .. })
@@ -337,6 +347,12 @@ pub enum ClusterError {
     /// The encryption keys could not be loaded.
     #[error(transparent)]
     Encryption(#[from] duractor_journal::encryption::EncryptionError),
+    /// `journal.url` is set, but the program has no backend to open it.
+    #[error(
+        "journal.url is set, but this program has no database backend; add the duractor-postgres \
+         crate and call `.backend(Postgres)` on the builder of `Node::clustered`"
+    )]
+    NoBackend,
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -40,6 +40,9 @@ pub enum NotReady {
     /// The node is linked to a member of another cluster with the same name.
     #[error("the node sees a second cluster with the same name")]
     SecondCluster,
+    /// The node cannot renew its leases in the database of `journal.url`.
+    #[error("the node does not reach its database")]
+    NoDatabase,
 }
 
 fn list(shards: &[ShardId]) -> String {

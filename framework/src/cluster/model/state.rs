@@ -103,7 +103,7 @@ pub struct ClusterState {
     pub name: String,
     /// The number of shards.
     pub shards: u16,
-    /// The number of nodes that store each event.
+    /// The number of nodes that store each event, which is 0 if a database stores them.
     pub replication: u8,
     /// The cluster-wide settings.
     pub settings: Settings,
@@ -217,6 +217,11 @@ impl ClusterState {
             }
             set => self.set(set),
         }
+    }
+
+    /// Returns whether a database stores the data, so that shards have no replicas or quorums.
+    pub(crate) fn has_shared_storage(&self) -> bool {
+        self.cluster_id.is_some() && self.replication == 0
     }
 
     /// Returns the highest level that every member is recorded to support.

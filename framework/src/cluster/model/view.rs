@@ -75,6 +75,11 @@ impl GroupReport {
         self.newcomers().any(|member| self.copied_to(member).is_some_and(|bytes| bytes > 0))
     }
 
+    /// Returns whether a member has a replica of the shard or, on shared storage, owns it.
+    pub(crate) fn depends_on(&self, member: Member, state: &ClusterState) -> bool {
+        if state.has_shared_storage() { self.leader == member } else { self.has(member) }
+    }
+
     pub(crate) fn has(&self, member: Member) -> bool {
         self.voters.contains(&member) || self.learners.contains(&member)
     }

@@ -35,7 +35,10 @@ fn members(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     for member in state.in_phase(&[Phase::Leaving, Phase::Removing]) {
         // A step that is already running may be giving it a replica.
         let gets_nothing = !view.receiving.contains(&member);
-        if all_known && gets_nothing && view.groups.values().all(|group| !group.has(member)) {
+        if all_known
+            && gets_nothing
+            && view.groups.values().all(|group| !group.depends_on(member, state))
+        {
             let reason = "no group depends on it any more".to_owned();
             events.push(ClusterEvent::Removed { member, reason });
         }

@@ -138,7 +138,9 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
         commands_per_s: loads.iter().map(|load| load.commands_per_s).sum(),
         hot_shards: hot_shards(&loads, u64::from(state.shards.max(1))),
         hot_entities: hot_entities(&loads),
-        failures_survived: Some(failures_survived(voters, |voter| view.up.contains_key(&voter))),
+        failures_survived: Some(failures_survived(state, voters, |voter| {
+            view.up.contains_key(&voter)
+        })),
     }
 }
 

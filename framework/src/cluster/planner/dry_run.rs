@@ -154,7 +154,7 @@ fn moves((state, view): (&ClusterState, &View), group: &GroupReport, place: &Pla
     let add: Vec<&Member> = wanted.difference(&group.voters).collect();
     let removed: Vec<&Member> = group.voters.difference(&wanted).collect();
     let mut moves = Vec::new();
-    if !add.is_empty() || !removed.is_empty() {
+    if !state.has_shared_storage() && (!add.is_empty() || !removed.is_empty()) {
         let mut reasons: Vec<String> =
             removed.iter().filter_map(|m| removal_reason(state, **m)).collect();
         if reasons.is_empty() {

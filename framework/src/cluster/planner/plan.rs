@@ -96,6 +96,10 @@ impl Planner<'_> {
         let up_ms = self.view.up.get(&group.leader).copied().unwrap_or(0);
         let stalled = self.view.is_stopping(group.leader) && up_ms >= self.view.settle_ms;
         let unhealthy = stalled || self.view.sick.contains_key(&group.leader);
+        if self.state.has_shared_storage() {
+            let must_go = unhealthy || drained(&group.leader) || !self.state.keeps(group.leader);
+            return self.move_to_preferred(group, place, must_go);
+        }
         if (unhealthy || drained(&group.leader) && has_undrained) && group.voters.iter().any(able) {
             let to = self.successor(group, &group.voters, place)?;
             return self.evacuate(group, to);
@@ -118,11 +122,21 @@ impl Planner<'_> {
         if !settled {
             return self.members(group, target);
         }
-        let preferred = sharing.get(&place.preferred).copied()?;
+        self.move_to_preferred(group, place, false)
+    }
+
+    /// Plans a transfer to the preferred leader. Unless the transfer is urgent, it waits until that
+    /// member has settled and rebalancing is allowed.
+    fn move_to_preferred(
+        &mut self,
+        group: &GroupReport,
+        place: &Place,
+        is_urgent: bool,
+    ) -> Option<Step> {
+        let preferred = self.state.sharing().get(&place.preferred).copied()?;
         let long_up = self.view.up.get(&preferred).is_some_and(|ms| *ms >= self.view.settle_ms);
         let fit = preferred != group.leader
-            && long_up
-            && !self.held
+            && (is_urgent || long_up && !self.held)
             && self.view.can_lead(self.state, group, preferred);
         if fit { self.transfer(group, preferred) } else { None }
     }

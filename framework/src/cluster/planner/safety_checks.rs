@@ -49,6 +49,9 @@ pub fn check_rest(state: &ClusterState, view: &View, member: Member) -> Result<(
         }
         return Err(RejectReason::LastNode { node });
     }
+    if state.has_shared_storage() {
+        return Ok(());
+    }
     let mut shards = lost_without(state, view, member);
     if shards.is_empty() && view.up.contains_key(&member) && !can_spare(state, member) {
         let kept = view.groups.values().filter(|group| group.voters.contains(&member));
@@ -106,7 +109,7 @@ pub fn check_drain(
         let shards = shards.map(|group| group.shard).collect();
         return Err(RejectReason::NobodyTakesOver { node, shards });
     }
-    if mode == DrainMode::Decommission {
+    if mode == DrainMode::Decommission || state.has_shared_storage() {
         return check_rest(state, view, member);
     }
     let breaks = |shard: &ShardId| match view.groups.get(shard) {
@@ -130,12 +133,17 @@ pub(crate) fn spare_voters(
 }
 
 /// Returns how many more nodes can fail, whichever they are, before one of the groups with these
-/// voters loses its quorum.
+/// voters loses its quorum or, on shared storage, its last node.
 pub(crate) fn failures_survived<'a>(
+    state: &ClusterState,
     groups: impl Iterator<Item = &'a BTreeSet<Member>>,
     is_up: impl Fn(Member) -> bool,
 ) -> u32 {
-    groups.map(|voters| spare_voters(voters, &is_up).unwrap_or(0)).min().unwrap_or(0) as u32
+    let spare = |voters: &BTreeSet<Member>| match state.has_shared_storage() {
+        true => voters.iter().filter(|voter| is_up(**voter)).count().checked_sub(1),
+        false => spare_voters(voters, &is_up),
+    };
+    groups.map(|voters| spare(voters).unwrap_or(0)).min().unwrap_or(0) as u32
 }
 
 /// Checks that the replication factor can be changed: it is in range, and lowering it leaves every
@@ -201,7 +209,7 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
     let follows = |group: &GroupReport| {
         group.shard == ShardId(0) && group.learners.contains(&member) && !group.changing
     };
-    let keeps = of(&|group| group.has(member) && !follows(group));
+    let keeps = of(&|group| group.depends_on(member, state) && !follows(group));
     let unknown: Vec<ShardId> =
         (0..state.shards).map(ShardId).filter(|s| !view.groups.contains_key(s)).collect();
     // Do not count drained members, which may be stopped at any time even if they are up.
@@ -214,7 +222,9 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
             && !view.is_stopping(*other)
     };
     let breaks = of(&|group| {
-        group.voters.contains(&member) && !has_quorum(group, |other| counts(group, other))
+        !state.has_shared_storage()
+            && group.voters.contains(&member)
+            && !has_quorum(group, |other| counts(group, other))
     });
     // A leader that knows of the drain no longer transfers leadership to the node, so check that
     // every leader knows.

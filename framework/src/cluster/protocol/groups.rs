@@ -1,7 +1,8 @@
 //! The Raft group operations that the cluster needs from a replicated journal, beyond the `Journal`
 //! trait.
 //!
-//! [`LogJournal`] is the production implementation; tests supply others.
+//! [`LogJournal`] is the production implementation. To store the data in a database, implement the
+//! traits in [`backend`](crate::config::backend) instead.
 
 use std::collections::BTreeSet;
 

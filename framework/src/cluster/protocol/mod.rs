@@ -6,6 +6,7 @@ pub mod connect;
 pub mod discovery;
 pub mod groups;
 pub(crate) mod join;
+pub(crate) mod leased_groups;
 pub(crate) mod peer_filter;
 pub(crate) mod queries;
 pub(crate) mod rpc;

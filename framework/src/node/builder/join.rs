@@ -8,8 +8,9 @@ use futures_util::FutureExt;
 use super::NodeBuilder;
 use crate::{
     cluster::{Cluster, ClusterComponents, ClusterError, Phase, RejectReason, restoring::Restorer},
-    config::{Config, EncryptionSection},
+    config::{Config, EncryptionSection, backend::Backend},
     node::Node,
+    runtime::error::NodeError,
 };
 
 /// How long a node that starts with its cluster waits to become a ready member. This leaves time to
@@ -108,7 +109,7 @@ impl Node {
     ///
     /// Returns [`ClusterError::Config`], which lists all problems, if the configuration is invalid.
     #[cfg(feature = "cli")]
-    pub fn from_args() -> Result<NodeBuilder, crate::NodeError> {
+    pub fn from_args() -> Result<NodeBuilder, NodeError> {
         let Args { node, bootstrap } = clap::Parser::parse();
         let config = node.load().map_err(ClusterError::from)?;
         Ok(Self::clustered(config).bootstrap(bootstrap))
@@ -133,6 +134,33 @@ impl NodeBuilder {
     pub fn config(&self) -> Option<&Config> {
         let own = self.cluster_setup.as_ref().map(|setup| &setup.config);
         own.or(self.cluster.as_ref().map(Cluster::config))
+    }
+
+    /// Sets the backend that stores the cluster's data if `journal.url` is set.
+    ///
+    /// This has no effect without [`Node::clustered`]. For a cluster that you start yourself, use
+    /// [`JournalSection::set_backend`](crate::config::JournalSection::set_backend).
+    pub fn backend(mut self, backend: impl Backend) -> Self {
+        if let Some(cluster_setup) = &mut self.cluster_setup {
+            cluster_setup.config.journal.set_backend(backend);
+        }
+        self
+    }
+
+    /// Rejects storage settings that the node would otherwise ignore.
+    pub(super) fn check_storage(&self) -> Result<(), NodeError> {
+        let has_url = self.config().is_some_and(|config| !config.journal.url.is_empty());
+        let reason = if self.cluster_setup.is_some() && self.journal.is_some() {
+            "`Node::clustered` opens the cluster's own journal; remove the call to `journal`, or \
+             set journal.url and call `backend`"
+        } else if has_url && self.snapshots.is_some() {
+            "with journal.url, snapshots are in the database; remove the call to `snapshots`"
+        } else if self.storage.has_url && !has_url {
+            "journal.url needs a cluster node, even if it is the only one; use `Node::clustered`"
+        } else {
+            return Ok(());
+        };
+        Err(NodeError::StorageConflict { reason })
     }
 
     /// Returns the node's data directory.

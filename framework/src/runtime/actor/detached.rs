@@ -107,7 +107,10 @@ pub(crate) async fn read<C: Command>(
 }
 
 pub(super) async fn fetch(mailbox: &Mailbox, least: Seq) -> Option<Box<StateMachine>> {
-    let replicator = mailbox.kind.shared.replicator.as_ref()?;
+    let Some(replicator) = &mailbox.kind.shared.replicator else {
+        // The entity may have saved a snapshot and deleted its events during the recovery.
+        return Some(snapshot::load(mailbox).await.0).filter(|core| core.seq() >= least);
+    };
     let keep = mailbox.kind.settings().keep_snapshots;
     match replicator.fetch(mailbox.shard(), &mailbox.id, least, keep).await {
         Fetched::Found(found) => snapshot::decode(mailbox, &found).ok(),

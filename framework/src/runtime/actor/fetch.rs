@@ -21,7 +21,11 @@ pub(super) async fn fetch(
 ) -> Result<Box<StateMachine>, Halt> {
     let no_snapshot = |reason| if unread { Halt::Retry(reason) } else { Halt::Quarantine(reason) };
     let shared = &mailbox.kind.shared;
-    let Some(replicas) = &shared.replicator else { return Err(no_snapshot(reason)) };
+    let Some(replicas) = &shared.replicator else {
+        // In a shared database, the shard's next owner may have written during this recovery.
+        let is_deposed = shared.router.is_some() && shared.confirm(mailbox.shard()).await.is_err();
+        return Err(if is_deposed { Halt::Retry(reason) } else { no_snapshot(reason) });
+    };
     let keep = mailbox.kind.settings().keep_snapshots;
     match replicas.fetch(mailbox.shard(), &mailbox.id, least, keep).await {
         Fetched::Found(found) => {

@@ -164,9 +164,13 @@ pub(crate) struct GroupArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Compare {
     /// The database, which must allow a connection per caller. The benchmark creates and drops
-    /// tables whose names start with `duractor_bench_`.
+    /// tables and schemas whose names start with `duractor_bench_`.
     #[arg(long, value_name = "URL")]
     pub postgres: String,
+    /// Measure Duractor with its journal in that database, on one node and on three. The nodes run
+    /// in this process without TLS, and all callers are on the first.
+    #[arg(long)]
+    pub backend: bool,
     /// Number of concurrent callers. Each value produces one result.
     #[arg(long, value_delimiter = ',', default_value = "1,64,256", value_parser = count)]
     pub callers: Vec<usize>,

@@ -37,7 +37,9 @@ pub(crate) async fn start(configs: &[Config], callers: usize) -> Result<Vec<Node
     let mut nodes = Vec::new();
     for config in configs {
         let builder = match configs.len() {
-            1 => Node::builder(&config.node.data_dir).storage(config),
+            1 if config.journal.url.is_empty() => {
+                Node::builder(&config.node.data_dir).storage(config)
+            }
             _ => Node::clustered(config.clone()).bootstrap(nodes.is_empty()),
         };
         let settings = EntitySettings::default().mailbox(callers.max(1024));
@@ -46,7 +48,7 @@ pub(crate) async fn start(configs: &[Config], callers: usize) -> Result<Vec<Node
     let is_settled = || {
         nodes[0].cluster().is_none_or(|cluster| {
             let status = cluster.status();
-            status.groups.iter().all(|group| group.voters.len() >= 3)
+            status.groups.iter().all(|group| group.voters.len() >= configs.len().min(3))
                 && status.balance.is_some_and(|it| it.moves.is_empty() && it.waiting.is_empty())
         })
     };

@@ -4,7 +4,10 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod dashboard;
+mod journal;
 mod postgres;
+#[path = "../../../../../framework/sinks/tests/it/servers/postgres_server.rs"]
+mod postgres_server;
 mod prometheus;
 mod s3;
 mod schemathesis;
@@ -83,13 +86,20 @@ impl Cluster {
         self.processes[at] = self.commands[at].spawn().unwrap();
     }
 
+    /// Sends a signal, such as `-STOP`, to the process at this index.
+    pub(crate) async fn signal(&self, at: usize, signal: &str) {
+        let id = self.processes[at].id().unwrap().to_string();
+        assert!(Command::new("kill").args([signal, &id]).status().await.unwrap().success());
+    }
+
     /// Waits until every node is ready and every shard has its replicas.
     pub(crate) async fn wait_healthy(&self) {
         let n = self.processes.len();
         let is_complete = async || {
             let (_, status) = self.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
             let ready = status["nodes"].as_array()?.iter().filter(|node| node["ready"] == true);
-            let is_replicated = status["failures_survived"] == (n.min(3) - 1) / 2;
+            let spare = if status["replication"] == 0 { n - 1 } else { (n.min(3) - 1) / 2 };
+            let is_replicated = status["failures_survived"] == spare;
             (status["health"] == "healthy" && ready.count() == n && is_replicated).then_some(())
         };
         eventually("the cluster is healthy", is_complete).await;

@@ -1,8 +1,5 @@
 //! The reporting table, with three nodes and a PostgreSQL server that are killed and paused.
 
-#[path = "../../../../../framework/sinks/tests/it/servers/postgres_server.rs"]
-mod postgres_server;
-
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -16,8 +13,7 @@ use orders::{demo::plan::steps, web};
 use serde_json::{Value, json};
 use tokio::{process::Command, time::sleep};
 
-use self::postgres_server::PostgresServer;
-use super::{Cluster, eventually};
+use super::{Cluster, eventually, postgres_server::PostgresServer};
 
 const CLIENTS: u32 = 4;
 /// A client moves on to the next node after this long.
@@ -100,11 +96,6 @@ async fn catch_up(database: &PostgresServer, load: &Load) {
     eventually("the table catches up", has_all).await;
 }
 
-async fn signal(cluster: &Cluster, node: usize, signal: &str) {
-    let id = cluster.processes[node].id().unwrap().to_string();
-    assert!(Command::new("kill").args([signal, &id]).status().await.unwrap().success());
-}
-
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run installs it"]
 async fn table_equals_the_journal_after_kills_and_pauses() {
@@ -127,10 +118,10 @@ async fn table_equals_the_journal_after_kills_and_pauses() {
         let blocker = database.client().await;
         blocker.batch_execute("BEGIN; LOCK reporting_v1.orders").await.unwrap();
         load.progress().await;
-        signal(&cluster, 0, "-STOP").await;
+        cluster.signal(0, "-STOP").await;
         drop(blocker);
         catch_up(&database, &load).await;
-        signal(&cluster, 0, "-CONT").await;
+        cluster.signal(0, "-CONT").await;
         cluster.wait_healthy().await;
 
         // The database wakes up with requests from a node that has died meanwhile.

@@ -1,9 +1,10 @@
-//! A PostgreSQL server in a temporary directory. The tests of `orders` include this file too.
+//! A PostgreSQL server in a temporary directory. The tests of other crates include this file too.
 
 #![allow(dead_code, reason = "each test binary uses a part")]
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{
+    fmt::Display,
     fs,
     io::Write,
     net::SocketAddr,
@@ -80,7 +81,7 @@ impl PostgresServer {
         writeln!(fs::File::options().append(true).open(path).unwrap(), "{lines}").unwrap();
     }
 
-    fn command(&self, program: &str) -> Command {
+    pub(crate) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         command.current_dir(self.dir.path()).stdin(Stdio::null());
         if let Some(user) = self.user {
@@ -90,7 +91,34 @@ impl PostgresServer {
     }
 
     pub(crate) fn url(&self) -> String {
-        format!("postgres://tester:{PASSWORD}@{}/postgres", self.address)
+        self.url_at(self.address)
+    }
+
+    /// Returns the URL for other hosts that have this server's database, such as a proxy.
+    pub(crate) fn url_at(&self, hosts: impl Display) -> String {
+        format!("postgres://tester:{PASSWORD}@{hosts}/postgres")
+    }
+
+    /// Starts a standby, and makes this server's commits wait for it.
+    pub(crate) async fn synchronous_standby(&self) -> Self {
+        let mut standby = Self::create();
+        let data = standby.dir.path().join("data");
+        let settings = fs::read_to_string(data.join("postgresql.conf")).unwrap();
+        fs::remove_dir_all(data).unwrap();
+        let mut copy = standby.command("pg_basebackup");
+        copy.args(["-D", "data", "-R", "--checkpoint=fast", "--no-sync", "-d", &self.url()]);
+        assert!(copy.env("HOME", ".").status().unwrap().success());
+        standby.write("data/postgresql.conf", &settings);
+        standby.run().await;
+        self.configure("synchronous_standby_names = '*'");
+        let (client, deadline) = (self.client().await, Instant::now() + TIMEOUT);
+        client.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        let synchronous = "SELECT FROM pg_stat_replication WHERE sync_state = 'sync'";
+        while client.query(synchronous, &[]).await.unwrap().is_empty() {
+            assert!(Instant::now() < deadline, "the standby did not become synchronous");
+            sleep(Duration::from_millis(50)).await;
+        }
+        standby
     }
 
     pub(crate) async fn client(&self) -> Client {

@@ -13,6 +13,7 @@ use crate::{
     append::{Window, join},
     ask::Load,
     cli::Compare,
+    in_process,
     latency::{Latency, Summary},
     load::payload,
     report::Row,
@@ -38,20 +39,41 @@ pub(crate) async fn run(run: &Run, args: &Compare) -> Result<(), Failure> {
         let inserts = inserts?;
         dropped?;
 
-        let dir = run.new_dir()?;
-        let cluster = start_hosts(run, &dir, (NODES, &args.groups), callers).await?;
         let (entities, seconds) = (args.entities, args.seconds);
         let load = Load { callers, entities, seconds, bytes: Some(EVENT_BYTES) };
+        let rate = |calls: &Summary| calls.count as f64 / seconds;
+        let row = |name| {
+            Row::new(name)
+                .with("callers", callers)
+                .with("standbys", standbys)
+                .number("postgres_per_s", rate(&inserts))
+        };
+        if args.backend {
+            for nodes in [1, NODES] {
+                let calls = on_backend(run, args, (&table, nodes), &load).await;
+                let dropped =
+                    admin.batch_execute(&format!("DROP SCHEMA IF EXISTS {table} CASCADE")).await;
+                let calls = calls?;
+                dropped?;
+                let row = row("backend")
+                    .with("nodes", nodes)
+                    .number("asks_per_s", rate(&calls))
+                    .number("over_postgres", rate(&calls) / rate(&inserts))
+                    .number("postgres_p99_us", inserts.p99_us)
+                    .number("p99_us", calls.p99_us);
+                run.print(row, rate(&calls), run.probe(EVENT_BYTES).await?)?;
+            }
+            continue;
+        }
+
+        let dir = run.new_dir()?;
+        let cluster = start_hosts(run, &dir, (NODES, &args.groups), callers).await?;
         let owner = measure(run, &cluster, LEADER, &load).await?;
         let other = measure(run, &cluster, OTHER, &load).await?;
         cluster.shutdown().await?;
         std::fs::remove_dir_all(&dir)?;
 
-        let rate = |calls: &Summary| calls.count as f64 / seconds;
-        let row = Row::new("compare")
-            .with("callers", callers)
-            .with("standbys", standbys)
-            .number("postgres_per_s", rate(&inserts))
+        let row = row("compare")
             .number("owner_per_s", rate(&owner))
             .number("other_per_s", rate(&other))
             .number("over_postgres", rate(&owner) / rate(&inserts))
@@ -61,6 +83,31 @@ pub(crate) async fn run(run: &Run, args: &Compare) -> Result<(), Failure> {
         run.print(row, rate(&owner), before.and(run.probes(EVENT_BYTES, NODES).await?))?;
     }
     Ok(())
+}
+
+/// Runs a load on nodes whose journal is in a new schema of the database.
+async fn on_backend(
+    run: &Run,
+    args: &Compare,
+    (schema, count): (&str, u32),
+    load: &Load,
+) -> Result<Summary, Failure> {
+    let mut configs = in_process::configs(&run.new_dir()?, NODES)?;
+    configs.truncate(count as usize);
+    for config in &mut configs {
+        (config.journal.url, config.journal.schema) =
+            (args.postgres.as_str().into(), schema.into());
+        config.journal.set_backend(duractor_postgres::Postgres);
+        config.cluster.shards = args.groups.shards;
+    }
+    let nodes = in_process::start(&configs, load.callers).await?;
+    let (what, time) =
+        (format!("{count} nodes on PostgreSQL"), Duration::from_secs_f64(load.seconds));
+    let measured = run.timed(&what, time, load.run(&nodes[0])).await;
+    for node in nodes {
+        node.shutdown().await;
+    }
+    Ok(measured?.calls)
 }
 
 /// Has each caller append to its own stream over its own connection, one event per transaction.

@@ -1,0 +1,163 @@
+//! The adapter that presents shared storage to the cluster as [`Groups`].
+//!
+//! A shard's lease holder is its leader. Every live node can take the shard over at once, so each
+//! appears as a voter that has caught up.
+
+use std::collections::BTreeSet;
+
+use duractor_journal::{
+    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Backpressure, Changes, Deletions, EntityId,
+    EventRecord, GroupStatus, Head, Hold, Imported, Journal, JournalError, JournalStats, Limits,
+    ListedEntity, Member, Ownership, Ownerships, Position, Purger, RecordChunks, ReplayRange, Role,
+    Seq, ShardId, Term,
+    follow::{Backlog, Filter, Pages},
+};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{self, BoxFuture},
+    stream::{self, BoxStream},
+};
+
+use super::groups::Groups;
+use crate::config::backend::SharedStorage;
+
+type Pending<'a, T> = BoxFuture<'a, Result<T, JournalError>>;
+
+pub(crate) struct LeasedGroups {
+    pub(crate) storage: SharedStorage,
+    pub(crate) me: Member,
+}
+
+macro_rules! forward {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(
+        fn $name(&self, $($argument: $type),*) $(-> $result)? {
+            self.storage.journal.$name($($argument),*)
+        }
+    )*};
+}
+
+impl Journal for LeasedGroups {
+    forward! {
+        fn limits() -> Limits;
+        fn shards() -> u16;
+        fn claim(shard: ShardId) -> Pending<'static, Term>;
+        fn shortage(shard: ShardId) -> Option<Backpressure>;
+        fn submit_with(batch: AppendBatch, ack: Ack, done: AppendDone);
+        fn submit_all(batches: Vec<AppendBatch>, done: AtomicAppendCallback);
+        fn stopped() -> BoxFuture<'static, JournalError>;
+        fn replay(entity: &EntityId, range: ReplayRange) -> RecordChunks;
+        fn head(entity: &EntityId) -> Pending<'static, Head>;
+        fn delete_to(entity: &EntityId, to: Seq, epoch: Term) -> Pending<'static, ()>;
+        fn skip_to(entity: &EntityId, to: Seq, epoch: Term) -> Pending<'static, ()>;
+        fn import(records: Vec<EventRecord>, epoch: Term) -> Pending<'_, Imported>;
+        fn deletions(shard: ShardId) -> Deletions;
+        fn entities(shard: ShardId, after: Option<&EntityId>, max: usize)
+            -> Pending<'static, Vec<EntityId>>;
+        fn tail(shard: ShardId, after: Position) -> RecordChunks;
+        fn follow(shard: ShardId, filter: Filter, after: Position) -> Pages;
+        fn end(shard: ShardId) -> Pending<'static, Position>;
+        fn backlog(shard: ShardId, filter: Filter, after: Position) -> Pending<'static, Backlog>;
+        fn hold(shard: ShardId) -> Result<Hold, JournalError>;
+        fn changes(shard: ShardId, after: Position, through: Position, max_bytes: usize)
+            -> Pending<'static, Changes>;
+        fn deleted_since(shard: ShardId, since: Position, after: Option<&EntityId>, max: usize)
+            -> Pending<'static, Vec<(EntityId, Seq)>>;
+        fn purger() -> Option<&dyn Purger>;
+        fn stats() -> Option<JournalStats>;
+        fn shutdown() -> BoxFuture<'static, ()>;
+    }
+
+    fn entities_with_last_event<'a>(
+        &'a self,
+        shard: ShardId,
+        kind: &'a str,
+        after: Option<&'a EntityId>,
+        max: usize,
+    ) -> Pending<'a, Vec<ListedEntity>> {
+        self.storage.journal.entities_with_last_event(shard, kind, after, max)
+    }
+
+    fn storage_id(&self) -> Option<u64> {
+        Some(self.storage.cluster_id)
+    }
+
+    fn barrier(&self, shard: ShardId) -> Pending<'static, Position> {
+        self.end(shard)
+    }
+
+    fn confirm(&self, shard: ShardId, epoch: Term) -> Pending<'static, ()> {
+        self.storage.leases.confirm(shard, epoch)
+    }
+
+    fn has_lease(&self, shard: ShardId) -> bool {
+        self.storage.leases.lease(shard).owner == Some(self.me)
+    }
+
+    fn ownerships(&self) -> Ownerships {
+        let (leases, me) = (self.storage.leases.clone(), self.me);
+        let mut known = vec![None; self.shards().into()];
+        let changes = stream::iter([()]).chain(leases.changes());
+        let differences = move |()| {
+            let changed = (0..).map(ShardId).zip(&mut known).filter_map(|(shard, known)| {
+                let lease = leases.lease(shard);
+                let now = match lease.owner {
+                    Some(owner) if owner == me => Ownership::Mine { term: lease.term },
+                    leader => Ownership::Other { leader },
+                };
+                (known.replace(now) != Some(now)).then_some((shard, now))
+            });
+            stream::iter(changed.collect::<Vec<_>>())
+        };
+        changes.flat_map(differences).boxed()
+    }
+}
+
+impl Groups for LeasedGroups {
+    fn group(&self, shard: ShardId) -> GroupStatus {
+        let (lease, mut group) = (self.storage.leases.lease(shard), GroupStatus::outside(shard));
+        let (nodes, index) = (self.storage.leases.nodes(), Some(lease.end.index()));
+        group.role = if lease.owner == Some(self.me) { Role::Leader } else { Role::Follower };
+        (group.leader, group.term, group.applied) = (lease.owner, lease.term, lease.end);
+        (group.last_index, group.applied_index) = (index, index);
+        group.voters = nodes.iter().flatten().map(|node| node.member).chain(lease.owner).collect();
+        let others = group.voters.iter().filter(|voter| **voter != self.me);
+        group.replicated = others.map(|voter| (*voter, index)).collect();
+        group
+    }
+
+    fn group_changes(&self) -> BoxStream<'static, ShardId> {
+        let shards = self.shards();
+        self.storage
+            .leases
+            .changes()
+            .flat_map(move |()| stream::iter(0..shards))
+            .map(ShardId)
+            .boxed()
+    }
+
+    fn transfer_leadership(&self, shard: ShardId, to: Member) -> Pending<'_, ()> {
+        self.storage.leases.transfer(shard, to)
+    }
+
+    fn initialize(&self, shard: ShardId, _: BTreeSet<Member>) -> Pending<'_, ()> {
+        no_replicas(shard)
+    }
+
+    fn change_members(
+        &self,
+        shard: ShardId,
+        _: BTreeSet<Member>,
+        _: BTreeSet<Member>,
+    ) -> Pending<'_, ()> {
+        no_replicas(shard)
+    }
+
+    fn catch_up(&self, shard: ShardId, _: BTreeSet<Member>) -> Pending<'_, ()> {
+        no_replicas(shard)
+    }
+}
+
+fn no_replicas(shard: ShardId) -> Pending<'static, ()> {
+    let reason = "with journal.url, nodes have no replicas".into();
+    future::err(JournalError::Membership { shard, reason }).boxed()
+}

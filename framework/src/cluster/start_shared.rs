@@ -1,0 +1,62 @@
+//! Node startup on shared storage, which needs no data directory.
+
+use std::sync::Arc;
+
+use duractor_journal::Member;
+
+use super::{
+    controller::state_store::StateStore,
+    data_dir::identity::{Identity, Stage, first_file},
+    model::{error::ClusterError, state::Phase},
+    protocol::{leased_groups::LeasedGroups, peer_filter::PeerFilter},
+    start::{ClusterComponents, Opened},
+};
+use crate::{config::backend::SharedStorage, support::task::or_clean_up};
+
+impl ClusterComponents {
+    /// Opens the database of `journal.url`, and registers this node in it.
+    pub(super) async fn open_shared(&self) -> Result<Opened, ClusterError> {
+        let backend = self.config.journal.backend().ok_or(ClusterError::NoBackend)?;
+        // The node would appear to have lost that data.
+        if self.blocking(|disk, dir| first_file(disk, &dir.join("log"))).await?.is_some() {
+            let reason = "it has an embedded journal, but journal.url is set; unset journal.url to \
+                          use that data, or choose an empty directory";
+            let dir = self.config.node.data_dir.clone();
+            return Err(ClusterError::WrongIdentity { dir, reason: reason.into() });
+        }
+        let storage = backend.open(self.config.backend_settings(), self.env.clone()).await?;
+        let close = || {
+            let (storage, connect) = (storage.clone(), self.connect.clone());
+            async move {
+                storage.snapshots.shutdown().await;
+                storage.journal.shutdown().await;
+                connect.disconnect().await;
+            }
+        };
+        let opened = or_clean_up(self.register(storage.clone()), close()).await;
+        if opened.is_err() {
+            close().await;
+        }
+        opened
+    }
+
+    async fn register(&self, storage: SharedStorage) -> Result<Opened, ClusterError> {
+        let mut records = StateStore::new(storage.journal.clone(), self.env.clone())?;
+        records.refresh().await?;
+        let (state, node) = (records.state, self.config.node_id());
+        // A node has no disk to lose, so it stays the same member until it is removed.
+        let incarnation = state.newest(node).map_or(1, |last| match state.phase_of(last) {
+            Some(Phase::Joining | Phase::Joined) => last.incarnation,
+            _ => last.incarnation + 1,
+        });
+        let me = Member { node, incarnation };
+        let gate = PeerFilter::new(self.connect.connect(me).await?);
+        let address = self.address();
+        storage.leases.join(me, address.clone()).await?;
+        let mut identity =
+            Identity::new(&self.config, storage.cluster_id, incarnation, Stage::Member);
+        identity.shards = storage.journal.shards();
+        let groups = Arc::new(LeasedGroups { storage: storage.clone(), me });
+        Ok(Opened { identity, address, gate, groups, storage: Some(storage) })
+    }
+}

@@ -1,0 +1,138 @@
+//! The traits of a backend that stores the data of all nodes in one database.
+//!
+//! `duractor-postgres` is such a backend. To write another, implement [`Backend`] and [`Leases`],
+//! and a [`Journal`] and a [`SnapshotStore`] that pass their contract suites. The framework adds
+//! membership, routing, handoffs and rebalancing.
+//!
+//! The framework takes ownership only from [`Leases`], whose methods have no defaults. It never
+//! calls the journal's `ownerships`, `barrier`, `confirm`, `is_confirmed` or `has_lease`, whose
+//! defaults assume a single node.
+
+use std::{sync::Arc, time::Duration};
+
+use duractor_journal::{Env, Journal, JournalError, Limits, Member, Position, ShardId, Term};
+use duractor_snapshot::SnapshotStore;
+use futures_util::{future::BoxFuture, stream::BoxStream};
+
+use super::admin::Secret;
+
+/// A kind of database that `journal.url` can name. Register it with
+/// [`NodeBuilder::backend`](crate::NodeBuilder::backend).
+pub trait Backend: Send + Sync + 'static {
+    /// Opens a cluster's storage, and creates it if it does not exist. Several nodes may do so at
+    /// the same time. The node owns no shard until it [joins](Leases::join).
+    fn open(
+        &self,
+        settings: BackendSettings,
+        env: Env,
+    ) -> BoxFuture<'static, Result<SharedStorage, JournalError>>;
+}
+
+/// The part of a node's configuration that a backend uses. See
+/// [`Config::backend_settings`](crate::config::Config::backend_settings).
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct BackendSettings {
+    /// The database's address.
+    pub url: Secret,
+    /// The namespace of the cluster's tables.
+    pub schema: String,
+    /// The cluster's name. Storage that has another name must be rejected.
+    pub cluster: String,
+    /// The number of shards in new storage.
+    pub shards: u16,
+    /// The limits on a batch.
+    pub limits: Limits,
+    /// How long a node owns its shards after it last renewed their leases.
+    pub lease: Duration,
+    /// The interval at which a node looks for the changes of other nodes.
+    pub poll: Duration,
+    /// Whether the database also notifies the nodes of changes.
+    pub notify: bool,
+    /// The most connections that a node opens for reads and snapshots.
+    pub connections: usize,
+    /// The time limit of one request to the database.
+    pub timeout: Duration,
+}
+
+/// One node's handles to the storage of its cluster.
+#[derive(Clone)]
+pub struct SharedStorage {
+    /// A random number that was stored when the storage was created.
+    pub cluster_id: u64,
+    /// The events. Every read, including [`Journal::end`], sees all earlier commits of all nodes.
+    /// A write commits only if this node holds the shard's lease, which the database checks in the
+    /// same transaction. Shutting the journal down releases the leases.
+    pub journal: Arc<dyn Journal>,
+    /// The snapshots, which every node can read.
+    pub snapshots: Arc<dyn SnapshotStore>,
+    /// The ownership of the shards.
+    pub leases: Arc<dyn Leases>,
+}
+
+/// The ownership of shards, which the database decides.
+///
+/// A node that has joined renews its leases in the background, and takes over expired ones.
+pub trait Leases: Send + Sync + 'static {
+    /// Registers this process as `me`. Waits for an earlier process with the same node number to
+    /// expire, and fails if that one keeps running.
+    fn join(&self, me: Member, address: String) -> BoxFuture<'static, Result<(), JournalError>>;
+
+    /// Returns the nodes that renew their registration, including this one.
+    ///
+    /// # Errors
+    ///
+    /// Returns the cause if this node's own registration has expired.
+    fn nodes(&self) -> Result<Vec<LiveNode>, JournalError>;
+
+    /// Returns the last known lease of a shard. It names this node only while no other node can
+    /// have taken the shard.
+    fn lease(&self, shard: ShardId) -> Lease;
+
+    /// Returns a stream that yields after the nodes, or the owner or term of a lease, have changed.
+    /// It ends when the journal stops.
+    fn changes(&self) -> BoxStream<'static, ()>;
+
+    /// Confirms that, at some moment after the call, this node held the lease and `epoch` was the
+    /// shard's writer epoch.
+    fn confirm(&self, shard: ShardId, epoch: Term) -> BoxFuture<'static, Result<(), JournalError>>;
+
+    /// Gives a lease of this node to another live node.
+    fn transfer(&self, shard: ShardId, to: Member) -> BoxFuture<'static, Result<(), JournalError>>;
+
+    /// Sets whether this node takes over expired leases. Initially it is a last resort.
+    fn set_candidacy(&self, candidacy: Candidacy);
+}
+
+/// The ownership of one shard.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lease {
+    /// The owner, or `None` if the lease has expired or the owner is unknown.
+    pub owner: Option<Member>,
+    /// A number that is at least 1 while there is an owner, and rises with each new lease.
+    pub term: Term,
+    /// The last known end of the shard.
+    pub end: Position,
+}
+
+/// A node that is registered in the database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LiveNode {
+    /// The node's id.
+    pub member: Member,
+    /// The address at which other nodes reach it.
+    pub address: String,
+    /// Whether its candidacy is [`Candidacy::Preferred`].
+    pub is_preferred: bool,
+}
+
+/// Whether a node takes over expired leases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Candidacy {
+    /// The node takes its share.
+    Preferred,
+    /// The node takes leases only if no node is preferred. It may be starting, drained or stopping.
+    LastResort,
+    /// The node was removed from the cluster, and lets its registration and leases expire.
+    Withdrawn,
+}

@@ -1,0 +1,87 @@
+//! Settings of a journal in an external database.
+
+use std::{fmt, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::{admin::Secret, backend::Backend};
+
+/// Settings of a journal in an external database.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct JournalSection {
+    /// The database, such as `postgres://db/orders`. If this is empty, the nodes store the data.
+    #[serde(skip_serializing)]
+    pub url: Secret,
+    /// The schema of the cluster's tables.
+    pub schema: String,
+    /// How long a node owns its shards after it last renewed their leases.
+    pub lease_ms: u64,
+    /// The interval at which a node looks for the changes of other nodes.
+    pub poll_ms: u64,
+    /// Whether the database also notifies the nodes of changes.
+    pub notify: bool,
+    /// The most connections that a node opens for reads and snapshots.
+    pub connections: usize,
+    /// The time limit of one request to the database.
+    pub timeout_ms: u64,
+    #[serde(skip)]
+    pub(super) backend: Registered,
+}
+
+impl Default for JournalSection {
+    fn default() -> Self {
+        Self {
+            url: Secret::default(),
+            schema: "duractor".into(),
+            lease_ms: 3_000,
+            poll_ms: 250,
+            notify: true,
+            connections: 6,
+            timeout_ms: 10_000,
+            backend: Registered::default(),
+        }
+    }
+}
+
+impl JournalSection {
+    /// Sets the backend that opens [`url`](Self::url). It is not used while that is empty.
+    pub fn set_backend(&mut self, backend: impl Backend) {
+        self.backend = Registered(Some(Arc::new(backend)));
+    }
+
+    pub(crate) fn backend(&self) -> Option<&dyn Backend> {
+        self.backend.0.as_deref()
+    }
+}
+
+/// The backend, which is part of the program and does not make two configurations differ.
+#[derive(Clone, Default)]
+pub(super) struct Registered(Option<Arc<dyn Backend>>);
+
+impl PartialEq for Registered {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Registered {}
+
+// `Config` has these traits, and a backend only creates connections.
+impl std::panic::UnwindSafe for Registered {}
+impl std::panic::RefUnwindSafe for Registered {}
+
+impl fmt::Debug for Registered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "<set>" } else { "<none>" })
+    }
+}
+
+/// Checks the form of a database's URL. The cause quotes no part of it, because it is secret.
+pub(super) fn url(text: &str) -> Result<(), String> {
+    if text.contains("${") {
+        return Err("a variable is expanded only if it is the whole value".into());
+    }
+    if text.contains("://") { Ok(()) } else { Err("it has no scheme".into()) }
+}

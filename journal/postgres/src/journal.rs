@@ -1,0 +1,293 @@
+//! The implementation of [`Journal`].
+
+use std::sync::Arc;
+
+use duractor_journal::{
+    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Backpressure, Changes, Deletions, EntityId,
+    Head, Hold, Journal, JournalError, JournalStats, Limits, Position, Purger, RecordChunks,
+    ReplayRange, Seq, ShardId, Term,
+    check::{check_batch, check_together},
+    follow::{Filter, Pages},
+    wait::until,
+};
+use futures_util::{
+    FutureExt, StreamExt, TryFutureExt, TryStreamExt,
+    future::{self, BoxFuture},
+    stream,
+};
+
+use crate::{
+    compact::compact,
+    database::{Failure, Use},
+    leases, read,
+    row::end_of,
+    session::Session,
+    write::{Change, Writer},
+};
+
+/// The number of entities in a chunk of [`Journal::deletions`].
+const CHUNK_ENTITIES: usize = 1024;
+
+type Pending<T> = BoxFuture<'static, Result<T, JournalError>>;
+
+pub(crate) struct PostgresJournal {
+    session: Arc<Session>,
+    writer: Arc<Writer>,
+}
+
+/// Runs a read, unless the shard does not exist or the session has stopped.
+fn reading<T, F>(
+    session: &Arc<Session>,
+    shard: ShardId,
+    read: impl FnOnce(Arc<Session>) -> F,
+) -> Pending<T>
+where
+    F: Future<Output = Result<T, Failure>> + Send + 'static,
+{
+    let (checked, read) = (session.shard(shard), read(session.clone()));
+    Box::pin(async move {
+        checked?;
+        read.await.map_err(|failure| failure.in_shard(shard))
+    })
+}
+
+impl PostgresJournal {
+    pub(crate) fn new(session: Arc<Session>) -> Self {
+        Self { writer: Writer::start(session.clone()), session }
+    }
+
+    fn shard_of(&self, entity: &EntityId) -> ShardId {
+        entity.shard(self.shards())
+    }
+
+    fn delete(&self, entity: &EntityId, to: Seq, epoch: Term, skips: bool) -> Pending<()> {
+        let change = Change::Delete { entity: entity.clone(), to, epoch, skips };
+        self.writer.write(self.shard_of(entity), change, None).map_ok(drop).boxed()
+    }
+}
+
+fn list(
+    session: &Arc<Session>,
+    shard: ShardId,
+    deleted_since: Option<Position>,
+    page: (Option<EntityId>, usize),
+) -> Pending<Vec<(EntityId, Seq)>> {
+    reading(
+        session,
+        shard,
+        |it| async move { read::entities(&it, shard, deleted_since, page).await },
+    )
+}
+
+impl Drop for PostgresJournal {
+    fn drop(&mut self) {
+        self.writer.close();
+        self.session.stop(JournalError::Closed);
+    }
+}
+
+impl Journal for PostgresJournal {
+    fn limits(&self) -> Limits {
+        self.session.settings.limits
+    }
+
+    fn shards(&self) -> u16 {
+        self.session.settings.shards
+    }
+
+    fn claim(&self, shard: ShardId) -> Pending<Term> {
+        self.writer.write(shard, Change::Claim, None).map_ok(|outcome| outcome.epoch).boxed()
+    }
+
+    fn shortage(&self, _: ShardId) -> Option<Backpressure> {
+        self.writer.check_capacity().err().map(|error| Backpressure { bytes: 0, error })
+    }
+
+    fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
+        if let Err(error) = check_batch(&batch, &self.limits()).and(self.writer.check_capacity()) {
+            return done(Err(error));
+        }
+        let (shard, change) = (self.shard_of(&batch.entity), Change::Append(vec![batch]));
+        self.writer.submit(
+            shard,
+            change,
+            None,
+            Box::new(|result| done(result.map(|it| it.appended[0]))),
+        );
+    }
+
+    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
+        let Some(first) = batches.first() else { return done(Ok(Vec::new())) };
+        let checked = check_together(&batches, &self.limits(), self.shards());
+        if let Err(error) = checked.and(self.writer.check_capacity()) {
+            return done(Err(error));
+        }
+        let (shard, change) = (self.shard_of(&first.entity), Change::Append(batches));
+        self.writer.submit(
+            shard,
+            change,
+            None,
+            Box::new(|result| done(result.map(|it| it.appended))),
+        );
+    }
+
+    fn delete_to(&self, entity: &EntityId, to: Seq, epoch: Term) -> Pending<()> {
+        self.delete(entity, to, epoch, false)
+    }
+
+    fn skip_to(&self, entity: &EntityId, to: Seq, epoch: Term) -> Pending<()> {
+        self.delete(entity, to, epoch, true)
+    }
+
+    fn hold(&self, shard: ShardId) -> Result<Hold, JournalError> {
+        self.writer.hold(shard)
+    }
+
+    fn head(&self, entity: &EntityId) -> Pending<Head> {
+        let entities = [entity.clone()];
+        reading(&self.session, self.shard_of(entity), |it| async move {
+            Ok(read::heads(&it, Use::Read, &entities).await?[0])
+        })
+    }
+
+    fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
+        let (session, shard, id) = (self.session.clone(), self.shard_of(entity), entity.clone());
+        let chunks = move |head: Head| {
+            let first = head.deleted_to.max(Seq(range.from.0.saturating_sub(1)));
+            let to = head.last_seq.min(range.to).min(first.plus(range.max));
+            stream::try_unfold(first, move |after| {
+                let id = id.clone();
+                reading(&session, shard, |it| async move {
+                    if after >= to {
+                        return Ok(None);
+                    }
+                    let records = read::events(&it, &id, after, to).await?;
+                    let after = after.plus(records.len() as u64);
+                    Ok(Some((records, after)))
+                })
+            })
+        };
+        self.head(entity).map_ok(chunks).try_flatten_stream().boxed()
+    }
+
+    fn entities(
+        &self,
+        shard: ShardId,
+        after: Option<&EntityId>,
+        max: usize,
+    ) -> Pending<Vec<EntityId>> {
+        let listed = list(&self.session, shard, None, (after.cloned(), max));
+        listed.map_ok(|listed| listed.into_iter().map(|(entity, _)| entity).collect()).boxed()
+    }
+
+    fn deleted_since(
+        &self,
+        shard: ShardId,
+        since: Position,
+        after: Option<&EntityId>,
+        max: usize,
+    ) -> Pending<Vec<(EntityId, Seq)>> {
+        list(&self.session, shard, Some(since), (after.cloned(), max))
+    }
+
+    fn deletions(&self, shard: ShardId) -> Deletions {
+        let session = self.session.clone();
+        let next = move |after| {
+            list(&session, shard, Some(Position::ZERO), (after, CHUNK_ENTITIES))
+                .map_ok(|listed| listed.last().cloned().map(|(last, _)| (listed, Some(last))))
+        };
+        stream::try_unfold(None, next).boxed()
+    }
+
+    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
+        let chunks = self.follow(shard, Filter::default(), after).map_ok(|page| page.records);
+        chunks.try_filter(|records| future::ready(!records.is_empty())).boxed()
+    }
+
+    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        if let Err(error) = self.session.shard(shard) {
+            return stream::iter([Err(error)]).boxed();
+        }
+        let next = move |(session, filter, after): (Arc<Session>, Filter, Position)| async move {
+            let later_end = || match session.shard(shard).map(|known| end_of(known.index)) {
+                Ok(end) if end <= after => None,
+                end => Some(end),
+            };
+            let end = match until(&session.advanced[usize::from(shard.0)], later_end).await {
+                Err(JournalError::Closed) => return Ok(None),
+                end => end?,
+            };
+            let page = read::page(&session, shard, &filter, (after, end)).await;
+            let page = page.map_err(|failure| failure.in_shard(shard))?;
+            let after = page.through;
+            Ok(Some((page, (session, filter, after))))
+        };
+        stream::try_unfold((self.session.clone(), filter, after), next).boxed()
+    }
+
+    fn end(&self, shard: ShardId) -> Pending<Position> {
+        let session = self.session.clone();
+        Box::pin(async move {
+            let before = session.shard(shard)?.index;
+            let stored =
+                read::end(&session, shard).await.map_err(|failure| failure.in_shard(shard))?;
+            session.observe(shard, before, stored).map(|()| end_of(stored.0))
+        })
+    }
+
+    fn changes(
+        &self,
+        shard: ShardId,
+        after: Position,
+        through: Position,
+        max_bytes: usize,
+    ) -> Pending<Changes> {
+        reading(&self.session, shard, |it| async move {
+            read::changes(&it, shard, (after, through), max_bytes).await
+        })
+    }
+
+    fn purger(&self) -> Option<&dyn Purger> {
+        Some(self)
+    }
+
+    fn stats(&self) -> Option<JournalStats> {
+        let mut stats = JournalStats::default();
+        stats.commits = self.writer.commits.read();
+        Some(stats)
+    }
+
+    fn stopped(&self) -> BoxFuture<'static, JournalError> {
+        let session = self.session.clone();
+        Box::pin(async move { session.stopped().await })
+    }
+
+    fn shutdown(&self) -> BoxFuture<'static, ()> {
+        self.writer.close();
+        let (session, writer) = (self.session.clone(), self.writer.clone());
+        Box::pin(async move {
+            writer.done().await;
+            let is_registered = session.view().valid.is_some();
+            session.stop(JournalError::Closed);
+            if is_registered {
+                leases::release(&session).await;
+            }
+            session.database.close_idle();
+        })
+    }
+}
+
+impl Purger for PostgresJournal {
+    fn registered(&self, shard: ShardId) -> Pending<Seq> {
+        future::ready(self.session.shard(shard).map(|known| known.registered)).boxed()
+    }
+
+    fn purge(&self, deleted: Vec<(EntityId, Seq)>) -> Pending<u64> {
+        // The result counts rewritten files, and this journal has none.
+        reading(
+            &self.session,
+            ShardId(0),
+            |it| async move { compact(&it, &deleted).await.map(|()| 0) },
+        )
+    }
+}

@@ -1,0 +1,247 @@
+//! Group commit: each writer task takes the waiting writes of all shards, and commits them in one
+//! statement. The next group accumulates meanwhile.
+
+mod commit;
+mod plan;
+mod queue;
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use duractor_journal::{
+    AtomicHistogram, Hold, JournalError, ShardId, check::batch_bytes, wait::until,
+};
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::Instant,
+};
+
+pub(crate) use self::plan::Change;
+use self::{
+    plan::{Outcome, Owned, Plan},
+    queue::{Done, Part, Queue, Write},
+};
+use crate::{
+    database::{Failure, Use, WRITERS},
+    read,
+    session::{Session, lock},
+};
+
+/// The size of the waiting writes from which appends are rejected.
+const MAX_QUEUED_BYTES: usize = 64 << 20;
+/// The number of entity heads that a node caches, if it owns all shards.
+const CACHED_HEADS: usize = 1 << 18;
+
+pub(crate) struct Writer {
+    session: Arc<Session>,
+    queue: Mutex<Queue>,
+    queued_bytes: AtomicUsize,
+    changed: Notify,
+    pub(crate) commits: AtomicHistogram,
+}
+
+/// Ends a hold when dropped.
+struct HoldGuard(Option<Arc<()>>, Arc<Writer>);
+
+impl Drop for HoldGuard {
+    fn drop(&mut self) {
+        self.0 = None;
+        self.1.changed.notify_waiters();
+    }
+}
+
+impl Writer {
+    /// Starts the tasks, which run until the writer is [closed](Self::close).
+    pub(crate) fn start(session: Arc<Session>) -> Arc<Self> {
+        let queue = Mutex::new(Queue::new(session.settings.shards));
+        let (queued_bytes, changed, commits) = Default::default();
+        let writer = Arc::new(Self { session, queue, queued_bytes, changed, commits });
+        (0..WRITERS).for_each(|_| drop(tokio::spawn(writer.clone().run())));
+        writer
+    }
+
+    pub(crate) fn check_capacity(&self) -> Result<(), JournalError> {
+        let queued_bytes = self.queued_bytes.load(Relaxed);
+        if queued_bytes < MAX_QUEUED_BYTES {
+            Ok(())
+        } else {
+            Err(JournalError::Busy { queued_bytes })
+        }
+    }
+
+    pub(crate) fn submit(
+        &self,
+        shard: ShardId,
+        change: Change,
+        hold: Option<Weak<()>>,
+        done: Done,
+    ) {
+        let term = match self.session.held(shard) {
+            Ok(held) => held.term,
+            Err(error) => return done(Err(error)),
+        };
+        let (bytes, mut queue) =
+            (change.batches().iter().map(batch_bytes).sum(), lock(&self.queue));
+        if queue.is_closed {
+            drop(queue);
+            return done(Err(JournalError::Closed));
+        }
+        self.queued_bytes.fetch_add(bytes, Relaxed);
+        queue.push(shard, Write { term, change, bytes, hold, done });
+        drop(queue);
+        self.changed.notify_one();
+    }
+
+    /// Like [`submit`](Self::submit), but returns a future.
+    pub(crate) fn write(
+        &self,
+        shard: ShardId,
+        change: Change,
+        hold: Option<Weak<()>>,
+    ) -> BoxFuture<'static, Result<Outcome, JournalError>> {
+        let (sender, outcome) = oneshot::channel();
+        self.submit(shard, change, hold, Box::new(move |result| drop(sender.send(result))));
+        let lost =
+            |_| Err(JournalError::FailedUnderWay { cause: "the runtime has stopped".into() });
+        outcome.map(move |sent| sent.unwrap_or_else(lost)).boxed()
+    }
+
+    pub(crate) fn hold(self: &Arc<Self>, shard: ShardId) -> Result<Hold, JournalError> {
+        self.session.held(shard)?;
+        let guard = Arc::new(());
+        let outcome = self.write(shard, Change::Append(Vec::new()), Some(Arc::downgrade(&guard)));
+        Ok(Hold::new(HoldGuard(Some(guard), self.clone()), outcome.map_ok(|outcome| outcome.end)))
+    }
+
+    /// Stops accepting writes.
+    pub(crate) fn close(&self) {
+        lock(&self.queue).is_closed = true;
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the writer is closed and the accepted writes have completed.
+    pub(crate) async fn done(&self) {
+        until(&self.changed, || lock(&self.queue).is_done().then_some(())).await;
+    }
+
+    async fn run(self: Arc<Self>) {
+        let next = || {
+            let mut queue = lock(&self.queue);
+            Some(queue.take()).filter(|parts| !parts.is_empty() || queue.is_done())
+        };
+        loop {
+            let parts = until(&self.changed, next).await;
+            if parts.is_empty() {
+                return self.changed.notify_waiters();
+            }
+            let bytes = parts.iter().flat_map(|part| &part.writes).map(|write| write.bytes).sum();
+            self.commit(parts).await;
+            self.queued_bytes.fetch_sub(bytes, Relaxed);
+            // The callers of the completed writes can then add their next ones to the next group.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn commit(&self, parts: Vec<Part>) {
+        let began = Instant::now();
+        let mut parts: Vec<_> =
+            parts.into_iter().filter_map(|part| self.check_lease(part)).collect();
+        if parts.is_empty() {
+            return;
+        }
+        if let Err(failure) = self.load_heads(&mut parts).await {
+            for (owned, writes) in parts {
+                let error = failure.clone().in_shard(owned.shard);
+                writes.into_iter().for_each(|write| (write.done)(Err(error.clone())));
+                lock(&self.queue).finish(owned.shard, Some(owned));
+            }
+            return;
+        }
+        let (mut plans, mut decisions) = (Vec::new(), Vec::new());
+        for (owned, writes) in parts {
+            let mut plan = Plan::new(owned);
+            let decided = writes.into_iter().map(|write| (plan.decide(write.change), write.done));
+            decisions.push(decided.collect::<Vec<_>>());
+            plans.push(plan);
+        }
+        let accepted = commit::commit(&self.session, &plans).await;
+        self.commits.record(began.elapsed());
+        self.session.announce.notify_one();
+        for (plan, decisions) in plans.into_iter().zip(decisions) {
+            let (shard, owned) = (plan.after.shard, self.settle(plan, &accepted));
+            for (decision, done) in decisions {
+                done(owned.as_ref().map_err(Clone::clone).and(decision));
+            }
+            lock(&self.queue).finish(shard, owned.ok());
+        }
+    }
+
+    /// Fails the writes whose lease has ended, and returns the others with the shard's state.
+    fn check_lease(&self, Part { shard, owned, writes }: Part) -> Option<(Owned, Vec<Write>)> {
+        let held = self.session.held(shard);
+        let is_current = |write: &Write| held.as_ref().is_ok_and(|held| held.term == write.term);
+        let (writes, late): (Vec<_>, Vec<_>) = writes.into_iter().partition(is_current);
+        for write in late {
+            (write.done)(held.clone().and(Err(JournalError::NotLeader { shard, leader: None })));
+        }
+        let Ok(held) = held else {
+            lock(&self.queue).finish(shard, None);
+            return None;
+        };
+        let (term, index, registered) = (held.term, held.index, held.registered);
+        let new = || Owned { shard, term, epoch: term, index, registered, heads: HashMap::new() };
+        Some((owned.filter(|owned| owned.term == term).unwrap_or_else(new), writes))
+    }
+
+    async fn load_heads(&self, parts: &mut [(Owned, Vec<Write>)]) -> Result<(), Failure> {
+        let (mut entities, mut owners) = (Vec::new(), Vec::new());
+        for (n, (owned, writes)) in parts.iter().enumerate() {
+            let needed = writes.iter().flat_map(|write| write.change.entities());
+            entities.extend(needed.filter(|it| !owned.heads.contains_key(it)).cloned());
+            owners.resize(entities.len(), n);
+        }
+        if !entities.is_empty() {
+            let heads = read::heads(&self.session, Use::Commit, &entities).await?;
+            for ((n, entity), head) in owners.into_iter().zip(entities).zip(heads) {
+                parts[n].0.heads.insert(entity, head);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a shard's state after a commit, or the error for all of its writes.
+    fn settle(
+        &self,
+        plan: Plan,
+        accepted: &Result<Vec<i32>, Failure>,
+    ) -> Result<Owned, JournalError> {
+        let mut owned = plan.after;
+        let shard = owned.shard;
+        let error = match accepted {
+            Ok(shards) if shards.contains(&shard.0.into()) => {
+                let limit = CACHED_HEADS / usize::from(self.session.settings.shards);
+                if !plan.erased.is_empty() || owned.heads.len() > limit {
+                    owned.heads.clear();
+                }
+                self.session.observe(shard, plan.index_before, (owned.index, owned.registered))?;
+                return Ok(owned);
+            }
+            Ok(_) => JournalError::NotLeader { shard, leader: None },
+            Err(Failure::Unknown(reason)) => {
+                JournalError::OutcomeUnknown { shard, reason: reason.clone() }
+            }
+            Err(failure) => failure.clone().in_shard(shard),
+        };
+        // The statement may still be on its way. A new term either waits for it or fences it, so the
+        // entities that recover in that term see its final outcome.
+        tracing::warn!(shard = shard.0, %error, "a commit failed; the shard needs a new lease");
+        self.session.abandon(shard, owned.term);
+        Err(error)
+    }
+}

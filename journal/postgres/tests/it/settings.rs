@@ -1,0 +1,67 @@
+//! Settings that are rejected before a node reaches a database.
+
+use std::{path::Path, sync::Arc};
+
+use duractor::{
+    Env, Node, NodeBuilder,
+    cluster::Cluster,
+    config::{Config, Loader},
+    link::dev::free_addresses,
+};
+use duractor_journal::{Limits, MemoryJournal};
+use duractor_postgres::Postgres;
+use duractor_snapshot::MemorySnapshots;
+
+fn loader(dir: &Path) -> Loader {
+    let unused = free_addresses(1).unwrap()[0];
+    crate::servers::loader(&format!("postgres://ann:hunter2@{unused}/shop"))
+        .set("node.data_dir", dir.display().to_string())
+}
+
+async fn assert_rejected(builder: NodeBuilder, cause: &str) {
+    let error = builder.start().await.err().unwrap().to_string();
+    assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
+}
+
+#[tokio::test]
+async fn no_storage_setting_is_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = loader(dir.path()).load().unwrap();
+    let node = || Node::clustered(config.clone()).backend(Postgres);
+    assert_rejected(Node::clustered(config.clone()), "no database backend").await;
+    assert_rejected(Node::builder(dir.path()).storage(&config), "needs a cluster node").await;
+    assert_rejected(node().snapshots(Arc::new(MemorySnapshots::new())), "call to `snapshots`")
+        .await;
+    let mut embedded = Config::default();
+    embedded.node.data_dir = dir.path().into();
+    let journal = MemoryJournal::new(2, Limits::default());
+    assert_rejected(Node::clustered(embedded).journal(journal), "call to `journal`").await;
+    assert_rejected(node(), "error connecting to server").await;
+    let forced = Cluster::force_new_cluster(config.clone(), Env::production(), "duractor/1").await;
+    assert!(forced.unwrap_err().to_string().contains("not possible with journal.url"));
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+
+    Node::builder(dir.path()).start().await.unwrap().shutdown().await;
+    assert_rejected(node(), "it has an embedded journal").await;
+}
+
+#[tokio::test]
+async fn invalid_settings_are_explained_without_the_password() {
+    let dir = tempfile::tempdir().unwrap();
+    for (key, value, cause) in [
+        ("journal.url", "ann:hunter2@localhost", "no scheme"),
+        ("journal.schema", "a\"; DROP", "journal.schema"),
+        ("encryption.key_env", "KEY", "do not apply to a database"),
+        ("backup.restore_if_empty", "true", "cannot be restored"),
+    ] {
+        let error = loader(dir.path()).set(key, value).load().unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
+    }
+    let mut config = loader(dir.path()).load().unwrap();
+    assert!(!format!("{config:?} {:?}", config.backend_settings()).contains("hunter2"));
+    config.journal.url = "mysql://ann:hunter2@localhost".into();
+    assert_rejected(Node::clustered(config.clone()).backend(Postgres), "expected postgres://")
+        .await;
+    config.journal.schema = "a'; DROP".into();
+    assert_rejected(Node::clustered(config).backend(Postgres), "journal.schema must be").await;
+}
