@@ -22,7 +22,7 @@ use crate::{
 
 /// The number of renewals within the length of a lease.
 const RENEWALS: u32 = 6;
-/// The shortest time between two polls.
+/// The shortest time between two polls, for every 64 shards that a poll reads.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The SQLSTATE with which `renew` rejects a replaced process.
@@ -90,7 +90,9 @@ impl LeaseManager {
                 Ok(())
             };
             match step.await {
-                Ok(()) => sleep(MIN_POLL_INTERVAL).await,
+                Ok(()) => {
+                    sleep(MIN_POLL_INTERVAL * session.settings.shards.div_ceil(64).into()).await
+                }
                 Err(Failure::Rejected(code, cause)) if code.code() == REPLACED => {
                     drop(session.fail(cause))
                 }

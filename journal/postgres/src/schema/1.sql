@@ -2,6 +2,9 @@
 --
 -- Nodes change these tables in single statements, never in transactions that they leave open. A
 -- paused node therefore holds no lock, and any pooled connection can run any statement.
+--
+-- A commit that waits for a missing standby keeps its locks. Without `lock_timeout`, the retries
+-- would queue behind it until the server has no connections left.
 
 CREATE TABLE $s.cluster (
     is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row),
@@ -99,7 +102,7 @@ END $$;
 -- does not list as held gets a new term, which fences the commits that are still on their way.
 CREATE FUNCTION $s.renew(
     my_session bigint, preferred boolean, lease_ms bigint, held_shards integer[], held_terms bigint[]
-) RETURNS SETOF $s.shards LANGUAGE plpgsql AS $$
+) RETURNS SETOF $s.shards LANGUAGE plpgsql SET lock_timeout = '5s' AS $$
 DECLARE
     expiry timestamptz := clock_timestamp() + lease_ms * interval '1 ms';
     me bigint;
@@ -138,7 +141,8 @@ CREATE FUNCTION $s.group_commit(
     c_shard integer[], c_digest bytea[], c_kind text[], c_key text[], c_deleted_to bigint[],
     c_deleted_position bigint[],
     x_shard integer[], x_digest bytea[], x_position bigint[]
-) RETURNS integer[] LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+) RETURNS integer[] LANGUAGE plpgsql SET lock_timeout = '5s'
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
 DECLARE
     accepted integer[] := '{}';
 BEGIN
@@ -182,7 +186,8 @@ END $$;
 
 -- Removes some of the events whose deletion is due, and returns whether more may remain. The
 -- deletions of the given entities become due immediately.
-CREATE FUNCTION $s.compact(kinds text[], keys text[]) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE FUNCTION $s.compact(kinds text[], keys text[]) RETURNS boolean
+LANGUAGE plpgsql SET lock_timeout = '5s' AS $$
 DECLARE
     due $s.deletions;
     budget bigint := 5000;
@@ -211,7 +216,7 @@ END $$;
 CREATE FUNCTION $s.save_snapshots(
     kinds text[], keys text[], seqs numeric[], timestamps numeric[], versions integer[],
     checksums bigint[], states bytea[], shards integer[], digests bytea[], keep bigint[]
-) RETURNS text[] LANGUAGE plpgsql SET enable_seqscan = off AS $$
+) RETURNS text[] LANGUAGE plpgsql SET lock_timeout = '5s' SET enable_seqscan = off AS $$
 BEGIN
     PERFORM $s.be_durable();
     FOR n IN 1..cardinality(kinds) LOOP

@@ -21,6 +21,7 @@ BEGIN
 END $$;
 CREATE FUNCTION duractor.compact(kinds text[], keys text[]) RETURNS boolean
     LANGUAGE plpgsql
+    SET lock_timeout TO '5s'
     AS $$
 DECLARE
     due "duractor".deletions;
@@ -46,6 +47,7 @@ BEGIN
 END $$;
 CREATE FUNCTION duractor.group_commit(my_session bigint, s_shard integer[], s_term bigint[], s_before bigint[], s_after bigint[], s_epoch bigint[], s_registered bigint[], e_position bigint[], e_seq bigint[], e_timestamp bigint[], e_checksum bigint[], e_shard integer[], e_kind text[], e_key text[], e_header bytea[], e_payload bytea[], c_shard integer[], c_digest bytea[], c_kind text[], c_key text[], c_deleted_to bigint[], c_deleted_position bigint[], x_shard integer[], x_digest bytea[], x_position bigint[]) RETURNS integer[]
     LANGUAGE plpgsql
+    SET lock_timeout TO '5s'
     SET plan_cache_mode TO 'force_generic_plan'
     SET enable_seqscan TO 'off'
     AS $$
@@ -160,6 +162,7 @@ CREATE TABLE duractor.shards (
 WITH (fillfactor='20');
 CREATE FUNCTION duractor.renew(my_session bigint, preferred boolean, lease_ms bigint, held_shards integer[], held_terms bigint[]) RETURNS SETOF duractor.shards
     LANGUAGE plpgsql
+    SET lock_timeout TO '5s'
     AS $$
 DECLARE
     expiry timestamptz := clock_timestamp() + lease_ms * interval '1 ms';
@@ -206,6 +209,7 @@ BEGIN
 END $$;
 CREATE FUNCTION duractor.save_snapshots(kinds text[], keys text[], seqs numeric[], timestamps numeric[], versions integer[], checksums bigint[], states bytea[], shards integer[], digests bytea[], keep bigint[]) RETURNS text[]
     LANGUAGE plpgsql
+    SET lock_timeout TO '5s'
     SET enable_seqscan TO 'off'
     AS $$
 BEGIN
