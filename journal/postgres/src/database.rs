@@ -16,9 +16,6 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-/// The number of group commits that a node has in flight, each for different shards.
-pub(crate) const WRITERS: usize = 2;
-
 /// The purpose of a statement. Each has its own pool, so that reads cannot delay commits or leases.
 #[derive(Clone, Copy)]
 pub(crate) enum Use {
@@ -136,7 +133,7 @@ impl Database {
         };
         let pools = [
             (pool(1)?, settings.timeout.min(settings.lease)),
-            (pool(WRITERS)?, settings.timeout),
+            (pool(1)?, settings.timeout),
             (pool(settings.connections.max(1))?, settings.timeout),
         ];
         let schema = format!("\"{}\"", settings.schema);

@@ -8,7 +8,6 @@ use duractor_journal::{
     ReplayRange, Seq, ShardId, Term,
     check::{check_batch, check_together},
     follow::{Filter, Pages},
-    wait::until,
 };
 use futures_util::{
     FutureExt, StreamExt, TryFutureExt, TryStreamExt,
@@ -209,11 +208,7 @@ impl Journal for PostgresJournal {
             return stream::iter([Err(error)]).boxed();
         }
         let next = move |(session, filter, after): (Arc<Session>, Filter, Position)| async move {
-            let later_end = || match session.shard(shard).map(|known| end_of(known.index)) {
-                Ok(end) if end <= after => None,
-                end => Some(end),
-            };
-            let end = match until(&session.advanced[usize::from(shard.0)], later_end).await {
+            let end = match session.end_after(shard, after).await {
                 Err(JournalError::Closed) => return Ok(None),
                 end => end?,
             };

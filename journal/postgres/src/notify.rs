@@ -13,6 +13,9 @@ use crate::{database::Failure, session::Session};
 /// The shortest time between two notifications of one node.
 const MIN_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The subjects of notifications.
+const LEASES: &str = "leases";
+const COMMIT: &str = "commit";
 
 pub(crate) async fn run(session: Arc<Session>) {
     loop {
@@ -32,8 +35,11 @@ async fn exchange(session: &Session) -> Result<(), Failure> {
     let (client, mut connection) = connected?;
     let receive = async {
         while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
-            if matches!(message?, AsyncMessage::Notification(it) if it.payload() != me) {
-                session.poll.notify_one();
+            let AsyncMessage::Notification(notification) = message? else { continue };
+            match notification.payload().split_once(' ') {
+                Some((_, sender)) if sender == me => {}
+                Some((COMMIT, _)) => session.on_remote_commit(),
+                _ => session.poll.notify_one(),
             }
         }
         Ok(())
@@ -50,8 +56,12 @@ async fn exchange(session: &Session) -> Result<(), Failure> {
         // Earlier notifications were missed.
         session.poll.notify_one();
         loop {
-            session.announce.notified().await;
-            run(format!("NOTIFY {channel}, '{me}'")).await?;
+            let subject = tokio::select! {
+                biased;
+                () = session.announce.notified() => LEASES,
+                () = session.committed.notified() => COMMIT,
+            };
+            run(format!("NOTIFY {channel}, '{subject} {me}'")).await?;
             sleep(MIN_INTERVAL).await;
         }
     };

@@ -1,15 +1,18 @@
 //! The state that a node's tasks share: what the node knows of the shards, and which it owns.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
 use duractor::config::backend::{BackendSettings, Candidacy, LiveNode};
-use duractor_journal::{Env, JournalError, Member, Seq, ShardId, Term, wait::until};
+use duractor_journal::{Env, JournalError, Member, Position, Seq, ShardId, Term, wait::until};
 use tokio::{sync::Notify, time::Instant};
 
-use crate::database::Database;
+use crate::{database::Database, row::end_of};
 
 /// One run of one node.
 pub(crate) struct Session {
@@ -22,11 +25,16 @@ pub(crate) struct Session {
     /// Notified when the view's revision rises, and when the session stops.
     pub(crate) changed: Notify,
     /// Notified, for each shard, when it has new commits, and when the session stops.
-    pub(crate) advanced: Vec<Notify>,
+    advanced: Vec<Notify>,
     /// Makes this node poll the database now.
     pub(crate) poll: Notify,
-    /// Makes this node notify the others.
+    /// Makes this node notify the others of changed leases, and of its commits.
     pub(crate) announce: Notify,
+    pub(crate) committed: Notify,
+    /// Cloned by each reader that waits for another node's commit.
+    waiting_readers: Arc<()>,
+    /// Whether another node has committed while no reader was waiting.
+    has_missed_commit: AtomicBool,
 }
 
 pub(crate) struct View {
@@ -76,6 +84,9 @@ impl Session {
             changed: Notify::new(),
             poll: Notify::new(),
             announce: Notify::new(),
+            committed: Notify::new(),
+            waiting_readers: Arc::default(),
+            has_missed_commit: AtomicBool::new(false),
         })
     }
 
@@ -149,6 +160,35 @@ impl Session {
             self.advanced[usize::from(shard.0)].notify_waiters();
         }
         Ok(())
+    }
+
+    /// Polls for another node's commit, now or as soon as a reader waits for one.
+    pub(crate) fn on_remote_commit(&self) {
+        self.has_missed_commit.store(true, SeqCst);
+        self.poll_for_readers();
+    }
+
+    fn poll_for_readers(&self) {
+        if Arc::strong_count(&self.waiting_readers) > 1
+            && self.has_missed_commit.swap(false, SeqCst)
+        {
+            self.poll.notify_one();
+        }
+    }
+
+    /// Waits until a shard ends after a position, and returns that end.
+    pub(crate) async fn end_after(
+        &self,
+        shard: ShardId,
+        after: Position,
+    ) -> Result<Position, JournalError> {
+        let _waiting = (!self.shard(shard)?.is_held).then(|| self.waiting_readers.clone());
+        self.poll_for_readers();
+        let later_end = || match self.shard(shard).map(|known| end_of(known.index)) {
+            Ok(end) if end <= after => None,
+            end => Some(end),
+        };
+        until(&self.advanced[usize::from(shard.0)], later_end).await
     }
 
     /// Stops the session permanently, and with it the node.

@@ -1,4 +1,4 @@
-//! Group commit: each writer task takes the waiting writes of all shards, and commits them in one
+//! Group commit: one task takes the waiting writes of all shards, and commits them in one
 //! statement. The next group accumulates meanwhile.
 
 mod commit;
@@ -19,7 +19,7 @@ use duractor_journal::{
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use tokio::{
     sync::{Notify, oneshot},
-    time::Instant,
+    time::{Duration, Instant, timeout},
 };
 
 pub(crate) use self::plan::Change;
@@ -28,7 +28,7 @@ use self::{
     queue::{Done, Part, Queue, Write},
 };
 use crate::{
-    database::{Failure, Use, WRITERS},
+    database::{Failure, Use},
     read,
     session::{Session, lock},
 };
@@ -37,6 +37,8 @@ use crate::{
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// The number of entity heads that a node caches, if it owns all shards.
 const CACHED_HEADS: usize = 1 << 18;
+/// How long the writer waits for more writes after a commit.
+const GATHER_TIMEOUT: Duration = Duration::from_millis(1);
 
 pub(crate) struct Writer {
     session: Arc<Session>,
@@ -57,12 +59,12 @@ impl Drop for HoldGuard {
 }
 
 impl Writer {
-    /// Starts the tasks, which run until the writer is [closed](Self::close).
+    /// Starts the task, which runs until the writer is [closed](Self::close).
     pub(crate) fn start(session: Arc<Session>) -> Arc<Self> {
         let queue = Mutex::new(Queue::new(session.settings.shards));
         let (queued_bytes, changed, commits) = Default::default();
         let writer = Arc::new(Self { session, queue, queued_bytes, changed, commits });
-        (0..WRITERS).for_each(|_| drop(tokio::spawn(writer.clone().run())));
+        tokio::spawn(writer.clone().run());
         writer
     }
 
@@ -141,11 +143,22 @@ impl Writer {
                 return self.changed.notify_waiters();
             }
             let bytes = parts.iter().flat_map(|part| &part.writes).map(|write| write.bytes).sum();
+            let count: usize = parts.iter().map(|part| part.writes.len()).sum();
             self.commit(parts).await;
             self.queued_bytes.fetch_sub(bytes, Relaxed);
-            // The callers of the completed writes can then add their next ones to the next group.
-            tokio::task::yield_now().await;
+            self.gather(count).await;
         }
+    }
+
+    /// Waits briefly for the callers of the completed writes to send their next ones, because a
+    /// commit costs the database far more than a write in it. A single caller is not delayed.
+    async fn gather(&self, completed: usize) {
+        if completed > 1 {
+            let enough = (completed + lock(&self.queue).len()) * 3 / 4;
+            let has_enough = || (lock(&self.queue).len() >= enough).then_some(());
+            let _ = timeout(GATHER_TIMEOUT, until(&self.changed, has_enough)).await;
+        }
+        tokio::task::yield_now().await;
     }
 
     async fn commit(&self, parts: Vec<Part>) {
@@ -172,7 +185,7 @@ impl Writer {
         }
         let accepted = commit::commit(&self.session, &plans).await;
         self.commits.record(began.elapsed());
-        self.session.announce.notify_one();
+        self.session.committed.notify_one();
         for (plan, decisions) in plans.into_iter().zip(decisions) {
             let (shard, owned) = (plan.after.shard, self.settle(plan, &accepted));
             for (decision, done) in decisions {

@@ -55,14 +55,19 @@ impl Queue {
         writes.push_back(write);
     }
 
-    /// Takes the next group, ordered by shard. Its shards are in no other until they
-    /// [finish](Self::finish).
+    /// Returns the number of waiting writes.
+    pub(super) fn len(&self) -> usize {
+        self.waiting.iter().map(|shard| self.shards[usize::from(shard.0)].writes.len()).sum()
+    }
+
+    /// Takes the next group, ordered by shard. Each part must [finish](Self::finish) before the
+    /// next call.
     pub(super) fn take(&mut self) -> Vec<Part> {
         let (mut parts, mut events, mut bytes) = (Vec::new(), 0, 0);
         let mut served = Vec::new();
         self.waiting.retain(|&shard| {
             let (queue, mut writes) = (&mut self.shards[usize::from(shard.0)], Vec::new());
-            while let Some(next) = queue.writes.front().filter(|_| !queue.is_committing) {
+            while let Some(next) = queue.writes.front() {
                 let count: usize = next.change.batches().iter().map(|it| it.events.len()).sum();
                 let fits = events + count <= GROUP_EVENTS && bytes + next.bytes <= GROUP_BYTES;
                 let is_held = next.hold.as_ref().is_some_and(|guard| guard.strong_count() > 0);

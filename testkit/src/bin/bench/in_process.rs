@@ -1,6 +1,6 @@
 //! Standalone nodes and clusters that run in the benchmark's own process.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use duractor::{
     EntitySettings, Node,
@@ -48,7 +48,12 @@ pub(crate) async fn start(configs: &[Config], callers: usize) -> Result<Vec<Node
     let is_settled = || {
         nodes[0].cluster().is_none_or(|cluster| {
             let status = cluster.status();
-            status.groups.iter().all(|group| group.voters.len() >= configs.len().min(3))
+            // The balance status may be from before the last node could lead.
+            let leaders: BTreeSet<_> = status.groups.iter().flat_map(|it| &it.leader).collect();
+            let is_spread = configs[0].journal.url.is_empty()
+                || leaders.len() >= configs.len().min(status.groups.len());
+            is_spread
+                && status.groups.iter().all(|group| group.voters.len() >= configs.len().min(3))
                 && status.balance.is_some_and(|it| it.moves.is_empty() && it.waiting.is_empty())
         })
     };

@@ -98,7 +98,7 @@ async fn on_backend(
         (config.journal.url, config.journal.schema) =
             (args.postgres.as_str().into(), schema.into());
         config.journal.set_backend(duractor_postgres::Postgres);
-        config.cluster.shards = args.groups.shards;
+        (config.cluster.shards, config.cluster.load_margin_percent) = (args.groups.shards, 0);
     }
     let nodes = in_process::start(&configs, load.callers).await?;
     let (what, time) =
