@@ -272,6 +272,8 @@ impl Leases for LeaseManager {
     }
 
     fn nodes(&self) -> Result<Vec<LiveNode>, JournalError> {
+        // A session that has stopped reports its own reason.
+        self.session.shard(FIRST)?;
         let view = self.session.view();
         view.valid.map(|_| view.nodes.clone()).ok_or_else(|| JournalError::Io {
             doing: "renewing this node's leases in",
