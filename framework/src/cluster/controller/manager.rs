@@ -451,7 +451,8 @@ impl ManagerState {
                 cluster_id,
                 name: identity.cluster.clone(),
                 shards: shared.groups.shard_map().initial(),
-                replication: shared.config.cluster.replication,
+                // A factor of 0 would mean that a database stores the data.
+                replication: shared.config.cluster.replication.max(1),
                 member,
                 address,
                 reason: match is_founding {
