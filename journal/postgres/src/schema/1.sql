@@ -142,23 +142,30 @@ CREATE FUNCTION $s.group_commit(
     c_deleted_position bigint[],
     x_shard integer[], x_digest bytea[], x_position bigint[]
 ) RETURNS integer[] LANGUAGE plpgsql SET lock_timeout = '5s'
-SET plan_cache_mode = force_generic_plan SET enable_seqscan = off AS $$
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
-    accepted integer[] := '{}';
+    accepted integer[];
 BEGIN
-    PERFORM $s.be_durable();
-    -- The shards are in ascending order, like the locks of `renew`.
-    FOR n IN 1..cardinality(s_shard) LOOP
-        UPDATE $s.shards SET last_index = s_after[n], epoch = s_epoch[n], registered = s_registered[n]
-            WHERE shard = s_shard[n] AND session = my_session AND term = s_term[n]
-                AND last_index = s_before[n] AND lease_until > clock_timestamp();
-        IF FOUND THEN
-            accepted := accepted || s_shard[n];
-        END IF;
-    END LOOP;
-    INSERT INTO $s.events SELECT * FROM unnest(
-        e_position, e_seq, e_timestamp, e_checksum, e_shard, e_kind, e_key, e_header, e_payload
-    ) e (position, seq, timestamp_ms, checksum, shard) WHERE shard = ANY (accepted);
+    IF current_setting('synchronous_commit') <> 'on' THEN
+        PERFORM $s.be_durable();
+    END IF;
+    -- The index scan locks the rows in ascending order, like `renew`. The shards are sorted, so
+    -- `width_bucket` finds a shard's place in the arrays.
+    WITH advanced AS (
+        UPDATE $s.shards SET last_index = s_after[width_bucket(shard, s_shard)],
+            epoch = s_epoch[width_bucket(shard, s_shard)],
+            registered = s_registered[width_bucket(shard, s_shard)]
+        WHERE shard = ANY (s_shard) AND session = my_session AND lease_until > clock_timestamp()
+            AND term = s_term[width_bucket(shard, s_shard)]
+            AND last_index = s_before[width_bucket(shard, s_shard)]
+        RETURNING shard
+    )
+    SELECT ARRAY(TABLE advanced) INTO accepted;
+    -- In a `FROM` clause, `unnest` would first copy each array to a temporary store.
+    INSERT INTO $s.events SELECT * FROM (
+        SELECT unnest(e_position), unnest(e_seq), unnest(e_timestamp), unnest(e_checksum),
+            unnest(e_shard) AS shard, unnest(e_kind), unnest(e_key), unnest(e_header), unnest(e_payload)
+    ) e WHERE shard = ANY (accepted);
     IF cardinality(c_shard) > 0 THEN
         WITH changed AS (
             INSERT INTO $s.entities SELECT * FROM unnest(

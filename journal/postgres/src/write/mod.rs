@@ -152,9 +152,10 @@ impl Writer {
 
     /// Waits briefly for the callers of the completed writes to send their next ones, because a
     /// commit costs the database far more than a write in it. A single caller is not delayed.
+    /// Half of the callers are enough, so that the database works while the others do.
     async fn gather(&self, completed: usize) {
         if completed > 1 {
-            let enough = (completed + lock(&self.queue).len()) * 3 / 4;
+            let enough = (completed + lock(&self.queue).len()) / 2;
             let has_enough = || (lock(&self.queue).len() >= enough).then_some(());
             let _ = timeout(GATHER_TIMEOUT, until(&self.changed, has_enough)).await;
         }
