@@ -172,7 +172,7 @@ pub use codec::{command, event, json};
 pub use net::link;
 pub use node::client::transaction::ClientTransaction;
 pub use services::{batch::AskBatch, export, store};
-pub use services::{erasure, inspect, restore};
+pub use services::{erasure, inspect, restore, site};
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub use support::planted;

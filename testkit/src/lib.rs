@@ -21,6 +21,7 @@
 //! Tests of an application build fastest with `default-features = false` and
 //! `features = ["entropy", "no-scenarios"]`.
 
+pub mod convergence;
 pub mod entity;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
@@ -46,7 +47,7 @@ extern crate self as duractor_testkit;
 
 #[cfg(feature = "tools")]
 #[doc(hidden)]
-pub use scenarios::{backup, projections};
+pub use scenarios::{backup, backup::sites, projections};
 #[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 #[doc(hidden)]
 pub use scenarios::{

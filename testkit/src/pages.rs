@@ -33,6 +33,7 @@ pages! {
     ReadModels: "read-models.md",
     Projections: "projections.md",
     Postgres: "postgres.md",
+    MultiSite: "multi-site.md",
     Sinks: "sinks.md",
     Testing: "testing.md",
     ProcessTests: "process-tests.md",

@@ -329,6 +329,28 @@ tests:
           - {labels: '{alertname="DuractorBackupFailing"}', value: 1}
           - {labels: '{alertname="DuractorBackupStale"}', value: 1}
 
+  - name: Only a site's leader reports its lag
+    interval: 1m
+    input_series:
+      - series: 'duractor_site_lag_seconds{job="duractor", instance="a"}'
+        values: 0+0x40
+      - series: 'duractor_site_lag_seconds{job="duractor", instance="b"}'
+        values: 1+0x10 60+60x29
+      - series: 'duractor_site_problems{job="duractor", instance="b"}'
+        values: 0+0x10 1+0x29
+      - series: 'duractor_site_fenced{job="duractor", instance="b"}'
+        values: 0+0x20 1+0x19
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", alertname=~"DuractorSite.*"}
+        eval_time: 12m
+        exp_samples: []
+      - expr: sum by (alertname) (ALERTS{alertstate="firing", alertname=~"DuractorSite.*"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="DuractorSiteFailing"}', value: 1}
+          - {labels: '{alertname="DuractorSiteFenced"}', value: 1}
+          - {labels: '{alertname="DuractorSiteLagging"}', value: 1}
+
   - name: Expiry is relative to the lifetime
     interval: 1m
     input_series:

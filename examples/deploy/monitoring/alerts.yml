@@ -220,6 +220,30 @@ groups:
           summary: "Part of the backup keeps failing."
           runbook_url: docs/runbooks.md#duractorbackupfailing
 
+      - alert: DuractorSiteLagging
+        expr: max by (job) (duractor_site_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The site is {{ $value | humanizeDuration }} behind."
+          runbook_url: docs/runbooks.md#duractorsitelagging
+
+      - alert: DuractorSiteFailing
+        expr: max by (job) (duractor_site_problems) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replication between sites keeps failing."
+          runbook_url: docs/runbooks.md#duractorsitefailing
+
+      - alert: DuractorSiteFenced
+        expr: max by (job) (duractor_site_fenced) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Another site was promoted, and this one is fenced."
+          runbook_url: docs/runbooks.md#duractorsitefenced
+
       - alert: DuractorWorkPaused
         expr: max by (job) (duractor_work_paused) > 0
         for: 30m

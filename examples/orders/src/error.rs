@@ -111,6 +111,7 @@ impl From<AskError> for ApiError {
             AskError::RateLimited { .. } => {
                 Self::new(StatusCode::TOO_MANY_REQUESTS, "rate-limited", error.to_string())
             }
+            AskError::Standby { .. } => Self::new(unavailable, "standby", error.to_string()),
             AskError::NotOwner { .. } => Self::new(unavailable, "not-owner", error.to_string()),
             _ if error.is_transient() => Self::new(unavailable, "unavailable", error.to_string()),
             AskError::Erased { .. } => Self::new(StatusCode::GONE, "erased", error.to_string()),

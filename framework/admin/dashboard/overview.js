@@ -48,7 +48,7 @@ function lineageCard({ number, began_ms: began, restore_point_ms: point, work_pa
   const work = isPaused ? pill("warn", "paused") : pill("good", "running");
   return card("Lineage", isPaused && resume,
     table(["Number", "Began", "Origin", "Deliveries, reminders and schedules"],
-      [[number, time(began), point == null ? "Forced" : ["Restored to ", time(point)], work]]));
+      [[number, time(began), point == null ? "Forced, or a change of site" : ["Restored to ", time(point)], work]]));
 }
 
 const overviewPage = {

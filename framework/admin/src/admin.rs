@@ -17,7 +17,7 @@ use duractor::{
     config::{Config, Loader, Reloadable, Watcher},
     restore::Restorer,
 };
-use duractor_backup::{Backup, BackupSetup};
+use duractor_backup::{Backup, BackupSetup, site::Site};
 use futures_util::{FutureExt, future::BoxFuture};
 use sd_notify::NotifyState;
 use tokio::{net::TcpListener, sync::oneshot, time::sleep};
@@ -32,6 +32,7 @@ use crate::{
     prometheus,
     registry::{Install, Registry, admit, observed},
     routes::{self, Document, readiness},
+    site_link::HttpLink,
     webhook::{self, Webhook},
 };
 
@@ -107,6 +108,7 @@ struct Inner {
     queries: Vec<Install>,
     tls: Option<Arc<ServerTls>>,
     backups: BackupSetup,
+    link: Option<Arc<HttpLink>>,
     /// Completes when this value is dropped.
     dropped: futures_util::future::Shared<oneshot::Receiver<()>>,
     _alive: oneshot::Sender<()>,
@@ -132,6 +134,7 @@ impl Admin {
     pub fn new(config: Config) -> Result<Self, AdminError> {
         let (users, tls) = (Users::load(&config.admin)?, ServerTls::load(&config.admin)?);
         let backups = BackupSetup::new(&config)?;
+        let link = HttpLink::load(&config.site)?.map(Arc::new);
         prometheus::install_recorder();
         Webhook::load(&config.admin)?;
         let data_dir = config.node.data_dir.clone();
@@ -147,7 +150,8 @@ impl Admin {
         let tls = tls.map(Arc::new);
         let (_alive, dropped) = oneshot::channel();
         let dropped = dropped.shared();
-        let inner = Arc::new(Inner { context, router, queries, tls, backups, dropped, _alive });
+        let inner =
+            Arc::new(Inner { context, router, queries, tls, backups, link, dropped, _alive });
         tokio::spawn(keep_reloading(Arc::downgrade(&inner), watcher));
         Ok(Self(inner))
     }
@@ -202,7 +206,7 @@ impl Admin {
         Ok(Some(bound))
     }
 
-    /// Applies `backup.restore_if_empty` to the node before it starts.
+    /// Applies `backup.restore_if_empty` and `site.*` to the node before it starts.
     ///
     /// # Errors
     ///
@@ -227,8 +231,13 @@ impl Admin {
         self.0.context.backup.get()
     }
 
-    /// Connects the API to its node, and starts its backups if `backup.url` is set. Only the first
-    /// call has an effect.
+    /// Returns the node's replication between sites, if `site.name` is set and the node is attached.
+    pub fn site(&self) -> Option<&Site> {
+        self.0.context.site.get()
+    }
+
+    /// Connects the API to its node, and starts the backups and the replication between sites that
+    /// are configured. Only the first call has an effect.
     ///
     /// Under systemd, this also reports when the node has become ready and when it begins to stop.
     pub fn attach(&self, node: &Node) {
@@ -237,6 +246,11 @@ impl Admin {
         context.node.get_or_init(|| {
             if let Some(backup) = self.0.backups.start(node) {
                 context.backup.get_or_init(|| backup);
+            }
+            match self.0.link.clone().map(|link| self.0.backups.start_site(node, link)) {
+                Some(Ok(site)) => drop(context.site.set(site)),
+                Some(Err(error)) => tracing::error!(%error, "cannot replicate between sites"),
+                None => {}
             }
             is_first = true;
             node.clone()

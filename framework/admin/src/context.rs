@@ -66,6 +66,8 @@ pub(crate) struct Context {
     pub(crate) node: OnceLock<Node>,
     /// Set before `node`, if backups are configured.
     pub(crate) backup: OnceLock<duractor_backup::Backup>,
+    /// Set before `node`, if `site.name` is configured.
+    pub(crate) site: OnceLock<duractor_backup::site::Site>,
     policy: RwLock<Arc<Policy>>,
 }
 
@@ -83,6 +85,7 @@ impl Context {
             application_ready: AtomicBool::new(true),
             node: OnceLock::new(),
             backup: OnceLock::new(),
+            site: OnceLock::new(),
             policy: RwLock::new(Arc::new(policy)),
         })
     }
@@ -170,6 +173,12 @@ impl Context {
             }
             _ => Ok(members),
         }
+    }
+
+    pub(crate) fn site(&self) -> Result<&duractor_backup::site::Site, ApiError> {
+        self.node()?;
+        let off = "replication between sites is off; set site.name on every node";
+        self.site.get().ok_or_else(|| ErrorCode::Rejected.because(off))
     }
 }
 

@@ -12,6 +12,7 @@ use duractor::{
     cluster::{ClusterError, RejectReason},
     config::ConfigError,
 };
+use duractor_backup::site::SiteError;
 
 use crate::api::{ErrorBody, ErrorCode};
 
@@ -142,5 +143,14 @@ impl From<AskError> for ErrorBody {
             _ => ErrorCode::of(error.commit_status()),
         };
         code.because(error)
+    }
+}
+
+impl From<SiteError> for ErrorBody {
+    fn from(error: SiteError) -> Self {
+        match error {
+            SiteError::Unavailable(_) => ErrorCode::Unavailable.because(error),
+            _ => ErrorCode::Rejected.because(error),
+        }
     }
 }

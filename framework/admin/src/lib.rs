@@ -37,6 +37,7 @@ mod logging;
 mod prometheus;
 mod registry;
 mod routes;
+mod site_link;
 mod webhook;
 
 pub use admin::{Admin, WithAdmin};

@@ -5,7 +5,13 @@ use std::sync::Arc;
 use duractor::{Node, NodeBuilder, config::Config, restore::Restorer};
 use duractor_journal::Env;
 
-use crate::{archive::Backup, error::BackupError, location::Location, restore::Target};
+use crate::{
+    archive::Backup,
+    error::BackupError,
+    location::Location,
+    restore::Target,
+    site::{Site, SiteError, SiteLink},
+};
 
 /// The backups that a configuration asks for. The admin API uses this, so an application that
 /// calls `start_with_admin` does not need it.
@@ -34,26 +40,35 @@ use crate::{archive::Backup, error::BackupError, location::Location, restore::Ta
 pub struct BackupSetup {
     config: Config,
     location: Option<Location>,
+    /// The location of `site.backup_url`.
+    source: Option<Location>,
 }
 
 impl BackupSetup {
-    /// Checks the `backup.*` settings. If `backup.url` is empty, the other methods do nothing.
+    /// Checks the `backup.*` settings. If `backup.url` is empty, nothing is backed up or restored.
     ///
     /// # Errors
     ///
     /// Returns [`BackupError::InvalidUrl`].
     pub fn new(config: &Config) -> Result<Self, BackupError> {
-        let url = Some(&config.backup.url).filter(|url| !url.is_empty());
-        let location = url.map(|url| Location::open(url, None, Env::production())).transpose()?;
-        Ok(Self { config: config.clone(), location })
+        let open = |url: &str| {
+            (!url.is_empty()).then(|| Location::open(url, None, Env::production())).transpose()
+        };
+        Ok(Self {
+            config: config.clone(),
+            location: open(&config.backup.url)?,
+            source: open(&config.site.backup_url)?,
+        })
     }
 
-    /// Applies `backup.restore_if_empty` to a node that has not started yet.
+    /// Applies `backup.restore_if_empty` and `site.*` to a node that has not started yet.
     ///
     /// # Errors
     ///
     /// Fails if the configured encryption key cannot be loaded.
     pub fn prepare(&self, builder: NodeBuilder) -> Result<NodeBuilder, BackupError> {
+        let site = &self.config.site;
+        let builder = if site.name.is_empty() { builder } else { builder.site(site.clone()) };
         Ok(match self.restorer()? {
             Some(restorer) => builder.restore_if_empty(restorer),
             None => builder,
@@ -85,8 +100,20 @@ impl BackupSetup {
     ///
     /// Panics outside a Tokio runtime.
     pub fn start(&self, node: &Node) -> Option<Backup> {
-        let mut location = self.location.clone()?;
-        (location.keyring, location.env) = (node.keyring(), node.env().clone());
-        Some(Backup::start(node, location, &self.config.backup))
+        Some(Backup::start(node, for_node(self.location.clone()?, node), &self.config.backup))
     }
+
+    /// Starts a node's replication between sites.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Site::start`].
+    pub fn start_site(&self, node: &Node, link: Arc<dyn SiteLink>) -> Result<Site, SiteError> {
+        Site::start(node, link, self.source.clone().map(|it| for_node(it, node)))
+    }
+}
+
+fn for_node(mut location: Location, node: &Node) -> Location {
+    (location.keyring, location.env) = (node.keyring(), node.env().clone());
+    location
 }

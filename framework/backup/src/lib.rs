@@ -5,6 +5,8 @@
 //! [restore](Location::restore) its backups without the cluster. [`BackupSetup`] sets this up from
 //! the `backup.*` configuration keys.
 //!
+//! The [`site`] module replicates a cluster to standby sites, and migrates it to another cluster.
+//!
 //! # Examples
 //!
 //! ```
@@ -40,6 +42,7 @@ macro_rules! planted {
 }
 
 mod archive;
+mod capture;
 mod catalog;
 mod configured;
 mod error;
@@ -49,6 +52,7 @@ mod location;
 #[doc(hidden)]
 pub mod planted;
 mod restore;
+pub mod site;
 pub mod store;
 mod verify;
 

@@ -13,6 +13,12 @@ pub enum Bug {
     MissingSnapshot,
     /// Retention also removes the changes that were archived while the oldest full backup ran.
     EagerRetention,
+    /// A standby applies the changes of a cut before it has received all of them.
+    PartialCuts,
+    /// A switchover does not wait for the writes that precede the pause.
+    HastySwitchover,
+    /// A primary ignores the promotion of another site.
+    NoFencing,
 }
 
 thread_local! {

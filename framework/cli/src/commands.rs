@@ -25,11 +25,13 @@ use crate::{
         events::Follow,
         export::Export,
         import::ImportFile,
+        migrate::Migrate,
         nodes::ScrubCommand,
         operations::RebalanceCommand,
         paging::Paging,
         projections::ProjectionsCommand,
         query::Query,
+        site::SiteCommand,
         stuck::{DeliveriesCommand, QuarantineCommand},
         tenants::TenantsCommand,
         work::WorkCommand,
@@ -297,6 +299,17 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<DeliveriesCommand>,
     },
+    /// Show the standby sites, or make one the primary
+    Site {
+        #[command(subcommand)]
+        command: Option<SiteCommand>,
+    },
+    /// Move a live application to the cluster at --at, which may have another journal or other shards
+    ///
+    /// Start that cluster empty, with site.follow naming the current one. This command waits for the
+    /// copy, verifies every entity, pauses writes briefly and switches. If it is interrupted, run it
+    /// again. Until the switch, the source keeps serving and its data is only read.
+    Migrate(Migrate),
     /// Show or resume the deliveries, reminders and schedules that a restore has paused
     Work {
         #[command(subcommand)]
@@ -403,6 +416,8 @@ impl ApiCommand {
             Self::Projections { command } => remote.projections(command).await,
             Self::Quarantine { command } => remote.quarantine(command).await,
             Self::Deliveries { command } => remote.deliveries(command).await,
+            Self::Site { command } => remote.site(command).await,
+            Self::Migrate(flags) => remote.migrate(flags).await,
             Self::Work { command } => remote.work(command).await,
             Self::Import(file) => remote.import(file).await,
             Self::Locks(paging) => remote.locks(paging).await,

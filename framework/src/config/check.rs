@@ -74,6 +74,9 @@ impl Config {
                 reject("backup.restore_if_empty", "true".into(), what.into());
             }
         }
+        if let Some((key, value, what)) = self.site.conflict() {
+            reject(key, value.into(), what.into());
+        }
         let files =
             [("tls.ca", &self.tls.ca), ("tls.cert", &self.tls.cert), ("tls.key", &self.tls.key)];
         if let Some((given, _)) = files.iter().find(|(_, path)| !path.as_os_str().is_empty()) {

@@ -28,6 +28,10 @@ pub(super) enum Kind {
     Location,
     /// A list of tenants with their rate limits.
     TenantLimits,
+    /// A list of sites with their URLs.
+    SitePeers,
+    /// Any text.
+    Text,
 }
 
 impl Kind {
@@ -43,14 +47,16 @@ impl Kind {
         match name {
             "deny.nodes" => Self::NodeNumbers,
             "deny.certificates" => Self::Fingerprints,
-            "admin.token" | "admin.webhook_token" => Self::Token,
+            "admin.token" | "site.token" | "admin.webhook_token" => Self::Token,
             "encryption.key_command" => Self::Command,
             "encryption.key_env" => Self::Variable,
             "log.compression" => Self::Compression,
             "admin.webhook_url" => Self::Url,
             "tenants.overrides" => Self::TenantLimits,
             "journal.url" => Self::Database,
-            "backup.url" => Self::Location,
+            "backup.url" | "site.backup_url" => Self::Location,
+            "site.peers" => Self::SitePeers,
+            "site.address" => Self::Text,
             _ if is_number => {
                 let unit = UNITS.iter().find(|(suffix, _)| name.ends_with(suffix));
                 Self::Quantity(unit.map_or(Unit::Count, |(_, unit)| *unit))

@@ -46,6 +46,7 @@ mod quantity;
 mod reloadable;
 mod resolve;
 mod sections;
+mod site;
 mod sources;
 mod suggest;
 mod tenants;
@@ -69,6 +70,7 @@ pub use sections::{
     ClusterSection, Config, DenySection, DiscoverySection, LogSection, NetSection, NodeSection,
     RecoverySection, ScrubSection, Setting, TimingSection, TlsSection,
 };
+pub use site::{SitePeer, SiteSection};
 pub use tenants::{TenantLimit, TenantsSection};
 pub use version::Version;
 pub use watcher::Watcher;

@@ -68,7 +68,7 @@ impl Resolved {
         if is_master_key(key, given, expander) {
             return Err("give the name of the file or variable, not the key itself".into());
         }
-        if key.allowed == Allowed::Path && key.kind() != Kind::Location {
+        if key.allowed == Allowed::Path && !matches!(key.kind(), Kind::Location | Kind::Text) {
             let path = self.path(key, given, expander)?.into_os_string().into_string();
             return convert(key, &Raw::Text(path.map_err(|_| "the full path is not UTF-8")?));
         }

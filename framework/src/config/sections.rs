@@ -16,6 +16,7 @@ use super::{
     journal::JournalSection,
     keys::{KEYS, Key},
     projections::ProjectionsSection,
+    site::SiteSection,
     sources::{PROGRAM, Provenance},
     tenants::TenantsSection,
 };
@@ -81,6 +82,9 @@ pub struct Config {
     /// Settings of a journal in an external database.
     #[serde(default)]
     pub journal: JournalSection,
+    /// Settings of replication between clusters.
+    #[serde(default)]
+    pub site: SiteSection,
 }
 
 /// An effective setting. Returned by [`Config::settings`].
@@ -381,6 +385,7 @@ impl Config {
         tree["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
         tree["log"]["compression"] = tree["log_compression"].take();
         tree["encryption"]["key_command"] = self.encryption.key_command.expose().into();
+        tree["site"]["token"] = self.site.token.expose().into();
         tree["journal"]["url"] = self.journal.url.expose().into();
         for (name, secret) in self.admin.secrets() {
             tree["admin"][name] = secret.expose().into();

@@ -123,6 +123,13 @@ fn element(key: &Key, text: &str) -> Result<String, String> {
     }
     let checked = match (key.kind(), key.allowed) {
         (Kind::Fingerprints, _) => return fingerprint(text),
+        (Kind::SitePeers, _) => {
+            let peer: super::site::SitePeer = text.parse()?;
+            if peer.url.contains('@') {
+                return Err("put credentials in site.token, not in the URL".into());
+            }
+            return name(&peer.site).and_then(|()| url(&peer.url)).map(|()| peer.into());
+        }
         (Kind::TenantLimits, _) => return text.parse::<TenantLimit>().map(String::from),
         _ if key.is_list() && text.contains([' ', ';']) => {
             Err("separate the elements with commas".into())

@@ -14,7 +14,8 @@ use duractor_journal::Seq;
 use crate::{
     codec::{CodecError, Schema, catalog::Declared, event::Event, read_state, write_state},
     entity::{
-        event_sourced::{CommandSet, EventSourced},
+        event_sourced::{CommandSet, EventSourced, Renumber},
+        multi_site::stamp::EventOrigin,
         settings::EntitySettings,
         shapes,
     },
@@ -41,6 +42,13 @@ pub(crate) trait DynEntity: Any + Send + Sync {
 
     fn first_needed_event(&self) -> Option<fn(&[u8]) -> Seq>;
 
+    fn renumber_event(&self) -> Option<Renumber>;
+
+    /// Returns whether each write replaces the earlier ones, as in a durable state or a store.
+    fn last_write_wins(&self) -> bool {
+        self.is_whole_state() || self.renumber_event().is_some()
+    }
+
     /// Decodes a state and returns the remaining bytes. With `limit_depth`, rejects a state that is
     /// nested too deeply, as [`read_state`] does.
     fn decode_state<'a>(
@@ -64,7 +72,7 @@ pub(crate) trait DynEntity: Any + Send + Sync {
 
 /// An entity's state with its type erased.
 pub(crate) trait DynState: Any + Send + Sync {
-    fn apply(&mut self, event: &dyn Any);
+    fn apply(&mut self, event: &dyn Any, origin: Option<&EventOrigin>);
 
     /// Decodes a stored event and applies it. Returns whether the entity wants a snapshot `at` that
     /// revision.
@@ -74,6 +82,7 @@ pub(crate) trait DynState: Any + Send + Sync {
         version: u16,
         payload: &[u8],
         at: (&dyn DynEntity, Seq),
+        origin: Option<&EventOrigin>,
     ) -> Result<bool, CodecError>;
 
     fn encode(&self) -> Result<Bytes, String>;
@@ -134,6 +143,10 @@ impl<E: EventSourced> DynEntity for TypedEntity<E> {
         E::FIRST_NEEDED_EVENT
     }
 
+    fn renumber_event(&self) -> Option<Renumber> {
+        E::RENUMBER_EVENT
+    }
+
     fn default_state(&self) -> BoxState {
         erase_state::<E>(E::State::default())
     }
@@ -172,8 +185,11 @@ impl<E: EventSourced> DynEntity for TypedEntity<E> {
 }
 
 impl<E: EventSourced> DynState for TypedState<E> {
-    fn apply(&mut self, event: &dyn Any) {
-        E::apply(&mut self.0, downcast(event));
+    fn apply(&mut self, event: &dyn Any, origin: Option<&EventOrigin>) {
+        match origin {
+            Some(origin) => E::apply_from(&mut self.0, downcast(event), origin),
+            None => E::apply(&mut self.0, downcast(event)),
+        }
     }
 
     fn replay(
@@ -182,10 +198,11 @@ impl<E: EventSourced> DynState for TypedState<E> {
         version: u16,
         payload: &[u8],
         (entity, revision): (&dyn DynEntity, Seq),
+        origin: Option<&EventOrigin>,
     ) -> Result<bool, CodecError> {
         let mut wanted = false;
         for event in &E::Event::decode(name, version, payload)? {
-            E::apply(&mut self.0, event);
+            self.apply(event, origin);
             wanted |= entity.typed::<E>().wants_snapshot(&self.0, event, revision);
         }
         Ok(wanted)

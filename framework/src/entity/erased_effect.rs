@@ -3,7 +3,7 @@
 use std::{any::Any, error::Error, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{Ack, RequestId, Seq};
+use duractor_journal::{Ack, NewEvent, RequestId, Seq};
 use futures_util::future::BoxFuture;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::Span;
@@ -121,6 +121,11 @@ pub(crate) trait Envelope: Send {
 
     /// Takes the step. Later calls return `None`.
     fn take_step(&mut self) -> Option<Step> {
+        None
+    }
+
+    /// Takes the event of another site that it carries instead of a command.
+    fn take_remote_event(&mut self) -> Option<NewEvent> {
         None
     }
 

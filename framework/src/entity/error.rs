@@ -254,6 +254,23 @@ pub enum AskError {
     /// An imported delivery addresses another tenant's entity, or the framework itself.
     #[error("a delivery must address an application entity of its sender's tenant")]
     DeliveryForbidden,
+    /// This cluster is not the primary [site](crate::site). Send the command there, or make it a
+    /// [stale read](crate::Ask::stale).
+    #[error("this site is not the primary; send commands to the site {primary}{}", .address.as_ref().map(|it| format!(" at {it}")).unwrap_or_default())]
+    Standby {
+        /// The primary's name.
+        primary: String,
+        /// Its `site.address`, or else its URL in `site.peers`.
+        address: Option<String>,
+    },
+    /// The entity's kind is [multi-site](crate::EntitySettings::multi_site), which rules this out.
+    #[error("{entity} is a multi-site entity, so it cannot {what}")]
+    MultiSite {
+        /// The entity.
+        entity: EntityId,
+        /// The operation, such as `"take part in a transaction"`.
+        what: &'static str,
+    },
 }
 
 impl AskError {

@@ -8,8 +8,11 @@ use duractor_journal::Seq;
 
 use crate::{
     codec::{Schema, declare::CommandLayout, event::Event},
-    entity::settings::EntitySettings,
+    entity::{multi_site::stamp::EventOrigin, settings::EntitySettings},
 };
+
+/// A function that adapts an event's payload to another sequence number.
+pub(crate) type Renumber = fn(&[u8], Seq) -> Option<bytes::Bytes>;
 
 /// An event-sourced entity: handlers decide on commands using the state, and events change the
 /// state.
@@ -72,6 +75,20 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
     /// that state covers it. Only stores use this.
     #[doc(hidden)]
     const FIRST_NEEDED_EVENT: Option<fn(&[u8]) -> Seq> = None;
+
+    /// Adapts an event from another site to its place in this site's stream. Only stores use this.
+    #[doc(hidden)]
+    const RENUMBER_EVENT: Option<Renumber> = None;
+
+    /// Applies one event of a [multi-site](EntitySettings::multi_site) kind, whichever site wrote
+    /// it. Such kinds use this instead of [`apply`](Self::apply), which the default calls.
+    ///
+    /// Each site applies every event once, and after all events that its writer had seen.
+    /// Concurrent events arrive in any order, and the resulting state must not depend on it.
+    fn apply_from(state: &mut Self::State, event: &Self::Event, origin: &EventOrigin) {
+        let _ = origin;
+        Self::apply(state, event);
+    }
 }
 
 /// The set of commands that an entity accepts: a tuple of up to 24 command types.

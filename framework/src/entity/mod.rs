@@ -17,6 +17,7 @@ pub(crate) mod error;
 pub(crate) mod event_sourced;
 pub(crate) mod golden;
 pub(crate) mod metadata;
+pub(crate) mod multi_site;
 pub(crate) mod pending_work;
 pub(crate) mod rejection;
 pub(crate) mod settings;

@@ -59,7 +59,9 @@ impl Rejection {
                 Self::Journal
             }
             AskError::Timeout { .. } | AskError::Expired { .. } => Self::Timeout,
-            AskError::NotOwner { .. } | AskError::Unavailable { .. } => Self::Unavailable,
+            AskError::NotOwner { .. } | AskError::Standby { .. } | AskError::Unavailable { .. } => {
+                Self::Unavailable
+            }
             AskError::OutcomeUnknown { .. } | AskError::Lost { .. } => Self::OutcomeUnknown,
             AskError::ShuttingDown | AskError::NodeFailed { .. } => Self::Stopping,
             AskError::RateLimited { .. } => Self::RateLimited,

@@ -138,6 +138,13 @@ pub struct EntitySettings {
     /// [erasure](crate::erasure) destroys. The entity is then unreadable in existing backups too.
     /// Defaults to `false`.
     pub entity_keys: bool,
+    /// Whether every [site](crate::site) accepts commands for this kind, also during a partition.
+    /// Defaults to `false`, and must not change once the kind has events.
+    ///
+    /// For a store or a durable state, the last writer wins. An event-sourced kind receives the
+    /// events of all sites in [`apply_from`](crate::EventSourced::apply_from). Such entities are
+    /// only eventually consistent, and have no transactions, deliveries or reminders.
+    pub multi_site: bool,
 }
 
 /// The policy that selects which entity to evict when too many are in memory. See
@@ -174,6 +181,7 @@ impl Default for EntitySettings {
             dedup_min_age: Duration::from_secs(60),
             dedup_max_ids: 3_000_000,
             entity_keys: false,
+            multi_site: false,
             outbox: 1000,
             senders: 10_000,
             reminders: 64,
@@ -282,6 +290,11 @@ impl EntitySettings {
     #[must_use]
     pub fn dedup_max_ids(self, dedup_max_ids: usize) -> Self {
         Self { dedup_max_ids, ..self }
+    }
+
+    #[must_use]
+    pub fn multi_site(self, multi_site: bool) -> Self {
+        Self { multi_site, ..self }
     }
 
     #[must_use]

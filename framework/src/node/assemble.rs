@@ -53,6 +53,10 @@ use crate::{
             keys::{self, Keys},
         },
         schemas,
+        site::{
+            self, AskSite,
+            stale_read::{self, StaleRead},
+        },
         transaction::{self, remote::Transact, single_shard},
     },
     sharding::router::{Host, InboundCommand},
@@ -75,6 +79,9 @@ pub(super) struct Entry {
     pub(super) kind: &'static str,
     pub(super) id: TypeId,
     pub(super) retention: Retention,
+    pub(super) multi_site: bool,
+    /// Whether its events are deleted although other sites would need them.
+    pub(super) loses_history: bool,
     pub(super) check: fn() -> Result<(), NodeError>,
     pub(super) register: Registration,
 }
@@ -200,7 +207,8 @@ pub(super) async fn assemble(
         };
         root.cast(RootMessage::Keep(shared.for_shards_after(shards, start)))
             .map_err(actor_error)?;
-        root.cast(RootMessage::Keep(erasure::task::start(erasures))).map_err(actor_error)?;
+        root.cast(RootMessage::Keep(erasure::task::start(erasures.clone())))
+            .map_err(actor_error)?;
     }
     if let Some(cluster) = cluster.as_ref().filter(|_| !quiet) {
         let task = moved_shards::start(shared.clone(), cluster);
@@ -223,6 +231,7 @@ pub(super) async fn assemble(
         leader,
         lifecycle,
         events,
+        erasures: Arc::downgrade(&erasures),
     })
 }
 
@@ -296,6 +305,12 @@ impl Host for CommandDispatcher {
         }
         if inbound.command == export::Transfer::NAME {
             return export::inbound(shared, inbound);
+        }
+        if inbound.command == AskSite::NAME && !inbound.options.from_client {
+            return site::inbound(shared, inbound);
+        }
+        if inbound.command == StaleRead::NAME {
+            return stale_read::inbound(shared, inbound);
         }
         if inbound.command == AskProjection::NAME {
             return projection::owner::inbound(shared, inbound);

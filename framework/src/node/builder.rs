@@ -25,7 +25,7 @@ use crate::{
         restoring::{Restorer, restore_if_empty},
     },
     codec::event::Event,
-    config::{Config, ErasureSection, ProjectionsSection, TenantsSection},
+    config::{Config, ErasureSection, ProjectionsSection, SiteSection, TenantsSection},
     entity::{
         erased::{BoxEntity, erase},
         event_sourced::EventSourced,
@@ -33,6 +33,7 @@ use crate::{
         trace::Tracer,
         txn_coordinator::Coordinator,
     },
+    runtime::site_role,
     runtime::{
         error::NodeError,
         mailbox::EntityRegistry,
@@ -81,6 +82,7 @@ impl Node {
             projection_settings: None,
             erasure: None,
             tenants: None,
+            site: None,
             session: SessionOptions::default(),
             handlers: Vec::new(),
             forward: None,
@@ -117,6 +119,7 @@ pub struct NodeBuilder {
     projection_settings: Option<ProjectionsSection>,
     erasure: Option<ErasureSection>,
     tenants: Option<TenantsSection>,
+    site: Option<SiteSection>,
     session: SessionOptions,
     handlers: Vec<AddHandler>,
     forward: Option<Arc<dyn Forward>>,
@@ -156,12 +159,14 @@ impl NodeBuilder {
             true if is_state => Retention::KeepsState,
             true => Retention::DeletesEvents,
         };
+        let multi_site = entity.settings().multi_site;
+        let loses_history = retention != Retention::KeepsEvents && !entity.last_write_wins();
         let register: Registration = Box::new(move |shared| {
             let kind = EntityRegistry::new(entity, shared.clone());
             let idle_timeout = kind.settings().idle_timeout;
             Registered { typed: kind.clone(), any: kind, idle_timeout }
         });
-        self.kinds.push(Entry { kind, id, retention, check, register });
+        self.kinds.push(Entry { kind, id, retention, multi_site, loses_history, check, register });
         self
     }
 
@@ -209,12 +214,19 @@ impl NodeBuilder {
         self
     }
 
-    /// Applies a configuration's `encryption`, `erasure`, `log`, `scrub` and `tenants` settings to a
-    /// standalone node. A cluster node takes them from its cluster's configuration.
+    /// Applies a configuration's `encryption`, `erasure`, `log`, `scrub`, `site` and `tenants` settings
+    /// to a standalone node. A cluster node takes them from its cluster's configuration.
     pub fn storage(mut self, config: &Config) -> Self {
         self.storage.configure(config);
+        self.site.get_or_insert_with(|| config.site.clone());
         self.tenants.get_or_insert_with(|| config.tenants.clone());
         self.erasure(config.erasure.clone()).projection_settings(config.projections.clone())
+    }
+
+    /// Sets the node's place among its [sites](crate::site). Defaults to the `site.*` keys of the
+    /// configuration.
+    pub fn site(self, settings: SiteSection) -> Self {
+        Self { site: Some(settings), ..self }
     }
 
     /// Sets the deadline and the pace of [erasure](crate::erasure). Defaults to the `erasure.*` keys
@@ -426,6 +438,9 @@ impl NodeBuilder {
             return Err(NodeError::DuplicateKind { kind: duplicate[0] });
         }
         self.kinds.iter().try_for_each(|entry| (entry.check)())?;
+        if let Some(entry) = self.kinds.iter().find(|it| it.multi_site && it.loses_history) {
+            return Err(NodeError::MultiSiteDeletesEvents { kind: entry.kind });
+        }
         let kinds = self.retentions();
         self.projections.iter().try_for_each(|plan| plan.check(&self.projections, &kinds))?;
         let singletons = self.singletons.iter().cloned().collect::<Result<Vec<_>, _>>()?;
@@ -499,6 +514,10 @@ impl NodeBuilder {
         let erasure =
             self.erasure.or_else(|| Some(self.cluster.as_ref()?.config().erasure.clone()));
         shared.observed.erasure.set_up(erasure.unwrap_or_default());
+        let site = self.site.or_else(|| Some(self.cluster.as_ref()?.config().site.clone()));
+        shared.site.set_up(site.unwrap_or_default());
+        let multi_site = self.kinds.iter().filter(|it| it.multi_site).map(|it| it.kind);
+        shared.multi_site_kinds.get_or_init(|| multi_site.collect());
         let (cluster, forward) = (self.cluster.clone(), self.forward);
         let leader = Leader::new(&shared, Setup { cluster, transport, handlers, forward }, &env);
         let own = (self.shutdown_timeout, self.session, leader);
@@ -513,6 +532,10 @@ impl NodeBuilder {
             }
             // This is set only here.
             let _ = shared.shapes.set(recorder.catalog().clone());
+            // A node with a router may lack the replica, and reads the role again at each claim.
+            if let (Err(error), None) = (site_role::refresh(&shared).await, &shared.router) {
+                return Err(error.into());
+            }
             let following = super::lineage::follow(&shared, self.cluster.clone()).await;
             let tasks = listening.into_iter().chain(following).collect();
             let node = assemble(shared, self.kinds, own, (self.cluster, tasks), self.quiet).await?;

@@ -2,6 +2,7 @@
 
 mod projections;
 mod query;
+mod stale;
 mod store;
 pub(crate) mod transaction;
 
@@ -108,6 +109,8 @@ const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
+    /// The connection that stale reads try first.
+    preferred: Option<Arc<Inner>>,
 }
 
 struct Inner {
@@ -167,7 +170,7 @@ impl Client {
         let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
         let inner =
             Inner { connection, router, map, shapes, closed, env, stores, tracer: OnceLock::new() };
-        let client = Self { inner: Arc::new(inner) };
+        let client = Self { inner: Arc::new(inner), preferred: None };
         tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
         Ok(client)
     }
@@ -196,7 +199,12 @@ impl Client {
         key: &str,
     ) -> Result<ClientRef<E>, AskError> {
         let id = tenant.entity_id(E::KIND, key)?;
-        Ok(ClientRef { inner: self.inner.clone(), id, kind: PhantomData })
+        Ok(ClientRef {
+            inner: self.inner.clone(),
+            id,
+            kind: PhantomData,
+            preferred: self.preferred.clone(),
+        })
     }
 
     /// Returns the next page of keys of an entity kind, like [`Node::keys`](crate::Node::keys).
@@ -265,11 +273,17 @@ pub struct ClientRef<E: EventSourced> {
     inner: Arc<Inner>,
     id: EntityId,
     kind: PhantomData<fn() -> E>,
+    preferred: Option<Arc<Inner>>,
 }
 
 impl<E: EventSourced> Clone for ClientRef<E> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), id: self.id.clone(), kind: PhantomData }
+        Self {
+            inner: self.inner.clone(),
+            id: self.id.clone(),
+            kind: PhantomData,
+            preferred: self.preferred.clone(),
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
     entity::error::AskError,
     runtime::node_context::NodeContext,
     services::lineage::{Lineages, ResumeWork},
+    services::site::{SiteRole, internal::SiteRuntime},
     support::task::{AbortOnDrop, spawn},
 };
 
@@ -29,10 +30,22 @@ impl Node {
     /// Returns the lineage of the node's data.
     ///
     /// A cluster node that is not ready yet may not have received it, and returns an earlier one.
-    /// It has the current one before it runs a singleton, and that does not change while it runs.
+    /// It has the current one before it runs a singleton. Only a standby's changes after that.
     #[must_use]
     pub fn lineage(&self) -> Lineage {
-        self.shared.lineage.state().lineage
+        self.shared.current_lineage()
+    }
+
+    /// Returns the role of the node's cluster among its [sites](crate::site), as far as the node knows.
+    #[must_use]
+    pub fn site_role(&self) -> SiteRole {
+        self.shared.site.role()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn site_runtime(&self) -> SiteRuntime {
+        SiteRuntime { shared: self.shared.clone(), erasures: self.erasures.clone() }
     }
 
     /// Returns whether this node has received the current [`lineage`](Self::lineage), and the state

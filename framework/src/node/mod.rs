@@ -95,6 +95,7 @@ pub struct Node {
     leader: Leader,
     lifecycle: Arc<parts::Lifecycle>,
     events: Arc<events::EventSource>,
+    erasures: std::sync::Weak<crate::services::erasure::service::Erasures>,
 }
 
 impl Node {

@@ -7,6 +7,7 @@ use duractor_journal::{EntityId, InvalidId, ShardId, ShardMap};
 use crate::{
     AskError,
     entity::envelope::RemoteReply,
+    runtime::site_role::SiteStream,
     runtime::{
         backup_hooks::sessions_entity,
         node_context::{NodeContext, SplitCheck},
@@ -37,6 +38,9 @@ fn pinned(shard: ShardId, map: &ShardMap) -> Result<Vec<EntityId>, InvalidId> {
     let mut pinned = vec![wakeup_index_of(shard, map)?];
     if shard == ShardId(0) {
         pinned.push(schemas::store::entity(map.initial())?);
+        for stream in SiteStream::ALL {
+            pinned.push(stream.entity(map)?);
+        }
         pinned.extend(sessions_entity(map.initial()));
     }
     Ok(pinned)

@@ -146,6 +146,12 @@ pub enum NodeError {
         /// The conflict and its remedy.
         reason: &'static str,
     },
+    /// An event-sourced kind has both `multi_site` and `delete_events`.
+    #[error("the multi-site kind {kind:?} cannot delete its events, because other sites need them")]
+    MultiSiteDeletesEvents {
+        /// The entity kind.
+        kind: &'static str,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -58,8 +58,13 @@ impl LineageWatch {
     /// Waits until the lineage of a writer epoch is known.
     pub(crate) async fn known(&self, epoch: Term) {
         if is_of_later_lineage(epoch) {
-            until(&self.changed, || self.is_known().then_some(())).await;
+            self.current().await;
         }
+    }
+
+    /// Waits until the lineage is known.
+    pub(crate) async fn current(&self) {
+        until(&self.changed, || self.is_known().then_some(())).await;
     }
 
     /// Returns whether deliveries, reminders and schedules must wait, in a shard that this node

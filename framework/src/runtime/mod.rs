@@ -29,6 +29,8 @@ pub(crate) mod readers;
 pub(crate) mod registry;
 pub(crate) mod remote_inspect;
 pub(crate) mod replica_cache;
+pub(crate) mod site_role;
+pub(crate) mod site_watch;
 pub(crate) mod stores;
 pub(crate) mod supervisor;
 pub(crate) mod system_commands;

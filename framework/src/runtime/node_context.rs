@@ -24,6 +24,7 @@ use tokio::{
 };
 
 use crate::{
+    cluster::model::lineage::Lineage,
     cluster::{
         HandoffHooks,
         model::{event::LEVEL, load::Load},
@@ -43,7 +44,7 @@ use crate::{
     runtime::{
         backup_hooks::BackupHooks, clock_watch::ClockWatch, command_counters::CommandCounters,
         lineage_watch::LineageWatch, observed::Observed, quarantine_log::QuarantineLog,
-        readers::Reader, tenant_limiter::TenantLimiter, watchdog::Watchdog,
+        readers::Reader, site_watch::SiteWatch, tenant_limiter::TenantLimiter, watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -198,12 +199,14 @@ pub(crate) struct Shard {
     pub(crate) runs: Arc<SingletonTracker>,
     /// Held while an import writes to the shard.
     pub(crate) importing: tokio::sync::Mutex<()>,
+    /// The version of the site's record that the latest claim has read.
+    pub(crate) role_version: AtomicU64,
 }
 
 impl Shard {
     pub(crate) fn new(shard: ShardId, actor: ActorRef<ShardMessage>) -> Self {
-        let (runs, importing) = Default::default();
-        Self { actor, hold: ShardOwnership::new(shard), runs, importing }
+        let (runs, importing, role_version) = Default::default();
+        Self { actor, hold: ShardOwnership::new(shard), runs, importing, role_version }
     }
 }
 
@@ -283,7 +286,10 @@ pub(crate) struct NodeContext {
     pub(crate) remote_deliveries: AtomicU64,
     pub(crate) watchdog: Arc<Watchdog>,
     pub(crate) observed: Observed,
+    /// The lineage of the writer epochs. See also [`current_lineage`](Self::current_lineage).
     pub(crate) lineage: LineageWatch,
+    pub(crate) site: SiteWatch,
+    pub(crate) multi_site_kinds: OnceLock<Vec<&'static str>>,
     /// The load on each shard.
     pub(crate) load: Arc<Load>,
     /// The origin for millisecond timestamps, which keeps them small.
@@ -358,6 +364,8 @@ impl NodeContext {
             watchdog: Watchdog::new(),
             observed: Observed::default(),
             lineage: LineageWatch::default(),
+            site: SiteWatch::default(),
+            multi_site_kinds: OnceLock::new(),
             start: Instant::now(),
             clock_watch,
             shards: OnceLock::new(),
@@ -423,7 +431,18 @@ impl NodeContext {
         let owns = |shard| self.shard(shard).is_some_and(|it| it.hold.epoch().is_some());
         let readers = self.observed.readers.all().iter();
         let all = readers.flat_map(|it| (0..self.journal.shards()).map(move |n| (it, ShardId(n))));
-        all.filter(|(reader, shard)| reader.is_local || owns(*shard)).collect()
+        all.filter(|(reader, shard)| reader.is_local || self.site.is_primary() && owns(*shard))
+            .collect()
+    }
+
+    /// Returns the lineage, which the promotion of a standby changes while the node runs.
+    pub(crate) fn current_lineage(&self) -> Lineage {
+        self.site.lineage(self.lineage.state().lineage).0
+    }
+
+    /// Returns the number that stands for a writer epoch in fencing tokens.
+    pub(crate) fn token_epoch(&self, epoch: Term) -> Term {
+        Term(epoch.0 + self.site.lineage(self.lineage.state().lineage).1)
     }
 
     /// Returns the milliseconds since the node started.

@@ -277,7 +277,9 @@ async fn send_claim(shared: &NodeContext, shard: ShardId) -> Result<Term, Journa
     if let Some(shard) = shared.shard(shard) {
         shard.hold.begin_claim(shared.env.clock.suspended());
     }
-    shared.journal.claim(shard).await
+    let epoch = shared.journal.claim(shard).await?;
+    super::site_role::after_claim(shared, shard).await?;
+    Ok(epoch)
 }
 
 async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {

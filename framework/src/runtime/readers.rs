@@ -112,6 +112,8 @@ pub(crate) struct Readers {
     ordered: Notify,
     /// Lists the files of the local sinks.
     pub(crate) key_usage: OnceLock<Box<dyn Fn() -> Vec<KeyUsage> + Send + Sync>>,
+    /// Whether only the projections with a local sink run, as on a standby.
+    only_local: std::sync::atomic::AtomicBool,
 }
 
 #[derive(Default)]
@@ -305,7 +307,13 @@ impl Readers {
             there.fold(here, Position::min)
         };
         let readers = self.all().iter().filter(|reader| reader.kinds.contains(&kind));
+        let only_local = self.only_local.load(std::sync::atomic::Ordering::Relaxed);
+        let readers = readers.filter(|reader| reader.is_local || !only_local);
         readers.map(|reader| (reader.name, lowest(reader))).collect()
+    }
+
+    pub(crate) fn set_only_local(&self, only_local: bool) {
+        self.only_local.store(only_local, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Returns the projections of a kind that have not reached a position.

@@ -14,5 +14,6 @@ pub mod restore;
 pub(crate) mod schedule;
 pub(crate) mod schemas;
 pub(crate) mod singleton;
+pub mod site;
 pub mod store;
 pub(crate) mod transaction;

@@ -27,6 +27,7 @@ use tokio::sync::Mutex;
 
 pub use crate::cluster::{model::restore_error::RestoreError, restoring::Restorer};
 use crate::{
+    cluster::model::site::SITE_KIND,
     cluster::{
         SNAPSHOTS,
         controller::lineage_store,
@@ -181,10 +182,10 @@ impl RestoreTarget {
     }
 
     /// Returns whether an entity's events and snapshots belong in a restored directory. Those that
-    /// describe the old cluster do not: its members, its projections' positions and its lineage.
+    /// describe the old cluster do not: its members, role and lineage, and its projections' positions.
     #[must_use]
     pub fn keeps(entity: &EntityId) -> bool {
-        ![STATE_KIND, Cursors::KIND, Queues::KIND, LINEAGE_KIND].contains(&entity.kind())
+        ![STATE_KIND, Cursors::KIND, Queues::KIND, LINEAGE_KIND, SITE_KIND].contains(&entity.kind())
     }
 
     /// Returns the journal to write the events to.

@@ -174,6 +174,8 @@ pub struct Singleton {
     index: usize,
     shard: ShardId,
     epoch: Term,
+    /// The epoch as it appears in tokens.
+    token_epoch: Term,
     lineage: Lineage,
     /// The number of this run among those that this process has started.
     run: u64,
@@ -225,7 +227,7 @@ impl Singleton {
     /// The token needs all 64 bits.
     #[must_use]
     pub fn token(&self) -> u64 {
-        (self.epoch.0 << RUN_BITS) | self.run
+        (self.token_epoch.0 << RUN_BITS) | self.run
     }
 
     /// Returns the lineage of the cluster's data, like [`Node::lineage`](crate::Node::lineage).
@@ -248,9 +250,9 @@ impl Singleton {
         }
     }
 
-    /// Returns the epoch under which the node owns the singleton's shard.
-    pub(crate) fn epoch(&self) -> Term {
-        self.epoch
+    /// Returns the part of the token that all runs in one ownership epoch share.
+    pub(crate) fn token_epoch(&self) -> Term {
+        self.token_epoch
     }
 
     /// Waits until the node stops accepting commands.
@@ -320,6 +322,7 @@ impl Singleton {
             index,
             shard,
             epoch: Term(0),
+            token_epoch: Term(0),
             lineage: Lineage::default(),
             run: 0,
             begun: Arc::default(),
@@ -411,8 +414,14 @@ async fn supervise(
             begun = begin(&shared, hold, runs) => begun,
         };
         let began = Instant::now();
-        let lineage = shared.lineage.state().lineage;
-        let singleton = Singleton { epoch, lineage, ..template.clone() }.next_run();
+        let lineage = shared.current_lineage();
+        let singleton = Singleton {
+            epoch,
+            token_epoch: shared.token_epoch(epoch),
+            lineage,
+            ..template.clone()
+        }
+        .next_run();
         let token = singleton.token();
         let since = Some(shared.env.clock.now());
         listed.update(|runs| runs.since = since);
@@ -459,7 +468,8 @@ async fn begin(
     runs: &Arc<SingletonTracker>,
 ) -> (Term, Running) {
     loop {
-        let epoch = hold.until(|| hold.exclusive_epoch()).await;
+        let epoch =
+            hold.until(|| hold.exclusive_epoch().filter(|_| shared.site.is_primary())).await;
         shared.lineage.known(epoch).await;
         let running = runs.begin().await;
         // The shard may have been lost meanwhile.

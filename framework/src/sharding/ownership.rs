@@ -254,11 +254,6 @@ impl ShardOwnership {
         until(&self.changed, leaving).await
     }
 
-    /// Waits until this node owns the shard, and returns the epoch.
-    pub(crate) async fn held(&self) -> Term {
-        until(&self.changed, || self.epoch()).await
-    }
-
     /// Waits until this node does not own the shard under this epoch.
     pub(crate) async fn lost(&self, epoch: Term) {
         until(&self.changed, || (!self.is_held(epoch)).then_some(())).await;
@@ -361,6 +356,15 @@ impl ShardOwnership {
             }
             _ => Ok(None),
         }
+    }
+
+    /// Ends an epoch voluntarily. Returns the term under which to claim the shard again, unless the
+    /// epoch had already ended.
+    pub(crate) fn reclaim(&self, epoch: Term) -> Option<Term> {
+        let inner = self.lock();
+        let OwnershipState::Held { term } = inner.state else { return None };
+        self.is_held(epoch).then(|| self.change(inner, OwnershipState::Claiming { term }, 0))?;
+        Some(term)
     }
 
     /// Makes incarnations up to this epoch stop waiting for their writes.

@@ -77,6 +77,10 @@ pub enum Defect {
     TokenIgnoresTakeover,
     /// A query's cursor moves to the end of a page after the page's first event.
     CursorSkipsPage,
+    /// A standby does not copy the wakeup indexes.
+    StandbyLosesWakeups,
+    /// Of two concurrent writes to a multi-site state, each site keeps the one that arrives last.
+    LastArrivalWins,
 }
 
 thread_local! {

@@ -30,6 +30,7 @@ mod recovery;
 mod scale;
 mod scrub;
 mod sim;
+mod sites;
 mod splits;
 mod stage;
 mod tools;

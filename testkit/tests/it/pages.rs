@@ -240,6 +240,8 @@ fn bugs() -> BTreeSet<(String, String)> {
     bugs.extend(nodes::Defect::ALL.iter().map(|bug| (bug.name().into(), "cluster".into())));
     let in_bootstrap = duractor_testkit::bootstrap::Defect::ALL.iter();
     bugs.extend(in_bootstrap.map(|bug| (bug.name().into(), "bootstrap".into())));
+    let in_sites = duractor_testkit::sites::Defect::ALL.iter();
+    bugs.extend(in_sites.map(|bug| (bug.name().into(), "sites".into())));
     let in_backup = duractor_testkit::backup::Defect::ALL.iter();
     bugs.extend(in_backup.map(|bug| (bug.name().into(), "backup".into())));
     let in_projections = duractor_testkit::projections::Defect::ALL.iter();
@@ -296,7 +298,7 @@ fn fault_table_lists_exposed_bugs() {
             named.insert(bug.to_owned());
         }
     }
-    for scenario in ["bootstrap", "backup", "projections"] {
+    for scenario in ["bootstrap", "backup", "projections", "sites"] {
         let heading = format!("## Faults in the `{scenario}` scenario");
         for row in table("docs/tested-faults.md", &heading) {
             for bug in code(&row[1]) {

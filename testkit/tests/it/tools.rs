@@ -130,6 +130,11 @@ fn bench_backup_compares_setups_and_restores() {
 }
 
 #[test]
+fn bench_standby_measures_lag_and_promotion() {
+    bench("standby --seconds 0.5", 1, "max_per_s max_lag_s promotion_s");
+}
+
+#[test]
 fn bench_project_measures_delay_and_queries() {
     let line = "project --parts delay,query --events 3000 --entities 20 --callers 4 --seconds 0.2";
     let rows = bench(line, 3, "ratio");
@@ -331,7 +336,7 @@ fn sim_runs_for_given_duration() {
 fn sim_results_are_independent_of_process_count() {
     let [one, several] = ["--twice", "--per-process 2"].map(|how| {
         let (mut rows, good) = sim(&format!("--seed 5 --seeds 3 --hashes --json {how}"));
-        assert!(good && rows.len() == 9, "{rows:?}");
+        assert!(good && rows.len() == 10, "{rows:?}");
         rows.iter_mut().for_each(|row| drop(row["seeds_per_s"].take()));
         rows
     });

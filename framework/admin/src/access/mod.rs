@@ -27,6 +27,8 @@ pub(crate) enum Access {
     Admin,
     /// The admin role, for a change whose body is a file. The audit log records only its size.
     Upload,
+    /// The admin role and the `payloads` permission, for another site. Nothing is audited.
+    Peer,
 }
 
 impl Access {
@@ -37,18 +39,18 @@ impl Access {
             Self::Metrics | Self::Viewer => "viewer",
             Self::Payloads => "payloads",
             Self::Operator => "operator",
-            Self::Admin | Self::Upload => "admin",
+            Self::Admin | Self::Upload | Self::Peer => "admin",
         }
     }
 
     pub(crate) fn check(self, User { name, role, payloads, .. }: &User) -> Result<(), ApiError> {
         let needed = match self {
-            Self::Payloads if !payloads => {
+            Self::Payloads | Self::Peer if !payloads => {
                 return Err(Forbidden.because(format!("{name} lacks the `payloads` permission")));
             }
             Self::Open | Self::Metrics | Self::Viewer | Self::Payloads => Role::Viewer,
             Self::Operator => Role::Operator,
-            Self::Admin | Self::Upload => Role::Admin,
+            Self::Admin | Self::Upload | Self::Peer => Role::Admin,
         };
         match *role >= needed {
             true => Ok(()),

@@ -29,6 +29,7 @@ use crate::{
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_PEER_BYTES: usize = 2 << 20;
 const MAX_REASON_CHARS: usize = 1000;
 
 /// Whose data a route serves.
@@ -63,7 +64,11 @@ async fn handle(
         return Ok(next.run(request).await);
     }
     let (mut parts, body) = request.into_parts();
-    let user = admit(&context, &parts)?;
+    let peer = (access == Access::Peer).then(|| context.policy().users.authenticate(&parts));
+    let user = match peer {
+        Some(Ok(user)) if access.check(&user).is_ok() => user,
+        _ => admit(&context, &parts)?,
+    };
     access.check(&user)?;
     if reach == Reach::Tenant {
         parts.extensions.insert(Scope::of(&user, &parts.uri)?);
@@ -79,6 +84,13 @@ async fn handle(
     let request = Request::from_parts(parts, body);
     match *request.method() {
         Method::GET | Method::HEAD => Ok(next.run(request).await),
+        _ if access == Access::Peer => {
+            let (parts, body) = request.into_parts();
+            check_origin(&parts)?;
+            let limits = (MAX_PEER_BYTES, "the limit for other sites", BODY_TIMEOUT);
+            let body = read_within(&parts, body, limits).await?;
+            Ok(next.run(Request::from_parts(parts, body.into())).await)
+        }
         _ => audited(context, (name, access), request, next).await,
     }
 }
@@ -105,10 +117,7 @@ async fn audited(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (mut parts, body) = request.into_parts();
-    // A browser sends its client certificate with requests that other sites make it send.
-    if parts.headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
-        return Err(ErrorCode::Forbidden.because("changes from other web sites are not allowed"));
-    }
+    check_origin(&parts)?;
     let (body, summary) = match access {
         Access::Upload => read_upload(&parts, body).await?,
         _ => {
@@ -131,6 +140,14 @@ async fn audited(
         Ok(record_outcome(&context, change, next.run(request).await).await)
     })
     .await
+}
+
+fn check_origin(parts: &Parts) -> Result<(), ApiError> {
+    // A browser sends its client certificate with requests that other sites make it send.
+    if parts.headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
+        return Err(ErrorCode::Forbidden.because("changes from other web sites are not allowed"));
+    }
+    Ok(())
 }
 
 /// Like [`audited`], for one of the application's routes. That route judges the body itself, and

@@ -1,7 +1,7 @@
 //! The state of the backups, and taking a full one.
 
 use axum::{Json, extract::State};
-use duractor::Timestamp;
+use duractor::{Timestamp, site::SiteRole};
 use duractor_backup::{Backup, BackupError, BackupStatus};
 use utoipa_axum::routes;
 
@@ -24,8 +24,9 @@ pub(super) fn register(registry: &mut Registry) {
 #[utoipa::path(get, path = "/api/v1/backup", tag = "backup",
     responses((status = OK, description = "The state of the backups", body = Backups)))]
 async fn backups(State(context): State<Shared>) -> ApiResult<Backups> {
-    context.node()?;
-    match context.backup.get() {
+    // Only the primary site takes backups.
+    let is_primary = matches!(context.node()?.site_role(), SiteRole::Primary | SiteRole::Paused);
+    match context.backup.get().filter(|_| is_primary) {
         Some(backup) => respond(backup.status().await),
         None => Ok(Json(Backups { now_ms: context.env.clock.now().0, ..Backups::default() })),
     }

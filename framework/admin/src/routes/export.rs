@@ -40,6 +40,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Payloads, routes!(export));
     registry.add_for_tenants(Access::Upload, routes!(import));
+    registry.add(Access::Payloads, routes!(export_divergent));
 }
 
 /// Streams the events of one tenant, or else of all, as JSON lines.
@@ -67,12 +68,34 @@ async fn export(
             .because(format!("the application has no kind {kind:?} that can be exported")),
         error => error.into(),
     })?;
+    Ok(respond(context, user, request, chunks))
+}
+
+/// Streams the events of a fenced primary that its successor lacks, as JSON lines.
+#[utoipa::path(get, path = "/api/v1/site/divergent", tag = "site",
+    responses((status = OK, description = "An export", body = String,
+        content_type = "application/x-ndjson")))]
+async fn export_divergent(
+    State(context): State<Shared>,
+    Extension(user): Extension<User>,
+    request: Parts,
+) -> Result<Response, ApiError> {
+    let chunks = context.site()?.divergent_events().await?;
+    Ok(respond(context, user, request, chunks))
+}
+
+fn respond(
+    context: Shared,
+    user: User,
+    request: Parts,
+    chunks: BoxStream<'static, Result<Bytes, AskError>>,
+) -> Response {
     tracing::info!(user = user.name, "exporting events");
     let download = Download { context, request, limited_to: user.tenant, chunks: Some(chunks) };
     let body = stream::try_unfold(download, |mut download| async move {
         Ok::<_, io::Error>(download.next().await?.map(|chunk| (chunk, download)))
     });
-    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(body)).into_response())
+    ([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(body)).into_response()
 }
 
 fn select(selection: Selection, (name, value): (String, String)) -> Result<Selection, ApiError> {

@@ -15,6 +15,7 @@ mod operations;
 mod probes;
 mod replication;
 mod scrub;
+mod site;
 mod split;
 mod status;
 
@@ -39,6 +40,7 @@ pub(crate) fn register(registry: &mut Registry) {
     probes::register(registry);
     replication::register(registry);
     scrub::register(registry);
+    site::register(registry);
     split::register(registry);
     status::register(registry);
 }

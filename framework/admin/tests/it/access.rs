@@ -23,8 +23,10 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
             &["none", "wrong", "viewer", "payloads", "operator", "admin"]
         }
         "get" if ends_with(&["{key}/state", "{key}/events"]) => &["payloads"],
-        "get" if ends_with(&["/export", "/query/events"]) => &["payloads"],
-        "post" if ends_with(&["/import"]) => &["admin"],
+        "get" if ends_with(&["/export", "/query/events", "/divergent"]) => &["payloads"],
+        "post" if ends_with(&["/import", "/switchover", "/promote", "/follow"]) => &["admin"],
+        // None of these users is an admin who may also read payloads.
+        "post" if ends_with(&["/peer"]) => &[],
         "get" => &["viewer", "payloads", "operator", "admin"],
         _ if ends_with(&["/erase", "/reset", "/take-over", "/split"]) => &["admin"],
         _ if ends_with(&["/decommission", "/remove", "/skip-absent-voters", "/replication"]) => {

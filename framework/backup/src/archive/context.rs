@@ -1,27 +1,25 @@
-//! The state that a node's backup tasks share, and calls between nodes.
+//! The state that a node's backup tasks share.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use duractor::{
-    Node,
-    cluster::{ClusterError, NodeQuery, RejectReason},
-    config::BackupSection,
-};
-use duractor_journal::{Hold, Member, ShardId, Timestamp, wait};
-use futures_util::FutureExt;
+use duractor::{Node, config::BackupSection};
+use duractor_journal::{Timestamp, wait};
 use tokio::sync::Notify;
 
 use super::status::{Activity, BackupStatus, Problems};
-use crate::{error::BackupError, format::erasures::Erasures, location::Location};
-
-/// The member id of a node without a cluster.
-const STANDALONE: Member = Member::new(1, 1);
+use crate::{
+    capture::{calls::Calls, cut::Holder},
+    error::BackupError,
+    format::erasures::Erasures,
+    location::Location,
+};
 
 pub(super) struct Context {
     pub(super) node: Node,
+    pub(super) holder: Arc<Holder>,
     pub(super) location: Location,
     pub(super) settings: BackupSection,
     pub(super) started: Timestamp,
@@ -44,24 +42,25 @@ pub(super) struct State {
     pub(super) cut_wanted: bool,
     /// Whether an operator has told this cluster to continue another one's backups.
     pub(super) take_over: bool,
-    /// The number of a cut, and the shards that this node holds for it.
-    pub(super) holds: Option<(u64, Vec<(ShardId, Hold)>)>,
     /// The erasures that this node used last, with their object's name.
     pub(super) erasures: Option<(String, Arc<Erasures>)>,
     /// The bytes that this node has uploaded.
     pub(super) uploaded: u64,
 }
 
-/// A request from one node's backup tasks to another node.
-pub(super) trait Call<T>: NodeQuery<Reply = Result<T, String>> {
-    fn answer(self, context: Arc<Context>) -> impl Future<Output = Result<T, BackupError>> + Send;
-}
-
 impl Context {
     pub(super) fn new(node: Node, location: Location, settings: BackupSection) -> Arc<Self> {
         let started = node.env().clock.now();
         let (state, changed) = (Mutex::default(), Notify::new());
-        Arc::new(Self { node, location, settings, started, state, changed })
+        Arc::new(Self {
+            holder: Holder::start(&node),
+            node,
+            location,
+            settings,
+            started,
+            state,
+            changed,
+        })
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -110,41 +109,10 @@ impl Context {
             delay = (2 * delay).min(Duration::from_secs(2));
         }
     }
+}
 
-    pub(super) fn members(&self) -> Vec<Member> {
-        match self.node.cluster() {
-            Some(cluster) => cluster.state().present().into_keys().collect(),
-            None => vec![STANDALONE],
-        }
-    }
-
-    /// Answers other nodes' calls of one type.
-    pub(super) fn serve<C: Call<T>, T: 'static>(self: &Arc<Self>) {
-        let (Some(cluster), context) = (self.node.cluster(), Arc::downgrade(self)) else { return };
-        cluster.answer(move |call: C| {
-            let context = context.upgrade();
-            let answer = async move {
-                let context = context.ok_or("the node has stopped")?;
-                call.answer(context).await.map_err(|error| error.to_string())
-            };
-            answer.boxed()
-        });
-    }
-
-    pub(super) async fn ask<C: Call<T>, T>(
-        self: &Arc<Self>,
-        member: Member,
-        call: C,
-        timeout: Duration,
-    ) -> Result<T, BackupError> {
-        let Some(cluster) = self.node.cluster() else { return call.answer(self.clone()).await };
-        let reply = cluster.query(member, &call, timeout).await;
-        let reply = reply.unwrap_or_else(|error| match error {
-            ClusterError::Refused(RejectReason::NotNow { .. }) => {
-                Err("it is unreachable or starting, or it has no backup.url".to_owned())
-            }
-            error => Err(error.to_string()),
-        });
-        reply.map_err(|reason| BackupError::unavailable(format!("node {}: {reason}", member.node)))
+impl Calls for Context {
+    fn node(&self) -> &Node {
+        &self.node
     }
 }

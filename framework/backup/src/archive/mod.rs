@@ -5,7 +5,6 @@ mod chain;
 mod claim;
 mod context;
 mod copy;
-mod cut;
 mod full;
 mod session;
 mod status;
@@ -13,8 +12,10 @@ mod sweep;
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
-use duractor::{BackupHooks, BackupReadings, Node, cluster::NodeQuery, config::BackupSection};
-use duractor_journal::{Term, Timestamp};
+use duractor::{
+    BackupHooks, BackupReadings, Node, cluster::NodeQuery, config::BackupSection, site::SiteRole,
+};
+use duractor_journal::{ShardId, Timestamp};
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -23,11 +24,12 @@ pub use self::status::{BackupStatus, FullProgress};
 use self::{
     chain::Chain,
     claim::{HEARTBEAT, Identity},
-    context::{Call, Context},
+    context::Context,
     session::Session,
     status::{Activity, Problems},
 };
 use crate::{
+    capture::calls::{Call, Calls},
     catalog::{Catalog, FullBackup},
     error::BackupError,
     location::Location,
@@ -62,9 +64,6 @@ impl Backup {
     #[must_use]
     pub fn start(node: &Node, location: Location, settings: &BackupSection) -> Self {
         let context = Context::new(node.clone(), location, settings.clone());
-        context.serve::<cut::Probe, _>();
-        context.serve::<cut::HoldWrites, _>();
-        context.serve::<cut::Release, _>();
         context.serve::<copy::CopyStep, _>();
         context.serve::<Request, _>();
         let backup = Self(context);
@@ -158,6 +157,9 @@ impl Backup {
 
     async fn request(&self, request: Request) -> Result<BackupStatus, BackupError> {
         let (context, began) = (&self.0, Instant::now());
+        if matches!(context.node.site_role(), SiteRole::Standby | SiteRole::Fenced) {
+            return Err(BackupError::unavailable("only the primary site takes backups"));
+        }
         loop {
             let reply = match context.node.leader().current() {
                 Some(leader) => context.ask(leader.member, request, LEADER_TIMEOUT).await,
@@ -225,6 +227,8 @@ impl NodeQuery for Request {
 }
 
 impl Call<BackupStatus> for Request {
+    type Context = Context;
+
     async fn answer(self, context: Arc<Context>) -> Result<BackupStatus, BackupError> {
         let mut state = context.state();
         if !state.leads {
@@ -259,7 +263,7 @@ async fn lead_when_elected(context: &Arc<Context>) {
     let leader = context.node.leader();
     loop {
         // The work ends only with the leadership.
-        let _ = leader.run_if_leader(|leadership| lead(context, Term(leadership.token()))).await;
+        let _ = leader.run_if_leader(|_| lead(context)).await;
         context.change(|state| {
             (state.leads, state.writes, state.take_over) = (false, false, false);
             state.problems = Problems::default();
@@ -268,7 +272,8 @@ async fn lead_when_elected(context: &Arc<Context>) {
     }
 }
 
-async fn lead(context: &Arc<Context>, epoch: Term) {
+async fn lead(context: &Arc<Context>) {
+    let Some(epoch) = context.node.site_runtime().epoch(ShardId(0)) else { return };
     context.change(|state| state.leads = true);
     let identity = context.retry(Activity::Claim, || Identity::begin(&context.node, epoch)).await;
     loop {

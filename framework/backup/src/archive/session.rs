@@ -7,20 +7,18 @@ use std::{
     time::Duration,
 };
 
-use duractor::{ShardMap, erasure::Erasure};
-use duractor_journal::{Member, Position, ShardId};
+use duractor::erasure::Erasure;
+use duractor_journal::{Member, Position};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{
-    claim::HEARTBEAT,
-    context::Context,
-    copy::{CopyStep, Task},
-    cut::{Cutter, Owners},
-    status::Activity,
-    sweep,
-};
+use super::{claim::HEARTBEAT, context::Context, copy::CopyStep, status::Activity, sweep};
 use crate::{
+    capture::{
+        calls::Calls,
+        cut::{Cutter, Owners},
+        reader::Task,
+    },
     catalog::Catalog,
     error::BackupError,
     format::{
@@ -82,26 +80,8 @@ pub(super) struct Upload {
 impl Upload {
     /// Creates the tasks for the changes between two cuts. An empty `since` means the beginning.
     pub(super) fn between(since: &[Position], through: &Manifest) -> Self {
-        let (map, mut since) = (through.map_of(through.positions()), since.to_vec());
-        // A new shard has its parent's records with their positions.
-        map.inherit(&mut since);
-        since.resize(map.count().into(), Position::ZERO);
-        let task = |((shard, since), through): ((ShardId, Position), &Position)| {
-            Task::new((shard, map.depth(shard)), since, *through)
-        };
-        Self {
-            objects: Vec::new(),
-            tasks: map.shards().zip(since).zip(through.positions()).map(task).collect(),
-        }
-    }
-
-    /// Divides the tasks of the shards that were split since they were created.
-    fn follow_splits(&mut self, map: &ShardMap) {
-        while let Some(split) = map.origin(ShardId(self.tasks.len() as u16)) {
-            let child = ShardId(self.tasks.len() as u16);
-            let task = self.tasks[usize::from(split.parent.0)].split(child);
-            self.tasks.push(task);
-        }
+        let (map, through) = (through.map_of(through.positions()), through.positions());
+        Self { objects: Vec::new(), tasks: Task::between(&map, since, through) }
     }
 }
 
@@ -129,7 +109,7 @@ impl Session {
     /// Takes a cut in each interval, whether or not the store is available.
     pub(super) async fn keep_cutting(&self) {
         let (context, interval) = (&self.context, self.context.settings.interval_ms.max(1));
-        let (mut cutter, mut retries) = (Cutter::new(context.clone()), CUT_RETRIES);
+        let (mut cutter, mut retries) = (Cutter::new(context.holder.clone()), CUT_RETRIES);
         loop {
             context.state().cut_wanted = false;
             let began = Instant::now();
@@ -181,7 +161,7 @@ impl Session {
                 sleep_until(until).await;
             }
             let began = Instant::now();
-            upload.follow_splits(&context.node.journal().shard_map().get());
+            Task::follow_splits(&mut upload.tasks, &context.node.journal().shard_map().get());
             let (mut steps, mut outcome) = (Vec::new(), Ok(()));
             {
                 let work = self.work();

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use aws_lc_rs::aead::{Aad, Nonce};
 use bytes::Bytes;
 use duractor::erasure::Erasure;
+pub(crate) use duractor::site::internal::Deletion;
 use duractor_journal::{
     EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, Term, Timestamp,
 };
@@ -13,6 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::erasures::{Erasures, leaf_of};
 use crate::error::BackupError;
+
+/// Stands for the name of an object in errors about the changes of another site.
+const PLAIN: &str = "from another site";
 
 /// This type is stored, so its variants and fields must stay in this order.
 #[derive(Serialize, Deserialize)]
@@ -39,13 +43,6 @@ enum Item {
         leaf: u64,
         items: Bytes,
     },
-}
-
-/// The deletion of an entity's events up to `to`, with a snapshot that covers them if one existed.
-pub(crate) struct Deletion {
-    pub(crate) entity: EntityId,
-    pub(crate) to: Seq,
-    pub(crate) snapshot: Option<Snapshot>,
 }
 
 /// The decoded contents of an object. Each entity's events are in order.
@@ -113,6 +110,16 @@ impl Data {
             put(&mut out, &Item::Sealed { leaf, items: items.into() }, name)?;
         }
         Ok((out, keys_used))
+    }
+
+    /// Encodes the items without entity keys. The results for several values can be concatenated.
+    pub(crate) fn into_plain(self) -> Result<Bytes, BackupError> {
+        Ok(self.encode(PLAIN, &Erasures::new([0; 32]), |_| None)?.0.into())
+    }
+
+    pub(crate) fn from_plain(body: &[u8]) -> Result<Self, BackupError> {
+        let mut data = Self::default();
+        data.extend(PLAIN, body, None).map(|()| data)
     }
 
     /// Decodes the object `name`, without the items whose key was destroyed.

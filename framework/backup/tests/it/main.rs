@@ -6,6 +6,7 @@ mod damage;
 mod format;
 mod privacy;
 mod restore;
+mod sites;
 mod splits;
 mod support;
 mod writers;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duractor_admin::api::{
-    Backups, CertificateValidity, DiskSpace, NodeDiagnostics, PerNode, Status,
+    Backups, CertificateValidity, DiskSpace, NodeDiagnostics, PerNode, SiteRole, SiteStatus, Status,
 };
 use serde::Serialize;
 
@@ -36,6 +36,7 @@ pub(super) enum Check {
     FailureTolerance,
     PausedWork,
     Backups,
+    Sites,
     Health,
 }
 
@@ -57,7 +58,7 @@ pub(crate) struct Finding {
 }
 
 impl Check {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Reachability,
         Self::ClockSkew,
         Self::Certificates,
@@ -68,6 +69,7 @@ impl Check {
         Self::FailureTolerance,
         Self::PausedWork,
         Self::Backups,
+        Self::Sites,
         Self::Health,
     ];
 
@@ -296,6 +298,17 @@ pub(super) fn backups(backups: Result<Backups, String>) -> Vec<Finding> {
         .into_iter()
         .map(|message| Check::Backups.found(Warning, None, message, remedy))
         .collect()
+}
+
+/// Examines the replication between sites.
+pub(super) fn sites(site: SiteStatus) -> Vec<Finding> {
+    let fenced = (site.role == SiteRole::Fenced).then(|| {
+        let remedy = "run `duractor export --divergent`, and start the site again with empty data and site.follow";
+        Check::Sites.found(Error, None, "another site was promoted, and this one is fenced".to_owned(), remedy)
+    });
+    let remedy = "check site.peers, the credentials, and `duractor site status` at the other sites";
+    let failing = site.problems.into_iter().map(|it| Check::Sites.found(Warning, None, it, remedy));
+    fenced.into_iter().chain(failing).collect()
 }
 
 /// Reports leaderless shards, failed measurements, and the problems that the nodes know of.

@@ -28,6 +28,10 @@ pub(crate) async fn run(client: &Client, out: &Output) -> Result {
         // An older release does not have the route.
         Err(_) => Vec::new(),
     });
+    // This fails only on an older release, or without a leader, which another check reports.
+    if let Ok(reply) = client.get(Route::api("site")).await {
+        findings.extend(checks::sites(reply.value));
+    }
     out.result(&serde_json::json!({ "findings": findings, "diagnostics": measured }), |_| {
         show_measurements(out, &measured.nodes);
         out.line("");

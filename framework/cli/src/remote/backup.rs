@@ -71,7 +71,7 @@ impl BackupCommand {
 
 fn show_status(out: &Output, backups: &Backups) {
     let Some(location) = &backups.location else {
-        return out.line("Backups are off. Set backup.url on every node to turn them on.");
+        return out.line("Backups are off. Set backup.url on every node to turn them on. A standby site takes none.");
     };
     let ago = |ms: Option<u64>| match ms {
         Some(ms) => {

@@ -60,6 +60,9 @@ pub(crate) struct Export {
     /// Compress with gzip; the default if the file's name ends with .gz
     #[arg(long)]
     gzip: bool,
+    /// Only the events of a fenced primary site that its successor lacks
+    #[arg(long, conflicts_with_all = ["tenant", "kind", "entity_key", "since", "until"])]
+    divergent: bool,
 }
 
 /// Returns a progress bar, which is hidden unless a person is watching.
@@ -82,8 +85,11 @@ impl Export {
         if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
             return Err(Exit::Usage.because("--since must be earlier than --until"));
         }
-        let route =
-            self.kind.iter().fold(Route::api("export"), |it, kind| it.query("kind", Some(kind)));
+        if self.divergent && key.is_some() {
+            return Err(Exit::Usage.because("--divergent cannot be limited to a key"));
+        }
+        let route = Route::api(if self.divergent { "site/divergent" } else { "export" });
+        let route = self.kind.iter().fold(route, |it, kind| it.query("kind", Some(kind)));
         let route = route.query("key", key).query("tenant", self.tenant.as_ref());
         let route = route.query("since_ms", self.since).query("until_ms", self.until);
         match self.output.as_deref().filter(|path| *path != Path::new("-")) {

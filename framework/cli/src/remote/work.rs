@@ -31,7 +31,7 @@ impl Remote<'_> {
 pub(super) fn lineage_fields(it: &LineageStatus) -> [(&'static str, String); 2] {
     let origin = match (it.began_ms.map(time), it.restore_point_ms.map(time)) {
         (None, _) => "original".to_owned(),
-        (Some(began), None) => format!("forced at {began}"),
+        (Some(began), None) => format!("forced, or a change of site, at {began}"),
         (Some(began), Some(point)) => format!("restored to {point} at {began}"),
     };
     let work = match it.work_paused {

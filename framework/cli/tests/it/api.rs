@@ -67,6 +67,10 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("backup status", 0, "Backups are off"),
     ("backup create", 5, "set backup.url"),
     ("backup take-over --yes", 5, "set backup.url"),
+    ("site switchover --yes", 5, "site.name"),
+    ("site promote --yes", 5, "site.name"),
+    ("site follow west", 5, "site.name"),
+    ("export --divergent", 5, "site.name"),
     ("projections", 0, "No projections"),
     ("projections pause counts", 5, "no projection"),
     ("projections resume counts", 5, "no projection"),
@@ -144,6 +148,8 @@ async fn every_operation_of_the_api_has_a_working_command() {
         item.as_object().unwrap().keys().map(move |method| format!("{method} /admin{path}"))
     });
     let unused: Vec<_> = operations
+        // These need a second site, so `sites.rs` tests them.
+        .filter(|it| !it.contains("/site/verification") && !it.ends_with("/site/peer"))
         .filter(|it| !used.lock().unwrap().iter().any(|request| is_call_of(it, request)))
         .collect();
     assert!(unused.is_empty(), "no command uses {unused:?}");

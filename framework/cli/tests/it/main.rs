@@ -9,6 +9,7 @@ mod encryption;
 mod exit_codes;
 mod export;
 mod projections;
+mod sites;
 mod stopped;
 mod support;
 mod tenants;

@@ -1,6 +1,6 @@
 //! Computing an entity's next entry from the cached one.
 
-use duractor::{Action, Change, Event, EventSourced, Seq};
+use duractor::{Action, Change, Event, EventSourced, Seq, site::EventOrigin};
 
 /// An entity's state after a sequence number. `None` stands for a deleted or erased entity.
 pub(super) type Entry<S> = (Seq, Option<S>);
@@ -33,7 +33,11 @@ pub(super) fn fold<E: EventSourced>(
                 let is_next = change.seq.0 <= seq + 1;
                 is_complete = (is_complete && is_next) || E::Event::is_whole_state();
                 if is_complete {
-                    E::apply(state.get_or_insert_default(), event);
+                    let state = state.get_or_insert_default();
+                    match EventOrigin::of(&change.metadata) {
+                        Some(origin) => E::apply_from(state, event, &origin),
+                        None => E::apply(state, event),
+                    }
                 }
             }
         }

@@ -14,7 +14,7 @@ const FIRST_NUMBER: u64 = 1 << 20;
 const LAST_NUMBER: u64 = (1 << 31) - (1 << 24);
 /// How far a number is ahead of the clock and of its predecessor. This covers clock differences,
 /// and shards that changed their owner more than once per second.
-const MARGIN: u64 = 1024;
+pub(super) const MARGIN: u64 = 1024;
 /// 2020-01-01T00:00:00Z in seconds since the Unix epoch.
 const ORIGIN_S: u64 = 1_577_836_800;
 
@@ -31,6 +31,10 @@ pub struct Lineage {
 }
 
 impl Lineage {
+    pub(super) fn new(number: u64, began: Timestamp) -> Self {
+        Self { number, began: Some(began), restore_point: None }
+    }
+
     /// Returns the lineage's number, which is 0 if the data was never restored or forced into a
     /// new cluster. Later lineages have higher numbers, with gaps. It is always below 2^31.
     #[must_use]

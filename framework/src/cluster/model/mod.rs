@@ -7,5 +7,6 @@ pub mod load;
 pub mod properties;
 pub(crate) mod readiness;
 pub(crate) mod restore_error;
+pub(crate) mod site;
 pub mod state;
 pub mod view;

@@ -149,7 +149,9 @@ impl StateMachine {
         }
         let reply = envelope.encode_reply().map_err(crash)?;
         match self.encode_system_event(rules, origin.completion_event(Some(reply))) {
-            Ok(whole) if bytes + whole.1.payload.len() <= rules.limits.max_batch_bytes => Ok(whole),
+            Ok(whole) if bytes + whole.1.payload.len() <= rules.limits.max_batch_bytes => {
+                Ok((whole.0, NewEvent { payload: whole.1.payload, ..done.1 }))
+            }
             _ => Ok(done),
         }
     }
@@ -163,6 +165,7 @@ impl StateMachine {
         encoded: &mut Vec<NewEvent>,
     ) -> usize {
         let bytes = written.payload.len();
+        self.observe(rules, &written);
         self.apply_marker(rules, &event, self.seq().next());
         self.meta.inherit(&event, &written.metadata);
         encoded.push(written);

@@ -9,6 +9,7 @@ mod capacity;
 mod deletion;
 pub(crate) mod image;
 mod kept;
+mod multi_site;
 pub(crate) mod pipeline;
 mod snapshot;
 #[cfg(test)]
@@ -46,6 +47,7 @@ use crate::{
         erased_effect::{BoxEnvelope, ErasedEffect, PostCommit, TimerChange, panic_text},
         error::AskError,
         metadata::Metadata,
+        multi_site::stamp::Replica,
         settings::EntitySettings,
         system_state::{Reserved, SystemState},
     },
@@ -62,6 +64,8 @@ pub(crate) struct Rules {
     pub(crate) backlogs: Arc<Backlogs>,
     /// Fails while a member of the cluster could not replay a deletion.
     pub(crate) check_deletion: Box<dyn Fn() -> Result<(), AskError> + Send + Sync>,
+    /// Returns this cluster as a writer of multi-site entities.
+    pub(crate) replica: Box<dyn Fn() -> Replica + Send + Sync>,
     warnings: Warnings,
     /// The event names, interned once.
     names: Vec<(&'static str, Arc<str>)>,
@@ -73,7 +77,17 @@ impl Rules {
         let names = entity.event_schemas().iter().map(|s| (s.name, s.name.into())).collect();
         let (backlogs, warnings) = Default::default();
         let (generations, check_deletion) = (BTreeMap::new(), Box::new(|| Ok(())));
-        Self { entity, settings, limits, generations, backlogs, check_deletion, warnings, names }
+        Self {
+            entity,
+            settings,
+            limits,
+            generations,
+            backlogs,
+            check_deletion,
+            replica: Box::new(Replica::default),
+            warnings,
+            names,
+        }
     }
 
     fn name(&self, name: &'static str) -> Arc<str> {
@@ -184,9 +198,14 @@ impl StateMachine {
         event: &NewEvent,
         seq: Seq,
     ) -> Result<(), CodecError> {
-        let at = (&*rules.entity, seq);
-        self.snapshot_deferred |=
-            self.state.replay(&event.name, event.schema_version, &event.payload, at)?;
+        let (at, origin) = ((&*rules.entity, seq), self.observe(rules, event));
+        self.snapshot_deferred |= self.state.replay(
+            &event.name,
+            event.schema_version,
+            &event.payload,
+            at,
+            origin.as_ref(),
+        )?;
         self.context.revision = seq;
         Ok(())
     }
@@ -199,6 +218,7 @@ impl StateMachine {
         at: Timestamp,
         rules: &Rules,
     ) {
+        self.observe(rules, stored);
         for event in events {
             self.apply_marker(rules, &event, seq);
             self.meta.inherit(&event, &stored.metadata);
@@ -443,6 +463,10 @@ impl StateMachine {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
         self.context.origin.clone_from(&envelope.options().origin);
+        let is_multi_site = rules.settings.multi_site;
+        if is_multi_site && let Some(event) = envelope.take_remote_event() {
+            return self.merge(rules, now, event);
+        }
         envelope.inspect(&self.meta);
         let mut effect = if self.is_outcome_dropped(self.context.origin.as_deref()) {
             envelope.repeat(None);
@@ -450,7 +474,10 @@ impl StateMachine {
         } else {
             envelope.handle(&*rules.entity, &*self.state, &self.context)
         };
-        let marker = self.plan_deletion(rules, &mut effect)?;
+        if is_multi_site {
+            self.check_multi_site(rules, &effect)?;
+        }
+        let mut marker = self.plan_deletion(rules, &mut effect)?;
         let (is_marked, deletes) = (marker.is_some(), deletion::deletes(marker.as_ref()));
         let is_accepted = envelope.is_accepted_work();
         if effect.stash && !is_accepted {
@@ -480,15 +507,19 @@ impl StateMachine {
         let done = origin
             .as_ref()
             .map(|origin| self.encode_system_event(rules, origin.completion_event(None)));
-        let done = done.transpose()?;
+        let mut done = done.transpose()?;
         let mut events = mem::take(&mut effect.events);
         let system_events = kept.len() + usize::from(done.is_some()) + usize::from(is_marked);
         let (mut encoded, mut bytes) = self.encode(rules, &mut events, system_events)?;
+        if is_multi_site {
+            let reserved = done.iter_mut().chain(&mut marker).map(|(_, event)| event);
+            self.stamp(rules, encoded.iter_mut().chain(reserved));
+        }
         let reserved = kept.iter().chain(&done).chain(&marker).map(|(_, event)| event);
         let size = self.check_capacity(rules, encoded.iter().chain(reserved))?;
         let expected = self.seq();
-        let wanted =
-            self.apply(rules, &events) || self.wants_snapshot(&rules.settings, system_events);
+        let wanted = self.apply(rules, &events, &encoded)
+            || self.wants_snapshot(&rules.settings, system_events);
         // The reply must come from the state that the snapshot preserves.
         let stored = if wanted && !deletes { self.store_state(rules) } else { None };
         envelope.settle(&*self.state);
@@ -565,11 +596,13 @@ impl StateMachine {
         Ok((encoded, total))
     }
 
-    /// Applies the events, and returns whether a snapshot should be taken.
-    fn apply(&mut self, rules: &Rules, events: &Events) -> bool {
+    /// Applies the events, and returns whether a snapshot should be taken. Only a multi-site kind
+    /// needs their `encoded` form.
+    fn apply(&mut self, rules: &Rules, events: &Events, encoded: &[NewEvent]) -> bool {
         let mut wanted = false;
-        for event in events.iter() {
-            self.state.apply(event);
+        for (n, event) in events.iter().enumerate() {
+            let origin = encoded.get(n).and_then(|encoded| self.observe(rules, encoded));
+            self.state.apply(event, origin.as_ref());
             self.context.revision = self.seq().next();
             wanted |= rules.entity.wants_snapshot(&*self.state, event, self.seq());
         }

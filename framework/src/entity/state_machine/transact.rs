@@ -186,7 +186,7 @@ impl StateMachine {
         match settled {
             Settled::Committed { last } => {
                 let wrote = last.is_some();
-                let mut wanted = wrote && self.apply(rules, &events);
+                let mut wanted = wrote && self.apply(rules, &events, &[]);
                 let effect = self.transaction_effect(deletion.is_some());
                 if let Some(deletion) = deletion {
                     self.apply_system_event(rules, at, deletion, &mut Vec::new());
@@ -342,7 +342,7 @@ impl StateMachine {
             let mut wanted = false;
             for events in decoded {
                 for event in events.iter() {
-                    self.state.apply(event);
+                    self.state.apply(event, None);
                 }
                 self.context.revision = self.seq().next();
                 let all = events.iter();
@@ -385,6 +385,9 @@ impl StateMachine {
         now: Timestamp,
         command: &mut BoxEnvelope,
     ) -> Result<Proposal, Halt> {
+        if rules.settings.multi_site {
+            return Err(self.not_multi_site("take part in a transaction"));
+        }
         self.context.now = now;
         // The request id and origin in the options belong to the transaction.
         self.context.request_id = None;
@@ -405,7 +408,7 @@ impl StateMachine {
                 command.settle(&*self.state);
             } else {
                 let mut copy = self.copy(rules)?;
-                events.iter().for_each(|event| copy.apply(event));
+                events.iter().for_each(|event| copy.apply(event, None));
                 command.settle(&*copy);
             }
             let reply = command.encode_reply().map_err(codec)?;

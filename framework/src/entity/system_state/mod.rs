@@ -47,7 +47,11 @@ use self::{
     outbox::{DeadLetter, Outbox, Pending},
     reminders::{Reminder, Reminders},
 };
-use crate::{Event, codec::CodecError, entity::settings::EntitySettings};
+use crate::{
+    Event,
+    codec::CodecError,
+    entity::{multi_site::stamp::Clock, settings::EntitySettings},
+};
 
 /// The name prefix of the framework's own kinds, events and commands.
 pub(crate) const RESERVED: &str = "duractor.";
@@ -116,6 +120,8 @@ enum Section {
     Prepared { last: u64, held: Option<Preparation> },
     #[event(name = "deletion")]
     Deletion { at: Seq, marked: Seq },
+    #[event(name = "sites")]
+    Sites { clock: Clock },
 }
 
 /// An encoded section: its name, version and fields.
@@ -143,6 +149,7 @@ struct Parts {
     prepared: Preparations,
     inherited: Inherited,
     deletion: Option<LastDeletion>,
+    clock: Option<Box<Clock>>,
 }
 
 impl SystemState {
@@ -161,6 +168,15 @@ impl SystemState {
 
     pub(crate) fn reminders(&self) -> Option<&Reminders> {
         self.parts.as_ref().map(|parts| &parts.reminders)
+    }
+
+    /// Returns the events that a multi-site entity has applied.
+    pub(crate) fn clock(&self) -> Option<&Clock> {
+        self.parts.as_ref()?.clock.as_deref()
+    }
+
+    pub(crate) fn clock_mut(&mut self) -> &mut Clock {
+        self.parts.get_or_insert_default().clock.get_or_insert_default()
     }
 
     pub(crate) fn assigned_numbers(&self) -> AssignedNumbers {
@@ -242,6 +258,7 @@ impl SystemState {
         }
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
         sections.extend(parts.deletion.map(deletion));
+        sections.extend(self.clock().map(|clock| Section::Sites { clock: clock.clone() }));
         let packed = sections.iter().map(|section| {
             let schema = section.schema();
             Ok((schema.name.to_owned(), schema.version, section.encode()?))
@@ -268,6 +285,7 @@ impl SystemState {
                     Section::Prepared { last, held } => {
                         parts.prepared = Preparations::new(last, held);
                     }
+                    Section::Sites { clock } => parts.clock = Some(Box::new(clock)),
                     Section::Deletion { at, marked } => {
                         parts.deletion = Some(LastDeletion { at, marked });
                     }

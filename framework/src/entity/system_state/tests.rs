@@ -107,7 +107,10 @@ fn section_encodings_are_stable() {
     let encoded = DeadLetter { number: 8, pending: pending(), reason: "r".into() };
     let last = LastDelivery { number: 7, at: Timestamp(3), reply: None };
     let reminder = Reminder { id: 7, due: Timestamp(300), every_ms: 0, call: call() };
+    let mut clock = Clock::default();
+    clock.advance(clock.next(Default::default(), Timestamp(9)));
     golden::<Section>(&[
+        (&[Section::Sites { clock }], "sites", 1, "0100010900"),
         (&[Section::Deletion { at: Seq(7), marked: Seq(300) }], "deletion", 1, "07ac02"),
         (
             &[Section::Outbox {

@@ -32,7 +32,12 @@ pub(super) async fn begin(mailbox: &Mailbox) -> Result<OwnershipEpoch, Halt> {
         // A split ends the shard's epoch, and changes the map before the next one begins.
         if !mailbox.follow_split() {
             let started = settled.map_err(|_| Halt::Refuse(not_claimed(mailbox.shard())))?;
-            return started.map_err(|_| Halt::Deposed);
+            let started = started.map_err(|_| Halt::Deposed)?;
+            if mailbox.kind.settings().multi_site {
+                // The lineage is part of this site's id in version vectors.
+                mailbox.kind.shared.lineage.known(started.epoch).await;
+            }
+            return mailbox.check_site(true).map(|()| started).map_err(Halt::Refuse);
         }
     }
 }

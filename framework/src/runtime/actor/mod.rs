@@ -31,7 +31,7 @@ mod running;
 mod snapshot;
 mod stopping;
 mod txn_lock;
-mod unread;
+pub(crate) mod unread;
 mod work;
 
 use std::sync::Arc;

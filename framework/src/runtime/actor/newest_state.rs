@@ -33,7 +33,8 @@ pub(super) async fn spare(mailbox: &Mailbox, to: Seq) -> Option<Seq> {
     let Some((seq, is_deleted)) = newest(mailbox, deleted_to, to).await.ok()? else {
         return Some(to);
     };
-    if to.0.saturating_sub(seq.0) >= MAX_HELD_EVENTS {
+    // At other sites, a repeated state would count as a new write.
+    if to.0.saturating_sub(seq.0) >= MAX_HELD_EVENTS && !mailbox.kind.settings().multi_site {
         if is_deleted {
             return Some(to);
         }

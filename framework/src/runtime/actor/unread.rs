@@ -10,7 +10,7 @@ use crate::runtime::{mailbox::Mailbox, readers::Deferred};
 const MAX_DEFERRED: usize = 100_000;
 
 /// Returns up to where an entity's events can be deleted, which is at most `to`. The rest is deferred.
-pub(super) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>, JournalError> {
+pub(crate) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>, JournalError> {
     let (node, entity) = (&mailbox.kind.shared, &mailbox.id);
     let readers = &node.observed.readers;
     let slowest = readers.slowest(entity.kind(), mailbox.shard());

@@ -47,6 +47,7 @@ use crate::{
         system_state::{Origin, WorkItem, is_reserved},
         txn::Settled,
     },
+    runtime::site_watch::is_shared,
     runtime::{
         idle_tracker::{IdleTracker, Usage, Used},
         node_context::{NodeContext, ShardMessage},
@@ -219,6 +220,8 @@ impl EntityRegistry {
         rules.backlogs = shared.backlogs.clone();
         let node = shared.clone();
         rules.check_deletion = Box::new(move || node.check_level(DELETION_LEVEL));
+        let node = shared.clone();
+        rules.replica = Box::new(move || node.site.replica(node.lineage.state().lineage));
         if let Some(shapes) = shared.shapes.get() {
             rules.generations = shapes.state_generations(rules.entity.kind());
         }
@@ -302,6 +305,7 @@ impl Mailbox {
         // Check under the lock, so that a shutdown or shard loss either sees this command or has
         // already happened.
         let taken = shared.check_open().and_then(|()| self.check_owned());
+        let taken = taken.and_then(|()| self.check_site(envelope.is_accepted_work()));
         if let Err(error) = taken.and_then(|()| self.admit(&mut inner, &envelope)) {
             if matches!(inner.phase, Phase::Vacant) {
                 // The mailbox was created only for this command, so a rejection must not leave it
@@ -354,6 +358,28 @@ impl Mailbox {
 
     fn check_owned(&self) -> Result<(), AskError> {
         self.hold().map_or(Err(AskError::ShuttingDown), ShardOwnership::check)
+    }
+
+    /// Checks that the entity may run in this site's role. With `retry`, the error makes the sender
+    /// retry, because the role may be changing.
+    pub(crate) fn check_site(&self, retry: bool) -> Result<(), AskError> {
+        let (site, shard) = (&self.kind.shared.site, self.shard());
+        if site.is_primary() || !is_shared(self.id.kind()) {
+            return Ok(());
+        }
+        if self.kind.settings().multi_site {
+            let reason = || "this standby has not reached its source yet".to_owned();
+            return site
+                .record()
+                .map(drop)
+                .ok_or_else(|| AskError::Unavailable { shard, reason: reason() });
+        }
+        site.check(shard).map_err(|error| match error {
+            AskError::Standby { .. } if retry => {
+                AskError::Unavailable { shard, reason: error.to_string() }
+            }
+            error => error,
+        })
     }
 
     /// Applies the mailbox limit and the node's limit to a command.

@@ -9,6 +9,7 @@ use super::{
     series::{Series, Traffic, Value},
 };
 use crate::{
+    cluster::model::site::SiteRole,
     cluster::{Cluster, ClusterStatus},
     net::link::{LinkTraffic, TrafficPeer},
     runtime::{
@@ -103,7 +104,7 @@ pub(super) fn all(
     out.gauge(names::CACHE_BYTES, stores.bytes.load(Relaxed));
     out.gauge(names::NODE_FAILED, shared.has_failed());
     let lineage = shared.lineage.state();
-    out.gauge(names::LINEAGE, lineage.lineage.number());
+    out.gauge(names::LINEAGE, shared.current_lineage().number());
     out.gauge(names::WORK_PAUSED, lineage.paused);
     let status = cluster.map(Cluster::status);
     if let Some(status) = &status {
@@ -117,7 +118,15 @@ pub(super) fn all(
     if let Some(status) = shared.journal.scrub_status() {
         scrub(&mut out, &status);
     }
-    if let Some(backup) = shared.backup.get().and_then(|hooks| hooks.upgrade()) {
+    if let Some(site) = shared.site.hooks.get().and_then(|hooks| hooks.upgrade()) {
+        let (lag, problems) = site.readings();
+        out.gauge(names::SITE_PRIMARY, shared.site.is_primary());
+        out.gauge(names::SITE_FENCED, shared.site.role() == SiteRole::Fenced);
+        out.add(names::SITE_LAG, Value::Gauge(lag.as_secs_f64()));
+        out.gauge(names::SITE_PROBLEMS, problems);
+    }
+    let backup = shared.backup.get().filter(|_| shared.site.is_primary());
+    if let Some(backup) = backup.and_then(|hooks| hooks.upgrade()) {
         let readings = backup.readings();
         out.add(names::BACKUP_AGE, Value::Gauge(readings.age.as_secs_f64()));
         out.gauge(names::BACKUP_FULL_AGE, readings.full_age.as_secs());

@@ -76,6 +76,11 @@ names! {
     LINEAGE = "duractor_lineage": "The number of the data's lineage; 0 for the original one.";
     WORK_PAUSED = "duractor_work_paused":
         "1 if a restore has paused deliveries, reminders and schedules.";
+    SITE_PRIMARY = "duractor_site_primary": "1 if the cluster is the primary site.";
+    SITE_FENCED = "duractor_site_fenced": "1 if a forced promotion has fenced the site.";
+    SITE_LAG = "duractor_site_lag_seconds":
+        "How far the site is behind the others, beyond site.delay_ms.";
+    SITE_PROBLEMS = "duractor_site_problems": "Replication activities that keep failing.";
     PROBLEMS = "duractor_problems": "Problems in the node's cluster status.";
     PEER_DOWN = "duractor_peer_down": "1 if this node cannot reach the member.";
     CLIENTS = "duractor_clients_connected": "Clients connected to this node.";

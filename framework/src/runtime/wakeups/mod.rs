@@ -14,11 +14,13 @@
 //!
 //! | Module | Contents |
 //! |---|---|
+//! | `copied.rs` | repeating the changes of another site's indexes |
 //! | `entity.rs` | the index, stored in the journal |
 //! | `moved.rs` | handing entries to the new shard after a split |
 //! | `scheduler.rs` | the in-memory queue of wakeups; pure |
 //! | `task.rs` | the task that reads the index while this node owns the shard, and wakes entities |
 
+mod copied;
 mod entity;
 mod forget;
 mod moved;
@@ -33,11 +35,8 @@ use std::{
 use duractor_journal::{EntityId, ShardId, SharedShardMap, Timestamp, shard_map::PerShard};
 use tokio::{sync::Notify, time::Instant};
 
-use self::{
-    entity::{Enter, Leave},
-    scheduler::WakeupQueue,
-};
 pub(crate) use self::{
+    copied::{WakeupChange, WakeupChanges, change_wakeups},
     entity::{
         WakeupIndex, depth_prefix, entity_for, entity_in, is_address, is_outdated, shard_address,
         wakeup_index_of,
@@ -45,6 +44,10 @@ pub(crate) use self::{
     forget::forget_erased,
     moved::{AdoptWakeups, adopt_wakeups},
     task::{empty_index_epoch, run_wakeups},
+};
+use self::{
+    entity::{Enter, Leave},
+    scheduler::WakeupQueue,
 };
 use crate::{
     codec::command::Command,

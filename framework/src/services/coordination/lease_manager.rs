@@ -62,7 +62,7 @@ impl LeaseManager {
         // Lock before reading the epoch. Otherwise an epoch that has just ended could replace the
         // next epoch's table and discard its leases.
         let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
-        let epoch = hold.epoch()?;
+        let epoch = shared.token_epoch(hold.epoch()?);
         #[cfg(not(feature = "planted"))]
         let now = Instant::now();
         #[cfg(feature = "planted")]

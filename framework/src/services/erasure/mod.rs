@@ -11,12 +11,14 @@
 // | `register` | the events of a shard's register, and their sum in memory |
 // | `service` | a node's state |
 // | `request`, `caller` | committing an erasure on the owner, and asking for it |
+// | `copied` | repeating the erasures of another site |
 // | `tenant` | erasing all entities of a tenant |
 // | `references` | removing the key from wakeup indexes and transaction coordinators |
 // | `owner` | taking a shard's erasures through their stages |
 // | `purge` | removing the data from this node's files |
 // | `task` | running `owner` and `purge` when there is work |
 pub(crate) mod caller;
+pub(crate) mod copied;
 mod model;
 mod owner;
 mod purge;

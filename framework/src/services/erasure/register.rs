@@ -25,6 +25,15 @@ pub(super) fn erased(erasure: Erasure, flags: u8, kind: &str) -> NewEvent {
     erasure.event(&[&[flags], kind.as_bytes()].concat())
 }
 
+/// Returns the flags and the kind of such an event.
+pub(super) fn details(event: &NewEvent) -> (u8, String) {
+    let details =
+        event.payload.split_first_chunk::<32>().and_then(|(_digest, it)| it.split_first());
+    details
+        .map(|(flags, kind)| (*flags, String::from_utf8_lossy(kind).into_owned()))
+        .unwrap_or_default()
+}
+
 /// The register's other events.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(super) enum Step {
@@ -94,12 +103,10 @@ impl Register {
         self.seq = seq;
         if let Some(erasure) = Erasure::recorded_by(record, shards) {
             self.erased.entry(erasure.digest).or_insert((seq, at));
-            let details = event.payload.get(erasure.digest.len()..).unwrap_or_default();
-            let (&flags, kind) = details.split_first().unwrap_or((&0, &[]));
+            let (flags, kind) = details(event);
             if event.tags.iter().any(|tag| tag == INHERITED) {
                 self.completed.insert(seq, at);
             } else if flags & IS_NOTICE == 0 {
-                let kind = String::from_utf8_lossy(kind).into_owned();
                 self.open.push_back(Open { seq, position, at, erasure, flags, kind });
             }
             return;

@@ -146,6 +146,7 @@ async fn erase(
     if let Some(reason) = unsupported(service, entity) {
         return Ok(Response::Unsupported(reason));
     }
+    service.shared.site.check(shard)?;
     let erasure = Erasure::of(entity, service.map());
     match service.shared.journal.head(entity).await.map_err(AskError::journal)? {
         Head { last_seq: Seq::ZERO, .. } => return Ok(Response::NotFound),
@@ -217,6 +218,8 @@ async fn commit(
         return Ok(None);
     }
     let unknown = batches(service, &register, (shard, entity), 0)?;
+    // The role is checked after the epoch was read, because it may have changed with it.
+    service.shared.site.check(shard)?;
     let appended = match kind {
         None => journal.append_all(unknown),
         Some(kind) => {
@@ -248,7 +251,7 @@ async fn commit(
 }
 
 /// Returns the atomic append that commits an erasure, with its notice if a projection needs one.
-fn batches(
+pub(super) fn batches(
     service: &Erasures,
     register: &Register,
     (shard, entity): (ShardId, &EntityId),

@@ -102,8 +102,7 @@ pub(crate) async fn export(
             pieces.push_back(Piece { entity, items: Vec::new(), rest: Some(WHOLE) });
         }
     }
-    let (at_ms, shards) = (shared.env.clock.now().0, shared.map.initial());
-    let start = Bytes::from(Marker::Start { format: FORMAT, at_ms, shards }.to_line());
+    let start = first_line(&shared);
     let scan = pieces.is_empty().then_some((ShardId(0), None));
     let exporter = Exporter { shared, schemas, filter, tenant, scan, pieces, lines: Some(0) };
     let rest = stream::try_unfold(exporter, |mut exporter| async move {
@@ -178,6 +177,29 @@ impl Exporter {
         }
         ready
     }
+}
+
+/// Returns an export of those records that belong to application entities.
+pub(crate) async fn export_records(
+    shared: &NodeContext,
+    records: BoxStream<'static, Result<Vec<duractor_journal::EventRecord>, AskError>>,
+) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
+    let (schemas, mut lines) = (StoredSchemas::read(&*shared.journal).await?, 0);
+    let rest = records.map(Some).chain(stream::iter([None])).map(move |records| {
+        let Some(records) = records else { return Ok(Marker::End { lines }.to_line().into()) };
+        let mut text = Vec::new();
+        for record in records?.into_iter().filter(|record| !is_reserved(record.entity.kind())) {
+            format(&schemas, &record.entity.clone(), &Item::of_record(record), &mut text)?;
+            lines += 1;
+        }
+        Ok(text.into())
+    });
+    Ok(stream::iter([Ok(first_line(shared))]).chain(rest).boxed())
+}
+
+fn first_line(shared: &NodeContext) -> Bytes {
+    let (at_ms, shards) = (shared.env.clock.now().0, shared.map.initial());
+    Marker::Start { format: FORMAT, at_ms, shards }.to_line().into()
 }
 
 /// Appends the line of an item. The readable form is left out if no stored schema fits, or if it

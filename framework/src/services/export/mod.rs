@@ -21,7 +21,13 @@ mod sort;
 mod wire;
 mod write;
 
-pub(crate) use self::{batch::import_batch, exporter::export, owner::inbound, wire::Transfer};
+pub(crate) use self::{
+    batch::import_batch,
+    exporter::{export, export_records},
+    owner::inbound,
+    wire::Transfer,
+    write::install,
+};
 pub use self::{
     exporter::Selection,
     import::{Import, ImportBatch, ImportStep, MAX_BATCH_BYTES},

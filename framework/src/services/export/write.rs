@@ -58,6 +58,12 @@ pub(super) async fn write(
     // Two imports could each suspend an entity that the other waits for.
     let _turn = owned.importing.lock().await;
     let epoch = owned.hold.epoch().ok_or(AskError::NotOwner { shard, leader: None })?;
+    shared.site.check(shard)?;
+    for Stream { entity, .. } in &streams {
+        if registry(shared, entity.kind()).is_some_and(|kind| kind.settings().multi_site) {
+            return Err(AskError::MultiSite { entity: entity.clone(), what: "be imported" });
+        }
+    }
     if streams.iter().any(|stream| shared.map.of(&stream.entity) != shard) {
         return Err(AskError::Unavailable {
             shard,
@@ -77,7 +83,8 @@ pub(super) async fn write(
     if !owned.hold.is_held(epoch) {
         return Err(AskError::NotOwner { shard, leader: None });
     }
-    install(shared, (shard, epoch), snapshots).await?;
+    // Older snapshots stay until the entity's next one, because they are needed if this fails.
+    install(shared, (shard, epoch), snapshots, 0).await?;
     if !records.is_empty() {
         shared.journal.import(records, epoch).await.map_err(|it| failed(shared, shard, it))?;
     }
@@ -104,21 +111,22 @@ async fn suspend(
 }
 
 /// Saves snapshots on a quorum, and then moves their entities' streams past the deleted events.
-async fn install(
+/// Each entity keeps its newest `keep` snapshots, or all if that is 0.
+pub(crate) async fn install(
     shared: &NodeContext,
     owner: (ShardId, Term),
     snapshots: Vec<(Snapshot, Seq)>,
+    keep: usize,
 ) -> Result<(), AskError> {
     if snapshots.is_empty() {
         return Ok(());
     }
     let images = snapshots.iter().map(|(snapshot, _)| snapshot.clone()).collect();
-    // Older snapshots stay until the entity's next one, because they are needed if this fails.
-    let saved = shared.snapshots.save(images, Retention::All).await;
+    let saved = shared.snapshots.save(images, Retention::newest(keep)).await;
     saved.map_err(|error| unavailable(owner.0, format!("cannot save a snapshot: {error}")))?;
     let mut skips = Vec::new();
     for snapshot in snapshots {
-        skips.push(skip_to(shared, owner, snapshot).boxed());
+        skips.push(skip_to(shared, owner, snapshot, keep).boxed());
     }
     let at_once = if shared.replicator.is_some() { SNAPSHOTS_AT_ONCE } else { skips.len() };
     let results: Vec<_> = stream::iter(skips).buffered(at_once).boxed().collect().await;
@@ -129,6 +137,7 @@ async fn skip_to(
     shared: &NodeContext,
     (shard, epoch): (ShardId, Term),
     (snapshot, to): (Snapshot, Seq),
+    keep: usize,
 ) -> Result<(), AskError> {
     let (entity, seq) = (snapshot.entity.clone(), snapshot.seq);
     if !shared.shard(shard).is_some_and(|owned| owned.hold.is_held(epoch)) {
@@ -137,7 +146,7 @@ async fn skip_to(
     let _replicated = match &shared.replicator {
         None => None,
         Some(replicator) => {
-            let replicated = replicator.share(shard, snapshot, 0, Saved { oldest: seq }).await;
+            let replicated = replicator.share(shard, snapshot, keep, Saved { oldest: seq }).await;
             let reason = || format!("the snapshot of {entity} did not reach a quorum");
             Some(replicated.ok_or_else(|| unavailable(shard, reason()))?)
         }

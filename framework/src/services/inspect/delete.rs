@@ -72,7 +72,9 @@ pub(super) async fn execute(
         return Err(AskError::UnknownCommand { kind, command });
     };
     match system_commands::delete(&kind, entity, until).await {
-        Err(AskError::Quarantined { .. }) => append_deletion(shared, shard, entity).await?,
+        Err(AskError::Quarantined { .. }) if !kind.settings().multi_site => {
+            append_deletion(shared, shard, entity).await?
+        }
         deleted => return deleted,
     }
     kind.release(entity);
@@ -92,6 +94,7 @@ async fn append_deletion(
     shared.check_level(DELETION_LEVEL)?;
     let epoch = shared.shard(shard).and_then(|it| it.hold.epoch());
     let epoch = epoch.ok_or(AskError::NotOwner { shard, leader: None })?;
+    shared.site.check(shard)?;
     let expected_seq = shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq;
     let system_state = stored::system_state(shared, entity).await.unwrap_or_default();
     if let Some(held) = system_state.held() {

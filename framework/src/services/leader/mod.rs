@@ -259,7 +259,7 @@ impl Inner {
 
     fn token(&self) -> Option<Term> {
         self.shared.check_open().ok()?;
-        self.hold()?.exclusive_epoch()
+        self.hold()?.exclusive_epoch().filter(|_| self.shared.site.is_primary())
     }
 
     fn me(&self) -> Member {
@@ -267,7 +267,7 @@ impl Inner {
     }
 
     fn current(&self) -> Option<LeaderInfo> {
-        let hold = self.hold()?;
+        let hold = self.hold().filter(|_| self.shared.site.is_primary())?;
         // The router's last known owner may be long outdated, so only nodes without a replica of
         // the shard use it.
         let elsewhere = || {
@@ -300,7 +300,7 @@ impl Inner {
         if self.token() != Some(token) {
             return Err(not_leader());
         }
-        let work = work(Leadership { token: token.0 })?;
+        let work = work(Leadership { token: self.shared.token_epoch(token).0 })?;
         Ok(LeaderWork { shared: self.shared.clone(), token, work, _client_node: client_node })
     }
 

@@ -331,7 +331,7 @@ impl Projections {
         entity: Option<&EntityId>,
     ) -> Result<Vec<QueueRef<'_>>, ProjectionError> {
         let (controls, readers) = self.find(projection).await?;
-        let (shards, lineage) = (self.shared.map.get(), self.shared.lineage.state().lineage);
+        let shards = self.shared.map.get();
         let wanted = |shard: &ShardId| entity.is_none_or(|it| shards.of(it) == *shard);
         let mut queues = Vec::new();
         for reader in readers {
@@ -340,6 +340,11 @@ impl Projections {
                 None => vec![own_node(&self.shared)],
             };
             nodes.dedup();
+            let lineage = if reader.is_local {
+                self.shared.lineage.state().lineage
+            } else {
+                self.shared.current_lineage()
+            };
             let resets = controls.switches(reader.name, reader.version).resets;
             for shard in shards.shards().filter(wanted) {
                 for &node in &nodes {

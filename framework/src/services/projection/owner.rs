@@ -70,7 +70,7 @@ pub(super) async fn end_in(
         Err(AskError::UnknownCommand { .. }) if shared.journal.has_replica(shard) => {
             shared.journal.barrier(shard).await.map_err(AskError::journal)?;
             let end = shared.journal.end(shard).await.map_err(AskError::journal)?;
-            Ok((end, shared.lineage.state().lineage))
+            Ok((end, shared.current_lineage()))
         }
         Err(error) => Err(error),
     }
@@ -118,7 +118,7 @@ async fn answer(
                 shared.lineage.known(epoch).await;
             }
             let position = shared.journal.end(shard).await.map_err(AskError::journal)?;
-            Ok(Response::End { position, lineage: shared.lineage.state().lineage })
+            Ok(Response::End { position, lineage: shared.current_lineage() })
         }
         Request::Backlog { name, version, after } => {
             let reader = readers.versions(&name).into_iter().find(|it| it.version == version);

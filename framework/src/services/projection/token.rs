@@ -159,7 +159,7 @@ impl Owners for Arc<NodeContext> {
     }
 
     fn lineage(&self) -> Option<u64> {
-        self.lineage.is_known().then(|| self.lineage.state().lineage.number())
+        self.lineage.is_known().then(|| self.current_lineage().number())
     }
 }
 

@@ -127,7 +127,12 @@ impl Run<'_> {
             let (map, mut in_sink) = (shared.map.get(), None);
             self.team.handled.grow(map.count(), |_| Mutex::default());
             if plan.reader.is_local {
-                let (_, lineage) = owner::end(shared, shard).await?;
+                let (_, mut lineage) = owner::end(shared, shard).await?;
+                if shared.site.is_enabled() {
+                    // A promotion changes no position, so a local read model continues.
+                    shared.lineage.current().await;
+                    lineage = shared.lineage.state().lineage;
+                }
                 self.worker.singleton = self.worker.singleton.clone().in_lineage(lineage);
                 in_sink = plan.sink.active_version(&self.worker).await?;
                 shared.observed.readers.set_active_here(

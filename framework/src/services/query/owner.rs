@@ -111,7 +111,7 @@ async fn answer(
         }
         Request::State { entity, point } => Body::State(state(shared, &entity, point).await?),
     };
-    Ok(Reply { lineage: shared.lineage.state().lineage.number(), body })
+    Ok(Reply { lineage: shared.current_lineage().number(), body })
 }
 
 fn unknown(entity: &EntityId) -> AskError {

@@ -259,7 +259,7 @@ impl ScheduleRunner {
     async fn send_step(&self, step: Step) -> Result<Record, BoxError> {
         let record = self.singleton.entity::<Schedules>(self.singleton.name())?;
         // Runs under one leadership are already sequential, so the epoch suffices as a token.
-        Ok(record.ask(Advance { token: self.singleton.epoch().0, step }).await??)
+        Ok(record.ask(Advance { token: self.singleton.token_epoch().0, step }).await??)
     }
 
     /// Sleeps for `wait`, or until the next clock check. Returns true if the singleton must finish.

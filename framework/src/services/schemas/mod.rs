@@ -5,6 +5,7 @@
 //! it sends a command ([`client`]).
 
 pub(crate) mod client;
+pub(crate) mod copied;
 mod file;
 pub(crate) mod startup;
 pub(crate) mod store;

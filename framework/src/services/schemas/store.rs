@@ -50,7 +50,7 @@ pub(crate) fn entity(shards: u16) -> Result<EntityId, InvalidId> {
 }
 
 /// Reads the encoded events from this node's replica.
-pub(super) async fn read(journal: &dyn Journal) -> Result<Vec<Bytes>, AskError> {
+pub(crate) async fn read(journal: &dyn Journal) -> Result<Vec<Bytes>, AskError> {
     let mut chunks = journal.replay(&entity(journal.shard_map().initial())?, ReplayRange::ALL);
     let mut events = Vec::new();
     while let Some(chunk) = chunks.next().await {

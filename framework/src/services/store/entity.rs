@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     codec::write_state,
+    entity::event_sourced::Renumber,
     entity::{
         context::{Context, SideEffectContext},
         effect::{Effect, Handle, Persist},
@@ -54,6 +55,12 @@ impl<T: Storable> EventSourced for StoreEntity<T> {
     const FIRST_NEEDED_EVENT: Option<fn(&[u8]) -> Seq> = Some(|state| {
         let meta = postcard::take_from_bytes::<Meta>(state);
         meta.map_or(Seq::ZERO, |(meta, _)| meta.first_needed())
+    });
+
+    // A version is a sequence number, so each site has its own.
+    const RENUMBER_EVENT: Option<Renumber> = Some(|saved, seq| {
+        let (_, rest) = postcard::take_from_bytes::<Version>(saved).ok()?;
+        Some([&postcard::to_stdvec(&Version(seq.0)).ok()?, rest].concat().into())
     });
 
     fn apply(KeyState { meta, value: current }: &mut KeyState<T>, event: &StoreEvent<T>) {

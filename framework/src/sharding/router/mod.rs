@@ -46,7 +46,7 @@ use self::{
     deferred_replies::RETRY_INTERVAL,
     relay::{Relay, mark, unmark},
     retry::{Next, RetryState},
-    wire::{Ask, ErrorDetail, Frame, Sender, TRANSACT_COMMAND},
+    wire::{Ask, ErrorDetail, Frame, STALE_READ_COMMAND, Sender, TRANSACT_COMMAND},
 };
 pub(crate) use self::{
     deferred_replies::{DeferredReplies, class_of},
@@ -359,9 +359,10 @@ impl Router {
         let back = (from, ask.id, until);
         // Clients must not send system commands, because the entities behind locks and transactions
         // trust them. They may only query, list entity keys and read the recorded shapes.
-        // The driver of a client's transaction applies the same rule to each of its commands.
+        // The same rule applies to the commands inside a transaction or a stale read.
         let is_system = is_reserved(entity.kind())
-            || (is_reserved(&ask.command) && ask.command != TRANSACT_COMMAND);
+            || (is_reserved(&ask.command)
+                && ![TRANSACT_COMMAND, STALE_READ_COMMAND].contains(&&*ask.command));
         if is_client(from)
             && is_system
             && ![KEYS_COMMAND, PROJECTION_COMMAND, QUERY_COMMAND, SCHEMAS_COMMAND]

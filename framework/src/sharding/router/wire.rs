@@ -27,6 +27,8 @@ pub(crate) const PROJECTION_COMMAND: &str = "duractor.projection";
 pub(crate) const SCHEMAS_COMMAND: &str = "duractor.schemas.read";
 /// The command that carries a client's transaction.
 pub(super) const TRANSACT_COMMAND: &str = "duractor.transact";
+/// The command that carries a client's stale read.
+pub(super) const STALE_READ_COMMAND: &str = "duractor.stale-read";
 
 const VERSION: u8 = 1;
 /// The kind of a frame that has a command's metadata, followed by the command's own kind and
@@ -107,6 +109,8 @@ pub(super) enum ErrorDetail {
     UnknownVersion { version: u16, newest: u16 },
     Erased(EntityId),
     RateLimited { retry_after_us: u64 },
+    Standby { primary: String, address: Option<String> },
+    NotARead,
 }
 
 impl ErrorDetail {
@@ -131,10 +135,15 @@ impl ErrorDetail {
             AskError::ShuttingDown | AskError::NodeFailed { .. } => {
                 ErrorDetail::Unavailable(short(error))
             }
+            AskError::NotARead { .. } => ErrorDetail::NotARead,
             AskError::Lost { .. } => ErrorDetail::Lost,
             AskError::RateLimited { retry_after, .. } => {
                 ErrorDetail::RateLimited { retry_after_us: retry_after.as_micros() as u64 }
             }
+            AskError::Standby { primary, address } => ErrorDetail::Standby {
+                primary: short(primary),
+                address: address.as_ref().map(short),
+            },
             AskError::Erased { entity } => ErrorDetail::Erased(entity.clone()),
             AskError::LimitReached { what, limit, .. } => {
                 ErrorDetail::LimitReached { what: short(what), limit: *limit as u64 }
@@ -202,11 +211,13 @@ impl Rejection {
             ErrorDetail::Unavailable(reason) => {
                 AskError::Unavailable { shard, reason: with_node(reason) }
             }
+            ErrorDetail::NotARead => AskError::NotARead { entity },
             ErrorDetail::Lost => AskError::Lost { entity },
             ErrorDetail::RateLimited { retry_after_us } => AskError::RateLimited {
                 tenant: Tenant::of(&entity),
                 retry_after: Duration::from_micros(retry_after_us),
             },
+            ErrorDetail::Standby { primary, address } => AskError::Standby { primary, address },
             ErrorDetail::Erased(entity) => AskError::Erased { entity },
             ErrorDetail::LimitReached { what, limit } => {
                 AskError::LimitReached { entity, what: what.into(), limit: limit as usize }

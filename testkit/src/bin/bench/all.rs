@@ -28,6 +28,7 @@ const FULL: &[&str] = &[
     "idle",
     "admin",
     "backup",
+    "standby",
     "project --parts delay,query,memory",
 ];
 
@@ -50,6 +51,7 @@ const QUICK: &[&str] = &[
     "idle --seconds 0.5",
     "admin --pairs 2 --window-seconds 0.2",
     "backup --rounds 2 --window-seconds 0.2 --events 20000",
+    "standby --seconds 1",
     "project --parts delay,query,memory --events 20000 --entities 100 --seconds 0.5",
 ];
 

@@ -59,6 +59,7 @@ pub(crate) enum Benchmark {
     Idle(Idle),
     Admin(Admin),
     Backup(Backup),
+    Standby(Standby),
     Project(Project),
     All(All),
     Chart(Chart),
@@ -522,6 +523,21 @@ pub(crate) struct Admin {
     pub window_seconds: f64,
 }
 
+/// The lag of a standby site, and the time of its promotion.
+///
+/// Each site is one process. The primary measures its maximum rate with 256 callers and random
+/// 256-byte events, and continues at half of that; `load` is the share that the standby applied.
+/// The primary is then killed. `all_written_s` also includes one write to each of the 1,000 entities.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Standby {
+    /// Number of nodes of each site: 1, or 3 to 7.
+    #[arg(long, default_value_t = 1, value_parser = nodes)]
+    pub nodes: u32,
+    /// How long the lag is sampled, in seconds.
+    #[arg(long, default_value_t = 30.0, value_parser = seconds)]
+    pub seconds: f64,
+}
+
 /// The cost of continuous backup and of encryption, and the speed of a restore.
 ///
 /// Three setups take turns under the same load, in random order: `plain`, `archived` to a directory
@@ -650,6 +666,7 @@ pub(crate) enum Child {
     Open { folder: PathBuf },
     Restore { folder: PathBuf },
     Project { folder: PathBuf, events: usize, entities: usize, encrypt: u8 },
+    Primary { folder: PathBuf, address: std::net::SocketAddr, nodes: u32, seconds: f64 },
 }
 
 fn nodes(text: &str) -> Result<u32, String> {

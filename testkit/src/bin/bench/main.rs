@@ -13,7 +13,7 @@
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak`, `admin`, `backup`, `project/` | one benchmark each |
+//! | `append`, `ask`, `replay`, `recover`, `spawn`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
@@ -40,6 +40,7 @@ mod report;
 mod run;
 mod soak;
 mod spawn;
+mod standby;
 mod system;
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
@@ -123,6 +124,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Soak(args) => soak::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,
         Benchmark::Backup(args) => backup::run(run, args).await,
+        Benchmark::Standby(args) => standby::run(run, args).await,
         Benchmark::Project(args) => project::run(run, args).await,
         Benchmark::All(args) => all::run(run, args).await,
         Benchmark::Compare(args) => cluster::compare::run(run, args).await,
@@ -138,6 +140,9 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
 async fn measure_as_child(child: &Child) -> Result<(), Failure> {
     match child {
         Child::Spawn { folder: dir, entities } => spawn::child(dir, *entities).await,
+        Child::Primary { folder: dir, address, nodes, seconds } => {
+            standby::child(dir, *address, *nodes, *seconds).await
+        }
         Child::Restore { folder: dir } => backup::child(dir).await,
         Child::Project { folder: dir, events, entities, encrypt } => {
             project::child(dir, (*events, *entities), *encrypt != 0).await

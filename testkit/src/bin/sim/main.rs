@@ -50,7 +50,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 struct Args {
     /// Scenario to run: log, snapshot, flips (bit flips in closed files), journal (groups on
     /// several nodes), cluster (complete nodes), app (an application on complete nodes),
-    /// bootstrap (nodes that form a cluster), backup (backups and restores), projections (read
+    /// bootstrap (nodes that form a cluster), backup (backups and restores),
+    /// sites (standbys and multi-site entities), projections (read
     /// models and event queries) or all.
     #[arg(long, default_value = "all", value_parser = scenarios)]
     scenario: Scenarios,

@@ -3,7 +3,7 @@
 use duractor_testkit::{
     backup, bootstrap, cluster,
     consistency::{self, Report, Scenario, flips::scrub},
-    nodes, projections, sim,
+    nodes, projections, sim, sites,
 };
 
 /// A scenario that is run over many seeds.
@@ -23,6 +23,8 @@ pub(crate) enum What {
     Backup,
     /// Complete nodes with projections and event queries.
     Projections,
+    /// Several clusters that replicate to each other.
+    Sites,
 }
 
 /// A bug that can be planted in a scenario.
@@ -36,6 +38,7 @@ pub(crate) enum Bug {
     ClusterDefect(nodes::Defect),
     Bootstrap(bootstrap::Defect),
     Backup(backup::Defect),
+    Sites(sites::Defect),
     Projections(projections::Defect),
 }
 
@@ -48,6 +51,7 @@ impl What {
             What::Bootstrap,
             What::Backup,
             What::Projections,
+            What::Sites,
         ])
     }
 
@@ -60,6 +64,7 @@ impl What {
             What::App => "app",
             What::Bootstrap => "bootstrap",
             What::Backup => "backup",
+            What::Sites => "sites",
             What::Projections => "projections",
         }
     }
@@ -86,7 +91,9 @@ impl What {
             (What::Bootstrap, Some(Bug::Bootstrap(bug))) => bootstrap::run(seed, Some(bug), trace),
             (What::Bootstrap, _) => bootstrap::run(seed, None, trace),
             (What::Backup, Some(Bug::Backup(bug))) => backup::run(seed, Some(bug), trace),
+            (What::Sites, Some(Bug::Sites(bug))) => sites::run(seed, Some(bug), trace),
             (What::Backup, _) => backup::run(seed, None, trace),
+            (What::Sites, _) => sites::run(seed, None, trace),
             (What::Projections, Some(Bug::Projections(bug))) => {
                 projections::run(seed, Some(bug), trace)
             }
@@ -115,6 +122,7 @@ impl What {
             What::App => Vec::new(),
             What::Bootstrap => bootstrap::Defect::ALL.iter().copied().map(Bug::Bootstrap).collect(),
             What::Backup => backup::Defect::ALL.iter().copied().map(Bug::Backup).collect(),
+            What::Sites => sites::Defect::ALL.iter().copied().map(Bug::Sites).collect(),
             What::Projections => {
                 projections::Defect::ALL.iter().copied().map(Bug::Projections).collect()
             }
@@ -134,6 +142,7 @@ impl Bug {
             Bug::ClusterDefect(bug) => bug.name(),
             Bug::Bootstrap(bug) => bug.name(),
             Bug::Backup(bug) => bug.name(),
+            Bug::Sites(bug) => bug.name(),
             Bug::Projections(bug) => bug.name(),
         }
     }
@@ -148,6 +157,7 @@ impl Bug {
             | Bug::ClusterDefect(_)
             | Bug::Bootstrap(_)
             | Bug::Backup(_)
+            | Bug::Sites(_)
             | Bug::Projections(_) => {
                 cfg!(feature = "planted")
             }

@@ -51,9 +51,17 @@ pub(super) struct Load {
     pub(super) book: Book,
     writes: Mutex<BTreeMap<Write, Timing>>,
     is_ending: AtomicBool,
+    /// Where the clients go after their next pause.
+    redirected: Mutex<Option<Arc<World>>>,
+    slows_down: bool,
 }
 
 impl Load {
+    /// Creates a load whose pauses grow, so that a standby with a rate limit catches up in the end.
+    pub(super) fn slowing_down() -> Self {
+        Self { slows_down: true, ..Self::default() }
+    }
+
     pub(super) fn writes(&self) -> MutexGuard<'_, BTreeMap<Write, Timing>> {
         self.writes.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -75,6 +83,14 @@ impl Load {
     pub(super) fn end(&self) {
         self.is_ending.store(true, Ordering::Relaxed);
     }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.is_ending.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn redirect(&self, to: Arc<World>) {
+        *self.redirected.lock().unwrap_or_else(PoisonError::into_inner) = Some(to);
+    }
 }
 
 struct Client {
@@ -86,8 +102,13 @@ struct Client {
 impl Client {
     /// Pauses, and returns whether to continue.
     async fn pause(&mut self, most_ms: u64) -> bool {
-        sleep(Duration::from_millis(1 + self.rng.below(most_ms))).await;
-        !self.load.is_ending.load(Ordering::Relaxed)
+        let factor =
+            if self.load.slows_down { 1 + self.world.run.elapsed().as_secs() / 2 } else { 1 };
+        sleep(Duration::from_millis(1 + self.rng.below(factor * most_ms))).await;
+        if let Some(to) = &*self.load.redirected.lock().unwrap_or_else(PoisonError::into_inner) {
+            self.world = to.clone();
+        }
+        !self.load.is_ending()
     }
 
     /// Attempts a write on a random node, and returns whether it was acknowledged.
@@ -144,17 +165,16 @@ impl Client {
 
     /// Writes to a diary for a while, and then erases it, if necessary after the load has ended.
     async fn write_and_erase(mut self) {
-        let world = self.world.clone();
         for number in 0..self.rng.below(20) + 1 {
             let call = move |node: Arc<Node>| async move {
                 entities::add(&node, ERASED, Entry::Wrote(number)).await
             };
             // Any outcome will do.
-            let _ = world.on(world.any_node(&mut self.rng), call).await;
+            let _ = self.world.on(self.world.any_node(&mut self.rng), call).await;
             self.pause(4 * PAUSE_MS).await;
         }
         let call = |node: Arc<Node>| async move { entities::erase(&node).await };
-        while world.on(world.any_node(&mut self.rng), call).await.is_err() {
+        while self.world.on(self.world.any_node(&mut self.rng), call).await.is_err() {
             self.pause(4 * PAUSE_MS).await;
         }
     }

@@ -19,6 +19,7 @@ mod load;
 mod planted;
 mod restore;
 mod run;
+pub mod sites;
 mod store;
 mod world;
 
@@ -63,20 +64,29 @@ const POINTS: usize = 2;
 pub fn run(seed: u64, defect: Option<Defect>, trace: bool) -> Report {
     let _watched = watch_seed("backup", seed, defect.map(Defect::name), trace);
     planted::plant(defect);
+    let report = simulate(seed, trace, back_up_and_restore);
+    planted::plant(None);
+    report
+}
+
+fn simulate(
+    seed: u64,
+    trace: bool,
+    scenario: impl AsyncFnOnce(&Arc<Run>, &mut Rng) -> Checked,
+) -> Report {
     replace_marks(Some(BTreeMap::new()));
     let mut report = watched(|report| {
         paused_runtime()?.block_on(async {
             let mut rng = Rng::new(seed);
             let run = Run::new(&mut rng, has_splits(seed).then_some(seed), trace);
             run.log_step(90, || format!("{:?}", run.plan));
-            let checked = back_up_and_restore(&run, &mut rng).await;
+            let checked = scenario(&run, &mut rng).await;
             let mut notes = run.notes();
             *report = Report { trace: notes.trace.hash, ..std::mem::take(&mut notes.report) };
             report.violation.take().map_or(checked, Err)
         })
     });
     report.counts.extend(replace_marks(None).unwrap_or_default());
-    planted::plant(None);
     report
 }
 

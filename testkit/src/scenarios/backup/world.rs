@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::{Env, NodeBuilder, config::Config};
+use duractor::{Env, Node, NodeBuilder, config::Config};
 use duractor_backup::Backup;
 use duractor_journal::NodeId;
 use tokio::time::sleep;
@@ -25,12 +25,24 @@ use crate::{
     },
 };
 
+/// What another scenario adds to the nodes.
+pub(super) trait Extension: Send + Sync {
+    fn shards(&self) -> u16;
+
+    fn config(&self) -> &[(&'static str, String)];
+
+    fn register(&self, builder: NodeBuilder) -> NodeBuilder;
+
+    fn started(&self, process: Arc<Process>, node: &Node);
+}
+
 pub(super) struct World {
     pub(super) run: Arc<Run>,
     /// Where the nodes back up to, if they do.
     bucket: Option<Arc<Bucket>>,
     machines: Machines,
     is_finished: AtomicBool,
+    extension: Option<Box<dyn Extension>>,
 }
 
 impl World {
@@ -41,10 +53,26 @@ impl World {
         bucket: Option<Arc<Bucket>>,
         rng: &mut Rng,
     ) -> Arc<Self> {
+        Self::extended(run, nodes, bucket, None, rng)
+    }
+
+    pub(super) fn extended(
+        run: &Arc<Run>,
+        nodes: u32,
+        bucket: Option<Arc<Bucket>>,
+        extension: Option<Box<dyn Extension>>,
+        rng: &mut Rng,
+    ) -> Arc<Self> {
         let disk = DiskFaults { unordered_names: rng.chance(0.5), ..DiskFaults::default() };
         let machines = Machines::new(nodes, NetConfig::default(), &disk, rng);
         machines.nodes.values().for_each(|place| place.sim().advance_wall_clock(run.elapsed()));
-        Arc::new(Self { run: run.clone(), bucket, machines, is_finished: AtomicBool::new(false) })
+        Arc::new(Self {
+            run: run.clone(),
+            bucket,
+            extension,
+            machines,
+            is_finished: AtomicBool::new(false),
+        })
     }
 
     pub(super) fn leader(&self) -> Option<Arc<Process>> {
@@ -65,7 +93,7 @@ impl World {
 
 impl Deployment for World {
     fn shards(&self) -> u16 {
-        self.run.plan.shards
+        self.extension.as_ref().map_or(self.run.plan.shards, |it| it.shards())
     }
 
     fn count(&self, what: &'static str) {
@@ -119,6 +147,7 @@ impl Site for World {
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
         let mut config = self.base_config(id);
         config.push(("log.segment_bytes", self.run.plan.segment_bytes.to_string()));
+        config.extend(self.extension.iter().flat_map(|it| it.config()).cloned());
         config
     }
 
@@ -129,11 +158,15 @@ impl Site for World {
     }
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, _: &Process) -> NodeBuilder {
+        let builder = self.extension.iter().fold(builder, |builder, it| it.register(builder));
         entities::register(builder, self.run.plan.settings())
     }
 
     fn started(&self, process: &Process) {
         let up = self.process(process.node).filter(|(it, _)| it.boot == process.boot);
+        if let (Some(extension), Some((process, node))) = (&self.extension, &up) {
+            extension.started(process.clone(), node);
+        }
         if let (Some(bucket), Some((process, node))) = (&self.bucket, up) {
             let location = bucket.location(node.env().clone(), Some(process));
             drop(Backup::start(&node, location, &self.run.plan.backup));

@@ -5,6 +5,7 @@
 
 mod dashboard;
 mod journal;
+mod migration;
 mod postgres;
 #[path = "../../../../../framework/sinks/tests/it/servers/postgres_server.rs"]
 mod postgres_server;
@@ -50,11 +51,19 @@ impl Cluster {
 
     /// Like [`start`](Self::start), with additional arguments.
     pub(crate) async fn start_with(count: u16, variables: &[(&str, &str)], more: &[&str]) -> Self {
-        let (dir, n) = (tempfile::tempdir().unwrap(), usize::from(count));
-        let ports = free_addresses(3 * n).unwrap();
+        Self::start_at(&free_addresses(3 * usize::from(count)).unwrap(), variables, more).await
+    }
+
+    /// Like [`start_with`](Self::start_with), with the nodes' link, service and admin addresses.
+    pub(crate) async fn start_at(
+        ports: &[SocketAddr],
+        variables: &[(&str, &str)],
+        more: &[&str],
+    ) -> Self {
+        let (dir, n) = (tempfile::tempdir().unwrap(), ports.len() / 3);
         let (service, admin) = (ports[n..2 * n].to_vec(), ports[2 * n..].to_vec());
         let (path, cluster) = (dir.path().to_owned(), "orders".to_owned());
-        let options = certs::Options { dir: path, cluster, nodes: count, first_port: 0 };
+        let options = certs::Options { dir: path, cluster, nodes: n as u16, first_port: 0 };
         let command = |(at, config): (usize, &PathBuf)| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
             command

@@ -127,7 +127,8 @@ async fn alert_rules_pass_their_unit_tests() {
 async fn killing_two_of_three_nodes_fires_the_alerts() {
     let backups = tempfile::tempdir().unwrap();
     let location = format!("file://{}", backups.path().display());
-    let mut cluster = Cluster::start(3, &[("DURACTOR_BACKUP_URL", &location)]).await;
+    let variables = [("DURACTOR_BACKUP_URL", &*location), ("DURACTOR_SITE_NAME", "east")];
+    let mut cluster = Cluster::start(3, &variables).await;
     let prometheus = Prometheus::start(&cluster).await;
     let order =
         json!({"customer": "ada", "lines": [{"sku": "tea", "quantity": 2, "unit_cents": 5}]});

@@ -5,15 +5,19 @@
 //! that a crash at that moment could have left. A hold lasts about one round trip. It also ends by
 //! itself after a time limit, in which case the cut fails.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use duractor::cluster::NodeQuery;
-use duractor_journal::{Member, Ownership, Position, ShardId};
+use duractor::{Node, cluster::NodeQuery};
+use duractor_journal::{Hold, Member, Ownership, Position, ShardId};
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::context::{Call, Context};
+use super::calls::{Call, Calls};
 use crate::{error::BackupError, format::manifest::Point};
 
 /// The time limit for a hold on a healthy cluster, and the highest limit on a slow one.
@@ -23,12 +27,42 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for the writes before a hold to commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) type Owners = BTreeMap<ShardId, Member>;
+pub(crate) type Owners = BTreeMap<ShardId, Member>;
 type Positions = Vec<(ShardId, Position)>;
+
+/// The shards that a node holds, by the number of their cut.
+type Holds = BTreeMap<u64, Vec<(ShardId, Hold)>>;
+
+/// A node's part in taking cuts.
+pub(crate) struct Holder {
+    node: Node,
+    holds: Mutex<Holds>,
+}
+
+impl Holder {
+    /// Answers the calls of all cuts, in place of the node's earlier holder.
+    pub(crate) fn start(node: &Node) -> Arc<Self> {
+        let holder = Arc::new(Self { node: node.clone(), holds: Mutex::default() });
+        holder.serve::<Probe, _>();
+        holder.serve::<HoldWrites, _>();
+        holder.serve::<Release, _>();
+        holder
+    }
+
+    fn holds(&self) -> MutexGuard<'_, Holds> {
+        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Calls for Holder {
+    fn node(&self) -> &Node {
+        &self.node
+    }
+}
 
 /// Asks for the shards that a node owns, with their committed positions.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Probe {}
+struct Probe {}
 
 impl NodeQuery for Probe {
     const NAME: &'static str = "duractor.backup.probe";
@@ -36,7 +70,9 @@ impl NodeQuery for Probe {
 }
 
 impl Call<Positions> for Probe {
-    async fn answer(self, context: Arc<Context>) -> Result<Positions, BackupError> {
+    type Context = Holder;
+
+    async fn answer(self, context: Arc<Holder>) -> Result<Positions, BackupError> {
         let journal = context.node.journal();
         let all: Vec<_> = journal.ownerships().take(journal.shards().into()).collect().await;
         let owned = all.into_iter().filter(|(_, it)| matches!(it, Ownership::Mine { .. }));
@@ -48,7 +84,7 @@ impl Call<Positions> for Probe {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct HoldWrites {
+struct HoldWrites {
     cut: u64,
     shards: Vec<ShardId>,
     limit_ms: u64,
@@ -60,20 +96,22 @@ impl NodeQuery for HoldWrites {
 }
 
 impl Call<()> for HoldWrites {
-    async fn answer(self, context: Arc<Context>) -> Result<(), BackupError> {
+    type Context = Holder;
+
+    async fn answer(self, context: Arc<Holder>) -> Result<(), BackupError> {
         let journal = context.node.journal();
         let holds = self.shards.iter().map(|shard| journal.hold(*shard).map(|it| (*shard, it)));
-        context.state().holds = Some((self.cut, holds.collect::<Result<_, _>>()?));
+        context.holds().insert(self.cut, holds.collect::<Result<_, _>>()?);
         tokio::spawn(async move {
             sleep(Duration::from_millis(self.limit_ms).min(MAX_HOLD)).await;
-            context.state().holds.take_if(|(cut, _)| *cut == self.cut);
+            context.holds().remove(&self.cut);
         });
         Ok(())
     }
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Release {
+struct Release {
     cut: u64,
     /// The number of shards in the cut.
     #[serde(default)]
@@ -86,11 +124,13 @@ impl NodeQuery for Release {
 }
 
 impl Call<Positions> for Release {
-    async fn answer(self, context: Arc<Context>) -> Result<Positions, BackupError> {
-        let holds = context.state().holds.take_if(|(cut, _)| *cut == self.cut);
+    type Context = Holder;
+
+    async fn answer(self, context: Arc<Holder>) -> Result<Positions, BackupError> {
+        let holds = context.holds().remove(&self.cut);
         let expired = || BackupError::unavailable("the other nodes did not respond in time");
         let (shards, released): (Vec<_>, Vec<_>) =
-            holds.ok_or_else(expired)?.1.into_iter().map(|(id, hold)| (id, hold.release())).unzip();
+            holds.ok_or_else(expired)?.into_iter().map(|(id, hold)| (id, hold.release())).unzip();
         let positions = timeout(COMMIT_TIMEOUT, join_all(released)).await;
         let positions = positions.map_err(|_| BackupError::unavailable("writes do not commit"))?;
         if self.shards.is_some_and(|shards| shards < context.node.journal().shards()) {
@@ -101,22 +141,22 @@ impl Call<Positions> for Release {
 }
 
 /// Takes the cuts of one leader.
-pub(super) struct Cutter {
-    context: Arc<Context>,
+pub(crate) struct Cutter {
+    context: Arc<Holder>,
     /// The owners according to the last probe.
-    pub(super) owners: Owners,
+    pub(crate) owners: Owners,
     last: Vec<Position>,
     limit: Duration,
 }
 
 impl Cutter {
-    pub(super) fn new(context: Arc<Context>) -> Self {
+    pub(crate) fn new(context: Arc<Holder>) -> Self {
         Self { context, owners: Owners::new(), last: Vec::new(), limit: MIN_HOLD }
     }
 
     /// Finds each shard's owner and position. Writes are held only if this has just succeeded, so
     /// that an unreachable node does not make the others wait.
-    pub(super) async fn probe(&mut self) -> Result<Vec<Position>, BackupError> {
+    pub(crate) async fn probe(&mut self) -> Result<Vec<Position>, BackupError> {
         let context = self.context.clone();
         let mut replies = FuturesUnordered::new();
         for member in context.members() {
@@ -134,7 +174,9 @@ impl Cutter {
                 }
                 Some((_, Err(error))) => errors += &format!("; {error}"),
                 None => {
-                    let reason = format!("no node that has backup.url set owns {missing}{errors}");
+                    let reason = format!(
+                        "no node that has backup.url or site.name set owns {missing}{errors}"
+                    );
                     return Err(BackupError::unavailable(reason));
                 }
             }
@@ -143,20 +185,26 @@ impl Cutter {
     }
 
     /// Takes a cut, given the positions from a probe that began at `probed`.
-    pub(super) async fn cut(
+    pub(crate) async fn cut(
         &mut self,
         positions: Vec<Position>,
         probed: Instant,
     ) -> Result<Point, BackupError> {
         let context = self.context.clone();
         if positions == self.last || planted!(IndependentCuts) {
-            let time = context.now().0.saturating_sub(probed.elapsed().as_millis() as u64);
+            let time = context
+                .node
+                .env()
+                .clock
+                .now()
+                .0
+                .saturating_sub(probed.elapsed().as_millis() as u64);
             return Ok(Point { time: duractor::Timestamp(time), positions });
         }
         let limit = self.limit.max(4 * probed.elapsed()).min(MAX_HOLD);
         let mut nodes: BTreeMap<Member, Vec<ShardId>> = BTreeMap::new();
         self.owners.iter().for_each(|(shard, owner)| nodes.entry(*owner).or_default().push(*shard));
-        let (cut, limit_ms) = (context.random(), limit.as_millis() as u64);
+        let (cut, limit_ms) = (context.node.env().entropy.next_u64(), limit.as_millis() as u64);
         let (mut holding, mut releasing) = (Vec::new(), Vec::new());
         for (member, shards) in nodes {
             holding.push(context.ask(member, HoldWrites { cut, shards, limit_ms }, limit));
@@ -167,7 +215,7 @@ impl Cutter {
             ));
         }
         let held = join_all(holding).await;
-        let time = context.now();
+        let time = context.node.env().clock.now();
         let released = join_all(releasing).await;
         self.limit = (2 * limit).min(MAX_HOLD);
         held.into_iter().collect::<Result<(), _>>()?;

@@ -1,0 +1,160 @@
+//! Migrating the service to PostgreSQL and back while customers check out.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+
+use axum::http::{Method, Request};
+use duractor::link::dev::free_addresses;
+use futures_util::future::{join, join_all};
+use orders::web;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{Cluster, TOKEN, eventually, postgres_server::PostgresServer, request};
+
+const CUSTOMERS: usize = 4;
+
+/// Callers that try the clusters in turn.
+struct Shop {
+    clusters: Vec<Cluster>,
+    current: Cell<usize>,
+    /// The time of the last reply, and the longest time between two.
+    replies: Cell<(Instant, Duration)>,
+}
+
+impl Shop {
+    /// Repeats a request with one idempotency key until it succeeds. A null body makes it a `GET`.
+    async fn send(&self, path: &str, key: &str, body: Value) -> Value {
+        let attempt = async || {
+            let at = self.current.get();
+            let request = Request::builder()
+                .method(if body.is_null() { Method::GET } else { Method::POST })
+                .uri(format!("http://{}{path}", self.clusters[at].service[0]))
+                .header("idempotency-key", key)
+                .header("content-type", "application/json");
+            let request = request.body(body.to_string().into()).unwrap();
+            let (status, bytes) =
+                web::exchange_within(Duration::from_secs(10), &web::pool(), request).await.ok()?;
+            let reply: Value = serde_json::from_slice(&bytes).unwrap();
+            assert!(!status.is_client_error(), "{path}: {reply}");
+            if reply["error"]["code"] == "standby" {
+                self.current.set((at + 1) % self.clusters.len());
+            }
+            status.is_success().then_some(reply)
+        };
+        let reply = eventually(&format!("{path} succeeds"), attempt).await;
+        let (last, longest) = self.replies.get();
+        self.replies.set((Instant::now(), longest.max(last.elapsed())));
+        reply
+    }
+
+    /// Makes the requests of `duractor migrate`.
+    async fn migrate(&self, to: usize) {
+        let cluster = &self.clusters[to];
+        let is_verified = async || {
+            let (_, status) = cluster.ask_admin(Method::POST, "/api/v1/site/verification").await?;
+            assert!(status["verification"]["mismatch"].is_null(), "{status}");
+            (status["verification"]["complete"] == true).then_some(())
+        };
+        eventually("the copy is verified", is_verified).await;
+        self.replies.set((Instant::now(), Duration::ZERO));
+        let url = format!("http://{}/api/v1/site/switchover", cluster.admin[0]);
+        let switch = async || {
+            let (status, reply) = request(Method::POST, &url, &json!({ "verified": true })).await?;
+            println!("{reply}");
+            status.is_success().then_some(())
+        };
+        eventually("the switch succeeds", switch).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run installs it"]
+async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
+    let (database, ports) = (PostgresServer::start().await, free_addresses(21).unwrap());
+    let (old, sql, new, url) = (&ports[..9], &ports[9..18], &ports[18..], database.url());
+    let peers = format!("old=http://{},sql=http://{},new=http://{}", old[8], sql[8], new[2]);
+    let mut clusters = Vec::new();
+    for (ports, name, follow, shards, url) in
+        [(old, "old", "", "6", ""), (sql, "sql", "old", "4", &*url), (new, "new", "sql", "3", "")]
+    {
+        let variables = [
+            ("DURACTOR_SITE_NAME", name),
+            ("DURACTOR_SITE_FOLLOW", follow),
+            ("DURACTOR_SITE_PEERS", &peers),
+            ("DURACTOR_SITE_TOKEN", TOKEN),
+            ("DURACTOR_CLUSTER_SHARDS", shards),
+            ("DURACTOR_JOURNAL_URL", url),
+        ];
+        clusters.push(Cluster::start_at(ports, &variables, &[]).await);
+    }
+    let shop = Shop {
+        clusters,
+        current: Cell::new(0),
+        replies: Cell::new((Instant::now(), Duration::ZERO)),
+    };
+
+    let (orders, is_done) = (RefCell::new(Vec::new()), Cell::new(false));
+    let buy = async |customer: usize| {
+        for n in (0_u64..).take_while(|_| !is_done.get()) {
+            let key = format!("{customer}-{n}");
+            shop.send("/accounts/ann/deposit", &key, json!({ "cents": 100 })).await;
+            shop.send("/depot/stock", &key, json!({ "sku": "tea", "pieces": 1 })).await;
+            let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
+            let order =
+                shop.send("/orders", &key, json!({ "customer": "ann", "lines": [line] })).await;
+            let checkout = format!("/orders/{}/checkout", order["id"].as_str().unwrap());
+            shop.send(&checkout, &key, json!({ "account": "ann", "amount_cents": 100 })).await;
+            orders.borrow_mut().push(checkout);
+        }
+    };
+    let more_orders = async || {
+        let wanted = orders.borrow().len() + 40;
+        eventually("orders are placed", async || (orders.borrow().len() >= wanted).then_some(()))
+            .await;
+    };
+    let operate = async {
+        more_orders().await;
+        for to in [1, 2] {
+            shop.migrate(to).await;
+            more_orders().await;
+            println!("the longest time without a reply was {:?}", shop.replies.get().1);
+        }
+        is_done.set(true);
+    };
+    join(join_all((0..CUSTOMERS).map(buy)), operate).await;
+
+    // Reading only the account shows that the checkouts continue without being woken by a caller.
+    let count = orders.borrow().len();
+    let is_paid = async || {
+        Some(shop.send("/accounts/ann", "read", Value::Null).await)
+            .filter(|it| it["orders_paid"] == count)
+    };
+    let account = eventually("every order is paid", is_paid).await;
+    assert_eq!((&account["spent_cents"], &account["free_cents"]), (&json!(100 * count), &json!(0)));
+    let depot = shop.send("/depot", "read", Value::Null).await;
+    assert_eq!(
+        (&depot["parcels"], depot["stock"]["tea"].as_u64().unwrap_or(0)),
+        (&json!(count), 0)
+    );
+    assert_eq!(shop.current.get(), 2);
+    println!("{count} orders");
+    // The former primaries keep their read models current.
+    for cluster in &shop.clusters {
+        let url = |status| format!("http://{}/orders?status={status}&limit=1", cluster.service[0]);
+        let has = async |status| {
+            Some(
+                request(Method::GET, &url(status), &Value::Null).await?.1["orders"]
+                    .as_array()?
+                    .len(),
+            )
+        };
+        let are_shipped = async || {
+            ([has("open").await?, has("paid").await?, has("shipped").await?] == [0, 0, 1])
+                .then_some(())
+        };
+        eventually("the read model has only shipped orders", are_shipped).await;
+    }
+}

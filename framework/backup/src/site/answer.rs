@@ -1,0 +1,194 @@
+//! Dispatching the requests that reach a shard's owner.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use duractor::{
+    AskError, ShardId,
+    site::{SiteRole, internal::SiteHooks},
+};
+use futures_util::{FutureExt, future::BoxFuture};
+use serde::Serialize;
+
+use super::{
+    context::{Context, term_of},
+    error::{Result, rejected, unavailable},
+    history,
+    inbox::{self, Inbox},
+    merge, promote, role, source,
+    status::{PeerStatus, SiteStatus},
+    verify,
+    wire::{Hello, Operation, OwnerRequest, PeerMessage, PeerRequest, decode, encode},
+};
+use crate::format::data::Data;
+
+impl SiteHooks for Context {
+    fn answer(
+        self: Arc<Self>,
+        shard: ShardId,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, AskError>> {
+        Box::pin(async move {
+            let reply = async { owner(&self, shard, decode(&request)?).await }.await;
+            if reply.is_err() && !self.runtime.leads(shard) {
+                // The sender retries at the next owner.
+                return Err(AskError::NotOwner { shard, leader: None });
+            }
+            encode(&reply).map_err(|it| AskError::Unavailable { shard, reason: it.to_string() })
+        })
+    }
+
+    fn readings(&self) -> (Duration, u64) {
+        let merge_lag = peers(self).iter().filter_map(|peer| peer.merge_lag).max();
+        let (state, delay) = (self.state(), Duration::from_millis(self.settings().delay_ms));
+        let applied = state.since.map(|since| state.applied.unwrap_or(since));
+        let applied = applied.filter(|_| self.node.site_role() == SiteRole::Standby);
+        let lag = applied.map(|time| self.now().since(time).saturating_sub(delay));
+        (lag.max(merge_lag).unwrap_or_default(), state.problems().len() as u64)
+    }
+}
+
+type Reply<'a> = BoxFuture<'a, Result<Bytes>>;
+
+fn reply<'a, T: Serialize>(work: impl Future<Output = Result<T>> + Send + 'a) -> Reply<'a> {
+    work.map(|done| encode(&done?)).boxed()
+}
+
+fn owner(cx: &Context, shard: ShardId, request: OwnerRequest) -> Reply<'_> {
+    match request {
+        OwnerRequest::Peer(message) => peer(cx, message).boxed(),
+        OwnerRequest::Operator(operation) => operator(cx, operation),
+        OwnerRequest::FindData => reply(role::find_data(cx, shard)),
+        OwnerRequest::Read { task, max_bytes } => reply(source::read_here(cx, task, max_bytes)),
+        OwnerRequest::Changed { task, max_bytes } => {
+            reply(verify::changed_here(cx, task, max_bytes))
+        }
+        OwnerRequest::Scan { after, through } => {
+            reply(verify::scan_here(cx, (shard, after), through))
+        }
+        OwnerRequest::Compare(digests) => reply(verify::compare_here(cx, digests)),
+        OwnerRequest::Apply(frame) => reply(inbox::apply_here(cx, shard, frame)),
+        OwnerRequest::ReadMultiSite { after, reader, max_bytes } => {
+            reply(merge::read_here(cx, (shard, after), reader, max_bytes))
+        }
+        OwnerRequest::Merge(data) => {
+            reply(async move { Ok(cx.runtime.merge(Data::from_plain(&data)?.events).await?) })
+        }
+    }
+}
+
+async fn peer(cx: &Context, PeerMessage { to, history, request }: PeerMessage) -> Result<Bytes> {
+    let (_, record) = cx.record()?;
+    if to != record.name {
+        return Err(rejected(format!(
+            "the URL of {to} in site.peers leads to the site {}",
+            record.name
+        )));
+    }
+    if !history.is_empty() && !history::is_related(&record.history, &history) {
+        return Err(rejected(format!(
+            "the data of {to} is unrelated to this site's; one of them must start empty and with site.follow"
+        )));
+    }
+    role::learn(cx, &history).await?;
+    let agrees = || {
+        let (_, record) = cx.record()?;
+        let is_same =
+            history.last().zip(record.history.last()).is_some_and(|(a, b)| history::is_same(a, b));
+        is_same.then_some(()).ok_or_else(|| {
+            unavailable(format!(
+                "{to} knows of another primary, or was replaced by a cluster with other data"
+            ))
+        })
+    };
+    if !matches!(request, PeerRequest::Hello | PeerRequest::Merge { .. }) {
+        agrees()?;
+    }
+    match request {
+        PeerRequest::Hello => {
+            let (_, record) = cx.record()?;
+            encode(&Hello { role: record.role, history: record.history.clone() })
+        }
+        PeerRequest::Shapes => encode(&cx.runtime.shapes().await?),
+        PeerRequest::Pull { cursor, tasks, budget } => {
+            let pulled = reply(source::pull(cx, cursor, tasks, budget)).await;
+            // The standby must know the primary of everything that it receives.
+            agrees().and(pulled)
+        }
+        PeerRequest::Merge { cursor, reader, budget } => {
+            reply(merge::read(cx, cursor, reader, budget)).await
+        }
+        PeerRequest::Scan { from, through } => reply(verify::scan(cx, from, through)).await,
+        PeerRequest::Changed { since, through, tasks } => {
+            reply(verify::changed(cx, [&since, &through], tasks)).await
+        }
+        PeerRequest::Pause { successor } => reply(promote::pause(cx, &successor)).await,
+        PeerRequest::Resume { pause } => reply(promote::resume(cx, pause)).await,
+        PeerRequest::Yield { pause, term, cut } => {
+            reply(promote::yield_to(cx, pause, term, cut)).await
+        }
+    }
+}
+
+fn operator(cx: &Context, operation: Operation) -> Reply<'_> {
+    match operation {
+        Operation::Status => reply(status(cx)),
+        Operation::Verify(is_wanted) => reply(async move {
+            let _turn = cx.turn.lock().await;
+            if cx.node.site_role() != SiteRole::Standby {
+                return Err(rejected("this site is not a standby"));
+            } else if !is_wanted {
+                cx.state().verifier = None;
+            } else if cx.settings().delay_ms > 0 {
+                return Err(rejected("a standby with site.delay_ms cannot be verified"));
+            } else {
+                cx.state().verifier.get_or_insert_default();
+            }
+            status(cx).await
+        }),
+        Operation::Follow(site) => reply(async move {
+            promote::follow_site(cx, site).await?;
+            status(cx).await
+        }),
+        Operation::Switchover { verified } => reply(promote::switch_over(cx, verified)),
+        Operation::Promote(options) => reply(promote::force(cx, options)),
+    }
+}
+
+async fn status(cx: &Context) -> Result<SiteStatus> {
+    let (inbox, settings, role) = (Inbox::open(cx).await?, cx.settings(), cx.node.site_role());
+    let is_standby = role == SiteRole::Standby;
+    let (primary, source) = match cx.runtime.record() {
+        Some((_, record)) => (term_of(&record)?.site.clone(), record.source.clone()),
+        None if is_standby => (settings.follow.clone(), settings.follow.clone()),
+        None => (settings.name.clone(), String::new()),
+    };
+    let lag = inbox.time().filter(|_| is_standby).map(|time| cx.now().since(time));
+    let (peers, state) = (peers(cx), cx.state());
+    Ok(SiteStatus {
+        name: settings.name.clone(),
+        role,
+        primary,
+        source: is_standby.then_some(source),
+        lag,
+        events: inbox.progress.events,
+        verification: state.verifier.as_ref().map(|verifier| verifier.status.clone()),
+        peers,
+        problems: state.problems(),
+    })
+}
+
+fn peers(cx: &Context) -> Vec<PeerStatus> {
+    let state = cx.state();
+    let since = state.since.filter(|_| !cx.runtime.multi_site_kinds().is_empty());
+    let status = |name: &str| {
+        let (role, merged) =
+            state.peers.get(name).map(|it| (it.role, it.merged)).unwrap_or_default();
+        PeerStatus {
+            name: name.into(),
+            role,
+            merge_lag: since.map(|since| cx.now().since(merged.unwrap_or(since))),
+        }
+    };
+    cx.peers().into_iter().map(status).collect()
+}

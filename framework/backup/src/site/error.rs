@@ -1,0 +1,51 @@
+//! The errors of operations on a site.
+
+use duractor::{AskError, JournalError};
+use serde::{Deserialize, Serialize};
+
+use crate::error::BackupError;
+
+/// The reason why an operation on a site failed.
+// Sites exchange this type, so add new variants at the end.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SiteError {
+    /// The operation does not fit the site's role, data or settings. No role was changed.
+    #[error("{0}")]
+    Rejected(String),
+    /// A node, a site or a store did not respond. The operation may still take effect, and it is
+    /// safe to repeat.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Verification found that an entity differs from the source's.
+    #[error("the copy differs from its source: {0}")]
+    Mismatch(String),
+}
+
+pub(super) type Result<T, E = SiteError> = std::result::Result<T, E>;
+
+pub(super) fn rejected(reason: impl ToString) -> SiteError {
+    SiteError::Rejected(reason.to_string())
+}
+
+pub(super) fn unavailable(reason: impl ToString) -> SiteError {
+    SiteError::Unavailable(reason.to_string())
+}
+
+impl From<AskError> for SiteError {
+    fn from(error: AskError) -> Self {
+        unavailable(error)
+    }
+}
+
+impl From<JournalError> for SiteError {
+    fn from(error: JournalError) -> Self {
+        unavailable(error)
+    }
+}
+
+impl From<BackupError> for SiteError {
+    fn from(error: BackupError) -> Self {
+        unavailable(error)
+    }
+}

@@ -1,0 +1,91 @@
+//! Reading a primary's changes from its backup location: a full backup, and then each manifest.
+
+use duractor::site::internal::SiteRuntime;
+
+use super::{
+    error::{Result, rejected},
+    history::Cut,
+    stored::{BackupCursor, Feed},
+    wire::{Cursor, Frame, Packed},
+};
+use crate::{
+    format::manifest::{Full, ObjectRef},
+    location::Location,
+};
+
+const OBJECTS_PER_FRAME: usize = 4;
+
+/// Reads the next frame and advances the feed. Also returns whether more is waiting. Returns `None`
+/// if the location has the backups of another lineage.
+pub(super) async fn fetch(
+    location: &Location,
+    lineage: u64,
+    feed: &mut Feed,
+) -> Result<Option<(Frame, bool)>> {
+    let (_, newest, keys) = location.latest_with_erasures().await?;
+    let (family, chain) = (newest.writer.family, newest.chain);
+    if newest.writer.lineage != lineage {
+        return Ok(None);
+    }
+    if feed.backups.as_ref().is_some_and(|at| at.family != family) {
+        return Err(rejected(format!("{} now has another cluster's backups", location.name())));
+    }
+    let fulls: Vec<_> = newest.fulls.iter().filter(|full| full.chain == chain).collect();
+    let is_retained = |at: &BackupCursor| {
+        let has =
+            |full: &&Full| at.full.as_ref().map_or(full.after < at.manifest, |it| *it == full.dir);
+        at.chain == chain && fulls.iter().any(has)
+    };
+    let mut at = match (feed.backups.clone().filter(is_retained), fulls.last()) {
+        (Some(at), _) => at,
+        (None, Some(Full { dir, after, first, .. })) => {
+            if feed.backups.is_some() {
+                tracing::warn!(
+                    location = location.name(),
+                    "the backups that this standby was reading have expired, so it starts over; if \
+                     this repeats, raise the primary's backup.keep_ms or this site's site.bytes_per_s"
+                );
+            }
+            let (full, first) = (Some(dir.clone()), first.manifest);
+            BackupCursor { family, chain, full, manifest: after + 1, first, objects: 0 }
+        }
+        (None, None) => return Err(location.empty().into()),
+    };
+
+    let manifest = match at.manifest < newest.number {
+        true => location.read_manifest(at.manifest).await?,
+        false => newest.clone(),
+    };
+    let objects: Vec<ObjectRef> = match &at.full {
+        Some(dir) => location.read_json(&Full::index(dir)).await?,
+        None if at.manifest == manifest.number => manifest.objects.clone(),
+        None => Vec::new(),
+    };
+    let (mut parts, compacted) = (Vec::new(), at.full.is_some() || manifest.compacted);
+    for object in objects.iter().skip(at.objects).take(OBJECTS_PER_FRAME) {
+        let mut data = location.read_data(object, keys.clone()).await?;
+        data.events.retain(SiteRuntime::is_needed);
+        parts.push(data.into_plain()?);
+    }
+    at.objects += parts.len();
+
+    let mut completes = None;
+    if at.objects >= objects.len() {
+        at.objects = 0;
+        if at.full.take().is_none() {
+            at.manifest = at.manifest.max(manifest.number + 1);
+            if manifest.restorable && manifest.number >= at.first {
+                // An idle primary extends its last range.
+                let range = newest.ranges.last().filter(|it| it.last.manifest == manifest.number);
+                let time = range.map_or(manifest.time(), |range| range.last.time);
+                let positions = manifest.positions().to_vec();
+                (feed.cursor, feed.round) =
+                    (Cursor { log: None, positions: positions.clone() }, None);
+                completes = Some(Cut { lineage, positions, time });
+            }
+        }
+    }
+    let has_more = feed.backups.insert(at).manifest <= newest.number;
+    let (map, data) = (newest.map_of(newest.positions()), Packed::new(&parts, true));
+    Ok(Some((Frame { log: family ^ lineage, map, compacted, data, completes }, has_more)))
+}

@@ -1,0 +1,126 @@
+//! Exchanging the events of multi-site entities. Each site reads every other site's streams, which
+//! also have the events that those sites have received.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use duractor::{
+    Position, ShardId,
+    site::internal::{MULTI_SITE_TAG, SiteStream, Stamp},
+};
+use duractor_journal::{check::bytes_of, follow::Filter};
+use futures_util::TryStreamExt;
+use tokio::time::Instant;
+
+use super::{
+    context::{Context, LONG, MAX_BYTES},
+    error::{Result, unavailable},
+    wire::{Budget, Cursor, MergePage, OwnerRequest, Packed, PeerRequest},
+};
+use crate::format::data::Data;
+
+/// The time between two saves of a cursor. A new leader reads the events since then again.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+
+type Cursors = BTreeMap<String, Cursor>;
+
+/// The reader of one other site.
+#[derive(Default)]
+pub(super) struct Merger {
+    cursor: Option<Cursor>,
+    /// When the first event after the saved cursor arrived.
+    unsaved: Option<Instant>,
+}
+
+impl Merger {
+    /// Fetches and merges one page. Returns whether more is waiting.
+    pub(super) async fn step(&mut self, context: &Context, site: &str) -> Result<bool> {
+        let cursor = match self.cursor.clone() {
+            Some(cursor) => cursor,
+            None => context
+                .load::<Cursors>(SiteStream::Merged)
+                .await?
+                .1
+                .remove(site)
+                .unwrap_or_default(),
+        };
+        let request =
+            PeerRequest::Merge { cursor, reader: context.log()?, budget: context.budget() };
+        let (asked, began) = (context.now(), Instant::now());
+        let MergePage { cursor, data, is_last } = context.ask_site(site, request, LONG).await?;
+        let (map, mut shards) = (context.map(), BTreeMap::<_, Data>::new());
+        for record in data.unpack()?.events {
+            shards.entry(map.of(&record.entity)).or_default().events.push(record);
+            self.unsaved.get_or_insert(began);
+        }
+        let mut requests = Vec::new();
+        for (shard, data) in shards {
+            requests.push((shard, OwnerRequest::Merge(data.into_plain()?)));
+        }
+        context.ask_owners::<()>(&map, requests).await?;
+        self.cursor = Some(cursor.clone());
+        if is_last {
+            context.state().peers.entry(site.into()).or_default().merged = Some(asked);
+        }
+        if self.unsaved.is_some_and(|since| since.elapsed() >= SAVE_INTERVAL) {
+            let (version, mut cursors) = context.load::<Cursors>(SiteStream::Merged).await?;
+            cursors.insert(site.to_owned(), cursor);
+            context.store((SiteStream::Merged, version), &cursors, None).await?;
+            self.unsaved = None;
+        }
+        context.throttle(data.bytes.len(), began).await;
+        Ok(!is_last)
+    }
+}
+
+/// Answers [`PeerRequest::Merge`].
+pub(super) async fn read(
+    context: &Context,
+    cursor: Cursor,
+    reader: u64,
+    budget: Budget,
+) -> Result<MergePage> {
+    let (map, log) = (context.map(), Some(context.log()?));
+    let mut after = if cursor.log == log { cursor.positions } else { Vec::new() };
+    if after.len() > map.count().into() {
+        return Err(unavailable("a shard is being split"));
+    }
+    map.inherit(&mut after);
+    after.resize(map.count().into(), Position::ZERO);
+    let max_bytes = budget.max_bytes.min(MAX_BYTES) / after.len();
+    let requests =
+        after.into_iter().map(|after| OwnerRequest::ReadMultiSite { after, reader, max_bytes });
+    let requests = map.shards().zip(requests).collect();
+    let pages: Vec<(Position, Bytes, bool)> = context.ask_owners(&map, requests).await?;
+    let is_last = pages.iter().all(|page| page.2);
+    let (positions, parts): (_, Vec<_>) = pages.into_iter().map(|page| (page.0, page.1)).unzip();
+    Ok(MergePage {
+        cursor: Cursor { log, positions },
+        data: Packed::new(&parts, budget.compress),
+        is_last,
+    })
+}
+
+pub(super) async fn read_here(
+    context: &Context,
+    (shard, mut after): (ShardId, Position),
+    reader: u64,
+    max_bytes: usize,
+) -> Result<(Position, Bytes, bool)> {
+    let (journal, mut filter) = (context.node.journal(), Filter::default());
+    filter.tags = vec![MULTI_SITE_TAG.to_owned()];
+    let (end, mut pages) = (journal.end(shard).await?, journal.follow(shard, filter, after));
+    let (mut data, mut bytes) = (Data::default(), 0);
+    while after < end && bytes <= max_bytes {
+        let page = pages.try_next().await?.ok_or_else(|| unavailable("the journal is closed"))?;
+        for mut record in page.records {
+            bytes += bytes_of(&record.entity, None, [&record.event]);
+            if Stamp::of(&record.event).is_some_and(|stamp| stamp.replica.id != reader) {
+                record.request = None;
+                data.events.push(record);
+            }
+        }
+        after = page.through;
+    }
+    Ok((after, data.into_plain()?, after >= end))
+}

@@ -1,0 +1,135 @@
+//! Serving a site's changes. The source keeps no state about its standbys.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use duractor::{
+    Position,
+    site::{SiteRole, internal::SiteRuntime},
+};
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::{
+    context::{Context, LEADER, MAX_BYTES, MIN_BYTES, term_of},
+    error::{Result, rejected, unavailable},
+    history::Cut,
+    inbox::Inbox,
+    wire::{Budget, Cursor, Frame, OwnerRequest, Packed, Pulled},
+};
+use crate::capture::reader::{self, Task};
+
+/// Takes a cut. Returns this site's positions, the primary's cut that they equal, and its age.
+pub(super) async fn cut(context: &Context) -> Result<(Vec<Position>, Cut, Duration)> {
+    let epoch = context.runtime.confirm(LEADER).await?;
+    let (version, record) = context.record()?;
+    let taken = match record.role {
+        SiteRole::Primary | SiteRole::Paused => {
+            let (mut cutter, began) = (context.cutter.lock().await, Instant::now());
+            let probed = cutter.probe().await?;
+            let point = cutter.cut(probed, began).await?;
+            let (lineage, positions) = (term_of(&record)?.lineage.number, point.positions.clone());
+            (point.positions, Cut { lineage, positions, time: point.time }, Duration::ZERO)
+        }
+        SiteRole::Standby => {
+            let _turn = context.turn.lock().await;
+            let inbox = Inbox::open(context).await?;
+            let is_whole = inbox.progress.applied == inbox.progress.applying;
+            let current = inbox.progress.current.clone().zip(inbox.time()).filter(|_| is_whole);
+            let busy = || unavailable(format!("the site {} has no complete cut yet", record.name));
+            let (cut, time) = current.ok_or_else(busy)?;
+            (context.ends().await?, cut, context.now().since(time))
+        }
+        _ => return Err(rejected(format!("the site {} is fenced", record.name))),
+    };
+    if context.runtime.confirm(LEADER).await? != epoch || context.record()?.0 != version {
+        return Err(unavailable("the leader or the role changed during a cut"));
+    }
+    Ok(taken)
+}
+
+pub(super) async fn pull(
+    context: &Context,
+    cursor: Cursor,
+    mut tasks: Vec<Task>,
+    budget: Budget,
+) -> Result<Pulled> {
+    let replaced = || {
+        rejected(
+            "the source was replaced or has lost data, so this standby cannot continue; promote it, or start it again with empty data",
+        )
+    };
+    let log = context.log()?;
+    if cursor.log.is_some_and(|known| known != log) {
+        return Err(replaced());
+    }
+    let began = if tasks.is_empty() { Some(cut(context).await?) } else { None };
+    if let Some((through, ..)) = &began {
+        if through.len() < cursor.positions.len() {
+            return Err(unavailable("a shard is being split"));
+        }
+        if through.iter().zip(&cursor.positions).any(|(now, known)| now < known) {
+            return Err(replaced());
+        }
+        tasks = Task::between(&context.map(), &cursor.positions, through);
+    }
+    let (parts, compacted) = read(context, &mut tasks, budget.max_bytes).await?;
+    let data = Packed::new(&parts, budget.compress);
+    let frame = Frame { log, map: context.map(), compacted, data, completes: None };
+    Ok(Pulled { began, tasks, frame, shapes: context.runtime.shape_count().await? })
+}
+
+/// Advances tasks. Returns the changes, and whether snapshots stand in for some events.
+pub(super) async fn read(
+    context: &Context,
+    tasks: &mut Vec<Task>,
+    max_bytes: usize,
+) -> Result<(Vec<Bytes>, bool)> {
+    let request = |task, max_bytes| OwnerRequest::Read { task, max_bytes };
+    let parts: Vec<(Bytes, bool)> = advance(context, tasks, max_bytes, request).await?;
+    let compacted = parts.iter().any(|(_, compacted)| *compacted);
+    Ok((parts.into_iter().map(|(data, _)| data).collect(), compacted))
+}
+
+/// Has the shards' owners advance tasks by about `max_bytes` in total.
+pub(super) async fn advance<T: DeserializeOwned>(
+    context: &Context,
+    tasks: &mut Vec<Task>,
+    max_bytes: usize,
+    request: fn(Task, usize) -> OwnerRequest,
+) -> Result<Vec<T>> {
+    let (map, max_bytes) = (context.map(), max_bytes.clamp(MIN_BYTES, MAX_BYTES));
+    Task::follow_splits(tasks, &map);
+    let open: Vec<_> =
+        tasks.iter_mut().filter(|it| !it.is_done()).take(max_bytes / MIN_BYTES).collect();
+    let each = max_bytes / open.len().max(1);
+    let requests = open.iter().map(|task| (task.shard, request(Task::clone(task), each))).collect();
+    let mut parts = Vec::new();
+    for ((advanced, part), task) in context.ask_owners(&map, requests).await?.into_iter().zip(open)
+    {
+        *task = advanced;
+        parts.push(part);
+    }
+    Ok(parts)
+}
+
+/// Advances a task on its shard's owner.
+pub(super) async fn read_here(
+    context: &Context,
+    mut task: Task,
+    max_bytes: usize,
+) -> Result<(Task, (Bytes, bool))> {
+    let (mut data, _) =
+        reader::read(&context.node, std::slice::from_mut(&mut task), max_bytes).await?;
+    data.events.retain(SiteRuntime::is_needed);
+    // The other framework entities with deletions are the wakeup indexes.
+    data.deletions.retain(|it| {
+        context.runtime.is_copied(&it.entity)
+            || task.compacted && !SiteRuntime::is_shared(&it.entity)
+    });
+    for snapshot in data.deletions.iter_mut().filter_map(|it| it.snapshot.as_mut()) {
+        context.runtime.mark_outdated(snapshot);
+    }
+    let compacted = task.compacted && !data.deletions.is_empty();
+    Ok((task, (data.into_plain()?, compacted)))
+}

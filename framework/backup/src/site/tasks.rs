@@ -1,0 +1,98 @@
+//! The background tasks. Every node reads the role, and the owner of shard 0 runs the others.
+
+use std::time::Duration;
+
+use duractor::site::SiteRole;
+use futures_util::{FutureExt, future::join_all};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    context::{Context, LEADER, State},
+    follow,
+    merge::Merger,
+    promote, role,
+};
+
+/// How often a node reads the role from its replica, and checks whether it leads.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the sites exchange their histories.
+const HELLO_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn run(context: &Context) {
+    loop {
+        read_role_until(context, true).await;
+        context.state().since = Some(context.now());
+        tokio::select! {
+            biased;
+            () = read_role_until(context, false) => {}
+            () = lead(context) => {}
+        }
+        *context.state() = State::default();
+    }
+}
+
+async fn read_role_until(context: &Context, leads: bool) {
+    while context.runtime.leads(LEADER) != leads {
+        sleep(POLL_INTERVAL).await;
+        context.note("read the role", context.runtime.refresh().await.map_err(Into::into));
+    }
+}
+
+async fn lead(context: &Context) {
+    while context.note("join the sites", role::begin(context).boxed().await).is_none() {
+        sleep(POLL_INTERVAL).await;
+    }
+    let mut tasks = vec![keep_following(context).boxed(), limit_pauses(context).boxed()];
+    for site in context.peers() {
+        tasks.push(keep_greeting(context, site).boxed());
+        if !context.runtime.multi_site_kinds().is_empty() {
+            tasks.push(keep_merging(context, site).boxed());
+        }
+    }
+    join_all(tasks).await;
+}
+
+async fn keep_following(context: &Context) {
+    loop {
+        let next = Instant::now() + context.interval();
+        if context.note("follow the source", follow::step(context).await) != Some(true) {
+            sleep_until(next).await;
+        }
+    }
+}
+
+async fn keep_merging(context: &Context, site: &str) {
+    let (activity, mut merger) =
+        (format!("merge the multi-site entities of {site}"), Merger::default());
+    loop {
+        let next = Instant::now() + context.interval();
+        if context.note(&activity, merger.step(context, site).await) != Some(true) {
+            sleep_until(next).await;
+        }
+    }
+}
+
+async fn keep_greeting(context: &Context, site: &str) {
+    let activity = format!("reach {site}");
+    loop {
+        context.note(&activity, role::greet(context, site).await);
+        sleep(HELLO_INTERVAL).await;
+    }
+}
+
+/// Resumes a primary whose successor has not taken over in time.
+async fn limit_pauses(context: &Context) {
+    let (limit, mut seen) = (Duration::from_millis(context.settings().max_pause_ms), None);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let pause =
+            context.runtime.record().filter(|it| it.1.role == SiteRole::Paused).map(|it| it.0);
+        seen = pause
+            .map(|pause| seen.filter(|(it, _)| *it == pause).unwrap_or((pause, Instant::now())));
+        let resumed = match seen.filter(|(_, since)| since.elapsed() >= limit) {
+            Some((pause, _)) => promote::resume(context, pause).await,
+            None => Ok(()),
+        };
+        context.note("end a pause", resumed);
+    }
+}

@@ -1,0 +1,92 @@
+//! Sites of one node each, which call each other directly.
+
+mod clients;
+mod multi_site;
+mod standby;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+};
+
+use bytes::Bytes;
+use duractor::{BoxError, Node, NodeBuilder, config::SiteSection};
+use duractor_backup::{
+    Location,
+    site::{Site, SiteLink, SiteStatus},
+};
+use futures_util::future::BoxFuture;
+
+use crate::support::eventually;
+
+#[derive(Default)]
+struct Network {
+    sites: Mutex<BTreeMap<String, Site>>,
+    is_down: AtomicBool,
+}
+
+impl SiteLink for Network {
+    fn call(&self, url: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, BoxError>> {
+        let site =
+            self.sites.lock().unwrap().get(url).cloned().filter(|_| !self.is_down.load(SeqCst));
+        Box::pin(async move { Ok(site.ok_or("unreachable")?.answer(&request).await?) })
+    }
+}
+
+fn settings(name: &str, follow: &str) -> SiteSection {
+    let mut settings = SiteSection::default();
+    (settings.name, settings.follow, settings.interval_ms) = (name.into(), follow.into(), 20);
+    settings.address = format!("https://{name}.example.org");
+    settings.peers = ["a=a", "b=b", "c=c"].map(|peer| peer.parse().unwrap()).into();
+    settings
+}
+
+impl Network {
+    async fn start(
+        self: &Arc<Self>,
+        builder: NodeBuilder,
+        name: &str,
+        follow: &str,
+    ) -> (Node, Site) {
+        self.start_with(builder, settings(name, follow), None).await
+    }
+
+    async fn start_with(
+        self: &Arc<Self>,
+        builder: NodeBuilder,
+        settings: SiteSection,
+        backups: Option<Location>,
+    ) -> (Node, Site) {
+        let node = builder.site(settings.clone()).start().await.unwrap();
+        let site = Site::start(&node, self.clone(), backups).unwrap();
+        self.sites.lock().unwrap().insert(settings.name, site.clone());
+        (node, site)
+    }
+
+    fn set_down(&self, is_down: bool) {
+        self.is_down.store(is_down, SeqCst);
+    }
+}
+
+async fn until(site: &Site, holds: impl Fn(SiteStatus) -> bool) {
+    eventually(async || site.status().await.is_ok_and(&holds)).await;
+}
+
+/// Waits until a standby has applied everything that was acknowledged before the call.
+async fn caught_up(site: &Site) {
+    let began = tokio::time::Instant::now() + std::time::Duration::from_millis(2);
+    let is_recent = async || {
+        let elapsed = began.elapsed();
+        site.status().await.is_ok_and(|status| status.lag.is_some_and(|lag| lag < elapsed))
+    };
+    eventually(is_recent).await;
+}
+
+async fn stop<const N: usize>(nodes: [Node; N]) {
+    for node in nodes {
+        node.shutdown().await;
+    }
+}

@@ -1,0 +1,145 @@
+//! A node's copy of its cluster's role among the sites.
+
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor_journal::{Seq, ShardId};
+use futures_util::future::BoxFuture;
+
+use crate::{
+    cluster::model::{
+        lineage::Lineage,
+        site::{SiteRecord, SiteRole},
+    },
+    config::SiteSection,
+    entity::{
+        error::AskError, multi_site::stamp::Replica, system_state::is_reserved,
+        txn_coordinator::COORDINATOR,
+    },
+};
+
+/// The framework's kinds that belong to the application's data and not to one cluster.
+const SHARED_KINDS: [&str; 6] = [
+    COORDINATOR,
+    "duractor.lock",
+    "duractor.semaphore",
+    "duractor.barrier",
+    "duractor.leases",
+    "duractor.schedule",
+];
+
+/// Returns whether a kind's data is the same at every site.
+pub(crate) fn is_shared(kind: &str) -> bool {
+    !is_reserved(kind) || SHARED_KINDS.contains(&kind)
+}
+
+/// The calls from a node to its replication between sites.
+pub trait SiteHooks: Send + Sync + 'static {
+    /// Answers a request for a shard that this node owns.
+    fn answer(
+        self: Arc<Self>,
+        shard: ShardId,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, AskError>>;
+
+    /// Returns how far the site is behind, and how many of its activities keep failing.
+    fn readings(&self) -> (Duration, u64);
+}
+
+#[derive(Default)]
+pub(crate) struct SiteWatch {
+    settings: OnceLock<SiteSection>,
+    /// The newest record that this node has read, with its sequence number.
+    record: Mutex<Option<(Seq, Arc<SiteRecord>)>>,
+    /// Whether the role is not [`SiteRole::Primary`]. Atomic, because every command checks it.
+    is_passive: AtomicBool,
+    pub(crate) hooks: OnceLock<Weak<dyn SiteHooks>>,
+}
+
+impl SiteWatch {
+    pub(crate) fn set_up(&self, settings: SiteSection) {
+        self.is_passive.store(!settings.follow.is_empty(), SeqCst);
+        self.settings.get_or_init(|| settings);
+    }
+
+    pub(crate) fn settings(&self) -> &SiteSection {
+        self.settings.get_or_init(SiteSection::default)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(Seq, Arc<SiteRecord>)>> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn record(&self) -> Option<(Seq, Arc<SiteRecord>)> {
+        self.lock().clone()
+    }
+
+    pub(crate) fn version(&self) -> Seq {
+        self.lock().as_ref().map_or(Seq::ZERO, |(version, _)| *version)
+    }
+
+    /// Stores a record, unless a newer one is known. `changed` runs before any later update.
+    pub(crate) fn update(&self, version: Seq, record: SiteRecord, changed: impl FnOnce()) {
+        let mut known = self.lock();
+        if known.as_ref().is_none_or(|(known, _)| *known < version) {
+            self.is_passive.store(record.role != SiteRole::Primary, SeqCst);
+            *known = Some((version, Arc::new(record)));
+            changed();
+        }
+    }
+
+    /// Returns whether the cluster is one of several sites, or has ever been.
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.settings().name.is_empty() || self.lock().is_some()
+    }
+
+    pub(crate) fn is_primary(&self) -> bool {
+        !self.is_passive.load(SeqCst)
+    }
+
+    pub(crate) fn role(&self) -> SiteRole {
+        let initial = if self.is_primary() { SiteRole::Primary } else { SiteRole::Standby };
+        self.lock().as_ref().map_or(initial, |(_, record)| record.role)
+    }
+
+    /// Checks that this site is the primary.
+    pub(crate) fn check(&self, shard: ShardId) -> Result<(), AskError> {
+        if self.is_primary() {
+            return Ok(());
+        }
+        let record = self.record().map(|(_, record)| record);
+        match record.as_ref().map(|record| record.role) {
+            Some(SiteRole::Primary) => return Ok(()),
+            Some(SiteRole::Paused) => {
+                let reason = "the site is paused for a switchover".to_owned();
+                return Err(AskError::Unavailable { shard, reason });
+            }
+            _ => {}
+        }
+        let (settings, term) = (self.settings(), record.as_ref().and_then(|it| it.history.last()));
+        let primary = term.map_or(&settings.follow, |term| &term.site);
+        let address = term.map(|term| term.address.as_str()).filter(|it| !it.is_empty());
+        let address = address.or_else(|| settings.urls(primary).next()).map(str::to_owned);
+        Err(AskError::Standby { primary: primary.clone(), address })
+    }
+
+    /// Returns the current lineage and the offset of its tokens, given that of the writer epochs.
+    pub(crate) fn lineage(&self, base: Lineage) -> (Lineage, u64) {
+        let own = self.lock().as_ref().and_then(|(_, record)| record.lineage);
+        own.map_or((base, 0), |own| own.over(base))
+    }
+
+    /// Returns this cluster as a writer of multi-site entities. A cluster that has lost events has
+    /// another id, so it never uses their numbers again.
+    pub(crate) fn replica(&self, base: Lineage) -> Replica {
+        let record = self.record().map(|(_, record)| record);
+        let site = record.as_ref().map_or(&self.settings().name, |record| &record.name).clone();
+        Replica { site, id: record.map_or(0, |record| record.id) ^ base.number() }
+    }
+}

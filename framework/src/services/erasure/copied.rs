@@ -1,0 +1,78 @@
+//! Repeating the erasures of a standby's source. The standby then completes them on its own.
+
+use duractor_journal::{EntityId, EventRecord, Seq, ShardId, erasure::Erasure};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    register::{self, IS_NOTICE, NO_TRANSACTIONS, Step},
+    request::batches,
+    service::Erasures,
+};
+use crate::entity::error::AskError;
+
+/// The number of entities that are listed at a time.
+const PAGE: usize = 4096;
+
+/// An erasure that another site has committed.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CopiedErasure {
+    pub(crate) erasure: Erasure,
+    flags: u8,
+    kind: String,
+    /// The entity, if its notice has arrived too.
+    pub(crate) entity: Option<EntityId>,
+}
+
+impl CopiedErasure {
+    /// Returns the erasure of an application entity that a record commits.
+    pub(crate) fn of(record: &EventRecord) -> Option<Self> {
+        let erasure = Erasure::recorded_by(record, 1)?;
+        let (flags, kind) = register::details(&record.event);
+        let copied = Self { erasure, flags: flags & NO_TRANSACTIONS, kind, entity: None };
+        (flags & IS_NOTICE == 0).then_some(copied)
+    }
+}
+
+impl Erasures {
+    /// Commits an erasure in a shard that this node owns, unless it is recorded there.
+    pub(crate) async fn copy(&self, shard: ShardId, copied: CopiedErasure) -> Result<(), AskError> {
+        let CopiedErasure { erasure, flags, kind, mut entity } = copied;
+        let register = self.register(shard).await?;
+        if register.erased.contains_key(&erasure.digest) {
+            return Ok(());
+        }
+        if entity.is_none() && self.shared.observed.readers.follows(&kind) {
+            entity = self.find(shard, erasure).await?;
+        }
+        let batches = match entity {
+            Some(entity) => batches(self, &register, (shard, &entity), flags)?,
+            None => {
+                vec![self.batch(shard, &register, vec![register::erased(erasure, flags, &kind)])?]
+            }
+        };
+        let appended = self.shared.journal.append_all(batches).await;
+        self.changed.notify_one();
+        appended.map(drop).map_err(AskError::journal)
+    }
+
+    /// Searches a shard for the entity of an erasure, whose key the read models need.
+    async fn find(&self, shard: ShardId, erasure: Erasure) -> Result<Option<EntityId>, AskError> {
+        let (mut after, hash) = (None, erasure.hash64());
+        loop {
+            let page = self.shared.journal.entities(shard, after.as_ref(), PAGE).await;
+            let mut page = page.map_err(AskError::journal)?;
+            let found = page.iter().find(|it| it.hash64() == hash && Erasure::of(it, 1) == erasure);
+            if found.is_some() || page.get(PAGE - 1).is_none_or(|last| last.hash64() > hash) {
+                return Ok(found.cloned());
+            }
+            after = page.pop();
+        }
+    }
+
+    /// Has every node purge an entity's deleted events up to `to`.
+    pub(crate) async fn purge_deleted(&self, entity: EntityId, to: Seq) -> Result<(), AskError> {
+        let shard = self.shared.map.of(&entity);
+        let event = Step::Trimmed { entity, to }.to_event().map_err(AskError::Codec)?;
+        self.append(shard, vec![event]).await
+    }
+}

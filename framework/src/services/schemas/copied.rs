@@ -1,0 +1,52 @@
+//! Comparing the recorded shapes of two sites.
+
+use bytes::Bytes;
+
+use super::store::{self, Append};
+use crate::{
+    codec::{
+        catalog::{Entry, Subject},
+        shape::compare::Renames,
+    },
+    entity::error::AskError,
+    runtime::node_context::NodeContext,
+};
+
+/// Records the shapes of another site's stored data that this one lacks, on the leader of shard 0.
+/// Returns a conflict instead if this site would misread that data.
+pub(crate) async fn adopt(
+    shared: &NodeContext,
+    theirs: &[Bytes],
+) -> Result<Option<String>, AskError> {
+    let events = store::read(&*shared.journal).await?;
+    let (ours, theirs, mut missing) = (store::catalog(&events), store::catalog(theirs), Vec::new());
+    for entry in theirs.entries().filter(|entry| theirs.newest(&entry.key) == Some(entry)) {
+        let Entry { key, shape, generation } = entry;
+        let deletes = shared.registry(&key.kind).is_some_and(|it| it.settings().delete_events);
+        let renames = match key.subject {
+            Subject::Event { .. } | Subject::State { .. } if deletes => Renames::IfUnambiguous,
+            Subject::Event { .. } => Renames::Rejected,
+            _ => continue,
+        };
+        let Some(own) = ours.newest(key) else {
+            missing.push(Entry { generation: None, ..entry.clone() });
+            continue;
+        };
+        // Either site may be upgraded first.
+        let was_theirs = |it: &Entry| it.shape == own.shape && it.generation == *generation;
+        let was_ours = |it: &Entry| it.shape == *shape && it.generation == own.generation;
+        if !theirs.history(key).iter().any(was_theirs)
+            && !ours.history(key).iter().any(was_ours)
+            && let Err(difference) = own.shape.reads(shape, renames)
+        {
+            return Ok(Some(format!("{key} has another shape at this site: {difference}")));
+        }
+    }
+    let mut added = 0;
+    while added < missing.len() {
+        let append = Append::first_of(&missing[added..], events.len() + added, shared.limits)?;
+        append.execute(&*shared.journal, &shared.env).await?;
+        added += append.len();
+    }
+    Ok(None)
+}

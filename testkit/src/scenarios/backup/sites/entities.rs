@@ -1,0 +1,184 @@
+//! The multi-site entities, and alarms, which only a wakeup index can ring.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use duractor::{
+    BoxError, DurableState, Replace, Seq,
+    prelude::*,
+    site::{Counter, EventOrigin, OrSet, Register},
+    store::Storable,
+};
+use serde::{Deserialize, Serialize};
+
+use super::super::entities::ASK_TIMEOUT;
+
+/// The keys of each multi-site kind.
+const KEYS: [&str; 3] = ["x", "y", "z"];
+
+pub(super) fn register(builder: NodeBuilder) -> NodeBuilder {
+    builder.register(Board).register(Sign).store::<Note>().register(Alarm)
+}
+
+fn settings() -> EntitySettings {
+    EntitySettings::default().multi_site(true).snapshot_every(5).ask_timeout(ASK_TIMEOUT)
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BoardState {
+    pub(super) writes: BTreeSet<u64>,
+    /// Differs from the number of writes if one is applied twice.
+    pub(super) count: Counter,
+    tags: OrSet<u64>,
+    last: Register<u64>,
+}
+
+#[derive(Event)]
+#[event(name = "marked")]
+struct Marked {
+    write: u64,
+}
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Mark(u64);
+
+#[derive(Command)]
+#[command(reply = BoardState)]
+struct ReadBoard;
+
+#[derive(Command)]
+#[command(reply = u64)]
+struct ReadSign;
+
+struct Board;
+
+impl EventSourced for Board {
+    const KIND: &'static str = "board";
+    type State = BoardState;
+    type Event = Marked;
+    type Commands = (Mark, ReadBoard);
+
+    fn apply(board: &mut BoardState, event: &Marked) {
+        Self::apply_from(board, event, &EventOrigin::default());
+    }
+
+    fn apply_from(board: &mut BoardState, &Marked { write }: &Marked, origin: &EventOrigin) {
+        duractor::sometimes!(origin.is_concurrent(), "concurrent_events");
+        board.writes.insert(write);
+        board.count.add(1, origin);
+        board.tags.insert(write % 5, origin);
+        board.tags.remove(&(write % 7), origin);
+        board.last.set(write, origin);
+    }
+
+    fn settings(&self) -> EntitySettings {
+        settings()
+    }
+}
+
+impl Handle<Mark> for Board {
+    fn handle(&self, _: &BoardState, Mark(write): Mark, _: &Context) -> Effect<Self, ()> {
+        Self::persist(Marked { write }).no_reply()
+    }
+}
+
+impl Handle<ReadBoard> for Board {
+    fn handle(&self, board: &BoardState, _: ReadBoard, _: &Context) -> Effect<Self, BoardState> {
+        Effect::reply(board.clone())
+    }
+}
+
+struct Sign;
+
+impl DurableState for Sign {
+    const KIND: &'static str = "sign";
+    type State = u64;
+    type Commands = (Mark, ReadSign);
+
+    fn settings(&self) -> EntitySettings {
+        settings().keep_snapshots(1)
+    }
+}
+
+impl Handle<Mark> for Sign {
+    fn handle(&self, _: &u64, Mark(write): Mark, _: &Context) -> Effect<Self, ()> {
+        if write % 4 == 0 { Effect::reply(()).delete() } else { Self::replace(write).no_reply() }
+    }
+}
+
+impl Handle<ReadSign> for Sign {
+    fn handle(&self, sign: &u64, _: ReadSign, _: &Context) -> Effect<Self, u64> {
+        Effect::reply(*sign)
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Note(u64);
+
+impl Storable for Note {
+    const KIND: &'static str = "note";
+
+    fn settings() -> EntitySettings {
+        settings()
+    }
+}
+
+/// Writes to one entity of each multi-site kind.
+pub(super) async fn write(node: Arc<Node>, write: u64) -> Result<(), BoxError> {
+    let (key, notes) = (KEYS[write as usize % KEYS.len()], node.store::<Note>()?);
+    node.entity::<Board>(key)?.ask(Mark(write)).await?;
+    node.entity::<Sign>(key)?.ask(Mark(write)).await?;
+    Ok(match write % 4 {
+        1 => notes.delete(key).await.map(drop),
+        _ => notes.save(key, Note(write)).await.map(drop),
+    }?)
+}
+
+/// Returns the board, the sign and the note of each key.
+pub(super) async fn read(node: Arc<Node>) -> Result<Vec<(BoardState, u64, Option<u64>)>, BoxError> {
+    let mut all = Vec::new();
+    for key in KEYS {
+        let board = node.entity::<Board>(key)?.ask(ReadBoard).await?;
+        let sign = node.entity::<Sign>(key)?.ask(ReadSign).await?;
+        all.push((board, sign, node.store::<Note>()?.get(key).await?.map(|it| it.value.0)));
+    }
+    Ok(all)
+}
+
+/// Marks its delay in milliseconds when it is set, and 0 when it rings.
+struct Alarm;
+
+impl EventSourced for Alarm {
+    const KIND: &'static str = "alarm";
+    type State = ();
+    type Event = Marked;
+    type Commands = (Mark,);
+
+    fn apply((): &mut (), _: &Marked) {}
+}
+
+impl Handle<Mark> for Alarm {
+    fn handle(&self, (): &(), Mark(ms): Mark, _: &Context) -> Effect<Self, ()> {
+        let effect = Self::persist(Marked { write: ms }).no_reply();
+        if ms == 0 {
+            effect
+        } else {
+            effect.remind_after("ring", Duration::from_millis(ms), Mark(0))
+        }
+    }
+}
+
+pub(super) async fn set_alarm(node: Arc<Node>, number: u64, ms: u64) -> Result<(), AskError> {
+    node.entity::<Alarm>(&number.to_string())?.ask(Mark(ms)).timeout(ASK_TIMEOUT).await
+}
+
+/// Checks, without starting them, that the alarms up to `last` that were set have rung once.
+pub(super) async fn check_alarms(node: Arc<Node>, last: u64) -> Result<(), BoxError> {
+    for number in 0..=last {
+        let events = node.entity::<Alarm>(&number.to_string())?.history(Seq(1), 9).await?.len();
+        if events != 0 && events != 2 {
+            return Err(format!("alarm {number} has rung {} times", events - 1).into());
+        }
+    }
+    Ok(())
+}
