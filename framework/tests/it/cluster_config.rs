@@ -145,7 +145,6 @@ fn private_key_contents_are_never_shown() {
     }
 }
 
-#[cfg(feature = "cli")]
 #[test]
 fn every_key_has_a_flag() {
     use clap::Parser;

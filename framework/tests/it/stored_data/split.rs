@@ -60,7 +60,7 @@ async fn released_cluster_is_split_with_everything_in_it() {
 #[tokio::test]
 async fn split_cluster_directories_open() {
     let (root, dir) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
-    let fixture = fs::read(Path::new(dir).join("tests/it/stored_data/split.bin")).unwrap();
+    let fixture = fs::read(Path::new(dir).join("it/stored_data/split.bin")).unwrap();
     archive::unpack(&fixture, root.path());
     check(root.path()).await;
 }
