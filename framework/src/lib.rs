@@ -122,33 +122,8 @@
 
 // Lets derive-generated `::duractor` paths resolve inside this crate.
 extern crate self as duractor;
-
-/// Returns whether the given bug is planted. Always `false` without the `planted` feature.
-#[cfg(feature = "planted")]
-macro_rules! planted {
-    ($bug:ident) => {
-        crate::support::planted::is(crate::support::planted::Planted::$bug)
-    };
-}
-#[cfg(not(feature = "planted"))]
-macro_rules! planted {
-    ($bug:ident) => {
-        false
-    };
-}
-/// Returns whether a defect is planted.
-#[cfg(feature = "planted")]
-macro_rules! defect {
-    ($bug:ident) => {
-        crate::support::planted::has(crate::support::planted::Defect::$bug)
-    };
-}
-#[cfg(not(feature = "planted"))]
-macro_rules! defect {
-    ($bug:ident) => {
-        false
-    };
-}
+#[macro_use(planted)]
+extern crate duractor_journal;
 
 pub mod cluster;
 pub mod codec;

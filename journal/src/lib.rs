@@ -25,6 +25,9 @@
 #[cfg(windows)]
 compile_error!("Duractor does not support Windows. Build and run it under WSL 2 instead.");
 
+#[macro_use]
+mod planted_macros;
+
 #[doc(hidden)]
 pub mod buggify;
 mod changes;

@@ -30,16 +30,8 @@
 //! # }
 //! ```
 
-/// Returns whether a bug is planted.
-macro_rules! planted {
-    ($bug:ident) => {{
-        #[cfg(feature = "planted")]
-        let is_planted = $crate::planted::is($crate::planted::Bug::$bug);
-        #[cfg(not(feature = "planted"))]
-        let is_planted = false;
-        is_planted
-    }};
-}
+#[macro_use(planted)]
+extern crate duractor_journal;
 
 mod archive;
 mod capture;

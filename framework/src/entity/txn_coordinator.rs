@@ -158,8 +158,7 @@ impl Handle<Commit> for Coordinator {
         }
         #[allow(unused_mut, reason = "a planted bug changes it")]
         let Commit { attempt, mut parts, replies } = commit;
-        #[cfg(feature = "planted")]
-        if crate::support::planted::is(crate::support::planted::Planted::CoordinatorForgets) {
+        if planted!(CoordinatorForgets) {
             parts.pop();
         }
         Effect::persist(Decided::Committed { attempt, parts, replies })

@@ -10,8 +10,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-#[cfg(feature = "planted")]
-use crate::support::planted::{Planted, is};
 use crate::{
     entity::error::{AskError, has_stopped},
     runtime::node_context::{DynRegistry, NodeContext, OwnershipMessage},
@@ -197,8 +195,7 @@ impl OwnershipWatcher {
                 }
                 Some(term)
             }
-            #[cfg(feature = "planted")]
-            Ownership::Other { .. } if is(Planted::StopForgotten) => None,
+            Ownership::Other { .. } if planted!(StopForgotten) => None,
             Ownership::Other { leader } => {
                 let ended = hold.other(leader);
                 let error = AskError::NotOwner { shard, leader };
@@ -324,7 +321,7 @@ async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
 /// return.
 #[cfg(feature = "planted")]
 fn planted_early(hold: &ShardOwnership, term: Term) {
-    if is(Planted::HostedEarly) && term.0 > 0 {
+    if planted!(HostedEarly) && term.0 > 0 {
         hold.end_overlap(term);
         hold.claimed(term, term);
     }
@@ -333,7 +330,7 @@ fn planted_early(hold: &ShardOwnership, term: Term) {
 /// Corrects the planted bug's epoch if the claim returned a different one.
 #[cfg(feature = "planted")]
 fn planted_correct_epoch(hold: &ShardOwnership, term: Term, epoch: Term) {
-    if is(Planted::HostedEarly) && term != epoch {
+    if planted!(HostedEarly) && term != epoch {
         let _ = hold.fenced(term);
     }
 }

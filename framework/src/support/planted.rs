@@ -1,107 +1,82 @@
 //! Deliberate bugs that simulations must detect. A planted bug applies only to the thread that sets
 //! it.
 
-use std::cell::Cell;
+duractor_journal::planted_bugs! {
+    /// A bug that can be planted.
+    enum Planted, set by plant {
+        /// Fencing tokens are counted only in the owner's memory.
+        TokenInMemory,
+        /// Leases use the wall clock.
+        LeaseByWallClock,
+        /// A new owner treats holders whose leases it does not know as dead.
+        LeaseNotGivenAnew,
+        /// An acquisition is not released after its caller stops waiting.
+        AcquireNotUndone,
+        /// The transaction coordinator omits the last participant.
+        CoordinatorForgets,
+        /// A prepared participant forgets its transaction when it recovers.
+        PreparedForgotten,
+        /// A shard's new owner ignores the due times in the wakeup index.
+        ReminderLost,
+        /// A shard's new owner ignores the remembered entities in the wakeup index.
+        RememberedForgotten,
+        /// A receiver does not deduplicate deliveries.
+        DeliveryRepeated,
+        /// An entity is not added to the wakeup index.
+        AgendaSkipped,
+        /// Groups are changed based on outdated reports.
+        StaleView,
+        /// A shard's entities run from the election on, before the leader has claimed the shard and
+        /// applied earlier entries.
+        HostedEarly,
+        /// A node keeps running a shard that it no longer leads.
+        StopForgotten,
+        /// Commands that wait for a shard's next owner are dropped.
+        BufferDropped,
+        /// The start of a scheduled occurrence is recorded only after it has finished.
+        ScheduleUnrecorded,
+        /// A worker keeps running after its shard is lost.
+        WorkerGoesOn,
+        /// A leader handler keeps running after leadership is lost.
+        LeaderGoesOn,
+        /// A call to the leader is retried regardless of its outcome.
+        LeaderAskedAgain,
+        /// A barrier party that retries is counted twice.
+        PartyCountedTwice,
+        /// Load balancing moves leaderships even while rebalancing is paused.
+        PauseForgotten,
+    }
 
-/// A bug that can be planted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Planted {
-    /// Fencing tokens are counted only in the owner's memory.
-    TokenInMemory,
-    /// Leases use the wall clock.
-    LeaseByWallClock,
-    /// A new owner treats holders whose leases it does not know as dead.
-    LeaseNotGivenAnew,
-    /// An acquisition is not released after its caller stops waiting.
-    AcquireNotUndone,
-    /// The transaction coordinator omits the last participant.
-    CoordinatorForgets,
-    /// A prepared participant forgets its transaction when it recovers.
-    PreparedForgotten,
-    /// A shard's new owner ignores the due times in the wakeup index.
-    ReminderLost,
-    /// A shard's new owner ignores the remembered entities in the wakeup index.
-    RememberedForgotten,
-    /// A receiver does not deduplicate deliveries.
-    DeliveryRepeated,
-    /// An entity is not added to the wakeup index.
-    AgendaSkipped,
-    /// Groups are changed based on outdated reports.
-    StaleView,
-    /// A shard's entities run from the election on, before the leader has claimed the shard and
-    /// applied earlier entries.
-    HostedEarly,
-    /// A node keeps running a shard that it no longer leads.
-    StopForgotten,
-    /// Commands that wait for a shard's next owner are dropped.
-    BufferDropped,
-    /// The start of a scheduled occurrence is recorded only after it has finished.
-    ScheduleUnrecorded,
-    /// A worker keeps running after its shard is lost.
-    WorkerGoesOn,
-    /// A leader handler keeps running after leadership is lost.
-    LeaderGoesOn,
-    /// A call to the leader is retried regardless of its outcome.
-    LeaderAskedAgain,
-    /// A barrier party that retries is counted twice.
-    PartyCountedTwice,
-    /// Load balancing moves leaderships even while rebalancing is paused.
-    PauseForgotten,
-}
-
-/// A further bug that can be planted. [`Planted`] is exhaustive, so new bugs are added here.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Defect {
-    /// The outbox limit also applies to work that was already accepted.
-    OutboxBlocksWork,
-    /// Any `cluster.bootstrap_expect` empty nodes that see each other form a cluster.
-    FormsWithAnyNodes,
-    /// Node 1 forms a cluster once a majority of the founders are empty.
-    FormsWithMajority,
-    /// A new cluster starts to serve before the other founders have joined it.
-    FoundersNotAwaited,
-    /// Events are deleted before the projections have read them.
-    DeletionIgnoresProjections,
-    /// Parked events are delivered again if a worker stops before it records their redelivery.
-    RedeliveryRepeated,
-    /// The later events of an entity overtake its parked event.
-    LaterEventsNotParked,
-    /// The worker of a shard that was split off starts from the first event.
-    SplitRepeatsEvents,
-    /// A split drops the wakeups of the entities that it moves.
-    SplitLosesWakeups,
-    /// A new version of a projection takes over before it has caught up.
-    TakeoverTooEarly,
-    /// Waiting for a token ignores a version that is about to take over.
-    TokenIgnoresTakeover,
-    /// A query's cursor moves to the end of a page after the page's first event.
-    CursorSkipsPage,
-    /// A standby does not copy the wakeup indexes.
-    StandbyLosesWakeups,
-    /// Of two concurrent writes to a multi-site state, each site keeps the one that arrives last.
-    LastArrivalWins,
-}
-
-thread_local! {
-    static DEFECT: Cell<Option<Defect>> = const { Cell::new(None) };
-    static PLANTED: Cell<Option<Planted>> = const { Cell::new(None) };
-}
-
-/// Plants a bug on this thread, or removes it with `None`.
-pub fn plant(bug: Option<Planted>) {
-    PLANTED.set(bug);
-}
-
-pub(crate) fn is(bug: Planted) -> bool {
-    PLANTED.get() == Some(bug)
-}
-
-/// Plants a defect on this thread, or removes it with `None`.
-pub fn plant_defect(defect: Option<Defect>) {
-    DEFECT.set(defect);
-}
-
-pub(crate) fn has(defect: Defect) -> bool {
-    DEFECT.get() == Some(defect)
+    /// A further bug that can be planted. [`Planted`] is exhaustive, so new bugs are added here.
+    #[non_exhaustive]
+    enum Defect, set by plant_defect {
+        /// The outbox limit also applies to work that was already accepted.
+        OutboxBlocksWork,
+        /// Any `cluster.bootstrap_expect` empty nodes that see each other form a cluster.
+        FormsWithAnyNodes,
+        /// Node 1 forms a cluster once a majority of the founders are empty.
+        FormsWithMajority,
+        /// A new cluster starts to serve before the other founders have joined it.
+        FoundersNotAwaited,
+        /// Events are deleted before the projections have read them.
+        DeletionIgnoresProjections,
+        /// Parked events are delivered again if a worker stops before it records their redelivery.
+        RedeliveryRepeated,
+        /// The later events of an entity overtake its parked event.
+        LaterEventsNotParked,
+        /// The worker of a shard that was split off starts from the first event.
+        SplitRepeatsEvents,
+        /// A split drops the wakeups of the entities that it moves.
+        SplitLosesWakeups,
+        /// A new version of a projection takes over before it has caught up.
+        TakeoverTooEarly,
+        /// Waiting for a token ignores a version that is about to take over.
+        TokenIgnoresTakeover,
+        /// A query's cursor moves to the end of a page after the page's first event.
+        CursorSkipsPage,
+        /// A standby does not copy the wakeup indexes.
+        StandbyLosesWakeups,
+        /// Of two concurrent writes to a multi-site state, each site keeps the one that arrives last.
+        LastArrivalWins,
+    }
 }

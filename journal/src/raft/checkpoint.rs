@@ -231,10 +231,7 @@ impl OutgoingCheckpoint<'_> {
             let seek_to = (seek || image.cursor() != cursor).then_some(cursor);
             let (back, chunk) = next_chunk(self.log, image, seek_to).await?;
             self.image = Some(back);
-            #[cfg(feature = "planted")]
-            let half = !seek && crate::planted::is(crate::planted::Planted::HalfCheckpoint);
-            #[cfg(feature = "planted")]
-            let chunk = chunk.filter(|_| !half);
+            let chunk = chunk.filter(|_| seek || !planted!(HalfCheckpoint));
             seek = false;
             response = match chunk {
                 Some(bytes) => {

@@ -211,8 +211,7 @@ impl RaftLogStorage<Group> for Store {
         let done = move |result| drop(tx.send(result));
         self.log.save_vote(encode_vote(vote), Box::new(done));
         *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
-        #[cfg(feature = "planted")]
-        if crate::planted::is(crate::planted::Planted::VoteNotSynced) {
+        if planted!(VoteNotSynced) {
             return Ok(());
         }
         // The engine stalls while it waits, so waiting here would add two fsyncs to a leadership

@@ -125,8 +125,7 @@ impl Promise {
     }
 
     fn remaining_in(&self, state: &State, length: Length) -> Duration {
-        #[cfg(feature = "planted")]
-        if length == Length::Short && crate::planted::has(crate::planted::Defect::ElectionAtOnce) {
+        if length == Length::Short && planted!(ElectionAtOnce) {
             return Duration::ZERO;
         }
         let length = length.of(self.election_max_ms);

@@ -104,10 +104,7 @@ type Read = (Linearizer<Group>, Option<Instant>);
 /// period.
 fn vote_blocked(log: &GroupLog, me: u64) -> bool {
     // The wait would almost always mask an unsynced vote, so skip it when that bug is planted.
-    #[cfg(feature = "planted")]
-    if crate::planted::is(crate::planted::Planted::VoteNotSynced)
-        || crate::planted::is(crate::planted::Planted::PromiseForgotten)
-    {
+    if planted!(VoteNotSynced) || planted!(PromiseForgotten) {
         return false;
     }
     let state = log.state();
@@ -223,8 +220,7 @@ impl Replica {
     /// See [`Journal::overlap`](crate::Journal::overlap). The period starts with the first call
     /// after an early election was won.
     pub(crate) fn overlap(&self) -> Duration {
-        #[cfg(feature = "planted")]
-        if crate::planted::has(crate::planted::Defect::OverlapIgnored) {
+        if planted!(OverlapIgnored) {
             return Duration::ZERO;
         }
         let led = {
@@ -272,8 +268,7 @@ impl Replica {
         if self.sleep.leading().is_none() {
             return self.promise.had_beat(margin);
         }
-        #[cfg(feature = "planted")]
-        if crate::planted::has(crate::planted::Defect::LeaderOversleeps) {
+        if planted!(LeaderOversleeps) {
             return true;
         }
         self.owns_for(&self.raft.metrics().borrow_watched(), true) > margin
@@ -480,8 +475,7 @@ impl Replica {
     /// Returns the read index on the leader. Fails if this replica is not the leader or cannot
     /// confirm its leadership.
     pub(crate) async fn leader_read(&self) -> Result<Read, JournalError> {
-        #[cfg(feature = "planted")]
-        if crate::planted::is(crate::planted::Planted::StaleLeaderRead) {
+        if planted!(StaleLeaderRead) {
             let applied = self.log.state().applied.unwrap_or_default();
             let at = ReadLogId::from_log_id(to_log_id(applied));
             let applied = Some(to_log_id(applied));

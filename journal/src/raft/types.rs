@@ -231,8 +231,7 @@ pub(crate) fn raft_config(
 }
 
 fn leader_restore() -> bool {
-    #[cfg(feature = "planted")]
-    if crate::planted::is(crate::planted::Planted::LeaderRestore) {
+    if planted!(LeaderRestore) {
         return true;
     }
     false

@@ -63,7 +63,7 @@ pub(crate) async fn complete(
     shared: &ClusterContext,
     records: &mut StateStore,
 ) -> Result<bool, ClusterError> {
-    if defect!(FoundersNotAwaited) {
+    if planted!(FoundersNotAwaited) {
         return Ok(true);
     }
     let Ok(founders) = founders(shared, &records.state) else { return Ok(false) };

@@ -95,13 +95,13 @@ fn other_founders(me: NodeId, peers: &[Member], expect: u32) -> Result<Vec<NodeI
     let others = (1..=expect).map(NodeId).filter(|node| *node != me);
     let (present, missing): (Vec<_>, Vec<_>) = others.partition(|node| linked.contains(node));
     let is_lowest = linked.iter().all(|node| me < *node);
-    if defect!(FormsWithAnyNodes) && is_lowest && linked.len() + 1 >= expect as usize {
+    if planted!(FormsWithAnyNodes) && is_lowest && linked.len() + 1 >= expect as usize {
         return Ok(linked);
     }
     if me != FIRST_FOUNDER && linked.contains(&FIRST_FOUNDER) {
         return Err(Obstacle::NotFirst);
     }
-    if defect!(FormsWithMajority) && me == FIRST_FOUNDER && present.len() >= missing.len() {
+    if planted!(FormsWithMajority) && me == FIRST_FOUNDER && present.len() >= missing.len() {
         return Ok(present);
     }
     match missing.is_empty() {

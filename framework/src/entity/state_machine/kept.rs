@@ -61,12 +61,7 @@ impl StateMachine {
                 *to = receiver.map_err(|error| Halt::Refuse(error.into()))?;
             }
         }
-        let limits = (!is_accepted).then_some(&rules.settings);
-        #[cfg(feature = "planted")]
-        let limits =
-            crate::support::planted::has(crate::support::planted::Defect::OutboxBlocksWork)
-                .then_some(&rules.settings)
-                .or(limits);
+        let limits = (!is_accepted || planted!(OutboxBlocksWork)).then_some(&rules.settings);
         let granted = self.meta.grant(requests, now, limits).map_err(|denied| match denied {
             Denied::OutboxFull(waiting) => {
                 Halt::Refuse(AskError::Busy { entity: self.context.entity.clone(), waiting })

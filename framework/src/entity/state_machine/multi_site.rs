@@ -68,7 +68,7 @@ impl StateMachine {
         let clock = self.meta.clock().cloned().unwrap_or_default();
         let last_wins = rules.entity.last_write_wins();
         let is_new = |stamp: &Stamp| match last_wins {
-            true if !defect!(LastArrivalWins) => clock.is_before(stamp),
+            true if !planted!(LastArrivalWins) => clock.is_before(stamp),
             _ => !clock.has(stamp),
         };
         let Some(stamp) = Stamp::of(&event).filter(is_new) else {

@@ -75,8 +75,7 @@ impl Inbox {
 
     /// Classifies a delivery.
     pub(crate) fn classify(&self, from: &EntityId, number: u64) -> DedupResult {
-        #[cfg(feature = "planted")]
-        if crate::support::planted::is(crate::support::planted::Planted::DeliveryRepeated) {
+        if planted!(DeliveryRepeated) {
             return DedupResult::New;
         }
         let is_old = decided_at(number) <= self.forgotten && self.forgotten.0 > 0;

@@ -69,8 +69,7 @@ struct Inner {
 impl BackgroundWork {
     /// Returns whether a batch can be written without waiting for the wakeup index.
     pub(super) fn may_write(&self, due: Option<Timestamp>) -> bool {
-        #[cfg(feature = "planted")]
-        if crate::support::planted::is(crate::support::planted::Planted::AgendaSkipped) {
+        if planted!(AgendaSkipped) {
             return true;
         }
         match &self.inner {

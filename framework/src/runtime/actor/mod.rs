@@ -260,9 +260,7 @@ impl Incarnation {
                 let took = started.elapsed();
                 self.mailbox.kind.shared.counters.recoveries.record(took);
                 tracing::debug!(%entity, events, ?took, generation = self.generation, "recovered");
-                #[cfg(feature = "planted")]
-                if crate::support::planted::is(crate::support::planted::Planted::PreparedForgotten)
-                {
+                if planted!(PreparedForgotten) {
                     core.forget_prepared();
                 }
                 self.core = Some(core);

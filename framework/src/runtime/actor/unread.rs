@@ -14,7 +14,7 @@ pub(crate) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>,
     let (node, entity) = (&mailbox.kind.shared, &mailbox.id);
     let readers = &node.observed.readers;
     let slowest = readers.slowest(entity.kind(), mailbox.shard());
-    let Some((projection, needs_after)) = slowest.filter(|_| !defect!(DeletionIgnoresProjections))
+    let Some((projection, needs_after)) = slowest.filter(|_| !planted!(DeletionIgnoresProjections))
     else {
         return Ok(Some(to));
     };

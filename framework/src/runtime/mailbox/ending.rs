@@ -214,8 +214,7 @@ impl Mailbox {
             _ => inner.wake(),
         }
         drop(inner);
-        #[cfg(feature = "planted")]
-        if crate::support::planted::is(crate::support::planted::Planted::BufferDropped) {
+        if planted!(BufferDropped) {
             return;
         }
         if let Some(error) = reject {

@@ -46,7 +46,7 @@ async fn send(
     let (map, tries) = (shared.map.get(), || (true, deadline(TIMEOUT)));
     let mut shards = std::collections::BTreeMap::<ShardId, Vec<_>>::new();
     entries.iter().for_each(|it| shards.entry(map.of(&it.0)).or_default().push(it.clone()));
-    for (shard, entries) in shards.into_iter().filter(|_| !defect!(SplitLosesWakeups)) {
+    for (shard, entries) in shards.into_iter().filter(|_| !planted!(SplitLosesWakeups)) {
         let address = shard_address(&Tenant::DEFAULT, shard, &map)?;
         dispatch::ask(shared, &address, &AdoptWakeups { entries }, tries()).await?;
     }

@@ -117,11 +117,10 @@ async fn run(shared: &Arc<NodeContext>, wakeups: &Wakeups, of: &ShardWakeups, is
 /// Applies this module's planted bugs.
 #[cfg(feature = "planted")]
 fn apply_planted_bugs(mut entry: super::entity::Entry) -> super::entity::Entry {
-    use crate::support::planted::{Planted, is};
-    if is(Planted::ReminderLost) {
+    if planted!(ReminderLost) {
         entry.due = None;
     }
-    entry.remembered &= !is(Planted::RememberedForgotten);
+    entry.remembered &= !planted!(RememberedForgotten);
     entry
 }
 

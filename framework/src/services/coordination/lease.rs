@@ -252,13 +252,7 @@ impl LeaseTable {
             Some(lease) if lease.era == ticket.era => {
                 lease.is_alive(now) && lease.wants(ticket.number)
             }
-            #[cfg(feature = "planted")]
-            _ if crate::support::planted::is(
-                crate::support::planted::Planted::LeaseNotGivenAnew,
-            ) =>
-            {
-                false
-            }
+            _ if planted!(LeaseNotGivenAnew) => false,
             _ => now < self.since + ttl,
         }
     }

@@ -29,8 +29,7 @@ impl LeaseManager {
 
     #[cfg(feature = "planted")]
     fn planted_now(&self, shared: &NodeContext) -> Instant {
-        use crate::support::planted::{Planted, is};
-        if !is(Planted::LeaseByWallClock) {
+        if !planted!(LeaseByWallClock) {
             return Instant::now();
         }
         let wall = shared.env.clock.now().0;

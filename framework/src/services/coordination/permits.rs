@@ -364,7 +364,7 @@ fn wait(
 
 #[cfg(feature = "planted")]
 fn planted_token(lease_table: &mut LeaseTable, token: u64) -> u64 {
-    if !crate::support::planted::is(crate::support::planted::Planted::TokenInMemory) {
+    if !planted!(TokenInMemory) {
         return token;
     }
     lease_table.given += 1;

@@ -69,7 +69,7 @@ impl TicketGuard {
     fn is_forgotten(&self) -> bool {
         let state = self.session.lock();
         let waits = state.sides.get(&self.shard).is_some_and(|s| s.waits_for(self.ticket.number));
-        waits && crate::support::planted::is(crate::support::planted::Planted::AcquireNotUndone)
+        waits && planted!(AcquireNotUndone)
     }
 
     /// Discards the ticket without a release, because its entity no longer has anything to release.

@@ -196,11 +196,7 @@ impl Leader {
                     | LeaderError::Unreachable { effect: CommitStatus::None, .. }),
                 ) => last = retryable,
                 #[cfg(feature = "planted")]
-                Err(error)
-                    if crate::support::planted::is(
-                        crate::support::planted::Planted::LeaderAskedAgain,
-                    ) =>
-                {
+                Err(error) if planted!(LeaderAskedAgain) => {
                     last = error;
                 }
                 Err(error) => return Err(error),

@@ -106,7 +106,7 @@ impl Session<'_> {
 
     fn is_parked(&self, Item { record, erased }: &Item) -> bool {
         let entries = &self.queue.entries;
-        let withholds = |entry: &Entry| match defect!(LaterEventsNotParked) {
+        let withholds = |entry: &Entry| match planted!(LaterEventsNotParked) {
             true => before(record.position) == entry.after,
             false => record.position > entry.after,
         };

@@ -146,7 +146,7 @@ pub(super) async fn wait_here(
     let check = || {
         // An announced version can take over before the caller reads.
         let mut shown = readers.announced(name);
-        if defect!(TokenIgnoresTakeover) {
+        if planted!(TokenIgnoresTakeover) {
             shown.clear();
         }
         shown.insert(readers.active(name));

@@ -163,7 +163,7 @@ impl<'a> Session<'a> {
             self.queue.turn = u64::MAX;
         }
         if let Some(attempt) = self.queue.attempt.clone() {
-            let step = match self.at > attempt.from && !defect!(RedeliveryRepeated) {
+            let step = match self.at > attempt.from && !planted!(RedeliveryRepeated) {
                 true => Step::Advance { entity: attempt.entity, rest: attempt.rest },
                 false => Step::Abandon,
             };

@@ -47,7 +47,7 @@ pub(super) async fn inherited(
 impl Session<'_> {
     /// Moves the read model to the inherited position. If it is cleared later, it starts over.
     pub(super) async fn inherit(&mut self, position: Position) -> Result<(), BoxError> {
-        if position > self.at.max(reset_mark()) && !defect!(SplitRepeatsEvents) {
+        if position > self.at.max(reset_mark()) && !planted!(SplitRepeatsEvents) {
             self.apply(Vec::new(), position, None).await?;
             self.save().await?;
         }

@@ -58,7 +58,7 @@ pub(super) async fn due(
     let mut ends: Option<Vec<Position>> = None;
     loop {
         if !needs_record || shared.check_level(LEVEL).is_ok() {
-            if is_immediate || defect!(TakeoverTooEarly) {
+            if is_immediate || planted!(TakeoverTooEarly) {
                 return;
             }
             match (caught_up(shared, cluster, reader).await, announced, &ends) {

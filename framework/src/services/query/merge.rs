@@ -236,7 +236,7 @@ impl Merge {
         let position = record.position;
         let finished = match lane.records.front() {
             None => Mark::after(lane.through),
-            Some(_) if defect!(CursorSkipsPage) => Mark::after(lane.through),
+            Some(_) if planted!(CursorSkipsPage) => Mark::after(lane.through),
             Some(next) if next.position > position => Mark::after(position),
             Some(_) => Mark { position, part: Some(record.entity.hash64()) },
         };

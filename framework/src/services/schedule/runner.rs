@@ -246,7 +246,7 @@ impl ScheduleRunner {
     /// Planted bug: records an occurrence's start only together with its end.
     #[cfg(feature = "planted")]
     async fn inject_planted_bug(&self, step: Step) -> Result<Step, BoxError> {
-        if !crate::support::planted::is(crate::support::planted::Planted::ScheduleUnrecorded) {
+        if !planted!(ScheduleUnrecorded) {
             return Ok(step);
         }
         if let Step::Done(at) = step {

@@ -148,7 +148,7 @@ impl SiteRuntime {
                 wakeups.add_snapshot(snapshot)?;
             }
         }
-        for (entity, change) in wakeups.0.into_iter().filter(|_| !defect!(StandbyLosesWakeups)) {
+        for (entity, change) in wakeups.0.into_iter().filter(|_| !planted!(StandbyLosesWakeups)) {
             shards.entry(map.of(&entity)).or_default().system.wakeups.push((entity, change));
         }
         Ok(shards)

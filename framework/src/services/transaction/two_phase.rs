@@ -227,14 +227,10 @@ fn notify(
             let number = numbers.get(place).copied();
             notify_one(&shared, part, Decide { tx: tx.clone(), number, commit }, until)
         });
-        #[cfg(feature = "planted")]
-        let notify = notify.take(
-            match crate::support::planted::is(crate::support::planted::Planted::CoordinatorForgets)
-            {
-                true => parts.len() - 1,
-                false => parts.len(),
-            },
-        );
+        let notify = notify.take(match planted!(CoordinatorForgets) {
+            true => parts.len() - 1,
+            false => parts.len(),
+        });
         join_all(notify).await;
     })
 }

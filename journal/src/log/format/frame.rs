@@ -145,8 +145,7 @@ impl Header {
 
 /// Returns the crc32c of `bytes`, bound to their offset and the file's salt.
 pub(crate) fn bound_crc(salt: u64, offset: u64, bytes: &[u8]) -> u32 {
-    #[cfg(feature = "planted")]
-    if crate::planted::is(crate::planted::Planted::UnboundFrames) {
+    if planted!(UnboundFrames) {
         return crc32c::crc32c(bytes);
     }
     let mut place = [0; 16];

@@ -48,11 +48,7 @@ pub(crate) fn digest(
     from: &[u8],
 ) -> Result<(Digest, usize), JournalError> {
     let image = Image::open(files, shard, LogId { term: 0, index }, Term(0))?;
-    #[cfg(feature = "planted")]
-    let is_exact = !crate::planted::is_in_scrub(crate::planted::Scrub::IgnoresCut);
-    #[cfg(not(feature = "planted"))]
-    let is_exact = true;
-    let mut image = if is_exact { image.exact()? } else { image };
+    let mut image = if planted!(IgnoresCut) { image } else { image.exact()? };
     image.seek(from)?;
     let (mut hasher, mut cost) = (Xxh3::new(), 0);
     while cost < RANGE_BYTES

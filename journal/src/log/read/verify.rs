@@ -63,13 +63,8 @@ pub(crate) fn durable(source: &Source) -> (&dyn DiskFile, u64, u64) {
 /// and whether that is the end of the file.
 pub(crate) fn verify_step(source: &Source, from: u64) -> Result<(u64, bool), JournalError> {
     let (file, salt, end) = durable(source);
-    #[cfg(feature = "planted")]
     let end = match source {
-        Source::Sealed(sealed)
-            if crate::planted::is_in_scrub(crate::planted::Scrub::SkipsIndex) =>
-        {
-            sealed.trailer.entities_end
-        }
+        Source::Sealed(sealed) if planted!(SkipsIndex) => sealed.trailer.entities_end,
         _ => end,
     };
     let to = end.min(from.saturating_add(STEP_BYTES));

@@ -212,9 +212,7 @@ impl Chain {
         let flush = u64::from(header.flush);
         let accepts = flush == self.0 || flush == offset;
         self.0 = if header.kind == Kind::Mark { u64::MAX } else { flush };
-        #[cfg(feature = "planted")]
-        let accepts = accepts || crate::planted::is(crate::planted::Planted::LeftoverTail);
-        accepts
+        accepts || planted!(LeftoverTail)
     }
 }
 
@@ -278,8 +276,7 @@ fn record_write(scanned: &mut Scanned, open: &mut Option<OpenEntry>, header: &He
 
 /// Finds the first valid frame after `end` that was written once all data up to `end` was durable.
 fn later_commit(window: &mut Window<'_>, salt: u64, end: u64) -> Result<Option<u64>, JournalError> {
-    #[cfg(feature = "planted")]
-    if crate::planted::is(crate::planted::Planted::CutAtDamage) {
+    if planted!(CutAtDamage) {
         return Ok(None);
     }
     let mut at = end + 1;
@@ -309,8 +306,7 @@ fn measure_tail(
     salt: u64,
     scanned: &mut Scanned,
 ) -> Result<(), JournalError> {
-    #[cfg(feature = "planted")]
-    if crate::planted::is(crate::planted::Planted::LeftoverTail) {
+    if planted!(LeftoverTail) {
         return Ok(());
     }
     let end = scanned.end;

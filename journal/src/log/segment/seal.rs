@@ -78,8 +78,7 @@ impl Sealing<'_> {
                 let known = known.unwrap_or_default();
                 let deleted_to =
                     known.deleted_to.max(self.set.deleted_after(entity, live.id, self.marked)?);
-                #[cfg(feature = "planted")]
-                let deleted_to = match crate::planted::is(crate::planted::Planted::PurgeRetained) {
+                let deleted_to = match planted!(PurgeRetained) {
                     true => deleted_to.max(Some(known.last_seq)),
                     false => deleted_to,
                 };

@@ -310,8 +310,7 @@ impl Machine {
         let checked = std::mem::take(&mut self.checked);
         let index = placed.entry.id.index;
         let heads = checked.into_iter().collect::<Result<Vec<_>, _>>();
-        #[cfg(feature = "planted")]
-        if heads.is_err() && crate::planted::is(crate::planted::Planted::TogetherApart) {
+        if heads.is_err() && planted!(TogetherApart) {
             let each = batches.iter().map(|(op, at)| {
                 let position = Position::new(index, op.header.position.offset());
                 self.batch(op, position, *at, updates)
@@ -422,8 +421,7 @@ impl Machine {
     }
 
     fn check_epoch(&self, epoch: Term) -> Result<(), JournalError> {
-        #[cfg(feature = "planted")]
-        if crate::planted::is(crate::planted::Planted::EpochUnchecked) {
+        if planted!(EpochUnchecked) {
             return Ok(());
         }
         if epoch == self.epoch {
@@ -455,10 +453,7 @@ impl Machine {
         };
         let last = expected.plus(batch.count);
         let actual = head.last_seq;
-        let fits = actual == expected;
-        #[cfg(feature = "planted")]
-        let fits = fits || crate::planted::is(crate::planted::Planted::SeqUnchecked);
-        if fits {
+        if actual == expected || planted!(SeqUnchecked) {
             head.last_seq = last;
             let end = Position::from_u64(position.to_u64() + batch.count - 1);
             updates.push(batch_update(entity.clone(), &batch, last, op, (position, offset)));
@@ -483,8 +478,7 @@ impl Machine {
         entity: &EntityId,
         (from, to): (Seq, Seq),
     ) -> Result<Option<Appended>, Pause> {
-        #[cfg(feature = "planted")]
-        if crate::planted::is(crate::planted::Planted::DedupForgotten) {
+        if planted!(DedupForgotten) {
             return Ok(None);
         }
         if let Some(found) = self.fetched.take() {

@@ -308,10 +308,7 @@ fn settle(live: &Live, scanned: &Scanned) -> io::Result<()> {
 
 /// Returns whether the groups must assume that they have lost acknowledged writes.
 fn needs_recovery(scanned: &Scanned) -> bool {
-    #[cfg(feature = "planted")]
-    if crate::planted::has(crate::planted::Defect::TailForgotten)
-        || crate::planted::is(crate::planted::Planted::CutAtDamage)
-    {
+    if planted!(TailForgotten) || planted!(CutAtDamage) {
         return false;
     }
     scanned.may_be_acknowledged

@@ -624,8 +624,7 @@ impl Writer {
     /// corruption from a torn tail.
     fn mark_end(&mut self) -> io::Result<()> {
         self.mark_at = None;
-        #[cfg(feature = "planted")]
-        if crate::planted::is(crate::planted::Planted::LeftoverTail) {
+        if planted!(LeftoverTail) {
             return Ok(());
         }
         if self.end + HEADER_BYTES as u64 > self.active.capacity {
@@ -667,8 +666,7 @@ impl Writer {
     }
 
     fn sync(&self) -> io::Result<()> {
-        #[cfg(feature = "planted")]
-        if crate::planted::is(crate::planted::Planted::AckBeforeFsync) {
+        if planted!(AckBeforeFsync) {
             return Ok(());
         }
         self.active.file.sync_data()
