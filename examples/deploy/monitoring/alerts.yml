@@ -1,4 +1,4 @@
-# Alert rules for Duractor. Each links to its section of docs/runbooks.md; to make the links work in
+# Alert rules for Duractor. Each links to its section of docs/operating/runbooks.md; to make the links work in
 # notifications, replace "docs/" with the address of your copy of the documentation.
 #
 # Test with: promtool test rules alerts.test.yml
@@ -12,7 +12,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          runbook_url: docs/runbooks.md#duractornodedown
+          runbook_url: docs/operating/runbooks.md#duractornodedown
 
       - alert: DuractorNoMetrics
         expr: absent(up{job=~"duractor.*"})
@@ -20,14 +20,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus has no Duractor targets."
-          runbook_url: docs/runbooks.md#duractornometrics
+          runbook_url: docs/operating/runbooks.md#duractornometrics
 
       - alert: DuractorNodeFailed
         expr: duractor_node_failed == 1
         labels: {severity: critical}
         annotations:
           summary: "The node at {{ $labels.instance }} has stopped and must be restarted."
-          runbook_url: docs/runbooks.md#duractornodefailed
+          runbook_url: docs/operating/runbooks.md#duractornodefailed
 
       - alert: DuractorNodeNotReady
         expr: duractor_ready == 0
@@ -35,7 +35,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The node at {{ $labels.instance }} is not ready."
-          runbook_url: docs/runbooks.md#duractornodenotready
+          runbook_url: docs/operating/runbooks.md#duractornodenotready
 
       - alert: DuractorPeerUnreachable
         expr: max by (job, peer) (duractor_peer_down) == 1
@@ -43,7 +43,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.peer }} is unreachable from another node."
-          runbook_url: docs/runbooks.md#duractorpeerunreachable
+          runbook_url: docs/operating/runbooks.md#duractorpeerunreachable
 
       - alert: DuractorQuorumLost
         expr: |
@@ -55,7 +55,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} shards have lost their quorum."
-          runbook_url: docs/runbooks.md#duractorquorumlost
+          runbook_url: docs/operating/runbooks.md#duractorquorumlost
 
       - alert: DuractorShardWithoutLeader
         expr: count by (job) (min by (job, shard) (duractor_raft_leaderless) == 1)
@@ -63,7 +63,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} shards have no leader."
-          runbook_url: docs/runbooks.md#duractorshardwithoutleader
+          runbook_url: docs/operating/runbooks.md#duractorshardwithoutleader
 
       - alert: DuractorReplicaFailed
         expr: duractor_raft_replicas_failed > 0
@@ -71,7 +71,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} replicas at {{ $labels.instance }} have failed."
-          runbook_url: docs/runbooks.md#duractorreplicafailed
+          runbook_url: docs/operating/runbooks.md#duractorreplicafailed
 
       - alert: DuractorReplicationLag
         expr: |
@@ -81,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Member {{ $labels.peer }} is {{ $value | humanizeDuration }} behind."
-          runbook_url: docs/runbooks.md#duractorreplicationlag
+          runbook_url: docs/operating/runbooks.md#duractorreplicationlag
 
       - alert: DuractorFrequentLeaderChanges
         expr: max by (job) (increase(duractor_raft_leader_changes_total[15m])) > 10
@@ -89,14 +89,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A shard's leader changed more than 10 times in 15 minutes."
-          runbook_url: docs/runbooks.md#duractorfrequentleaderchanges
+          runbook_url: docs/operating/runbooks.md#duractorfrequentleaderchanges
 
       - alert: DuractorDiskFull
         expr: duractor_disk_full == 1
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
-          runbook_url: docs/runbooks.md#duractordiskfull
+          runbook_url: docs/operating/runbooks.md#duractordiskfull
 
       - alert: DuractorDiskAlmostFull
         expr: duractor_disk_available_bytes / duractor_disk_size_bytes < 0.15
@@ -104,7 +104,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
-          runbook_url: docs/runbooks.md#duractordiskalmostfull
+          runbook_url: docs/operating/runbooks.md#duractordiskalmostfull
 
       - alert: DuractorSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(duractor_fsync_duration_seconds_bucket[5m]))) > 0.25
@@ -112,7 +112,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "1% of the fsyncs at {{ $labels.instance }} take more than 250 ms."
-          runbook_url: docs/runbooks.md#duractorslowdisk
+          runbook_url: docs/operating/runbooks.md#duractorslowdisk
 
       - alert: DuractorDamageUnrepaired
         expr: duractor_scrub_damage_unrepaired > 0
@@ -120,7 +120,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The scrub found damage at {{ $labels.instance }} that is not repaired."
-          runbook_url: docs/runbooks.md#duractordamageunrepaired
+          runbook_url: docs/operating/runbooks.md#duractordamageunrepaired
 
       - alert: DuractorEncryptionKeyProblem
         expr: duractor_encryption_key_problems > 0
@@ -128,7 +128,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} could not restart with its configured encryption keys."
-          runbook_url: docs/runbooks.md#duractorencryptionkeyproblem
+          runbook_url: docs/operating/runbooks.md#duractorencryptionkeyproblem
 
       - alert: DuractorEncryptionIncomplete
         expr: |
@@ -138,7 +138,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has files that are unencrypted or need an old key."
-          runbook_url: docs/runbooks.md#duractorencryptionincomplete
+          runbook_url: docs/operating/runbooks.md#duractorencryptionincomplete
 
       - alert: DuractorCommandsFailing
         expr: |
@@ -148,7 +148,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of the commands are failing."
-          runbook_url: docs/runbooks.md#duractorcommandsfailing
+          runbook_url: docs/operating/runbooks.md#duractorcommandsfailing
 
       - alert: DuractorSlowCommands
         expr: histogram_quantile(0.99, sum by (job, le) (rate(duractor_command_duration_seconds_bucket[5m]))) > 1
@@ -156,7 +156,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "1% of the commands take more than a second."
-          runbook_url: docs/runbooks.md#duractorslowcommands
+          runbook_url: docs/operating/runbooks.md#duractorslowcommands
 
       - alert: DuractorEntitiesQuarantined
         expr: sum by (job) (duractor_entities_quarantined) > 0
@@ -164,21 +164,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} entities are quarantined."
-          runbook_url: docs/runbooks.md#duractorentitiesquarantined
+          runbook_url: docs/operating/runbooks.md#duractorentitiesquarantined
 
       - alert: DuractorDeliveriesAbandoned
         expr: sum by (job) (increase(duractor_deliveries_abandoned_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Deliveries between entities were abandoned."
-          runbook_url: docs/runbooks.md#duractordeliveriesabandoned
+          runbook_url: docs/operating/runbooks.md#duractordeliveriesabandoned
 
       - alert: DuractorErasureOverdue
         expr: sum by (job) (duractor_erasures_overdue) > 0
         labels: {severity: warning}
         annotations:
           summary: "Erased data is still on some node's disk after the deadline."
-          runbook_url: docs/runbooks.md#duractorerasureoverdue
+          runbook_url: docs/operating/runbooks.md#duractorerasureoverdue
 
       - alert: DuractorProjectionFailing
         expr: max by (job, projection) (duractor_projection_workers_failing) > 0
@@ -186,7 +186,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The projection {{ $labels.projection }} keeps failing, and its read model is falling behind."
-          runbook_url: docs/runbooks.md#duractorprojectionfailing
+          runbook_url: docs/operating/runbooks.md#duractorprojectionfailing
 
       - alert: DuractorProjectionLagging
         expr: max by (job, projection) (duractor_projection_lag_seconds and duractor_projection_active == 1) > 60
@@ -194,7 +194,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The projection {{ $labels.projection }} is {{ $value | humanizeDuration }} behind."
-          runbook_url: docs/runbooks.md#duractorprojectionlagging
+          runbook_url: docs/operating/runbooks.md#duractorprojectionlagging
 
       - alert: DuractorProjectionDeadLetters
         expr: max by (job, projection) (duractor_projection_parked_entities) > 0
@@ -202,7 +202,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The projection {{ $labels.projection }} has parked events."
-          runbook_url: docs/runbooks.md#duractorprojectiondeadletters
+          runbook_url: docs/operating/runbooks.md#duractorprojectiondeadletters
 
       - alert: DuractorBackupStale
         expr: min by (job) (duractor_backup_age_seconds) > 300
@@ -210,7 +210,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The newest restore point is {{ $value | humanizeDuration }} old."
-          runbook_url: docs/runbooks.md#duractorbackupstale
+          runbook_url: docs/operating/runbooks.md#duractorbackupstale
 
       - alert: DuractorBackupFailing
         expr: max by (job) (duractor_backup_problems) > 0
@@ -218,7 +218,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Part of the backup keeps failing."
-          runbook_url: docs/runbooks.md#duractorbackupfailing
+          runbook_url: docs/operating/runbooks.md#duractorbackupfailing
 
       - alert: DuractorSiteLagging
         expr: max by (job) (duractor_site_lag_seconds) > 60
@@ -226,7 +226,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The site is {{ $value | humanizeDuration }} behind."
-          runbook_url: docs/runbooks.md#duractorsitelagging
+          runbook_url: docs/operating/runbooks.md#duractorsitelagging
 
       - alert: DuractorSiteFailing
         expr: max by (job) (duractor_site_problems) > 0
@@ -234,7 +234,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replication between sites keeps failing."
-          runbook_url: docs/runbooks.md#duractorsitefailing
+          runbook_url: docs/operating/runbooks.md#duractorsitefailing
 
       - alert: DuractorSiteFenced
         expr: max by (job) (duractor_site_fenced) > 0
@@ -242,7 +242,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Another site was promoted, and this one is fenced."
-          runbook_url: docs/runbooks.md#duractorsitefenced
+          runbook_url: docs/operating/runbooks.md#duractorsitefenced
 
       - alert: DuractorWorkPaused
         expr: max by (job) (duractor_work_paused) > 0
@@ -250,7 +250,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Deliveries, reminders and schedules are still paused after a restore."
-          runbook_url: docs/runbooks.md#duractorworkpaused
+          runbook_url: docs/operating/runbooks.md#duractorworkpaused
 
       - alert: DuractorCertificateExpiring
         expr: |
@@ -261,11 +261,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.certificate }} certificate at {{ $labels.instance }} has less than 20% of its lifetime left."
-          runbook_url: docs/runbooks.md#duractorcertificateexpiring
+          runbook_url: docs/operating/runbooks.md#duractorcertificateexpiring
 
       - alert: DuractorCertificateExpired
         expr: duractor_certificate_expiry_timestamp_seconds <= time()
         labels: {severity: critical}
         annotations:
           summary: "The {{ $labels.certificate }} certificate at {{ $labels.instance }} has expired."
-          runbook_url: docs/runbooks.md#duractorcertificateexpired
+          runbook_url: docs/operating/runbooks.md#duractorcertificateexpired

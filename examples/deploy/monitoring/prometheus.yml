@@ -1,5 +1,5 @@
 # Scrapes three nodes and evaluates the alert rules. Use one job for each cluster, and begin its name
-# with "duractor". See docs/metrics.md.
+# with "duractor". See docs/reference/metrics.md.
 
 global:
   scrape_interval: 15s

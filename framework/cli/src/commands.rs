@@ -449,7 +449,7 @@ mod tests {
 
     #[test]
     fn manual_has_every_command_and_exit_code() {
-        let manual = include_str!("../../../docs/cli.md");
+        let manual = include_str!("../../../docs/reference/cli.md");
         for command in Cli::command().get_subcommands() {
             assert!(manual.contains(&format!("`{}", command.get_name())), "{command}");
         }

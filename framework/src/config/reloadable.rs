@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn documented_keys_are_those_that_reload() {
-        let page = include_str!("../../../docs/certificates.md");
+        let page = include_str!("../../../docs/operating/clusters.md");
         let (_, section) = page.split_once("## Settings that reload").unwrap();
         let cells = section.lines().filter_map(|line| line.strip_prefix("| ")?.split('|').next());
         let mut listed: Vec<_> =

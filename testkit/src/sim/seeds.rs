@@ -31,7 +31,7 @@ const TRACE_LINES: usize = 40;
 const DIFFERS: &str = "Something is not derived from the seed: a clock, a thread, a `static`, a \
                        `select!` without `biased;`, or, without the `entropy` feature, random \
                        numbers and the order of a `HashMap` or `HashSet`. See \"Rules for what is \
-                       simulated\" in docs/testing.md.";
+                       simulated\" in docs/guides/testing.md.";
 /// Prefix of a violation found by `SIM_TWICE`.
 const TWO_DIFFER: &str = "two runs of the seed differ";
 /// Maximum number of unchecked entities listed by name.

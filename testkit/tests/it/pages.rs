@@ -22,10 +22,12 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Returns the cells of each row of the first table under a heading, without the header row.
+/// Returns the cells of each row of the first table under a heading of any level, without the
+/// header row.
 fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
     let page = read(page);
-    let lines = page.lines().skip_while(|line| *line != heading);
+    let is_heading = |line: &str| line.split_once("# ").is_some_and(|(_, text)| text == heading);
+    let lines = page.lines().skip_while(|line| !is_heading(line));
     let lines = lines.skip_while(|line| !line.starts_with('|'));
     let rows = lines.take_while(|line| line.starts_with('|')).skip(2);
     let cells = |row: &str| row.trim_matches('|').split('|').map(|it| it.trim().into()).collect();
@@ -42,8 +44,10 @@ fn pages() -> Vec<PathBuf> {
     let root = root();
     let beside = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "examples/README.md"];
     let mut pages: Vec<_> = beside.iter().map(|page| root.join(page)).collect();
-    for dir in ["docs", "docs/decisions"] {
-        let files = fs::read_dir(root.join(dir)).unwrap().map(|file| file.unwrap().path());
+    let docs = root.join("docs");
+    let inside = fs::read_dir(&docs).unwrap().map(|entry| entry.unwrap().path());
+    for dir in inside.filter(|path| path.is_dir()).chain([docs]) {
+        let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
         pages.extend(files.filter(|file| file.extension().is_some_and(|it| it == "md")));
     }
     pages.sort();
@@ -132,12 +136,23 @@ fn every_page_is_in_the_book() {
     assert_eq!(pages, chapters(), "docs/SUMMARY.md");
 }
 
+/// Counts words as `wc -w` does. The design decisions are not part of the manual.
+#[test]
+fn manual_is_within_its_word_budget() {
+    let docs = root().join("docs");
+    let in_manual =
+        |page: &PathBuf| page.starts_with(&docs) && !page.starts_with(docs.join("decisions"));
+    let count = |page| fs::read_to_string(page).unwrap().split_whitespace().count();
+    let words: usize = pages().into_iter().filter(in_manual).map(count).sum();
+    assert!(words <= 65_000, "the manual has {words} words; new text must displace old text");
+}
+
 #[test]
 fn every_example_is_compiled() {
     let compiled = read("testkit/src/pages.rs");
     for page in pages().into_iter().filter(|page| page.starts_with(root().join("docs"))) {
         let text = fs::read_to_string(&page).unwrap();
-        let name = page.file_name().unwrap().to_str().unwrap();
+        let name = page.strip_prefix(root().join("docs")).unwrap().display();
         for event in parse(&text) {
             let Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(info))) = event else { continue };
             if info.starts_with("rust") {
@@ -151,9 +166,9 @@ fn every_example_is_compiled() {
 #[test]
 fn pages_match_included_example_code() {
     let shown = [
-        ("docs/entities.md", "docs/code/seat.rs"),
-        ("docs/getting-started.md", "docs/code/article.rs"),
-        ("docs/testing.md", "docs/code/deposits.rs"),
+        ("docs/guides/entities.md", "docs/code/seat.rs"),
+        ("docs/tutorial/getting-started.md", "docs/code/article.rs"),
+        ("docs/guides/testing.md", "docs/code/deposits.rs"),
         ("README.md", "docs/code/counter.rs"),
         ("README.md", "docs/code/simulated.rs"),
     ];
@@ -169,9 +184,9 @@ fn pages_match_included_example_code() {
 fn all_entity_settings_are_listed() {
     let known = format!("{:#?}", EntitySettings::default());
     let known = known.lines().filter_map(|line| line.trim_end_matches(',').trim().split_once(": "));
-    let rows = table("docs/entity-settings.md", "## Settings");
+    let rows = table("docs/reference/configuration.md", "Settings");
     let listed: Vec<_> = rows.iter().map(|row| (code(&row[0])[0], code(&row[1])[0])).collect();
-    assert_eq!(listed, known.collect::<Vec<_>>(), "docs/entity-settings.md");
+    assert_eq!(listed, known.collect::<Vec<_>>(), "docs/reference/configuration.md");
 }
 
 #[test]
@@ -182,9 +197,9 @@ fn all_command_errors_are_listed() {
     let variants = lines.filter(|line| line.starts_with(|c: char| c.is_ascii_uppercase()));
     let name = |line: &str| line.split(|c: char| !c.is_alphanumeric()).next().unwrap().to_owned();
     let known: BTreeSet<_> = variants.map(name).collect();
-    let rows = table("docs/sending-commands.md", "### Error reference");
+    let rows = table("docs/guides/sending-commands.md", "Error reference");
     let listed = rows.iter().flat_map(|row| code(&row[0])).map(str::to_owned).collect();
-    assert_eq!(known, listed, "docs/sending-commands.md");
+    assert_eq!(known, listed, "docs/guides/sending-commands.md");
 }
 
 #[test]
@@ -198,8 +213,8 @@ fn all_configuration_keys_are_listed() {
         };
         writeln!(table, "| `{}` | {default} | {} | {} |", key.name, key.range(), key.help).unwrap();
     }
-    let page = read("docs/configuration.md");
-    assert!(page.contains(&table), "put this into docs/configuration.md:\n\n{table}");
+    let page = read("docs/reference/configuration.md");
+    assert!(page.contains(&table), "put this into docs/reference/configuration.md:\n\n{table}");
 }
 
 #[test]
@@ -208,21 +223,22 @@ fn all_metrics_are_listed() {
         + &read("framework/admin/src/routes/metrics.rs");
     let known: BTreeSet<_> =
         source.split('"').filter(|text| text.starts_with("duractor_")).collect();
-    let page = read("docs/metrics.md");
+    let page = read("docs/reference/metrics.md");
     let rows = page.lines().filter(|line| line.starts_with("| `duractor_"));
-    assert_eq!(known, rows.map(|row| code(row)[0]).collect(), "docs/metrics.md");
+    assert_eq!(known, rows.map(|row| code(row)[0]).collect(), "docs/reference/metrics.md");
 }
 
 #[test]
 fn each_alert_links_to_its_runbook() {
-    let (rules, page) = (read("examples/deploy/monitoring/alerts.yml"), read("docs/runbooks.md"));
+    let (rules, page) =
+        (read("examples/deploy/monitoring/alerts.yml"), read("docs/operating/runbooks.md"));
     let values = |text: &str, key: &str| -> Vec<String> {
         text.lines().filter_map(|line| Some(line.trim().strip_prefix(key)?.to_owned())).collect()
     };
     let alerts = values(&rules, "- alert: ");
     assert_eq!(alerts, values(&page, "## "));
     let anchors: Vec<_> = alerts.iter().map(|alert| alert.to_lowercase()).collect();
-    assert_eq!(anchors, values(&rules, "runbook_url: docs/runbooks.md#"));
+    assert_eq!(anchors, values(&rules, "runbook_url: docs/operating/runbooks.md#"));
 }
 
 /// Returns each pair of a bug and a scenario that detects it, by their command-line names.
@@ -250,7 +266,7 @@ fn bugs() -> BTreeSet<(String, String)> {
 }
 
 fn catalogue() -> Vec<(String, String)> {
-    let rows = table("docs/planted-bugs.md", "## Catalogue");
+    let rows = table("docs/internals/how-tested.md", "Catalogue");
     rows.iter().map(|row| (code(&row[0])[0].to_owned(), row[1].clone())).collect()
 }
 
@@ -272,7 +288,7 @@ fn catalogue_lists_exactly_the_planted_bugs() {
     let mut listed: Vec<_> = catalogue().into_iter().map(|(name, _)| name).collect();
     listed.sort_unstable();
     let known: BTreeSet<_> = bugs().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(listed, known.into_iter().collect::<Vec<_>>(), "docs/planted-bugs.md");
+    assert_eq!(listed, known.into_iter().collect::<Vec<_>>(), "docs/internals/how-tested.md");
 }
 
 #[test]
@@ -281,7 +297,7 @@ fn catalogue_lists_detecting_scenarios() {
     for (name, scenarios) in catalogue() {
         listed.extend(scenarios.split(", ").map(|scenario| (name.clone(), scenario.to_owned())));
     }
-    assert_eq!(listed, bugs(), "docs/planted-bugs.md");
+    assert_eq!(listed, bugs(), "docs/internals/how-tested.md");
 }
 
 /// A fault can expose a bug only if a scenario that detects the bug injects that fault.
@@ -289,7 +305,7 @@ fn catalogue_lists_detecting_scenarios() {
 fn fault_table_lists_exposed_bugs() {
     let (known, mut named) = (bugs(), BTreeSet::new());
     let scenarios = ["log", "snapshot", "flips", "journal", "cluster"];
-    for row in table("docs/tested-faults.md", "## Faults") {
+    for row in table("docs/internals/how-tested.md", "Faults") {
         let drawn = scenarios.iter().zip(&row[2..]).filter(|(_, how)| *how == "x");
         let drawn: Vec<&str> = drawn.map(|(name, _)| *name).collect();
         for bug in code(&row[row.len() - 1]) {
@@ -299,8 +315,8 @@ fn fault_table_lists_exposed_bugs() {
         }
     }
     for scenario in ["bootstrap", "backup", "projections", "sites"] {
-        let heading = format!("## Faults in the `{scenario}` scenario");
-        for row in table("docs/tested-faults.md", &heading) {
+        let heading = format!("Faults in the `{scenario}` scenario");
+        for row in table("docs/internals/how-tested.md", &heading) {
             for bug in code(&row[1]) {
                 assert!(known.contains(&(bug.to_owned(), scenario.to_owned())), "{bug}");
                 named.insert(bug.to_owned());
@@ -308,5 +324,5 @@ fn fault_table_lists_exposed_bugs() {
         }
     }
     let all: BTreeSet<_> = known.into_iter().map(|(name, _)| name).collect();
-    assert_eq!(named, all, "docs/tested-faults.md");
+    assert_eq!(named, all, "docs/internals/how-tested.md");
 }

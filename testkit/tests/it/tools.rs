@@ -384,7 +384,7 @@ fn help(of: &[&str]) -> String {
 
 #[test]
 fn benchmarking_page_lists_all_benchmarks_and_flags() {
-    let page = include_str!("../../../docs/benchmarking.md");
+    let page = include_str!("../../../docs/internals/benchmarking.md");
     let help_of_all = help(&[]);
     let commands = help_of_all.lines().skip_while(|line| *line != "Commands:").skip(1);
     let names = commands.take_while(|line| !line.is_empty()).filter_map(|line| {
@@ -407,7 +407,7 @@ fn benchmarking_page_lists_all_benchmarks_and_flags() {
             }
         }
     }
-    assert!(missing.is_empty(), "docs/benchmarking.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/internals/benchmarking.md lacks {missing:?}");
 }
 
 #[test]

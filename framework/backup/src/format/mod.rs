@@ -1,4 +1,4 @@
-//! The format of a backup location. `docs/backup-format.md` describes it.
+//! The format of a backup location. `docs/reference/backup-format.md` describes it.
 
 pub(crate) mod data;
 pub(crate) mod envelope;

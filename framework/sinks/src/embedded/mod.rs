@@ -1,5 +1,5 @@
 //! A read model that every node keeps in a local redb file, with secondary indexes, totals and
-//! range queries. `docs/read-models.md` in the repository is its guide.
+//! range queries. `docs/guides/read-models.md` in the repository is its guide.
 //!
 //! 1. Define a [`Row`] type, and its [`Index`]es and [`Total`]s.
 //! 2. Create a [`ReadModel`], and register its [sink](ReadModel::sink) with a projection. The

@@ -1,4 +1,4 @@
-//! The names and descriptions of the metrics. `docs/metrics.md` lists the same names.
+//! The names and descriptions of the metrics. `docs/reference/metrics.md` lists the same names.
 
 /// A metric's name and description.
 pub(super) type Name = (&'static str, &'static str);

@@ -215,7 +215,7 @@ mod tests {
 
     const INDEX_3_OF_12: &str = "duractor.agenda/3-1";
 
-    /// Checks the entry size behind the snapshot capacity stated in `docs/messages.md`.
+    /// Checks the entry size behind the snapshot capacity stated in `docs/guides/messages.md`.
     #[test]
     fn entry_takes_ten_bytes_plus_kind_and_key() {
         let entry = Entry { due: Some(Timestamp(1_800_000_000_000)), remembered: true };

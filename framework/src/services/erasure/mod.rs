@@ -2,7 +2,7 @@
 //!
 //! [`Node::erase`](crate::Node::erase) commits an erasure. From then on, commands to the entity
 //! fail with [`AskError::Erased`](crate::AskError::Erased). Every node then removes the data from
-//! its files in the background, and [`ErasureStatus`] shows when all have. `docs/erasure.md` lists
+//! its files in the background, and [`ErasureStatus`] shows when all have. `docs/guides/deleting.md` lists
 //! what remains.
 
 // | Module | Contents |

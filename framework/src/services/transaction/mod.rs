@@ -8,7 +8,7 @@
 //! | [`two_phase`] | cross-shard transactions: two-phase commit, decided by a [coordinator](crate::entity::txn_coordinator) |
 //!
 //! The entity side is in `core/transact.rs` and `lifecycle/holding.rs`, and the protocol messages
-//! are in `txn/`. See `docs/transactions.md` for guarantees and limits.
+//! are in `txn/`. See `docs/guides/transactions.md` for guarantees and limits.
 
 mod error;
 pub(crate) mod remote;

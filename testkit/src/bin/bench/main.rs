@@ -51,7 +51,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use cli::{Benchmark, Child, Cli};
 use run::{Failure, Run};
 
-/// The allocator that docs/performance.md recommends for services. With glibc's, a busy node spends
+/// The allocator that docs/reference/performance.md recommends for services. With glibc's, a busy node spends
 /// a tenth of its time allocating.
 #[cfg(not(feature = "system-allocator"))]
 #[global_allocator]

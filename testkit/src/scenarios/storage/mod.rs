@@ -4,7 +4,7 @@
 //! in a crash at some disk operation, a kill or a graceful shutdown. After each lifetime,
 //! everything is read back and compared with a model of what the store has acknowledged. This
 //! checks invariants **A** (an acknowledged event is never lost, reordered, changed or duplicated)
-//! and **S** (nothing is silently wrong) from `docs/ARCHITECTURE.md`.
+//! and **S** (nothing is silently wrong) from `docs/internals/ARCHITECTURE.md`.
 //!
 //! Each module uses only those listed above it:
 //!

@@ -23,7 +23,7 @@
 //!
 //! # Faults and the required guarantees
 //!
-//! The invariants are those of `docs/ARCHITECTURE.md`: **A**, no acknowledged event is lost,
+//! The invariants are those of `docs/internals/ARCHITECTURE.md`: **A**, no acknowledged event is lost,
 //! reordered, changed or duplicated; and **S**, nothing is silently wrong.
 //!
 //! | fault | effect on the operation | a storage engine must preserve |
