@@ -87,19 +87,19 @@
 //! | To | See |
 //! |---|---|
 //! | define an entity | [`EventSourced`], [`Handle`], [`Effect`]; [`DurableState`] to store only the latest state |
-//! | define its events and commands | [`Event`] and [`event`], [`Command`]; [`golden`] and [`golden_state`] to test their encoding |
+//! | define its events and commands | [`Event`] and [`codec::event`], [`Command`]; [`schema`] to test their encoding |
 //! | send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
-//! | send commands from a process outside the cluster | [`Client`] |
-//! | attach a correlation id or a trace context to commands and events | [`Metadata`], [`Tracer`] |
+//! | send commands from a process outside the cluster | [`client`] |
+//! | attach a correlation id or a trace context to commands and events | [`entities::Metadata`], [`entities::Tracer`] |
 //! | keep values by key, without events | [`store::Store`] |
 //! | list all entities of a kind | [`Node::keys`] |
-//! | build a read model over all entities of a kind | [`Projection`], [`NodeBuilder::projection`] |
-//! | keep the entities of different customers apart | [`Tenant`], [`Node::tenant`] |
+//! | build a read model over all entities of a kind | [`projection`], [`NodeBuilder::projection`] |
+//! | keep the entities of different customers apart | [`tenant`], [`Node::tenant`] |
 //! | run one task, or a fixed number of tasks, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
-//! | run a task on a schedule | [`NodeBuilder::scheduled`], [`Schedule`] |
-//! | run work only on the leader | [`Leader`], [`NodeBuilder::leader_handler`] |
+//! | run a task on a schedule | [`NodeBuilder::scheduled`], [`coordination::Schedule`] |
+//! | run work only on the leader | [`coordination::Leader`], [`NodeBuilder::leader_handler`] |
 //! | react to failures and other changes in the cluster | [`Node::events`] |
-//! | use distributed locks | [`Node::lock`], [`Guard`]; [`Semaphore`], [`Barrier`], [`Session`] |
+//! | use distributed locks | [`Node::lock`], [`coordination`] |
 //! | check whether a failed command took effect, and whether to retry | [`AskError::commit_status`], [`AskError::is_transient`] |
 //! | configure limits and snapshots | [`EntitySettings`], [`NodeBuilder`] |
 //! | check that simulation tests reach a rare code path | [`sometimes!`] |
@@ -141,120 +141,135 @@ mod support;
 #[doc(hidden)]
 pub mod testing;
 
-pub use cluster::model::load;
+// The root documents only what nearly every application uses. Add other items to a module.
+pub use codec::{Payload, command::Command, event::Event};
+pub use duractor_derive::{Command, Event, Payload};
 #[doc(inline)]
-pub use codec::{command, event, json};
-pub use net::link;
-pub use node::client::transaction::ClientTransaction;
-pub use services::{batch::AskBatch, export, store};
-pub use services::{erasure, inspect, restore, site};
-#[cfg(feature = "planted")]
-#[doc(hidden)]
-pub use support::planted;
-
-pub use codec::{
-    CodecError, Payload, Schema, SchemaError, Shape,
-    catalog::SchemaConflict,
-    check_schemas,
-    command::{Command, decode_reply, encode_reply},
-    event::{Event, Upcast},
-    json::Json,
-    shape::render::RenderError,
-};
-pub use entity::golden::{golden, golden_command, golden_reply, golden_state};
-
-pub use cluster::model::{lineage::Lineage, readiness::NotReady};
+pub use duractor_journal::{CommitStatus, EntityId, RequestId, Seq, Timestamp, encryption};
 pub use entity::{
-    context::{Context, SideEffectContext},
-    delivery_outcome::{DeliveryError, Outcome},
-    durable_state::{DurableState, Replace, Replaced},
+    context::Context,
+    durable_state::DurableState,
     effect::{Effect, EffectBuilder, Handle, Persist},
     erased_effect::BoxError,
     error::AskError,
-    event_sourced::{CommandSet, EventSourced},
-    metadata::{Metadata, MetadataError},
-    pending_work::{PendingDelivery, PendingReminder, PendingWork},
-    settings::{EntitySettings, Eviction},
-    trace::{TraceContext, Tracer},
+    event_sourced::EventSourced,
+    settings::EntitySettings,
 };
-pub use node::{
-    Node, NodeBuilder,
-    client::{Client, ClientAsk, ClientRef},
-    events::{
-        ClusterHealth, InvalidNodeEventId, NodeEvent, NodeEventId, NodeEventKind, NodeEvents,
-    },
-    tenant::{TenantClient, TenantNode},
-};
-#[doc(hidden)]
-pub use runtime::backup_hooks::{BackupHooks, BackupReadings};
+pub use net::link;
+pub use node::{Node, NodeBuilder};
 pub use runtime::{
-    actor::past::AsOf,
-    command_counters::CommandStats,
-    encryption::EncryptionStatus,
-    entity_ref::{Ask, AskStale, EntityRef, Stale},
+    entity_ref::{Ask, EntityRef},
     error::NodeError,
-    history::RecordedEvent,
 };
-pub use services::{
-    coordination::{
-        Barrier, CoordinationError, Guard, HolderInfo, Lock, MAX_PARTIES, MAX_PERMITS, Semaphore,
-        Session, SessionId, SessionOptions,
-    },
-    leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership},
-    projection::{
-        Batch, Chunk, Committed, ConsistencyToken, DeadLetter, Deletion, FailurePolicy,
-        InvalidToken, Projection, ProjectionError, ProjectionName, ProjectionPhase, ProjectionSpec,
-        ProjectionStatus, Projections, Resume, Sink, SinkError, Worker, WorkerStatus,
-    },
-    query::{
-        change::{Action, Change},
-        cursor::EventCursor,
-        entity::PastState,
-        error::QueryError,
-        events::{Events, Update},
-        selection::EventQuery,
-    },
-    schedule::{Occurrence, Schedule},
-    schemas::{SchemaFile, SchemaFileError, StoredSchemas},
-    singleton::Singleton,
-    transaction::{ReplyKey, Transaction, TransactionError, TransactionReplies, Veto},
-};
+pub use services::{erasure, export, inspect, restore, site, store};
 
-pub use duractor_derive::{Command, Event, Payload};
-#[doc(inline)]
-pub use duractor_journal::encryption;
-pub use duractor_journal::{
-    Ack, CommitStatus, EntityId, Env, InvalidTenant, Journal, JournalError, Member, NodeId,
-    Position, RequestId, Seq, ShardId, ShardMap, Tenant, Timestamp, env::Clock,
-};
-pub use duractor_snapshot::SnapshotStore;
+/// Sending commands from a process that is not a member of the cluster.
+pub mod client {
+    pub use crate::node::client::{Client, ClientAsk, ClientRef, transaction::ClientTransaction};
+}
 
-// The former name. A deprecated type alias would break `use TookEffect::*`.
-#[doc(hidden)]
-pub use duractor_journal::CommitStatus as TookEffect;
+/// Locks, semaphores, barriers, singletons, schedules and the cluster leader.
+pub mod coordination {
+    pub use crate::services::{
+        coordination::{
+            Barrier, CoordinationError, Guard, HolderInfo, Lock, MAX_PARTIES, MAX_PERMITS,
+            Semaphore, Session, SessionId, SessionOptions,
+        },
+        leader::{Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership},
+        schedule::{Occurrence, Schedule},
+        singleton::Singleton,
+    };
+}
 
-// Former names.
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the aliases")]
-pub use self::{
-    entity::{
-        context::SideContext,
-        delivery_outcome::Undelivered,
-        effect::Unanswered,
-        erased_effect::SideError,
-        pending_work::{FollowUps, SetReminder},
-    },
-    runtime::{command_counters::LedgerCounts, history::Recorded},
-    services::transaction::{Done, Ticket},
-};
+/// The less common types for defining entities and sending commands to them.
+pub mod entities {
+    pub use crate::{
+        entity::{
+            context::SideEffectContext,
+            delivery_outcome::{DeliveryError, Outcome},
+            durable_state::{Replace, Replaced},
+            event_sourced::CommandSet,
+            metadata::{Metadata, MetadataError},
+            pending_work::{PendingDelivery, PendingReminder, PendingWork},
+            settings::Eviction,
+            trace::{TraceContext, Tracer},
+        },
+        runtime::entity_ref::{AskStale, Stale},
+        services::batch::AskBatch,
+    };
+}
 
-/// The values that [`Node::metrics`] and [`Node::traffic`] return.
+/// A node's metrics, status and events.
 pub mod monitoring {
     pub use duractor_journal::Histogram;
 
-    pub use crate::runtime::metrics::{
-        recorder::TARGET,
-        series::{Series, Traffic, Value},
+    pub use crate::{
+        node::events::{
+            ClusterHealth, InvalidNodeEventId, NodeEvent, NodeEventId, NodeEventKind, NodeEvents,
+        },
+        runtime::{
+            command_counters::CommandStats,
+            encryption::EncryptionStatus,
+            metrics::{
+                recorder::TARGET,
+                series::{Series, Traffic, Value},
+            },
+        },
+    };
+}
+
+/// Projections, which feed events to read models and other sinks.
+pub mod projection {
+    pub use crate::services::projection::{
+        Batch, Chunk, Committed, ConsistencyToken, DeadLetter, Deletion, FailurePolicy,
+        InvalidToken, Projection, ProjectionError, ProjectionName, ProjectionPhase, ProjectionSpec,
+        ProjectionStatus, Projections, Resume, Sink, SinkError, Worker, WorkerStatus,
+    };
+}
+
+/// Reading stored events and past states.
+pub mod query {
+    pub use crate::{
+        runtime::{actor::past::AsOf, history::RecordedEvent},
+        services::query::{
+            change::{Action, Change},
+            cursor::EventCursor,
+            entity::PastState,
+            error::QueryError,
+            events::{Events, Update},
+            selection::EventQuery,
+        },
+    };
+}
+
+/// Checks that a release can still read the events, commands and states of earlier ones.
+pub mod schema {
+    pub use crate::{
+        codec::{catalog::SchemaConflict, shape::render::RenderError},
+        entity::golden::{golden, golden_command, golden_reply, golden_state},
+        services::schemas::{SchemaFile, SchemaFileError, StoredSchemas},
+    };
+}
+
+/// The journal, the snapshot store and the environment on which a node runs.
+pub mod storage {
+    pub use duractor_journal::{
+        Ack, Env, Journal, JournalError, Position, ShardId, ShardMap, env::Clock,
+    };
+    pub use duractor_snapshot::SnapshotStore;
+}
+
+/// Keeping the entities of different customers apart.
+pub mod tenant {
+    pub use duractor_journal::{InvalidTenant, Tenant};
+
+    pub use crate::node::tenant::{TenantClient, TenantNode};
+}
+
+/// Atomic changes to several entities.
+pub mod transaction {
+    pub use crate::services::transaction::{
+        ReplyKey, Transaction, TransactionError, TransactionReplies, Veto,
     };
 }
 
@@ -286,5 +301,72 @@ pub mod __private {
     };
 }
 
+// For Duractor's other crates.
 #[doc(hidden)]
-pub use runtime::backup_hooks::sessions_entity as backup_sessions_entity;
+pub use runtime::backup_hooks::{
+    BackupHooks, BackupReadings, sessions_entity as backup_sessions_entity,
+};
+#[cfg(feature = "planted")]
+#[doc(hidden)]
+pub use support::planted;
+
+// The paths that earlier releases documented.
+#[doc(hidden)]
+pub use self::{
+    client::{Client, ClientAsk, ClientRef, ClientTransaction},
+    cluster::{Lineage, Member, NodeId, NotReady, load},
+    codec::{
+        CodecError, Schema, SchemaError, Shape, check_schemas,
+        command::{self, decode_reply, encode_reply},
+        event::{self, Upcast},
+        json::{self, Json},
+    },
+    coordination::{
+        Barrier, CoordinationError, Forward, Guard, HolderInfo, Leader, LeaderCall, LeaderError,
+        LeaderInfo, Leadership, Lock, MAX_PARTIES, MAX_PERMITS, Occurrence, Schedule, Semaphore,
+        Session, SessionId, SessionOptions, Singleton,
+    },
+    entities::{
+        AskBatch, AskStale, CommandSet, DeliveryError, Eviction, Metadata, MetadataError, Outcome,
+        PendingDelivery, PendingReminder, PendingWork, Replace, Replaced, SideEffectContext, Stale,
+        TraceContext, Tracer,
+    },
+    monitoring::{
+        ClusterHealth, CommandStats, EncryptionStatus, InvalidNodeEventId, NodeEvent, NodeEventId,
+        NodeEventKind, NodeEvents,
+    },
+    projection::{
+        Batch, Chunk, Committed, ConsistencyToken, DeadLetter, Deletion, FailurePolicy,
+        InvalidToken, Projection, ProjectionError, ProjectionName, ProjectionPhase, ProjectionSpec,
+        ProjectionStatus, Projections, Resume, Sink, SinkError, Worker, WorkerStatus,
+    },
+    query::{
+        Action, AsOf, Change, EventCursor, EventQuery, Events, PastState, QueryError,
+        RecordedEvent, Update,
+    },
+    schema::{
+        RenderError, SchemaConflict, SchemaFile, SchemaFileError, StoredSchemas, golden,
+        golden_command, golden_reply, golden_state,
+    },
+    storage::{
+        Ack, Clock, Env, Journal, JournalError, Position, ShardId, ShardMap, SnapshotStore,
+    },
+    tenant::{InvalidTenant, Tenant, TenantClient, TenantNode},
+    transaction::{ReplyKey, Transaction, TransactionError, TransactionReplies, Veto},
+};
+
+// Former names. A deprecated type alias would break `use TookEffect::*`.
+#[doc(hidden)]
+#[allow(deprecated, reason = "re-exports the aliases")]
+pub use self::{
+    CommitStatus as TookEffect,
+    entity::{
+        context::SideContext,
+        delivery_outcome::Undelivered,
+        effect::Unanswered,
+        erased_effect::SideError,
+        pending_work::{FollowUps, SetReminder},
+    },
+    runtime::{command_counters::LedgerCounts, history::Recorded},
+    services::transaction::{Done, Ticket},
+};

@@ -5,7 +5,10 @@
 //! These tests are separate from the other derive tests because trybuild rebuilds all dependencies
 //! of its crate. Rejected input fails before it needs `duractor`.
 
-#[test]
-fn misuse_produces_helpful_errors() {
-    trybuild::TestCases::new().compile_fail("tests/ui/*.rs");
+mod slow {
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn misuse_produces_helpful_errors() {
+        trybuild::TestCases::new().compile_fail("tests/ui/*.rs");
+    }
 }

@@ -47,7 +47,7 @@ pub mod status;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::protocol::wire::any_bytes;
 
-pub use model::{error, event, properties, state};
+pub use model::{error, event, load, properties, state};
 pub use planner::{balance, balance_status, dry_run, moves, reachability};
 pub use protocol::{connect, discovery, groups};
 
@@ -70,11 +70,14 @@ pub(crate) use client_connection::ClientConnection;
 pub(crate) use controller::handoff_hooks::HandoffHooks;
 pub use data_dir::audit::ADMIN_AUDIT_FILE;
 pub use data_dir::owner::DataDirOwner;
+pub use duractor_journal::{Member, NodeId};
 pub(crate) use force_new::SNAPSHOTS;
 pub use handle::Cluster;
 pub use model::{
     error::{ClusterError, RejectReason},
+    lineage::Lineage,
     properties::{Affinity, DrainMode},
+    readiness::NotReady,
     state::{ClusterState, Phase},
 };
 pub use planner::{

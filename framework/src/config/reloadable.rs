@@ -117,6 +117,7 @@ mod tests {
     fn documented_keys_are_those_that_reload() {
         let page = include_str!("../../../docs/operating/clusters.md");
         let (_, section) = page.split_once("## Settings that reload").unwrap();
+        let section = section.split("\n#").next().unwrap();
         let cells = section.lines().filter_map(|line| line.strip_prefix("| ")?.split('|').next());
         let mut listed: Vec<_> =
             cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
