@@ -22,6 +22,8 @@ HIDDEN = "hidden"
 TESTING_FEATURES = {"fuzzing", "planted"}
 # The words that start the fact which declares a type or a trait.
 DECLARATION = re.compile(r"(struct|enum|union|trait|type)\b")
+# The number of items, including modules, that the front page of `duractor` may list.
+MAX_ROOT_ITEMS = 50
 
 
 def choose_names(workspace: dict[str, Crate], listed: set[str]) -> dict[Key, str]:
@@ -251,8 +253,15 @@ def explain(fact: Fact, features: frozenset[str], facts: set[Fact], everything: 
     return f"{fact}\n    " + (f"is now: {' | '.join(now)}" if now else "is missing")
 
 
+def documented_root_items(crate: Crate) -> int:
+    """Counts the crate root's items that are not hidden. A re-export counts once per namespace."""
+    items = map(crate.item, crate.item(crate.document["root"])["inner"]["module"]["items"])
+    hidden = {"other": "#[doc(hidden)]"}
+    return sum(item["visibility"] == "public" and hidden not in item["attrs"] for item in items)
+
+
 def check(metadata: Json, update: bool) -> list[str]:
-    """Returns the broken facts. If there are none and `update` is set, lists the new ones."""
+    """Returns the broken and the unlisted facts. With `update`, lists the latter instead."""
     found = {library.name: library for library in libraries(metadata)}
     released = {name: listing.read(name) for name in found}
     problems = [
@@ -293,7 +302,13 @@ def check(metadata: Json, update: bool) -> list[str]:
                 new = facts[name, features] - grown.keys()
                 grown.update((fact, gate) for fact in new if fact.text != HIDDEN)
             listing.write(name, grown)
-    print(f"API: checked {len(required)} facts about {len(found)} crates")
+    if not update:
+        for name, library in found.items():
+            new = facts[name, frozenset(library.features)] - released[name].keys()
+            problems += [listing.unlisted(fact) for fact in sorted(new) if fact.text != HIDDEN]
+    if (count := documented_root_items(workspace["duractor"])) > MAX_ROOT_ITEMS:
+        problems.append(f"duractor: the root documents {count} items; move some into modules")
+    print(f"API: checked {len(required)} facts about {len(found)} crates; {count} root items")
     return problems
 
 

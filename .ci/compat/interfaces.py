@@ -9,7 +9,7 @@ import listing
 from listing import Fact
 from rustdoc_json import Json
 
-BINARIES = ("bench", "counter", "crash", "devices", "orders", "sim")
+BINARIES = ("bench", "counter", "crash", "devices", "duractor", "orders", "sim")
 
 # These match the layout of clap's `--help`, in which descriptions are indented further.
 OPTION = re.compile(r"(?:  (-\w), | {6}|  )(--[\w-]+)( <|\[=| \[<)?")
@@ -53,7 +53,21 @@ def configuration_keys(root: Path) -> Iterator[Fact]:
             yield Fact(f"configuration [{section}]", f"key {key}")
 
 
-def routes(root: Path) -> Iterator[Fact]:
+def route(subject: str, method: str, path: str) -> Fact:
+    # The names of path parameters are not visible to clients.
+    return Fact(subject, f"{method.upper()} " + re.sub(r"\{\w+\}", "{}", path))
+
+
+def admin_routes(root: Path) -> Iterator[Fact]:
+    """Yields the routes of the admin API's OpenAPI document."""
+    code = source(root / "framework/admin/src")
+    found = re.findall(r'#\[utoipa::path\(\s*(\w+),\s*path = "([^"]+)"', code)
+    if len(found) != code.count("#[utoipa::path("):
+        raise SystemExit("each `#[utoipa::path]` must start with its method and its path")
+    yield from (route("admin routes", method, path) for method, path in found)
+
+
+def orders_routes(root: Path) -> Iterator[Fact]:
     """Yields the method and the path of each `.route(...)` call in the `orders` example."""
     code = source(root / "examples/orders/src")
     for call in re.finditer(r'\.route\(\s*"([^"]+)",', code):
@@ -61,16 +75,14 @@ def routes(root: Path) -> Iterator[Fact]:
         while depth:
             depth += {"(": 1, ")": -1}.get(code[end], 0)
             end += 1
-        # The names of path parameters are not visible to clients.
-        path = re.sub(r"\{\w+\}", "{}", call[1])
         for method in re.findall(r"\b(get|post|put|patch|delete)\(", code[call.end() : end]):
-            yield Fact("orders routes", f"{method.upper()} {path}")
+            yield route("orders routes", method, call[1])
 
 
 def check(metadata: Json, update: bool) -> list[str]:
-    """Returns the broken facts. If there are none and `update` is set, lists the new ones."""
+    """Returns the broken and the unlisted facts. With `update`, lists the latter instead."""
     root = Path(metadata["workspace_root"])
-    facts = {*configuration_keys(root), *routes(root)}
+    facts = {*configuration_keys(root), *admin_routes(root), *orders_routes(root)}
     for name in BINARIES:
         binary = Path(metadata["target_directory"], "debug", name)
         if not binary.exists():
@@ -80,5 +92,7 @@ def check(metadata: Json, update: bool) -> list[str]:
     problems = [f"{fact}\n    is missing" for fact in released if fact not in facts]
     if update and not problems:
         listing.write("interfaces", dict.fromkeys(facts, ""))
+    if not update:
+        problems += map(listing.unlisted, sorted(facts - released.keys()))
     print(f"Interfaces: checked {len(released)} flags, configuration keys and routes")
     return problems

@@ -28,6 +28,10 @@ class Fact(NamedTuple):
 Listing = dict[Fact, str]
 
 
+def unlisted(fact: Fact) -> str:
+    return f"{fact}\n    is not listed; if it is meant to be public, run `.ci/compat/check --update`"
+
+
 def read(name: str) -> Listing:
     path = RELEASED / f"{name}.txt"
     listing: Listing = {}

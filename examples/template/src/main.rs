@@ -1,0 +1,87 @@
+//! An HTTP service on a Duractor node.
+
+mod counter;
+
+use std::{env, error::Error, process::ExitCode};
+
+use axum::{
+    Json, Router,
+    extract::{Path, State},
+    http::{HeaderMap, StatusCode},
+    routing::post,
+};
+use duractor::{AskError, Node, RequestId, config::Loader};
+use duractor_admin::Admin;
+use tokio::{
+    net::TcpListener,
+    signal::unix::{SignalKind, signal},
+};
+use tracing_subscriber::{fmt, prelude::*};
+
+use crate::counter::{Add, Counter};
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let filter = duractor_admin::log_filter("info,openraft=error,ractor_cluster=error");
+    tracing_subscriber::registry().with(filter).with(fmt::layer()).init();
+    if let Err(error) = serve().await {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+async fn serve() -> Result<(), Box<dyn Error>> {
+    let config = Loader::new().file("config.toml").environment().load()?;
+    let listener = TcpListener::bind(env::var("LISTEN").unwrap_or("127.0.0.1:8080".into())).await?;
+    // The admin server starts first, so that it answers probes while the node recovers.
+    let admin = Admin::new(config.clone())?;
+    admin.listen().await?;
+    let builder = match config.is_clustered() {
+        true => Node::clustered(config),
+        false => Node::builder(&config.node.data_dir).storage(&config),
+    };
+    let node = admin.prepare(builder)?.register(Counter).start().await?;
+    admin.attach(&node);
+
+    let mut terminate = signal(SignalKind::terminate())?;
+    let stop = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    };
+    let routes = Router::new().route("/counters/{key}", post(increment)).with_state(node.clone());
+    println!("listening on http://{}", listener.local_addr()?);
+    let served = axum::serve(listener, routes).with_graceful_shutdown(stop).await;
+    node.shutdown().await;
+    Ok(served?)
+}
+
+/// Adds 1 to a counter. A retry with the same `idempotency-key` header counts only once.
+async fn increment(
+    State(node): State<Node>,
+    Path(key): Path<String>,
+    headers: HeaderMap,
+) -> Result<Json<u64>, (StatusCode, String)> {
+    let counter = node.entity::<Counter>(&key).map_err(bad_request)?;
+    let ask = match headers.get("idempotency-key") {
+        Some(header) => {
+            let id = RequestId::new(header.to_str().map_err(bad_request)?).map_err(bad_request)?;
+            counter.ask(Add(1)).request_id(id)
+        }
+        None => counter.ask(Add(1)).with_generated_request_id(),
+    };
+    ask.await.map(Json).map_err(failed)
+}
+
+fn bad_request(error: impl Error) -> (StatusCode, String) {
+    (StatusCode::BAD_REQUEST, error.to_string())
+}
+
+fn failed(error: AskError) -> (StatusCode, String) {
+    match error.is_transient() {
+        true => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        false => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    }
+}
