@@ -348,9 +348,7 @@ pub use self::{
         RenderError, SchemaConflict, SchemaFile, SchemaFileError, StoredSchemas, golden,
         golden_command, golden_reply, golden_state,
     },
-    storage::{
-        Ack, Clock, Env, Journal, JournalError, Position, ShardId, ShardMap, SnapshotStore,
-    },
+    storage::{Ack, Clock, Env, Journal, JournalError, Position, ShardId, ShardMap, SnapshotStore},
     tenant::{InvalidTenant, Tenant, TenantClient, TenantNode},
     transaction::{ReplyKey, Transaction, TransactionError, TransactionReplies, Veto},
 };

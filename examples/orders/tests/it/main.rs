@@ -16,6 +16,7 @@ mod metadata;
 mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod released;
 mod schemas;
 mod servers;
 mod tenants;

@@ -10,6 +10,7 @@ mod postgres;
 #[path = "../../../../../framework/sinks/tests/it/servers/postgres_server.rs"]
 mod postgres_server;
 mod prometheus;
+mod released;
 mod s3;
 mod schemathesis;
 
