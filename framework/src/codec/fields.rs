@@ -64,10 +64,12 @@ where
 }
 
 fn judge(written: postcard::Result<()>, verified: Result<(), Mismatch>) -> Result<(), Failure> {
-    let reason = verified.map_err(|mismatch| match mismatch {
-        Mismatch::NotSelfDescribing(_) => format!("{mismatch}; {USE_JSON}"),
-        Mismatch::Other(reason) => reason,
-    });
+    let reason = match verified {
+        Ok(()) => Ok(()),
+        Err(Mismatch::TooDeep) => return Err(Failure::TooDeep),
+        Err(Mismatch::NotSelfDescribing(reason)) => Err(format!("{reason}; {USE_JSON}")),
+        Err(Mismatch::Other(reason)) => Err(reason),
+    };
     match (written, reason) {
         (Ok(()), reason) => reason.map_err(Failure::Unreadable),
         // Postcard discards the text of errors, so prefer the one from the check.
@@ -321,5 +323,19 @@ mod tests {
         let bytes = write_state(&flat).unwrap();
         assert_eq!(*bytes, [0, 7]);
         assert_eq!(read_state::<Nest>(&bytes).unwrap().0.last, 7);
+    }
+
+    /// Cause: an optimized build writes this type in a loop, so only the check after writing ran
+    /// out of stack, and its failure was taken for a reason to use JSON. Consequence: the command
+    /// was sent as `null`, and arrived with one level. Fix: that check rejects the value too.
+    #[test]
+    fn deeply_nested_command_is_never_flattened() {
+        #[derive(Serialize, serde::Deserialize)]
+        struct Chain(Option<Box<Chain>>);
+
+        let chain = (0..1 << 17).fold(Chain(None), |chain, _| Chain(Some(Box::new(chain))));
+        let chain = ManuallyDrop::new(chain);
+        let encoded = Encoder::command("deep", &|out| out.checked_field("chain", &*chain));
+        assert!(encoded.unwrap_err().to_string().contains("nested too deeply"));
     }
 }

@@ -28,6 +28,9 @@ pub(crate) enum Mismatch {
     /// The value can be stored only as JSON.
     #[error("{0}")]
     NotSelfDescribing(String),
+    /// The value is nested too deeply to be checked.
+    #[error("{TOO_DEEP}")]
+    TooDeep,
     #[error("{0}")]
     Other(String),
 }
@@ -95,7 +98,7 @@ impl Walk {
         match self.shape.resolve(ty) {
             Type::Any => Err(not_self_describing(std::any::type_name::<T>())),
             Type::Json if !self.has_failed => Ok(()),
-            _ if self.stack.is_exhausted() => Err(Mismatch::Other(TOO_DEEP.to_owned())),
+            _ if self.stack.is_exhausted() => Err(Mismatch::TooDeep),
             ty => value.serialize(Value { walk: self, ty }),
         }
     }

@@ -26,9 +26,24 @@ use self::app::{
     WRITTEN_AT, request_id,
 };
 
+const B8B50E1: &[u8] = include_bytes!("b8b50e1.bin");
+const RELEASES: [&[u8]; 2] = [B8B50E1, include_bytes!("9d77486b.bin")];
+
 #[tokio::test]
 async fn released_standalone_directory_opens() {
-    let root = unpack_fixture();
+    for fixture in RELEASES {
+        check_standalone(unpack_fixture(fixture)).await;
+    }
+}
+
+#[tokio::test]
+async fn released_cluster_directories_open() {
+    for fixture in RELEASES {
+        check_cluster(unpack_fixture(fixture)).await;
+    }
+}
+
+async fn check_standalone(root: TempDir) {
     let dir = root.path().join("standalone");
     assert_has_sealed_and_active_files(&dir);
     let (app, mut activity) = App::new(Mode::Read);
@@ -37,9 +52,7 @@ async fn released_standalone_directory_opens() {
     node.shutdown().await;
 }
 
-#[tokio::test]
-async fn released_cluster_directories_open() {
-    let root = unpack_fixture();
+async fn check_cluster(root: TempDir) {
     let (app, mut activity) = App::new(Mode::Read);
     let start = async |number| {
         let dir = member_dir(root.path(), number);
@@ -139,9 +152,9 @@ async fn check_lock(node: &Node) {
     assert!(matches!(attempt, Err(CoordinationError::Timeout { .. })), "the lock was acquired");
 }
 
-fn unpack_fixture() -> TempDir {
+fn unpack_fixture(fixture: &[u8]) -> TempDir {
     let root = tempfile::tempdir().unwrap();
-    archive::unpack(include_bytes!("b8b50e1.bin"), root.path());
+    archive::unpack(fixture, root.path());
     root
 }
 

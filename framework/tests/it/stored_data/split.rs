@@ -48,7 +48,7 @@ async fn check(root: &Path) {
 
 #[tokio::test]
 async fn released_cluster_is_split_with_everything_in_it() {
-    let root = unpack_fixture();
+    let root = unpack_fixture(super::B8B50E1);
     split_released(root.path()).await;
     if let Some(output) = std::env::var_os("DURACTOR_SPLIT_FIXTURE") {
         fs::remove_dir_all(root.path().join("standalone")).unwrap();
