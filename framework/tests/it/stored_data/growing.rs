@@ -41,7 +41,7 @@ async fn until(is_done: impl Fn() -> bool) {
 
 #[tokio::test]
 async fn standalone_directory_grows_to_three_nodes_that_outlive_it() {
-    let root = unpack_fixture(super::B8B50E1);
+    let root = unpack_fixture(&super::B8B50E1);
     let dir = root.path().join("standalone");
     let (app, mut activity) = App::new(Mode::Read);
     let first = start_node(&app, &dir, Cluster::bootstrap_with(member(&app, &dir, 1)).await).await;
@@ -77,7 +77,7 @@ async fn standalone_directory_grows_to_three_nodes_that_outlive_it() {
 
 #[tokio::test]
 async fn standalone_directory_is_converted_only_on_request() {
-    let root = unpack_fixture(super::B8B50E1);
+    let root = unpack_fixture(&super::B8B50E1);
     let dir = root.path().join("standalone");
     let (app, _activity) = App::new(Mode::Read);
     let failure = |result: Result<Cluster, ClusterError>| {
@@ -98,7 +98,7 @@ async fn standalone_directory_is_converted_only_on_request() {
 
 #[tokio::test]
 async fn member_without_its_identity_is_not_taken_for_a_standalone_node() {
-    let root = unpack_fixture(super::B8B50E1);
+    let root = unpack_fixture(&super::B8B50E1);
     let dir = member_dir(root.path(), 1);
     let (app, _activity) = App::new(Mode::Read);
     for (lost, expected) in [("identity", "is not empty"), ("log-id", "belongs to a cluster")] {

@@ -26,33 +26,42 @@ use self::app::{
     WRITTEN_AT, request_id,
 };
 
-const B8B50E1: &[u8] = include_bytes!("b8b50e1.bin");
-const RELEASES: [&[u8]; 2] = [B8B50E1, include_bytes!("9d77486b.bin")];
+struct Release {
+    fixture: &'static [u8],
+    /// The events of the durable-state counter that this release did not delete.
+    kept_states: &'static [Seq],
+}
+
+const B8B50E1: Release = Release { fixture: include_bytes!("b8b50e1.bin"), kept_states: &[] };
+const RELEASES: [Release; 2] =
+    [B8B50E1, Release { fixture: include_bytes!("9d77486b.bin"), kept_states: &[Seq(INCREMENTS)] }];
 
 #[tokio::test]
 async fn released_standalone_directory_opens() {
-    for fixture in RELEASES {
-        check_standalone(unpack_fixture(fixture)).await;
+    for release in &RELEASES {
+        check_standalone(release).await;
     }
 }
 
 #[tokio::test]
 async fn released_cluster_directories_open() {
-    for fixture in RELEASES {
-        check_cluster(unpack_fixture(fixture)).await;
+    for release in &RELEASES {
+        check_cluster(release).await;
     }
 }
 
-async fn check_standalone(root: TempDir) {
+async fn check_standalone(release: &Release) {
+    let root = unpack_fixture(release);
     let dir = root.path().join("standalone");
     assert_has_sealed_and_active_files(&dir);
     let (app, mut activity) = App::new(Mode::Read);
     let node = app.node(&dir).start().await.unwrap();
-    check_contents(std::slice::from_ref(&node), &mut activity).await;
+    check_contents(std::slice::from_ref(&node), &mut activity, release).await;
     node.shutdown().await;
 }
 
-async fn check_cluster(root: TempDir) {
+async fn check_cluster(release: &Release) {
+    let root = unpack_fixture(release);
     let (app, mut activity) = App::new(Mode::Read);
     let start = async |number| {
         let dir = member_dir(root.path(), number);
@@ -66,11 +75,15 @@ async fn check_cluster(root: TempDir) {
     let nodes = join_all((1..=3).map(start)).await;
     let groups = nodes[0].cluster().unwrap().status().groups;
     assert!(groups.iter().all(|group| group.voters.len() == 3), "{groups:?}");
-    check_contents(&nodes, &mut activity).await;
+    check_contents(&nodes, &mut activity, release).await;
     shut_down(&nodes).await;
 }
 
-async fn check_contents(nodes: &[Node], activity: &mut UnboundedReceiver<Activity>) {
+async fn check_contents(
+    nodes: &[Node],
+    activity: &mut UnboundedReceiver<Activity>,
+    release: &Release,
+) {
     // This comes first, because the work must resume without a command to wake its entity.
     timeout(TIMEOUT, check_background_work(activity))
         .await
@@ -79,7 +92,7 @@ async fn check_contents(nodes: &[Node], activity: &mut UnboundedReceiver<Activit
         check_events(node).await;
     }
     check_account(&nodes[0]).await;
-    check_counters(&nodes[0]).await;
+    check_counters(&nodes[0], release).await;
     check_lock(&nodes[0]).await;
 }
 
@@ -129,10 +142,11 @@ async fn check_account(node: &Node) {
     assert_eq!((reminders, pending.dead), (vec![("future", FUTURE_AT)], 0));
 }
 
-async fn check_counters(node: &Node) {
-    // Only the snapshot holds this counter's value and request ids.
+async fn check_counters(node: &Node, release: &Release) {
+    // Only the snapshot holds this counter's first request id.
     let visits = node.entity::<Counter>("visits").unwrap();
-    assert!(visits.history(Seq(1), 1).await.unwrap().is_empty(), "deleted events came back");
+    let kept: Vec<_> = visits.history(Seq(1), 9).await.unwrap().iter().map(|it| it.seq).collect();
+    assert_eq!(kept, release.kept_states, "deleted events came back");
     assert_eq!(visits.ask(Increment(1)).request_id(request_id(1)).await.unwrap(), 1);
     assert_eq!(visits.ask(Increment(1)).with_generated_request_id().await.unwrap(), INCREMENTS + 1);
 
@@ -152,9 +166,9 @@ async fn check_lock(node: &Node) {
     assert!(matches!(attempt, Err(CoordinationError::Timeout { .. })), "the lock was acquired");
 }
 
-fn unpack_fixture(fixture: &[u8]) -> TempDir {
+fn unpack_fixture(release: &Release) -> TempDir {
     let root = tempfile::tempdir().unwrap();
-    archive::unpack(fixture, root.path());
+    archive::unpack(release.fixture, root.path());
     root
 }
 

@@ -41,14 +41,14 @@ async fn split_released(root: &Path) {
 async fn check(root: &Path) {
     let (app, mut activity) = App::new(Mode::Read);
     let nodes = start(&app, root).await;
-    check_contents(&nodes, &mut activity).await;
+    check_contents(&nodes, &mut activity, &super::B8B50E1).await;
     assert_eq!(nodes[2].cluster().unwrap().shard_map().count(), 8);
     shut_down(&nodes).await;
 }
 
 #[tokio::test]
 async fn released_cluster_is_split_with_everything_in_it() {
-    let root = unpack_fixture(super::B8B50E1);
+    let root = unpack_fixture(&super::B8B50E1);
     split_released(root.path()).await;
     if let Some(output) = std::env::var_os("DURACTOR_SPLIT_FIXTURE") {
         fs::remove_dir_all(root.path().join("standalone")).unwrap();

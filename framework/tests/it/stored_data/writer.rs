@@ -69,7 +69,8 @@ async fn populate(node: &Node) -> Guard {
     for n in 1..=INCREMENTS {
         counter.ask(Increment(1)).request_id(request_id(n)).await.unwrap();
     }
-    while !counter.history(Seq(1), 1).await.unwrap().is_empty() {
+    // Only the newest state stays in the journal.
+    while counter.history(Seq(1), INCREMENTS).await.unwrap().len() > 1 {
         sleep(Duration::from_millis(50)).await;
     }
 
