@@ -64,7 +64,7 @@ async fn standalone_directory_grows_to_three_nodes_that_outlive_it() {
         check_events(node).await;
     }
     check_account(&others[0]).await;
-    check_counters(&others[1]).await;
+    check_counters(&others[1], &super::B8B50E1).await;
     check_lock(&others[0]).await;
     assert!(others[1].lock("fence").unwrap().acquire().await.unwrap().token() > token);
     assert!(others[0].stored_schemas().await.unwrap().kinds().contains(&"account"));
