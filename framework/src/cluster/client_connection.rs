@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
 
@@ -28,7 +28,10 @@ use super::{
 };
 use crate::{
     config::Config,
-    net::link::{Certificates, random_client_id},
+    net::{
+        link::{Certificates, random_client_id},
+        locks::lock,
+    },
     support::task::{AbortOnDrop, until},
 };
 
@@ -121,8 +124,7 @@ impl ClientConnection {
             .listen(Channel::Cluster, Arc::new(MemberListReceiver(Arc::downgrade(&connection))));
         let discovery_task =
             tokio::spawn(find(Arc::downgrade(&connection), (config.clone(), env), discovery));
-        *connection.discovery_task.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(AbortOnDrop::new(&discovery_task));
+        *lock(&connection.discovery_task) = Some(AbortOnDrop::new(&discovery_task));
 
         let after_ms = config.timing.join_timeout_ms;
         let linked = until(&connection.changed, || connection.shards());
@@ -132,19 +134,16 @@ impl ClientConnection {
             Ok(shards) => Ok((connection, shards)),
             Err(_) => {
                 let fallback = "no cluster member accepted this client; see the log for details";
-                let last = connection.lock().problem.take().unwrap_or_else(|| fallback.to_owned());
+                let last =
+                    lock(&connection.known).problem.take().unwrap_or_else(|| fallback.to_owned());
                 connection.end().await;
                 Err(ClusterError::TimedOut { what: "connecting to the cluster", after_ms, last })
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn shards(&self) -> Option<SharedShardMap> {
-        self.lock().cluster.clone().map(|(_, map)| map)
+        lock(&self.known).cluster.clone().map(|(_, map)| map)
     }
 
     /// Returns the transport to the members.
@@ -154,7 +153,7 @@ impl ClientConnection {
 
     /// Returns the most recently reported members and their addresses.
     pub(crate) fn members(&self) -> BTreeMap<Member, String> {
-        self.lock().members.clone()
+        lock(&self.known).members.clone()
     }
 
     /// Returns the certificates in use.
@@ -164,7 +163,7 @@ impl ClientConnection {
 
     /// Closes all links and waits until they are closed.
     pub(crate) async fn end(&self) {
-        drop(self.discovery_task.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(lock(&self.discovery_task).take());
         self.connect.disconnect().await;
     }
 
@@ -175,8 +174,8 @@ impl ClientConnection {
         (id, map): (u64, ShardMap),
         list: MemberList,
     ) {
-        let _update_guard = self.update_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut known = self.lock();
+        let _update_guard = lock(&self.update_lock);
+        let mut known = lock(&self.known);
         let (expected, shards) =
             known.cluster.get_or_insert_with(|| (id, SharedShardMap::new(&map))).clone();
         if (expected, shards.initial()) != (id, map.initial()) {
@@ -259,7 +258,7 @@ async fn find(
         let is_resolving = |address: &String| connection.connect.is_resolving(address);
         let is_waiting = finder.is_waiting() || found.iter().any(is_resolving);
         let slow = is_waiting.then(|| "a name lookup has not finished".to_owned());
-        connection.lock().problem = errors.first().map(ToString::to_string).or(slow);
+        lock(&connection.known).problem = errors.first().map(ToString::to_string).or(slow);
         let is_unreachable =
             |address: &str| errors.is_empty() && connection.connect.unreached(address).is_some();
         let is_member = |address: &str| connection.members().values().any(|known| known == address);

@@ -9,7 +9,7 @@ use duractor_journal::{Env, Member, Timestamp, Transport};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
-    controller::context::{ClusterContext, lock},
+    controller::context::ClusterContext,
     model::error::ClusterError,
     protocol::{
         connect::{Connect, NoNetwork},
@@ -22,6 +22,7 @@ use crate::{
     net::{
         host::{Host, system_resolver},
         link::{Certificates, LinkConfig, LinkTraffic, Links, Security, Validity, expiry_problems},
+        locks::lock,
     },
     support::task::{AbortOnDrop, spawn},
 };

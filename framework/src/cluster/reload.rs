@@ -7,10 +7,12 @@ use std::{
 
 use duractor_journal::{Env, NodeId, Transport};
 
-use super::controller::context::lock;
 use crate::{
     config::{Config, Reloadable, Watcher},
-    net::link::{DenyList, Links, TlsFiles, expiry_problems, is_client},
+    net::{
+        link::{DenyList, Links, TlsFiles, expiry_problems, is_client},
+        locks::lock,
+    },
 };
 
 /// The settings in effect, and what keeps the files from taking effect.

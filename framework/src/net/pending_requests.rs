@@ -3,13 +3,15 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use duractor_journal::Member;
 use tokio::sync::oneshot;
+
+use crate::net::locks::lock;
 
 /// A node's requests that await a response.
 pub(crate) struct PendingRequests<T> {
@@ -36,16 +38,12 @@ impl<T> PendingRequests<T> {
         Self { next: AtomicU64::new(first), waiting: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting<T>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Registers a request to a node; the caller sends it. Returns `Err` with the number of pending
     /// requests if `limit` is reached.
     pub(crate) fn ask(&self, to: Member, limit: usize) -> Result<PendingRequest<'_, T>, usize> {
         let (sender, response) = oneshot::channel();
         let id = self.next.fetch_add(1, Relaxed);
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         if waiting.len() >= limit {
             return Err(waiting.len());
         }
@@ -56,7 +54,7 @@ impl<T> PendingRequests<T> {
 
     /// Completes a request. The response is ignored unless it comes from the node that was asked.
     pub(crate) fn on_response(&self, from: Member, id: u64, response: T) {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         if waiting.get(&id).is_some_and(|(asked, _)| *asked == from)
             && let Some((_, sender)) = waiting.remove(&id)
         {
@@ -68,7 +66,7 @@ impl<T> PendingRequests<T> {
 
     /// Fails all requests to a peer whose link was lost.
     pub(crate) fn lost(&self, peer: Member) {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let (failed, remaining): (Waiting<T>, _) =
             std::mem::take(&mut *waiting).into_iter().partition(|(_, (to, _))| *to == peer);
         *waiting = remaining;
@@ -80,7 +78,7 @@ impl<T> PendingRequests<T> {
 
 impl<T> Drop for PendingRequest<'_, T> {
     fn drop(&mut self) {
-        self.pending.lock().remove(&self.id);
+        lock(&self.pending.waiting).remove(&self.id);
     }
 }
 
@@ -110,8 +108,8 @@ mod tests {
         let two = pending.ask(TWO, 9).map_err(|_| ()).expect("below the limit");
         pending.lost(ONE);
         assert_eq!(one.response.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        assert_eq!(pending.lock().len(), 1);
+        assert_eq!(lock(&pending.waiting).len(), 1);
         drop(two);
-        assert!(pending.lock().is_empty());
+        assert!(lock(&pending.waiting).is_empty());
     }
 }

@@ -4,12 +4,11 @@
 //! placement, probing and voting. The peer filter lets it reach only entities, and it receives the
 //! member list on the cluster channel.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
 
 use duractor_journal::Member;
+
+use crate::net::locks::lock;
 
 /// The clients connected to one node.
 #[derive(Default)]
@@ -22,22 +21,18 @@ struct ConnectedClient {
 }
 
 impl ConnectedClients {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Member, ConnectedClient>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the number of connected clients.
     pub(crate) fn count(&self) -> usize {
-        self.lock().len()
+        lock(&self.0).len()
     }
 
     pub(crate) fn connect(&self, client: Member, session: u64) {
-        self.lock().insert(client, ConnectedClient { session, notified: None });
+        lock(&self.0).insert(client, ConnectedClient { session, notified: None });
     }
 
     /// Removes a client's session. Returns `false` if the client has already reconnected.
     pub(crate) fn disconnect(&self, client: Member, session: u64) -> bool {
-        let mut clients = self.lock();
+        let mut clients = lock(&self.0);
         let disconnect = clients.get(&client).is_some_and(|entry| entry.session == session);
         if disconnect {
             clients.remove(&client);
@@ -47,13 +42,13 @@ impl ConnectedClients {
 
     /// Returns the clients that have not been sent this revision.
     pub(crate) fn outdated(&self, revision: u64) -> Vec<Member> {
-        let clients = self.lock();
+        let clients = lock(&self.0);
         let outdated = clients.iter().filter(|(_, entry)| entry.notified != Some(revision));
         outdated.map(|(client, _)| *client).collect()
     }
 
     pub(crate) fn notified(&self, client: Member, revision: u64) {
-        if let Some(entry) = self.lock().get_mut(&client) {
+        if let Some(entry) = lock(&self.0).get_mut(&client) {
             entry.notified = Some(revision);
         }
     }

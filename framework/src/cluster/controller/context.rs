@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -54,6 +54,7 @@ use crate::{
         Config,
         backend::{LiveNode, SharedStorage},
     },
+    net::locks::lock,
     support::task::spawn,
 };
 
@@ -137,10 +138,6 @@ pub(crate) struct ClusterContext {
     /// Set once, when this node stops being a member.
     removal: OnceLock<RejectReason>,
     tasks: Mutex<Vec<AbortHandle>>,
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the problem subject for a peer's timing settings.

@@ -4,12 +4,14 @@
 use std::{
     any::Any,
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
 use duractor_journal::{EntityId, Member, ShardId, Term};
 use futures_util::future::BoxFuture;
+
+use crate::net::locks::lock;
 
 /// Hooks for membership changes and shard handoffs, implemented by a node's entity runtime.
 pub(crate) trait HandoffHooks: Send + Sync {
@@ -93,20 +95,16 @@ impl HookRegistry {
         Self { inner: Mutex::new(Registration::Expected) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Registration> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn take(&self, hooks: Weak<dyn HandoffHooks>) {
-        *self.lock() = Registration::Entities(hooks);
+        *lock(&self.inner) = Registration::Entities(hooks);
     }
 
     pub(crate) fn no_members(&self) {
-        *self.lock() = Registration::NoHooks;
+        *lock(&self.inner) = Registration::NoHooks;
     }
 
     pub(crate) fn present(&self) -> HookLookup {
-        match &*self.lock() {
+        match &*lock(&self.inner) {
             Registration::Expected => HookLookup::Unavailable,
             Registration::NoHooks => HookLookup::NoHooks,
             Registration::Entities(hooks) => {

@@ -14,14 +14,17 @@ use duractor_journal::{GroupStatus, Member, Role, ShardId, Transport};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::context::{ClusterContext, TICK, lock};
-use crate::cluster::{
-    model::{
-        readiness::NotReady,
-        state::{ClusterState, Phase},
-        view::View,
+use super::context::{ClusterContext, TICK};
+use crate::{
+    cluster::{
+        model::{
+            readiness::NotReady,
+            state::{ClusterState, Phase},
+            view::View,
+        },
+        planner::{desired::placement, safety_checks::spare_voters},
     },
-    planner::{desired::placement, safety_checks::spare_voters},
+    net::locks::lock,
 };
 
 /// The delay between checks while the node catches up.

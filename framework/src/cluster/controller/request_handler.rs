@@ -16,7 +16,7 @@ use duractor_journal::{
 use ractor::ActorRef;
 
 use super::{
-    context::{ClusterContext, lock},
+    context::ClusterContext,
     handshake::{check_peer, client_connected, client_disconnected, reject_peer, send_hello},
     manager::ManagerMessage,
     probe::handle_probe,
@@ -27,7 +27,7 @@ use crate::{
         planner::reachability::complement,
         protocol::wire::{Message, Reply, Report, Request, decode},
     },
-    net::link::is_client,
+    net::{link::is_client, locks::lock},
 };
 
 /// The receiver for the cluster channel.
@@ -157,7 +157,7 @@ impl RequestHandler {
                     about.reaches = complement(&shared.state(), from, &misses);
                 }
                 if map.is_some() {
-                    *super::context::lock(&shared.reported_map) = map;
+                    *lock(&shared.reported_map) = map;
                 }
                 shared.reported(from, groups);
                 shared.record_status(from, about, loads);

@@ -8,15 +8,14 @@ use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{JournalError, ShardId};
 
-use super::{
-    context::{ClusterContext, lock},
-    handoff_hooks::HandoffHooks,
-    state_store::StateStore,
-};
-use crate::cluster::model::{
-    error::{ClusterError, RejectReason},
-    event::{LaterEvent, SPLIT_LEVEL, state_entity},
-    lineage::lineage_entity,
+use super::{context::ClusterContext, handoff_hooks::HandoffHooks, state_store::StateStore};
+use crate::{
+    cluster::model::{
+        error::{ClusterError, RejectReason},
+        event::{LaterEvent, SPLIT_LEVEL, state_entity},
+        lineage::lineage_entity,
+    },
+    net::locks::lock,
 };
 
 /// Starts a split on the cluster leader, unless the shard is already deeper than `depth`.

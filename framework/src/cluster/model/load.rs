@@ -9,7 +9,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -18,6 +18,8 @@ use std::{
 use duractor_journal::{EntityId, ShardId, SharedShardMap, shard_map::PerShard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use crate::net::locks::lock;
 
 /// One in this many commands is sampled. A power of two.
 const SAMPLE_RATE: u64 = 16;
@@ -89,13 +91,13 @@ impl Load {
         let n = counter.commands.fetch_add(1, Relaxed);
         // Sample by hash: a fixed stride would miss entities that are addressed round-robin.
         if mix(n).is_multiple_of(SAMPLE_RATE) {
-            counter.top.lock().unwrap_or_else(PoisonError::into_inner).take(entity);
+            lock(&counter.top).take(entity);
         }
     }
 
     /// Returns the load on each shard, taking a new measurement if one is due.
     pub(crate) fn shards(&self) -> Vec<ShardLoad> {
-        let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rates = lock(&self.rates);
         let all = usize::from(self.map.count());
         rates.counted.resize(all, 0);
         rates.per_s.resize(all, 0);
@@ -134,8 +136,7 @@ impl Load {
         }
         rates.window = now;
         for (n, counter) in self.shards.iter().take(rates.per_s.len()).enumerate() {
-            let top =
-                std::mem::take(&mut *counter.top.lock().unwrap_or_else(PoisonError::into_inner));
+            let top = std::mem::take(&mut *lock(&counter.top));
             rates.entities[n] = top.report(window.as_millis() as u64);
         }
     }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -34,7 +34,10 @@ use crate::{
         },
     },
     config::Config,
-    net::link::{JOINING_INCARNATION, is_client},
+    net::{
+        link::{JOINING_INCARNATION, is_client},
+        locks::lock,
+    },
 };
 
 /// The timeout for one request.
@@ -67,12 +70,12 @@ struct Inbox {
 
 impl Inbox {
     fn intent(&self) -> Intent {
-        *self.intent.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.intent)
     }
 
     /// Records that a cluster exists. This process then never helps to form another one.
     fn saw_cluster(&self) {
-        *self.intent.lock().unwrap_or_else(PoisonError::into_inner) = Intent::Join;
+        *lock(&self.intent) = Intent::Join;
     }
 }
 

@@ -13,7 +13,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, Weak},
+    sync::{Arc, Mutex, RwLock, Weak},
 };
 
 use bytes::Bytes;
@@ -22,7 +22,10 @@ use duractor_journal::{
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 
-use crate::net::link::is_client;
+use crate::net::{
+    link::is_client,
+    locks::{lock, read, write},
+};
 
 /// The limits, in bytes and in frames, on what is buffered per peer and channel before admission.
 const EARLY_LIMITS: (usize, usize) = (1 << 20, 1_024);
@@ -68,7 +71,7 @@ impl PeerFilter {
 
     /// Admits a peer's session.
     pub(crate) fn admit(&self, peer: Member, session: u64) {
-        self.admitted.write().unwrap_or_else(PoisonError::into_inner).insert(peer, session);
+        write(&self.admitted).insert(peer, session);
         for filter in self.filters().iter().filter(|filter| may_use(peer, filter.channel)) {
             filter.open(peer, session);
         }
@@ -76,7 +79,7 @@ impl PeerFilter {
 
     /// Revokes a peer's admission.
     pub(crate) fn expel(&self, peer: Member) {
-        self.admitted.write().unwrap_or_else(PoisonError::into_inner).remove(&peer);
+        write(&self.admitted).remove(&peer);
         for filter in self.filters() {
             filter.close(peer);
         }
@@ -84,20 +87,16 @@ impl PeerFilter {
 
     /// Returns whether a peer's session is admitted.
     pub(crate) fn is_admitted(&self, peer: Member) -> bool {
-        self.admitted.read().unwrap_or_else(PoisonError::into_inner).contains_key(&peer)
+        read(&self.admitted).contains_key(&peer)
     }
 
     fn admits(&self, peer: Member, session: u64, channel: Channel) -> bool {
-        let admitted = self.admitted.read().unwrap_or_else(PoisonError::into_inner);
+        let admitted = read(&self.admitted);
         admitted.get(&peer) == Some(&session) && may_use(peer, channel)
     }
 
     fn filters(&self) -> Vec<Arc<ChannelFilter>> {
-        self.lock().values().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Channel, Arc<ChannelFilter>>> {
-        self.filters.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.filters).values().cloned().collect()
     }
 }
 
@@ -134,7 +133,7 @@ impl Transport for PeerFilter {
         }
         let (gate, sessions) = (self.me.clone(), RwLock::default());
         let filter = Arc::new(ChannelFilter { channel, gate, receiver, sessions });
-        self.lock().insert(channel, filter.clone());
+        lock(&self.filters).insert(channel, filter.clone());
         self.inner.listen(channel, filter);
     }
 
@@ -163,7 +162,7 @@ impl Transport for PeerFilter {
 
 impl ChannelFilter {
     fn open(&self, peer: Member, session: u64) {
-        let mut sessions = self.write();
+        let mut sessions = write(&self.sessions);
         let Some((up, admission)) = sessions.get_mut(&peer) else { return };
         if *up != session || matches!(admission, Admission::Admitted) {
             return;
@@ -175,7 +174,7 @@ impl ChannelFilter {
     }
 
     fn close(&self, peer: Member) {
-        if let Some((session, admission)) = self.write().get_mut(&peer)
+        if let Some((session, admission)) = write(&self.sessions).get_mut(&peer)
             && let Admission::Admitted = std::mem::replace(admission, Admission::Expelled)
         {
             self.receiver.event(Event::Down { peer, session: *session });
@@ -190,10 +189,10 @@ impl ChannelFilter {
                 *up == session && matches!(admission, Admission::Admitted)
             })
         };
-        if is_open(self.sessions.read().unwrap_or_else(PoisonError::into_inner).get(&from)) {
+        if is_open(read(&self.sessions).get(&from)) {
             return true;
         }
-        let mut sessions = self.write();
+        let mut sessions = write(&self.sessions);
         if let Some((up, Admission::Buffering(frames))) = sessions.get_mut(&from)
             && *up == session
         {
@@ -208,10 +207,6 @@ impl ChannelFilter {
             }
         }
         is_open(sessions.get(&from))
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Member, (u64, Admission)>> {
-        self.sessions.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -229,14 +224,14 @@ impl Receiver for ChannelFilter {
             }
             Event::Up { peer, session } => {
                 self.close(peer);
-                self.write().insert(peer, (session, Admission::Buffering(Vec::new())));
+                write(&self.sessions).insert(peer, (session, Admission::Buffering(Vec::new())));
                 if self.gate.upgrade().is_some_and(|gate| gate.admits(peer, session, self.channel))
                 {
                     self.open(peer, session);
                 }
             }
             Event::Down { peer, session } => {
-                let mut sessions = self.write();
+                let mut sessions = write(&self.sessions);
                 if sessions.get(&peer).is_some_and(|(up, _)| *up == session)
                     && let Some((_, Admission::Admitted)) = sessions.remove(&peer)
                 {

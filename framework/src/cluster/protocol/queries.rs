@@ -3,14 +3,14 @@
 use std::{
     collections::BTreeMap,
     future::ready,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::Reply;
-use crate::cluster::model::error::RejectReason;
+use crate::{cluster::model::error::RejectReason, net::locks::lock};
 
 /// A request to one particular node, for operator tools. See
 /// [`Cluster::query`](crate::cluster::Cluster::query).
@@ -32,10 +32,6 @@ type Handler = Arc<dyn Fn(&str) -> BoxFuture<'static, Reply> + Send + Sync>;
 pub(crate) struct QueryHandlers(Mutex<BTreeMap<&'static str, Handler>>);
 
 impl QueryHandlers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, Handler>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn set<Q: NodeQuery>(
         &self,
         handler: impl Fn(Q) -> BoxFuture<'static, Q::Reply> + Send + Sync + 'static,
@@ -51,17 +47,17 @@ impl QueryHandlers {
             Ok(query) => handler(query).map(encode).boxed(),
             Err(error) => reject(format!("cannot decode the query {}: {error}", Q::NAME)),
         };
-        self.lock().insert(Q::NAME, Arc::new(erased));
+        lock(&self.0).insert(Q::NAME, Arc::new(erased));
     }
 
     /// Drops all handlers. They may refer to the node, and would then keep it alive.
     pub(crate) fn clear(&self) {
-        let handlers = std::mem::take(&mut *self.lock());
+        let handlers = std::mem::take(&mut *lock(&self.0));
         drop(handlers);
     }
 
     pub(crate) fn answer(&self, name: &str, body: &str) -> BoxFuture<'static, Reply> {
-        let handler = self.lock().get(name).cloned();
+        let handler = lock(&self.0).get(name).cloned();
         match handler {
             Some(handler) => handler(body),
             None => reject(format!("the node is starting, or does not serve the query {name}")),

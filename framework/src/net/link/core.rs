@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
@@ -25,7 +25,7 @@ use super::{
     traffic::TrafficTable,
     wire::{Purpose, SenderIdentity, Token},
 };
-use crate::net::host::Resolver;
+use crate::net::{host::Resolver, locks::lock};
 
 /// The number of ended sessions remembered per peer, so that the peer can be notified of one that
 /// it may still consider alive.
@@ -94,10 +94,6 @@ impl LinkContext {
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn speaker(&self) -> SenderIdentity {
         SenderIdentity {
             cluster: self.config.cluster.clone(),
@@ -108,17 +104,17 @@ impl LinkContext {
     }
 
     pub(crate) fn by_token(&self, token: &Token) -> Option<Arc<Link>> {
-        self.table().by_token.get(token).cloned()
+        lock(&self.table).by_token.get(token).cloned()
     }
 
     /// Returns the link to a member, whether or not it has been announced.
     pub(crate) fn link(&self, peer: Member) -> Option<Arc<Link>> {
-        self.table().links.get(&peer).cloned()
+        lock(&self.table).links.get(&peer).cloned()
     }
 
     /// Keeps the process behind a session from displacing another's link from now on.
     pub(crate) fn mark_foreign(&self, peer: Member, session: u64) {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         if let Some(boot) =
             table.links.get(&peer).filter(|it| it.number == session).map(|it| it.boot)
         {
@@ -128,7 +124,7 @@ impl LinkContext {
 
     /// Returns all links in node order, with clients last.
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
-        self.table().links.values().cloned().collect()
+        lock(&self.table).links.values().cloned().collect()
     }
 
     /// Returns whether this address may be dialed.
@@ -143,7 +139,7 @@ impl LinkContext {
         met: &PeerInfo,
     ) -> Result<(Arc<Link>, Vec<Token>), Rejection> {
         let link = self.begin(met, true)?;
-        let lost = self.table().lost.get(&met.peer.node).cloned().unwrap_or_default();
+        let lost = lock(&self.table).lost.get(&met.peer.node).cloned().unwrap_or_default();
         Ok((link, lost))
     }
 
@@ -155,7 +151,7 @@ impl LinkContext {
     fn begin(&self, met: &PeerInfo, dialled: bool) -> Result<Arc<Link>, Rejection> {
         let policy = self.policy.get();
         policy.deny.check(met.peer, met.credentials.as_ref().map_or(&[], |it| &it.theirs))?;
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         if table.closed {
             return Err(Rejection::new(
                 ConnectionRejectReason::Closing,
@@ -220,7 +216,7 @@ impl LinkContext {
             return;
         }
         {
-            let mut table = self.table();
+            let mut table = lock(&self.table);
             table.by_token.remove(&link.token);
             if table.links.get(&link.peer).is_some_and(|existing| Arc::ptr_eq(existing, link)) {
                 table.links.remove(&link.peer);
@@ -240,7 +236,7 @@ impl LinkContext {
     /// Starts and registers the task that maintains a link to an address. Returns false if one
     /// already exists or the links are closed.
     pub(crate) fn add_dial(&self, address: &str, start: impl FnOnce() -> AbortHandle) -> bool {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         if table.closed || table.dials.contains_key(address) {
             return false;
         }
@@ -252,24 +248,24 @@ impl LinkContext {
 
     /// Returns whether the first lookup of a dialed address is still in progress.
     pub(crate) fn is_resolving(&self, address: &str) -> bool {
-        self.table().resolving.contains(address)
+        lock(&self.table).resolving.contains(address)
     }
 
     pub(crate) fn end_resolving(&self, address: &str) {
-        self.table().resolving.remove(address);
+        lock(&self.table).resolving.remove(address);
     }
 
     /// Aborts the task that maintains a link to an address.
     pub(crate) fn drop_dial(&self, address: &str) -> bool {
         self.end_resolving(address);
-        let task = self.table().dials.remove(address);
+        let task = lock(&self.table).dials.remove(address);
         task.inspect(AbortHandle::abort).is_some()
     }
 
     /// Stops accepting links and ends the existing ones.
     pub(crate) fn close(&self) {
         let links = {
-            let mut table = self.table();
+            let mut table = lock(&self.table);
             table.closed = true;
             for task in std::mem::take(&mut table.dials).into_values() {
                 task.abort();
@@ -296,7 +292,7 @@ impl SetupGuard {
     }
 
     fn slot(&self) -> MutexGuard<'_, Option<Arc<Link>>> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.link)
     }
 
     pub(crate) fn set(&self, link: &Arc<Link>) {

@@ -3,10 +3,12 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
+
+use crate::net::locks::lock;
 
 /// The overhead charged per frame, so that empty frames are bounded too.
 const FRAME_COST: u64 = 32;
@@ -49,14 +51,10 @@ impl Credit {
         }
     }
 
-    fn sent(&self) -> MutexGuard<'_, Sent> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reserves credit for a frame. Returns false if too many bytes are in flight.
     pub(crate) fn spend(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
-        let mut sent = self.sent();
+        let mut sent = lock(&self.sent);
         let allowed =
             fits((sent.all - sent.acked).saturating_sub(sent.secondary), bytes, self.window);
         if allowed {
@@ -69,7 +67,7 @@ impl Credit {
     /// secondary window of half the size.
     pub(crate) fn spend_secondary(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
-        let mut sent = self.sent();
+        let mut sent = lock(&self.sent);
         let allowed = fits(sent.secondary, bytes, self.window / 2);
         if allowed {
             sent.all += bytes;
@@ -82,7 +80,7 @@ impl Credit {
 
     /// Records the total number of bytes that the peer has consumed.
     pub(crate) fn ack(&self, taken: u64) {
-        let mut sent = self.sent();
+        let mut sent = lock(&self.sent);
         sent.acked = sent.acked.max(taken.min(sent.all));
         while let Some((end, bytes)) = sent.secondary_frames.front().copied()
             && end <= sent.acked

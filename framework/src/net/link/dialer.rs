@@ -3,7 +3,7 @@
 use std::{
     fmt,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -23,7 +23,7 @@ use super::{
     supervisor,
     wire::Purpose,
 };
-use crate::net::host::Host;
+use crate::net::{host::Host, locks::lock};
 
 /// The reason why a dial failed.
 enum DialError {
@@ -152,8 +152,7 @@ async fn session(
     let guard = SetupGuard::new(core);
     let seen = Mutex::new(*last_peer);
     let decide = |met: &PeerInfo| {
-        *seen.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(SeenPeer { peer: met.peer, at: resolved });
+        *lock(&seen) = Some(SeenPeer { peer: met.peer, at: resolved });
         let (link, lost) = core.begin_dialled(met)?;
         guard.set(&link);
         Ok((link, lost))
@@ -164,7 +163,7 @@ async fn session(
         dial(secured, &core.speaker(), Purpose::Session, entropy, &decide).await
     };
     let met = timeout(limit, handshake).await.map_err(timed_out).flatten();
-    *last_peer = *seen.lock().unwrap_or_else(PoisonError::into_inner);
+    *last_peer = *lock(&seen);
     let (wire, _, link) = met?;
     supervisor::start(core, &link, wire);
 

@@ -1,10 +1,7 @@
 //! Link establishment, from the first connection to the announcement, and the heartbeats that
 //! follow.
 
-use std::{
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::transport::Priority;
 use tokio::time::MissedTickBehavior;
@@ -18,11 +15,12 @@ use super::{
     phi::THRESHOLD,
     review,
 };
+use crate::net::locks::lock;
 
 /// Attaches a lane's connection to its link.
 pub(crate) fn attach(core: &LinkContext, link: &Arc<Link>, class: Priority, wire: Wire) {
     {
-        let mut forming = link.forming.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut forming = lock(&link.forming);
         match class {
             Priority::Data => forming.data = Some(wire),
             Priority::Bulk => forming.bulk = Some(wire),
@@ -35,7 +33,7 @@ pub(crate) fn attach(core: &LinkContext, link: &Arc<Link>, class: Priority, wire
 /// Announces a link if all of its connections are established.
 pub(crate) fn announce_if_complete(core: &LinkContext, link: &Arc<Link>) {
     let (data, bulk) = {
-        let mut forming = link.forming.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut forming = lock(&link.forming);
         if !forming.session || forming.data.is_none() || forming.bulk.is_none() {
             return;
         }

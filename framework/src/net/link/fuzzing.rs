@@ -3,7 +3,7 @@
 
 use std::{
     io::Cursor,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::{Bytes, BytesMut};
@@ -26,6 +26,7 @@ use super::{
     receivers::Receivers,
     wire::{Purpose, SenderIdentity},
 };
+use crate::net::locks::lock;
 
 /// A constant entropy source, so that a recorded handshake is valid.
 struct ConstantEntropy;
@@ -84,7 +85,7 @@ struct CountingReceiver(Mutex<usize>);
 impl Receiver for CountingReceiver {
     fn event(&self, event: Event) {
         if let Event::Frame { frame, .. } = event {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) += frame.len();
+            *lock(&self.0) += frame.len();
         }
     }
 }
@@ -104,7 +105,7 @@ pub(crate) fn records(data: &[u8]) {
     *link.phase() = Phase::Up;
     link.control_frame(records.to_vec().into());
     let _ = link.take_renewal().and_then(|record| super::renewal::Renewal::decode(&record));
-    let taken = *taken.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let taken = *lock(&taken.0);
     assert!(taken <= records.len(), "received {taken} bytes from an input of {}", records.len());
 }
 

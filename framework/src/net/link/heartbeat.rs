@@ -1,13 +1,14 @@
 //! Monitoring of a peer's heartbeats on one link.
 
 use std::sync::{
-    Mutex, MutexGuard, PoisonError,
+    Mutex,
     atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
 };
 
 use tokio::time::Instant;
 
 use super::{config::LinkConfig, phi::Arrivals};
+use crate::net::locks::lock;
 
 /// Tracks when data and heartbeats arrived from a peer.
 pub(crate) struct HeartbeatMonitor {
@@ -28,10 +29,6 @@ impl HeartbeatMonitor {
         }
     }
 
-    fn arrivals(&self) -> MutexGuard<'_, (Arrivals, Option<Instant>)> {
-        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that data arrived from the peer.
     pub(crate) fn saw_activity(&self) {
         if !self.saw_activity.load(SeqCst) {
@@ -42,7 +39,7 @@ impl HeartbeatMonitor {
     /// Records a heartbeat.
     pub(crate) fn record_heartbeat(&self) {
         let now = Instant::now();
-        let mut arrivals = self.arrivals();
+        let mut arrivals = lock(&self.arrivals);
         if let Some(last) = arrivals.1.replace(now) {
             arrivals.0.note(now.saturating_duration_since(last).as_millis() as u64);
         }
@@ -61,6 +58,6 @@ impl HeartbeatMonitor {
 
     /// Returns the current suspicion level for the peer.
     pub(crate) fn phi(&self) -> Option<f64> {
-        self.arrivals().0.phi(self.silent_ms.load(SeqCst))
+        lock(&self.arrivals).0.phi(self.silent_ms.load(SeqCst))
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll},
 };
 
@@ -19,6 +19,7 @@ use super::{
     peer_identity::is_client,
     receivers::Receivers,
 };
+use crate::net::locks::lock;
 
 /// A change in a peer's connectivity. Clients are not reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,13 +73,9 @@ pub(crate) struct EventHub {
 }
 
 impl EventHub {
-    fn changing(&self) -> std::sync::MutexGuard<'_, Subscribers> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Announces a session. Returns false if it has already ended.
     pub(crate) fn up(&self, link: &Link) -> bool {
-        let mut changing = self.changing();
+        let mut changing = lock(&self.changing);
         let Some(mut phase) = link.begin() else { return false };
         *phase = Phase::Up;
         link.set_announced(true);
@@ -103,7 +100,7 @@ impl EventHub {
     /// Announces the end of a session, after all of its frames. Returns false if it has already
     /// ended.
     pub(crate) fn down(&self, link: &Link) -> bool {
-        let mut changing = self.changing();
+        let mut changing = lock(&self.changing);
         let mut phase = link.phase();
         let was = std::mem::replace(&mut *phase, Phase::Ended);
         link.set_announced(false);
@@ -127,7 +124,7 @@ impl EventHub {
         receiver: Arc<dyn Receiver>,
         links: impl FnOnce() -> Vec<Arc<Link>>,
     ) {
-        let _changing = self.changing();
+        let _changing = lock(&self.changing);
         let links = links();
         let phases: Vec<_> = links.iter().map(|link| (link, link.phase())).collect();
         self.receivers.set(channel, receiver.clone());
@@ -140,7 +137,7 @@ impl EventHub {
 
     pub(crate) fn follow(&self, links: impl FnOnce() -> Vec<Arc<Link>>) -> MembershipEvents {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let mut changing = self.changing();
+        let mut changing = lock(&self.changing);
         let up = |link: &&Arc<Link>| link.is_up() && !is_client(link.peer);
         for link in links().iter().filter(up) {
             let _ = sender.send(Membership::PeerUp { peer: link.peer });
@@ -153,7 +150,7 @@ impl EventHub {
 
     /// Ends the subscribers' streams.
     pub(crate) fn close(&self) {
-        let mut changing = self.changing();
+        let mut changing = lock(&self.changing);
         changing.closed = true;
         changing.subscribers.clear();
     }

@@ -1,11 +1,7 @@
 //! Lanes: dedicated connections for the frames of one priority class, read and written without
 //! actors.
 
-use std::{
-    collections::VecDeque,
-    io,
-    sync::{Arc, PoisonError},
-};
+use std::{collections::VecDeque, io, sync::Arc};
 
 use bytes::{Buf, Bytes, BytesMut};
 use duractor_journal::transport::Priority;
@@ -16,6 +12,7 @@ use super::{
     peer::{LaneQueue, Link},
     wire::{Head, Kind, RECORD_HEAD},
 };
+use crate::net::locks::lock;
 
 /// The size of the read and write buffers.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -70,10 +67,7 @@ async fn transmit(queue: &LaneQueue, class: Priority, mut wire: WriteHalf<Wire>)
     // The number of consecutive single-frame batches.
     let mut lone_batches = 0_u32;
     loop {
-        std::mem::swap(
-            &mut batch,
-            &mut *queue.frames.lock().unwrap_or_else(PoisonError::into_inner),
-        );
+        std::mem::swap(&mut batch, &mut *lock(&queue.frames));
         if batch.is_empty() {
             queue.more.notified().await;
             // Yield so that other senders can add to the same write. Skip this if there are none,
@@ -109,7 +103,7 @@ async fn transmit(queue: &LaneQueue, class: Priority, mut wire: WriteHalf<Wire>)
 
 /// Yields for as long as other tasks add frames to the queue.
 async fn gather(queue: &LaneQueue) {
-    let length = || queue.frames.lock().unwrap_or_else(PoisonError::into_inner).len();
+    let length = || lock(&queue.frames).len();
     for _ in 0..MAX_YIELDS {
         let before = length();
         tokio::task::yield_now().await;

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use super::{
     supervisor,
     wire::Purpose,
 };
+use crate::net::locks::lock;
 
 /// Accepts connections until the task is aborted. Never blocks on a single connection.
 pub(crate) async fn run(core: Arc<LinkContext>, listener: TcpListener) {
@@ -60,7 +61,7 @@ fn start_handshake(
     let number = pending.number();
     let (core, registry) = (core.clone(), pending.clone());
     // Hold the lock, so that the task cannot deregister before it is registered.
-    let mut waiting = pending.lock();
+    let mut waiting = lock(&pending.waiting);
     let task = tokio::spawn(async move {
         let registration = Registration { pending: registry, number };
         let deadline = Duration::from_millis(core.config.handshake_ms);
@@ -128,12 +129,8 @@ struct Waiting {
 }
 
 impl PendingHandshakes {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn number(&self) -> u64 {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         waiting.next += 1;
         waiting.next
     }
@@ -148,7 +145,7 @@ impl PendingHandshakes {
         limit: usize,
         per_address: usize,
     ) -> VecDeque<(SocketAddr, AbortHandle)> {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let entries = &mut waiting.entries;
         let same: Vec<u64> = entries
             .iter()
@@ -174,7 +171,7 @@ struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.pending.lock().entries.remove(&self.number);
+        lock(&self.pending.waiting).entries.remove(&self.number);
     }
 }
 
@@ -182,7 +179,7 @@ struct AbortAll(Arc<PendingHandshakes>);
 
 impl Drop for AbortAll {
     fn drop(&mut self) {
-        let entries = std::mem::take(&mut self.0.lock().entries);
+        let entries = std::mem::take(&mut lock(&self.0.waiting).entries);
         for (_, task) in entries.into_values() {
             task.abort();
         }

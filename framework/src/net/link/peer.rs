@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockWriteGuard,
+        Arc, Mutex, OnceLock, RwLock, RwLockWriteGuard,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
@@ -30,7 +30,10 @@ use super::{
     traffic::Counters,
     wire::{Head, Kind, RECORD_HEAD, Token},
 };
-use crate::support::task::until;
+use crate::{
+    net::locks::{lock, read, write},
+    support::task::until,
+};
 
 /// A link's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,10 +116,6 @@ pub(crate) struct Link {
     traffic: Arc<Counters>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Link {
     pub(crate) fn new(
         met: &PeerInfo,
@@ -164,7 +163,7 @@ impl Link {
 
     /// Waits until no frame is being dispatched, and blocks dispatch while the guard lives.
     pub(crate) fn phase(&self) -> RwLockWriteGuard<'_, Phase> {
-        self.phase.write().unwrap_or_else(PoisonError::into_inner)
+        write(&self.phase)
     }
 
     /// Like [`phase`](Self::phase), but returns `None` unless the link is forming.
@@ -173,7 +172,7 @@ impl Link {
     }
 
     fn is(&self, phase: Phase) -> bool {
-        *self.phase.read().unwrap_or_else(PoisonError::into_inner) == phase
+        *read(&self.phase) == phase
     }
 
     /// Returns whether the link is announced. Never blocks, because receivers call it while
@@ -348,7 +347,7 @@ impl Link {
 impl Link {
     /// Handles a control frame from the session.
     pub(crate) fn control_frame(&self, records: Bytes) {
-        let phase = self.phase.read().unwrap_or_else(PoisonError::into_inner);
+        let phase = read(&self.phase);
         match *phase {
             Phase::Forming => {
                 if !lock(&self.early).keep(records) {
@@ -424,7 +423,7 @@ impl Link {
 
     /// Handles a frame from a lane. Returns false if the link has ended.
     pub(crate) fn lane_frame(&self, class: Priority, channel: u8, frame: Bytes) -> bool {
-        let phase = self.phase.read().unwrap_or_else(PoisonError::into_inner);
+        let phase = read(&self.phase);
         if *phase != Phase::Up {
             return false;
         }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -12,6 +12,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
 
 use super::{fingerprint::equivalents, rejection::Rejection, tls::Tls};
+use crate::net::locks::lock;
 
 /// How long a link outlives the CA of its peer's certificate. New files do not reach all nodes at
 /// once: Kubernetes can take a minute and a half to update a mounted secret.
@@ -68,11 +69,11 @@ impl CurrentPolicy {
     }
 
     pub(crate) fn get(&self) -> Policy {
-        self.policy.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.policy).clone()
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Policy)) {
-        change(&mut self.policy.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut lock(&self.policy));
         self.changed.notify_waiters();
     }
 }

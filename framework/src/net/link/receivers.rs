@@ -1,8 +1,10 @@
 //! The registry of receivers, by channel.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use duractor_journal::transport::{Channel, Event, Receiver};
+
+use crate::net::locks::{read, write};
 
 const CHANNELS: [Channel; 5] =
     [Channel::Journal, Channel::Cluster, Channel::Snapshots, Channel::Entities, Channel::Leader];
@@ -15,12 +17,12 @@ pub(crate) struct Receivers {
 
 impl Receivers {
     fn get(&self, channel: u8) -> Option<Arc<dyn Receiver>> {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
+        let slots = read(&self.slots);
         slots.get(usize::from(channel))?.clone()
     }
 
     pub(crate) fn set(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = write(&self.slots);
         slots[channel as usize] = Some(receiver);
     }
 

@@ -1,14 +1,11 @@
 //! Reasons for rejecting a connection, with a counter per reason and one log line per rejection.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, sync::Mutex, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use crate::net::locks::lock;
 
 /// The reason why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -173,18 +170,14 @@ struct Inner {
 }
 
 impl RejectionLog {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn counts(&self) -> RejectionCounts {
-        self.lock().counts.clone()
+        lock(&self.inner).counts.clone()
     }
 
     /// Records the result of dialing an address. `None` means that the dial succeeded or the
     /// address is no longer dialed.
     pub(crate) fn dialled(&self, address: &str, failure: Option<String>) {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         match failure {
             Some(error) => inner.unreached.insert(address.to_owned(), error),
             None => inner.unreached.remove(address),
@@ -192,14 +185,14 @@ impl RejectionLog {
     }
 
     pub(crate) fn unreached(&self, address: &str) -> Option<String> {
-        self.lock().unreached.get(address).cloned()
+        lock(&self.inner).unreached.get(address).cloned()
     }
 
     /// Counts and logs a rejection. `with` describes the peer and how the connection was made.
     pub(crate) fn note(&self, rejection: &Rejection, with: &dyn fmt::Display) {
         let Rejection { reason, by_peer, detail } = rejection;
         let suppressed = {
-            let mut inner = self.lock();
+            let mut inner = lock(&self.inner);
             let Inner { counts, buckets, .. } = &mut *inner;
             let side = if *by_peer { &mut counts.by_peer } else { &mut counts.by_us };
             *side.entry(*reason).or_default() += 1;

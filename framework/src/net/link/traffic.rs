@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -12,6 +12,7 @@ use std::{
 use duractor_journal::{Member, NodeId};
 
 use super::{peer_identity::is_client, wire::RECORD_HEAD};
+use crate::net::locks::lock;
 
 /// The other side of some links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +72,7 @@ impl TrafficTable {
     pub(crate) fn of(&self, peer: Member) -> Arc<Counters> {
         let peer =
             if is_client(peer) { TrafficPeer::Clients } else { TrafficPeer::Node(peer.node) };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(peer).or_default().clone()
+        lock(&self.0).entry(peer).or_default().clone()
     }
 
     pub(crate) fn totals(&self) -> Vec<LinkTraffic> {
@@ -80,6 +81,6 @@ impl TrafficTable {
             sent_bytes: counters.sent.load(Relaxed),
             received_bytes: counters.received.load(Relaxed),
         };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().map(total).collect()
+        lock(&self.0).iter().map(total).collect()
     }
 }
