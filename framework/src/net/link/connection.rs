@@ -22,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{
     peer_identity::Certified,
-    rejection::{ConnectionRejectReason, Rejection},
+    rejection::{ConnectionRejectReason as Reason, Rejection},
     renewal::Credentials,
     tls::Tls,
     wire::classify_io_error,
@@ -41,6 +41,13 @@ pub(crate) struct Secured {
     pub(crate) certified: Option<Certified>,
     pub(crate) insecure: bool,
     pub(crate) credentials: Option<Credentials>,
+}
+
+impl Secured {
+    /// Wraps a connection of insecure links.
+    pub(crate) fn plain(wire: Wire) -> Self {
+        Self { wire, certified: None, insecure: true, credentials: None }
+    }
 }
 
 /// A switch that closes a connection while other tasks read and write it.
@@ -107,16 +114,11 @@ pub(crate) async fn secure(
     stream.set_nodelay(true).map_err(classify_io_error)?;
     enable_keepalive(&stream, silence_ms).map_err(classify_io_error)?;
     let Some(tls) = tls else {
-        return Ok(Secured {
-            wire: Box::new(stream),
-            certified: None,
-            insecure: true,
-            credentials: None,
-        });
+        return Ok(Secured::plain(Box::new(stream)));
     };
     let (wire, credentials): (Wire, _) = if dials {
         let name = ServerName::try_from("node.duractor.invalid")
-            .map_err(|error| Rejection::new(ConnectionRejectReason::Tls, error))?;
+            .map_err(|error| Rejection::new(Reason::Tls, error))?;
         let connector = TlsConnector::from(tls.client.clone());
         let stream = connector.connect(name, stream).await.map_err(classify_io_error)?;
         let credentials = Credentials::of(stream.get_ref().1, &tls);
@@ -127,8 +129,7 @@ pub(crate) async fn secure(
         let credentials = Credentials::of(stream.get_ref().1, &tls);
         (Box::new(stream), credentials)
     };
-    let credentials =
-        credentials.map_err(|error| Rejection::new(ConnectionRejectReason::Tls, error))?;
+    let credentials = credentials.map_err(|error| Rejection::new(Reason::Tls, error))?;
     let certified = Certified::of(Some(&credentials.theirs));
     Ok(Secured { wire, certified, insecure: false, credentials: Some(credentials) })
 }

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
@@ -21,7 +21,7 @@ use super::{
     peer::Link,
     peer_identity::{FIRST_CLIENT, is_client},
     policy::{CurrentPolicy, Policy},
-    rejection::{ConnectionRejectReason, Rejection, RejectionLog},
+    rejection::{ConnectionRejectReason as Reason, Rejection, RejectionLog},
     traffic::TrafficTable,
     wire::{Purpose, SenderIdentity, Token},
 };
@@ -143,20 +143,13 @@ impl LinkContext {
         Ok((link, lost))
     }
 
-    /// Starts a link for an incoming session.
-    pub(crate) fn begin_accepted(&self, met: &PeerInfo) -> Result<Arc<Link>, Rejection> {
-        self.begin(met, false)
-    }
-
-    fn begin(&self, met: &PeerInfo, dialled: bool) -> Result<Arc<Link>, Rejection> {
+    /// Starts a link for a session, which this node has dialed or accepted.
+    pub(crate) fn begin(&self, met: &PeerInfo, dialled: bool) -> Result<Arc<Link>, Rejection> {
         let policy = self.policy.get();
         policy.deny.check(met.peer, met.credentials.as_ref().map_or(&[], |it| &it.theirs))?;
         let mut table = lock(&self.table);
         if table.closed {
-            return Err(Rejection::new(
-                ConnectionRejectReason::Closing,
-                "no new links are accepted",
-            ));
+            return Err(Rejection::new(Reason::Closing, "no new links are accepted"));
         }
         let old = table.links.get(&met.peer).cloned();
         if let Some(old) = &old {
@@ -164,16 +157,13 @@ impl LinkContext {
             let is_foreign =
                 old.boot != met.boot && table.foreign.get(&met.peer) == Some(&met.boot);
             if is_foreign || !replaces_existing(self.config.me.node, &existing, met, dialled) {
-                return Err(Rejection::new(
-                    ConnectionRejectReason::Duplicate,
-                    format!("with {}", met.peer),
-                ));
+                return Err(Rejection::new(Reason::Duplicate, format!("with {}", met.peer)));
             }
         }
         if is_client(met.peer) && old.is_none() && table.clients() >= policy.max_clients {
             let detail =
                 format!("{} are connected, so {} is rejected", table.clients(), client_name(met));
-            return Err(Rejection::new(ConnectionRejectReason::Clients, detail));
+            return Err(Rejection::new(Reason::Clients, detail));
         }
         let number = self.next_number.fetch_add(1, SeqCst);
         let (receivers, traffic) = (self.hub.receivers.clone(), self.traffic.of(met.peer));
@@ -195,19 +185,15 @@ impl LinkContext {
     /// Returns the link to which a lane's connection belongs.
     pub(crate) fn lane_of(&self, met: &PeerInfo) -> Result<Arc<Link>, Rejection> {
         let (Purpose::Data(token) | Purpose::Bulk(token)) = met.purpose else {
-            return Err(Rejection::new(
-                ConnectionRejectReason::Protocol,
-                "expected a lane connection, but got a session",
-            ));
+            let detail = "expected a lane connection, but got a session";
+            return Err(Rejection::new(Reason::Protocol, detail));
         };
         self.by_token(&token)
             .filter(|link| {
                 (link.peer, link.boot, link.dialled) == (met.peer, met.boot, false)
                     && link.is_forming()
             })
-            .ok_or_else(|| {
-                Rejection::new(ConnectionRejectReason::NoSession, format!("of {}", met.peer))
-            })
+            .ok_or_else(|| Rejection::new(Reason::NoSession, format!("of {}", met.peer)))
     }
 
     /// Ends a link: announces its end after all of its frames, and frees its resources.
@@ -233,17 +219,15 @@ impl LinkContext {
         link.tear_down();
     }
 
-    /// Starts and registers the task that maintains a link to an address. Returns false if one
+    /// Starts and registers the task that maintains a link to an address, unless one
     /// already exists or the links are closed.
-    pub(crate) fn add_dial(&self, address: &str, start: impl FnOnce() -> AbortHandle) -> bool {
+    pub(crate) fn add_dial(&self, address: &str, start: impl FnOnce() -> AbortHandle) {
         let mut table = lock(&self.table);
         if table.closed || table.dials.contains_key(address) {
-            return false;
+            return;
         }
-        let task = start();
-        table.dials.insert(address.to_owned(), task);
+        table.dials.insert(address.to_owned(), start());
         table.resolving.insert(address.to_owned());
-        true
     }
 
     /// Returns whether the first lookup of a dialed address is still in progress.
@@ -256,10 +240,10 @@ impl LinkContext {
     }
 
     /// Aborts the task that maintains a link to an address.
-    pub(crate) fn drop_dial(&self, address: &str) -> bool {
+    pub(crate) fn drop_dial(&self, address: &str) {
         self.end_resolving(address);
         let task = lock(&self.table).dials.remove(address);
-        task.inspect(AbortHandle::abort).is_some()
+        task.inspect(AbortHandle::abort);
     }
 
     /// Stops accepting links and ends the existing ones.
@@ -283,31 +267,26 @@ impl LinkContext {
 /// A guard that ends a link unless its setup completes.
 pub(crate) struct SetupGuard {
     core: Arc<LinkContext>,
-    link: Mutex<Option<Arc<Link>>>,
+    link: OnceLock<Arc<Link>>,
 }
 
 impl SetupGuard {
     pub(crate) fn new(core: &Arc<LinkContext>) -> Self {
-        Self { core: core.clone(), link: Mutex::default() }
-    }
-
-    fn slot(&self) -> MutexGuard<'_, Option<Arc<Link>>> {
-        lock(&self.link)
+        Self { core: core.clone(), link: OnceLock::new() }
     }
 
     pub(crate) fn set(&self, link: &Arc<Link>) {
-        *self.slot() = Some(link.clone());
+        self.link.get_or_init(|| link.clone());
     }
 
-    pub(crate) fn keep(self) {
-        self.slot().take();
+    pub(crate) fn keep(mut self) {
+        self.link.take();
     }
 }
 
 impl Drop for SetupGuard {
     fn drop(&mut self) {
-        let link = self.slot().take();
-        if let Some(link) = link {
+        if let Some(link) = self.link.take() {
             self.core.end(&link);
         }
     }
@@ -341,7 +320,7 @@ fn replaces_existing(me: NodeId, existing: &ExistingLink, new: &PeerInfo, dialle
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use duractor_journal::transport::{Channel, Event, Priority, ProtocolVersion, Receiver};
+    use duractor_journal::transport::{Channel, Event, Priority, Receiver};
     use ractor_cluster::ClusterBidiStream;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt, copy, duplex, join, repeat, sink},
@@ -353,36 +332,13 @@ mod tests {
     use crate::net::link::{
         config::Security,
         connection::Wire,
+        fixtures::{config, link, met},
         lane,
         peer::Phase,
         receivers::Receivers,
         stream::{CLIENT_BYTES, SessionStream},
         wire::{Head, Kind},
     };
-
-    fn met(peer: u32, boot: u64, lost: Vec<Token>) -> PeerInfo {
-        PeerInfo {
-            peer: Member::new(peer, 1),
-            boot,
-            gateway: 0,
-            version: ProtocolVersion::CURRENT,
-            purpose: Purpose::Session,
-            token: [0; 16],
-            cookie: String::new(),
-            lost,
-            name: None,
-            credentials: None,
-        }
-    }
-
-    fn config() -> LinkConfig {
-        let listen = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        LinkConfig::new(Member::new(1, 1), "shop", listen, Security::Insecure)
-    }
-
-    fn link(peer: u32) -> Arc<Link> {
-        Link::new(&met(peer, 7, vec![]), 1, false, &config(), Arc::default(), Arc::default())
-    }
 
     #[test]
     fn both_sides_keep_same_duplicate_session() {
@@ -411,8 +367,9 @@ mod tests {
     /// control window.
     #[test]
     fn data_before_link_is_up_is_bounded() {
-        let link = link(2);
-        let control_frame = Bytes::from(vec![0; config().control_window_bytes]);
+        let link = link(2, Arc::default());
+        let control_frame =
+            Bytes::from(vec![0; config(1, Security::Insecure).control_window_bytes]);
         link.control_frame(control_frame.clone());
         assert_eq!(link.close_reason(), None, "one window of data is allowed");
         link.control_frame(control_frame);
@@ -427,23 +384,20 @@ mod tests {
         for (peer, waits) in [(2, false), (FIRST_CLIENT, true)] {
             let input = repeat(0).take(3 * CLIENT_BYTES);
             let wire: Wire = Box::new(join(input, sink()));
-            let (mut read, _write) = Box::new(SessionStream { wire, link: link(peer) }).split();
+            let (mut read, _write) =
+                Box::new(SessionStream { wire, link: link(peer, Arc::default()) }).split();
             let started = Instant::now();
             let bytes = copy(&mut read, &mut sink()).await.unwrap();
             assert_eq!(bytes, 3 * CLIENT_BYTES);
-            assert_eq!(
-                started.elapsed() > Duration::from_secs(1),
-                waits,
-                "{:?}",
-                started.elapsed()
-            );
+            let elapsed = started.elapsed();
+            assert_eq!(elapsed > Duration::from_secs(1), waits, "{elapsed:?}");
         }
     }
 
     #[test]
     fn client_cannot_send_control_frames() {
         for (peer, ends) in [(2, false), (FIRST_CLIENT, true)] {
-            let link = link(peer);
+            let link = link(peer, Arc::default());
             *link.phase() = Phase::Up;
             let send_record = |kind| {
                 let head = Head { kind, channel: Channel::Cluster as u8, length: 0 };
@@ -457,7 +411,7 @@ mod tests {
 
     #[test]
     fn large_commands_and_replies_do_not_block_snapshots() {
-        let link = link(2);
+        let link = link(2, Arc::default());
         let send = |channel| link.send(channel, Priority::Bulk, Bytes::from(vec![0; 1 << 20]));
         for channel in [Channel::Entities, Channel::Leader] {
             while send(channel).is_ok() {}
@@ -478,7 +432,7 @@ mod tests {
         let (sender, mut events) = mpsc::unbounded_channel();
         let receivers = Arc::new(Receivers::default());
         receivers.set(Channel::Journal, Arc::new(Forward(sender)));
-        let link = Link::new(&met(2, 7, vec![]), 1, false, &config(), receivers, Arc::default());
+        let link = link(2, receivers);
         *link.phase() = Phase::Up;
         // An unknown kind, a frame for an unknown channel, and a frame for the journal.
         let records =

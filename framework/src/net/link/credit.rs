@@ -14,6 +14,7 @@ use crate::net::locks::lock;
 const FRAME_COST: u64 = 32;
 
 /// The credit of one priority class, in both directions.
+#[derive(Default)]
 pub(crate) struct Credit {
     window: u64,
     sent: Mutex<Sent>,
@@ -43,12 +44,7 @@ fn fits(in_flight: u64, bytes: u64, window: u64) -> bool {
 
 impl Credit {
     pub(crate) fn new(window_bytes: usize) -> Self {
-        Self {
-            window: window_bytes as u64,
-            sent: Mutex::default(),
-            taken: AtomicU64::new(0),
-            reported: AtomicU64::new(0),
-        }
+        Self { window: window_bytes as u64, ..Self::default() }
     }
 
     /// Reserves credit for a frame. Returns false if too many bytes are in flight.

@@ -22,6 +22,7 @@ use std::{
     fs,
     io::{self, ErrorKind, Write},
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener},
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     process,
     sync::atomic::{AtomicU16, Ordering},
@@ -187,15 +188,11 @@ fn ca_params() -> CertificateParams {
 fn write(path: &Path, text: &str, private: bool) -> Result<(), DevError> {
     let mut options = fs::OpenOptions::new();
     options.write(true).create(true).truncate(true);
-    #[cfg(unix)]
     if private {
-        use std::os::unix::fs::OpenOptionsExt;
         // An existing file would keep its mode, so remove it first.
         let _ = fs::remove_file(path);
         options.mode(0o600);
     }
-    #[cfg(not(unix))]
-    let _ = private;
     let mut file = options.open(path).map_err(|error| file_error(path, error))?;
     file.write_all(text.as_bytes()).map_err(|error| file_error(path, error))
 }

@@ -1,13 +1,13 @@
 //! The dialer, which maintains a link to an address.
 
 use std::{
-    fmt,
     net::SocketAddr,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use duractor_journal::{Member, transport::Priority};
+use futures_util::future::try_join;
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
@@ -17,34 +17,22 @@ use super::{
     connection::{Wire, secure},
     core::{LinkContext, SetupGuard},
     forming::attach,
-    handshake::{PeerInfo, dial},
+    handshake::{Decide, PeerInfo, dial},
     peer::Link,
-    rejection::{ConnectionRejectReason, Rejection},
+    rejection::{ConnectionRejectReason as Reason, Rejection},
     supervisor,
-    wire::Purpose,
+    wire::{Purpose, Token},
 };
 use crate::net::{host::Host, locks::lock};
 
 /// The reason why a dial failed.
+#[derive(Debug, thiserror::Error)]
 enum DialError {
     /// Nothing is listening at the address. This is normal while a peer is down.
+    #[error("{0}")]
     Unreachable(String),
-    Rejected(Rejection),
-}
-
-impl fmt::Display for DialError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(error) => f.write_str(error),
-            Self::Rejected(rejection) => fmt::Display::fmt(rejection, f),
-        }
-    }
-}
-
-impl From<Rejection> for DialError {
-    fn from(rejection: Rejection) -> Self {
-        Self::Rejected(rejection)
-    }
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
 }
 
 /// Dials an address whenever there is no link to the node at that address. Aborting the task closes
@@ -143,12 +131,8 @@ async fn session(
 ) -> Result<Dialled, DialError> {
     let (stream, resolved) = connect(core, addresses).await.map_err(DialError::Unreachable)?;
     let limit = Duration::from_millis(core.config.handshake_ms);
-    let timed_out = |_| {
-        Rejection::new(
-            ConnectionRejectReason::Deadline,
-            format!("more than {} ms", limit.as_millis()),
-        )
-    };
+    let timed_out =
+        |_| Rejection::new(Reason::Deadline, format!("more than {} ms", limit.as_millis()));
     let guard = SetupGuard::new(core);
     let seen = Mutex::new(*last_peer);
     let decide = |met: &PeerInfo| {
@@ -157,11 +141,7 @@ async fn session(
         guard.set(&link);
         Ok((link, lost))
     };
-    let handshake = async {
-        let secured = secure(stream, core.policy.get().tls, core.config.silence_ms, true).await?;
-        let entropy = &*core.config.env.entropy;
-        dial(secured, &core.speaker(), Purpose::Session, entropy, &decide).await
-    };
+    let handshake = handshake(core, stream, Purpose::Session, &decide);
     let met = timeout(limit, handshake).await.map_err(timed_out).flatten();
     *last_peer = *lock(&seen);
     let (wire, _, link) = met?;
@@ -169,8 +149,7 @@ async fn session(
 
     let bulk = join(core, resolved, &link, Priority::Bulk);
     let data = join(core, resolved, &link, Priority::Data);
-    let lanes = async { futures_util::future::try_join(bulk, data).await };
-    timeout(limit, lanes).await.map_err(timed_out).flatten()?;
+    timeout(limit, try_join(bulk, data)).await.map_err(timed_out).flatten()?;
     guard.keep();
     Ok(Dialled(link))
 }
@@ -182,10 +161,8 @@ async fn join(
     link: &Arc<Link>,
     class: Priority,
 ) -> Result<(), Rejection> {
-    let stream = TcpStream::connect(address)
-        .await
-        .map_err(|error| Rejection::new(ConnectionRejectReason::Closed, error))?;
-    let secured = secure(stream, core.policy.get().tls, core.config.silence_ms, true).await?;
+    let stream =
+        TcpStream::connect(address).await.map_err(|error| Rejection::new(Reason::Closed, error))?;
     let purpose = match class {
         Priority::Bulk => Purpose::Bulk(link.token),
         Priority::Data | Priority::Control => Purpose::Data(link.token),
@@ -194,16 +171,22 @@ async fn join(
         if (met.peer, met.boot) == (link.peer, link.boot) {
             return Ok(((), Vec::new()));
         }
-        Err(Rejection::new(
-            ConnectionRejectReason::Node,
-            format!("{} has replaced {}", met.peer, link.peer),
-        ))
+        Err(Rejection::new(Reason::Node, format!("{} has replaced {}", met.peer, link.peer)))
     };
-    let entropy = &*core.config.env.entropy;
-    let (wire, _, ()): (Wire, _, _) =
-        dial(secured, &core.speaker(), purpose, entropy, &decide).await?;
+    let (wire, _, ()) = handshake(core, stream, purpose, &decide).await?;
     attach(core, link, class, wire);
     Ok(())
+}
+
+/// Secures a dialed connection, and authenticates its peer.
+async fn handshake<T>(
+    core: &LinkContext,
+    stream: TcpStream,
+    purpose: Purpose,
+    decide: &Decide<'_, (T, Vec<Token>)>,
+) -> Result<(Wire, PeerInfo, T), Rejection> {
+    let secured = secure(stream, core.policy.get().tls, core.config.silence_ms, true).await?;
+    dial(secured, &core.speaker(), purpose, &*core.config.env.entropy, decide).await
 }
 
 /// Connects to the first address that accepts.
@@ -212,17 +195,17 @@ async fn connect(
     addresses: &[SocketAddr],
 ) -> Result<(TcpStream, SocketAddr), String> {
     let limit = Duration::from_millis(core.config.connect_ms);
-    let timed_out = |_| format!("no response within {} ms", limit.as_millis());
+
     let mut last = String::new();
     for &resolved in addresses {
         if !core.may_dial(resolved.ip()) {
             last = "insecure links can dial only loopback addresses".to_owned();
             continue;
         }
-        match timeout(limit, TcpStream::connect(resolved)).await.map_err(timed_out) {
+        match timeout(limit, TcpStream::connect(resolved)).await {
             Ok(Ok(stream)) => return Ok((stream, resolved)),
             Ok(Err(error)) => last = error.to_string(),
-            Err(error) => last = error,
+            Err(_) => last = format!("no response within {} ms", limit.as_millis()),
         }
     }
     Err(last)
@@ -257,7 +240,7 @@ mod tests {
     use super::*;
     use crate::net::{
         host::Resolver,
-        link::{LinkConfig, Links, Membership, MembershipEvents, Security},
+        link::{Links, Membership, MembershipEvents, Security, fixtures::config},
     };
 
     const NAME: &str = "peer.test:1";
@@ -270,8 +253,7 @@ mod tests {
             let results = results.clone();
             Box::pin(async move { Ok(Vec::from_iter(results.lock().await.recv().await)) })
         });
-        let listen = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut config = LinkConfig::new(Member::new(node, 1), "shop", listen, Security::Insecure);
+        let mut config = config(node, Security::Insecure);
         (config.heartbeat_ms, config.silence_ms) = (20_000, 60_000);
         (Links::start_inner(config, Default::default(), resolver).await.unwrap(), sender)
     }

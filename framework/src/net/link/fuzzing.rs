@@ -9,33 +9,23 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use duractor_journal::{
     Member, NodeId,
-    env::Entropy,
-    transport::{Channel, Event, ProtocolVersion, Receiver},
+    transport::{Channel, Event, Receiver},
 };
 use futures_util::FutureExt;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{join, sink};
 
 use super::{
-    config::{LinkConfig, Security},
     connection::Secured,
+    fixtures::{Ones, link},
     handshake::{PeerInfo, accept, dial},
     lane::next_record,
-    peer::{Link, Phase},
+    peer::Phase,
     peer_identity::Certified,
     receivers::Receivers,
     wire::{Purpose, SenderIdentity},
 };
 use crate::net::locks::lock;
-
-/// A constant entropy source, so that a recorded handshake is valid.
-struct ConstantEntropy;
-
-impl Entropy for ConstantEntropy {
-    fn next_u64(&self) -> u64 {
-        0x0101_0101_0101_0101
-    }
-}
 
 /// Fuzzes the handshake. The first byte selects the dialing side and the certificate, and the rest
 /// is what the peer sends.
@@ -56,9 +46,9 @@ pub(crate) fn handshake(data: &[u8]) {
         credentials: None,
     };
     let met = if how & 1 == 0 {
-        accept(secured, &me, &ConstantEntropy, &|_: &PeerInfo| Ok(())).now_or_never()
+        accept(secured, &me, &Ones, &|_: &PeerInfo| Ok(())).now_or_never()
     } else {
-        dial(secured, &me, Purpose::Session, &ConstantEntropy, &|_: &PeerInfo| Ok(((), Vec::new())))
+        dial(secured, &me, Purpose::Session, &Ones, &|_: &PeerInfo| Ok(((), Vec::new())))
             .now_or_never()
     };
     let met = met.expect("all of the peer's input is available");
@@ -101,7 +91,7 @@ pub(crate) fn records(data: &[u8]) {
     let receivers = Arc::new(Receivers::default());
     let taken = Arc::new(CountingReceiver::default());
     receivers.set(Channel::Journal, taken.clone());
-    let link = link(receivers);
+    let link = link(2, receivers);
     *link.phase() = Phase::Up;
     link.control_frame(records.to_vec().into());
     let _ = link.take_renewal().and_then(|record| super::renewal::Renewal::decode(&record));
@@ -124,23 +114,4 @@ fn lane<'a>(pieces: impl Iterator<Item = &'a [u8]>, limit: usize) -> (Vec<(Strin
         }
     }
     (found, true)
-}
-
-fn link(receivers: Arc<Receivers>) -> Arc<Link> {
-    let me = Member::new(1, 1);
-    let address = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let config = LinkConfig::new(me, "shop", address, Security::Insecure);
-    let met = PeerInfo {
-        peer: Member::new(2, 1),
-        boot: 0,
-        gateway: 0,
-        version: ProtocolVersion::CURRENT,
-        purpose: Purpose::Session,
-        token: [0; 16],
-        cookie: String::new(),
-        lost: Vec::new(),
-        name: None,
-        credentials: None,
-    };
-    Link::new(&met, 1, false, &config, receivers, Arc::default())
 }

@@ -10,7 +10,7 @@ use duractor_journal::{Member, env::Entropy, transport::ProtocolVersion};
 use super::{
     connection::{Secured, Wire},
     peer_identity::{Certified, is_client},
-    rejection::{ConnectionRejectReason, MYSELF, Rejection},
+    rejection::{ConnectionRejectReason as Reason, MYSELF, Rejection},
     renewal::Credentials,
     wire::{
         Confirm, Hello, Nonce, Purpose, Response, SenderIdentity, Token, Welcome, read_message,
@@ -80,7 +80,7 @@ async fn finish<T>(
     match done {
         Ok((met, decided)) => Ok((secured.wire, met, decided)),
         Err(rejection) => {
-            if !rejection.by_peer && rejection.reason != ConnectionRejectReason::Closed {
+            if !rejection.by_peer && rejection.reason != Reason::Closed {
                 send_rejection(&mut secured.wire, &rejection).await;
             }
             Err(rejection)
@@ -100,20 +100,13 @@ async fn accept_on<T>(
     let (hello, version): (Hello, _) = read_message(wire).await?;
     check_claim(secured.certified.as_ref(), &hello.speaker, me)?;
     if !hello.own_data {
-        return Err(Rejection::new(
-            ConnectionRejectReason::Protocol,
-            "Data frames require a dedicated connection",
-        ));
+        let detail = "Data frames require a dedicated connection";
+        return Err(Rejection::new(Reason::Protocol, detail));
     }
     let mine = nonce(entropy);
     send_message(wire, &Response { speaker: me.clone(), nonce: mine, echo: hello.nonce }).await?;
     let (confirm, _): (Confirm, _) = read_message(wire).await?;
-    if confirm.echo != mine {
-        return Err(Rejection::new(
-            ConnectionRejectReason::Replay,
-            format!("by {}", hello.speaker.member),
-        ));
-    }
+    check_echo(confirm.echo, mine, &hello.speaker)?;
     let mut met = peer_info(&hello, &hello.speaker, version, mine);
     met.lost = confirm.lost;
     met.name = secured.certified.as_ref().map(Certified::uri);
@@ -135,26 +128,24 @@ async fn dial_on<T>(
     let (response, version): (Response, _) = read_message(wire).await?;
     check_claim(secured.certified.as_ref(), &response.speaker, me)?;
     if is_client(response.speaker.member) {
-        return Err(Rejection::new(ConnectionRejectReason::Role, "the dialed peer is a client"));
+        return Err(Rejection::new(Reason::Role, "the dialed peer is a client"));
     }
-    if response.echo != hello.nonce {
-        return Err(Rejection::new(
-            ConnectionRejectReason::Replay,
-            format!("by {}", response.speaker.member),
-        ));
-    }
+    check_echo(response.echo, hello.nonce, &response.speaker)?;
     let mut met = peer_info(hello, &response.speaker, version, response.nonce);
     met.credentials = secured.credentials.take();
     let (decided, lost) = decide(&met)?;
     send_message(wire, &Confirm { echo: response.nonce, lost }).await?;
     let (welcome, _): (Welcome, _) = read_message(wire).await?;
-    if welcome.echo != hello.nonce {
-        return Err(Rejection::new(
-            ConnectionRejectReason::Replay,
-            format!("by {}", response.speaker.member),
-        ));
-    }
+    check_echo(welcome.echo, hello.nonce, &response.speaker)?;
     Ok((met, decided))
+}
+
+/// Checks that a peer has returned the nonce that it was sent.
+fn check_echo(echo: Nonce, sent: Nonce, peer: &SenderIdentity) -> Result<(), Rejection> {
+    if echo != sent {
+        return Err(Rejection::new(Reason::Replay, format!("by {}", peer.member)));
+    }
+    Ok(())
 }
 
 fn peer_info(
@@ -188,12 +179,11 @@ fn check_certificate(
 ) -> Result<(), Rejection> {
     match certified {
         None if insecure => Ok(()),
-        None => Err(Rejection::new(
-            ConnectionRejectReason::Node,
-            "the certificate names neither a node nor a client",
-        )),
+        None => {
+            Err(Rejection::new(Reason::Node, "the certificate names neither a node nor a client"))
+        }
         Some(name) if name.cluster != me.cluster => Err(Rejection::new(
-            ConnectionRejectReason::Cluster,
+            Reason::Cluster,
             format!("the certificate belongs to {}", name.uri()),
         )),
         Some(_) => Ok(()),
@@ -207,15 +197,12 @@ fn check_claim(
 ) -> Result<(), Rejection> {
     if speaker.cluster != me.cluster {
         let detail = format!("the peer belongs to cluster {:?}", speaker.cluster);
-        return Err(Rejection::new(ConnectionRejectReason::Cluster, detail));
+        return Err(Rejection::new(Reason::Cluster, detail));
     }
     let client = is_client(speaker.member);
     if let Some(name) = certified.filter(|name| !name.may_be(speaker.member)) {
-        let reason = if name.is_client_certificate() == client {
-            ConnectionRejectReason::Node
-        } else {
-            ConnectionRejectReason::Role
-        };
+        let reason =
+            if name.is_client_certificate() == client { Reason::Node } else { Reason::Role };
         let detail = format!(
             "the peer claims to be {}, but its certificate names {}",
             speaker.member,
@@ -224,13 +211,11 @@ fn check_claim(
         return Err(Rejection::new(reason, detail));
     }
     if client && is_client(me.member) {
-        return Err(Rejection::new(ConnectionRejectReason::Role, "both sides are clients"));
+        return Err(Rejection::new(Reason::Role, "both sides are clients"));
     }
     if speaker.member.node.0 == 0 || speaker.member.incarnation == 0 {
-        return Err(Rejection::new(
-            ConnectionRejectReason::Node,
-            format!("{} is not a valid member id", speaker.member),
-        ));
+        let detail = format!("{} is not a valid member id", speaker.member);
+        return Err(Rejection::new(Reason::Node, detail));
     }
     if speaker.member.node == me.member.node && !client {
         let detail = if speaker.boot == me.boot {
@@ -238,7 +223,7 @@ fn check_claim(
         } else {
             "another process uses this node's number"
         };
-        return Err(Rejection::new(ConnectionRejectReason::Myself, detail));
+        return Err(Rejection::new(Reason::Myself, detail));
     }
     Ok(())
 }
@@ -251,15 +236,11 @@ mod tests {
     use tokio::io::{join, sink};
 
     use super::*;
-    use crate::net::link::peer_identity::FIRST_CLIENT;
+    use crate::net::link::{fixtures::Ones, peer_identity::FIRST_CLIENT};
 
     fn speaker(member: Member) -> SenderIdentity {
-        SenderIdentity {
-            cluster: "shop".into(),
-            member,
-            boot: u64::from(member.node.0),
-            gateway: 0,
-        }
+        let boot = u64::from(member.node.0);
+        SenderIdentity { cluster: "shop".into(), member, boot, gateway: 0 }
     }
 
     /// A certificate's identity and its holder's claim are independent. If they were not compared,
@@ -275,14 +256,14 @@ mod tests {
         };
         assert_eq!(check(&of_node, node, &me), Ok(()));
         assert_eq!(check(&of_client, client, &me), Ok(()));
-        assert_eq!(check(&of_client, node, &me), Err(ConnectionRejectReason::Role));
-        assert_eq!(check(&of_node, client, &me), Err(ConnectionRejectReason::Role));
-        assert_eq!(check(&of_node, Member::new(3, 1), &me), Err(ConnectionRejectReason::Node));
+        assert_eq!(check(&of_client, node, &me), Err(Reason::Role));
+        assert_eq!(check(&of_node, client, &me), Err(Reason::Role));
+        assert_eq!(check(&of_node, Member::new(3, 1), &me), Err(Reason::Node));
         // A client accepts only nodes as its peers.
         let me = speaker(Member::new(FIRST_CLIENT + 1, 1));
         assert_eq!(check(&of_node, node, &me), Ok(()));
-        assert_eq!(check(&of_client, node, &me), Err(ConnectionRejectReason::Role));
-        assert_eq!(check(&of_client, client, &me), Err(ConnectionRejectReason::Role));
+        assert_eq!(check(&of_client, node, &me), Err(Reason::Role));
+        assert_eq!(check(&of_client, client, &me), Err(Reason::Role));
     }
 
     #[tokio::test]
@@ -293,22 +274,10 @@ mod tests {
         let mut input = Vec::new();
         send_message(&mut input, &hello).await.ok().unwrap();
         let wire = Box::new(join(Cursor::new(input), sink()));
-        let secured = Secured { wire, certified: None, insecure: true, credentials: None };
+        let secured = Secured::plain(wire);
         let (me, entropy) = (speaker(Member::new(1, 1)), Env::production().entropy);
         let met = accept(secured, &me, &*entropy, &|_: &PeerInfo| Ok(())).await;
-        assert_eq!(
-            met.err().map(|rejection| rejection.reason),
-            Some(ConnectionRejectReason::Protocol)
-        );
-    }
-
-    /// An entropy source that makes every nonce `[1; 16]`.
-    struct Ones;
-
-    impl Entropy for Ones {
-        fn next_u64(&self) -> u64 {
-            0x0101_0101_0101_0101
-        }
+        assert_eq!(met.err().map(|rejection| rejection.reason), Some(Reason::Protocol));
     }
 
     /// Returns a connection on which a peer that supports versions 1 to `highest` has sent these
@@ -319,7 +288,7 @@ mod tests {
             [&b"DURALINK"[..], &[kind, 1, 0, highest, 0, body.len() as u8, 0], &body].concat()
         });
         let wire = Box::new(join(Cursor::new(input.concat()), sink()));
-        Secured { wire, certified: None, insecure: true, credentials: None }
+        Secured::plain(wire)
     }
 
     #[tokio::test]

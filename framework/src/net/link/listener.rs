@@ -1,7 +1,7 @@
 //! The listener, which accepts connections and limits the number of unauthenticated ones.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
@@ -19,7 +19,7 @@ use super::{
     forming::attach,
     handshake::accept,
     peer::Link,
-    rejection::{ConnectionRejectReason, Rejection},
+    rejection::{ConnectionRejectReason as Reason, Rejection},
     supervisor,
     wire::Purpose,
 };
@@ -35,8 +35,7 @@ pub(crate) async fn run(core: Arc<LinkContext>, listener: TcpListener) {
             Err(error) => {
                 // The process has most likely run out of file descriptors, so wait for some to be
                 // freed.
-                core.book
-                    .note(&Rejection::new(ConnectionRejectReason::Closed, error), &"the listener");
+                core.book.note(&Rejection::new(Reason::Closed, error), &"the listener");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
@@ -53,10 +52,7 @@ fn start_handshake(
     let (limit, per_address) = (core.config.max_strangers, core.config.max_strangers_per_address);
     for (evicted, task) in pending.evict_oldest(ip, limit, per_address) {
         task.abort();
-        core.book.note(
-            &Rejection::new(ConnectionRejectReason::Crowded, "the oldest one was closed"),
-            &evicted,
-        );
+        core.book.note(&Rejection::new(Reason::Crowded, "the oldest one was closed"), &evicted);
     }
     let number = pending.number();
     let (core, registry) = (core.clone(), pending.clone());
@@ -68,44 +64,30 @@ fn start_handshake(
         let met = tokio::time::timeout(deadline, authenticate(&core, stream)).await;
         drop(registration);
         match met {
-            Ok(Ok(authenticated)) => authenticated.join(&core),
+            Ok(Ok((wire, link, Purpose::Session))) => supervisor::start(&core, &link, wire),
+            Ok(Ok((wire, link, Purpose::Data(_)))) => attach(&core, &link, Priority::Data, wire),
+            Ok(Ok((wire, link, Purpose::Bulk(_)))) => attach(&core, &link, Priority::Bulk, wire),
             Ok(Err(rejection)) => core.book.note(&rejection, &address),
             Err(_) => {
                 let detail = format!("more than {} ms", core.config.handshake_ms);
-                core.book.note(&Rejection::new(ConnectionRejectReason::Deadline, detail), &address);
+                core.book.note(&Rejection::new(Reason::Deadline, detail), &address);
             }
         }
     });
     waiting.entries.insert(number, (address, task.abort_handle()));
 }
 
-/// An authenticated connection.
-struct Authenticated {
-    wire: Wire,
-    link: Arc<Link>,
-    purpose: Purpose,
-}
-
-impl Authenticated {
-    fn join(self, core: &Arc<LinkContext>) {
-        match self.purpose {
-            Purpose::Session => supervisor::start(core, &self.link, self.wire),
-            Purpose::Data(_) => attach(core, &self.link, Priority::Data, self.wire),
-            Purpose::Bulk(_) => attach(core, &self.link, Priority::Bulk, self.wire),
-        }
-    }
-}
-
+/// Authenticates a connection, and returns it with its link and its purpose.
 async fn authenticate(
     core: &Arc<LinkContext>,
     stream: TcpStream,
-) -> Result<Authenticated, Rejection> {
+) -> Result<(Wire, Arc<Link>, Purpose), Rejection> {
     let secured = secure(stream, core.policy.get().tls, core.config.silence_ms, false).await?;
     let guard = SetupGuard::new(core);
     let (wire, met, link) =
         accept(secured, &core.speaker(), &*core.config.env.entropy, &|met| match met.purpose {
             Purpose::Session => {
-                let link = core.begin_accepted(met)?;
+                let link = core.begin(met, false)?;
                 guard.set(&link);
                 Ok(link)
             }
@@ -113,7 +95,7 @@ async fn authenticate(
         })
         .await?;
     guard.keep();
-    Ok(Authenticated { wire, link, purpose: met.purpose })
+    Ok((wire, link, met.purpose))
 }
 
 /// The unauthenticated connections, in arrival order.
@@ -144,7 +126,7 @@ impl PendingHandshakes {
         ip: IpAddr,
         limit: usize,
         per_address: usize,
-    ) -> VecDeque<(SocketAddr, AbortHandle)> {
+    ) -> Vec<(SocketAddr, AbortHandle)> {
         let mut waiting = lock(&self.waiting);
         let entries = &mut waiting.entries;
         let same: Vec<u64> = entries
@@ -152,13 +134,13 @@ impl PendingHandshakes {
             .filter(|(_, (address, _))| address.ip().to_canonical() == ip)
             .map(|(number, _)| *number)
             .collect();
-        let mut to_close: VecDeque<_> = VecDeque::new();
+        let mut to_close = Vec::new();
         let surplus = (same.len() + 1).saturating_sub(per_address);
         to_close.extend(same.iter().take(surplus).filter_map(|number| entries.remove(number)));
         while entries.len() + 1 > limit
             && let Some((_, oldest)) = entries.pop_first()
         {
-            to_close.push_back(oldest);
+            to_close.push(oldest);
         }
         to_close
     }

@@ -97,6 +97,8 @@ pub mod dev;
 mod dialer;
 mod early;
 mod fingerprint;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fixtures;
 mod forming;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;

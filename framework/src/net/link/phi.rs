@@ -143,10 +143,7 @@ mod tests {
     fn local_pause_does_not_skew_estimate() {
         let mut arrivals = of([100; 99]);
         arrivals.note(3_600_000);
-        assert!(
-            declared_down_after(&arrivals).is_some_and(|ms| ms < 460),
-            "{:?}",
-            declared_down_after(&arrivals)
-        );
+        let down_after = declared_down_after(&arrivals);
+        assert!(down_after.is_some_and(|ms| ms < 460), "{down_after:?}");
     }
 }

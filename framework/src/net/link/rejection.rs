@@ -144,6 +144,8 @@ impl fmt::Display for Rejection {
     }
 }
 
+impl std::error::Error for Rejection {}
+
 /// The maximum burst of log lines per reason.
 const BURST: f64 = 512.0;
 /// The sustained log lines per second per reason.

@@ -98,11 +98,11 @@ impl Links {
 mod tests {
     use std::{fs, time::Duration};
 
-    use duractor_journal::{Member, Transport};
+    use duractor_journal::Transport;
     use tempfile::TempDir;
 
     use super::*;
-    use crate::net::link::{Security, dev::DevCa, peer::Link, renewal::Renewal};
+    use crate::net::link::{Security, dev::DevCa, fixtures::config, peer::Link, renewal::Renewal};
 
     fn ca(home: &TempDir, name: &str) -> DevCa {
         DevCa::create(home.path().join(name), "shop").unwrap()
@@ -119,9 +119,7 @@ mod tests {
     }
 
     async fn start(ca: &DevCa, node: u32) -> Arc<Links> {
-        let (listen, files) = (([127, 0, 0, 1], 0).into(), ca.node(node).unwrap());
-        let mut config =
-            LinkConfig::new(Member::new(node, 1), "shop", listen, Security::Tls(files));
+        let mut config = config(node, Security::Tls(ca.node(node).unwrap()));
         (config.heartbeat_ms, config.silence_ms) = (20_000, 60_000);
         (config.handshake_ms, config.backoff_max_ms) = (30_000, 50);
         Links::start(config).await.unwrap()
@@ -194,10 +192,8 @@ mod tests {
             let [(one, dialled), (two, accepted)] = pair(&ca).await;
             let binding = dialled.credentials.as_ref().unwrap().binding;
             let sign = |by: &Links, binding| {
-                Renewal::sign(&by.core.policy.get().tls.unwrap(), &binding)
-                    .unwrap()
-                    .encode()
-                    .unwrap()
+                let tls = by.core.policy.get().tls.unwrap();
+                Renewal::sign(&tls, &binding).unwrap().encode().unwrap()
             };
             dialled.send_renewal(&match wrong {
                 "connection" => sign(&one, [0; 32]),

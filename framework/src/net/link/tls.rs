@@ -1,6 +1,7 @@
 //! Configuration of mutual TLS 1.3.
 
 use std::{
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -8,14 +9,13 @@ use std::{
 
 use duractor_journal::{Member, Timestamp, env::Clock};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
-    SignatureScheme,
+    ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
     client::{
-        Resumption, WebPkiServerVerifier,
+        Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{CryptoProvider, aws_lc_rs},
+    crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
@@ -167,7 +167,7 @@ pub(crate) fn load(
 
     let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
         .build()
-        .map_err(|error| TlsError::Unusable(error.to_string()))?;
+        .map_err(unusable)?;
     let mut server = ServerConfig::builder_with_details(provider.clone(), time.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
@@ -176,11 +176,15 @@ pub(crate) fn load(
         .map_err(unusable)?;
     // A resumed session would not present its certificate again.
     server.send_tls13_tickets = 0;
+    let algorithms = provider.signature_verification_algorithms;
     let mut client = ClientConfig::builder_with_details(provider.clone(), time.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(CaOnlyVerifier::new(roots.clone(), provider)?))
+        .with_custom_certificate_verifier(Arc::new(CaOnlyVerifier {
+            roots: roots.clone(),
+            algorithms,
+        }))
         .with_client_auth_cert(chain, key)
         .map_err(unusable)?;
     client.resumption = Resumption::disabled();
@@ -208,7 +212,7 @@ fn describe(chain: &Chain, cas: &Chain, provider: &Arc<CryptoProvider>) -> Optio
     Some(Certificates { own: Validity::of(first)?, ca, fingerprint: fingerprint(first), trusted })
 }
 
-fn unusable(error: rustls::Error) -> TlsError {
+fn unusable(error: impl ToString) -> TlsError {
     TlsError::Unusable(error.to_string())
 }
 
@@ -251,17 +255,11 @@ fn check_name(
 }
 
 pub(crate) fn warn_if_readable(key: &Path) {
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::PermissionsExt;
-        let mode = std::fs::metadata(key).map(|data| data.permissions().mode()).unwrap_or(0);
-        if mode & 0o077 != 0 {
-            tracing::warn!(key = %key.display(), "the private key is accessible to users other \
-                                                  than its owner; restrict its permissions");
-        }
+    let mode = std::fs::metadata(key).map(|data| data.permissions().mode()).unwrap_or(0);
+    if mode & 0o077 != 0 {
+        tracing::warn!(key = %key.display(), "the private key is accessible to users other \
+                                              than its owner; restrict its permissions");
     }
-    #[cfg(not(unix))]
-    let _ = key;
 }
 
 /// An adapter that checks certificate validity against the injected clock.
@@ -291,18 +289,7 @@ impl TimeProvider for Now {
 #[derive(Debug)]
 struct CaOnlyVerifier {
     roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
-    signatures: Arc<WebPkiServerVerifier>,
-}
-
-impl CaOnlyVerifier {
-    fn new(roots: Arc<RootCertStore>, provider: Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let signatures =
-            WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
-                .build()
-                .map_err(|error| TlsError::Unusable(error.to_string()))?;
-        Ok(Self { roots, provider, signatures })
-    }
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for CaOnlyVerifier {
@@ -319,7 +306,7 @@ impl ServerCertVerifier for CaOnlyVerifier {
             &self.roots,
             intermediates,
             now,
-            self.provider.signature_verification_algorithms.all,
+            self.algorithms.all,
         )?;
         Ok(ServerCertVerified::assertion())
     }
@@ -330,7 +317,7 @@ impl ServerCertVerifier for CaOnlyVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signatures.verify_tls12_signature(message, certificate, signed)
+        crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -339,14 +326,10 @@ impl ServerCertVerifier for CaOnlyVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signatures.verify_tls13_signature(message, certificate, signed)
+        crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signatures.supported_verify_schemes()
-    }
-
-    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
-        None
+        self.algorithms.supported_schemes()
     }
 }

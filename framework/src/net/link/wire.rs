@@ -33,7 +33,7 @@ use duractor_journal::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::rejection::{ConnectionRejectReason, Rejection};
+use super::rejection::{ConnectionRejectReason as Reason, Rejection};
 
 const MAGIC: [u8; 8] = *b"DURALINK";
 const PREFIX: usize = 15;
@@ -146,32 +146,29 @@ impl Message for Refuse {
 }
 
 /// The wire codes of the rejection reasons. Never change one.
-const REASONS: [(u8, ConnectionRejectReason); 17] = [
-    (1, ConnectionRejectReason::Crowded),
-    (2, ConnectionRejectReason::Deadline),
-    (3, ConnectionRejectReason::Closed),
-    (4, ConnectionRejectReason::Tls),
-    (5, ConnectionRejectReason::Certificate),
-    (6, ConnectionRejectReason::Protocol),
-    (7, ConnectionRejectReason::TooLong),
-    (8, ConnectionRejectReason::Version),
-    (9, ConnectionRejectReason::Cluster),
-    (10, ConnectionRejectReason::Node),
-    (11, ConnectionRejectReason::Replay),
-    (12, ConnectionRejectReason::Myself),
-    (13, ConnectionRejectReason::Duplicate),
-    (14, ConnectionRejectReason::NoSession),
-    (15, ConnectionRejectReason::Closing),
-    (16, ConnectionRejectReason::Clients),
-    (17, ConnectionRejectReason::Role),
+const REASONS: [(u8, Reason); 17] = [
+    (1, Reason::Crowded),
+    (2, Reason::Deadline),
+    (3, Reason::Closed),
+    (4, Reason::Tls),
+    (5, Reason::Certificate),
+    (6, Reason::Protocol),
+    (7, Reason::TooLong),
+    (8, Reason::Version),
+    (9, Reason::Cluster),
+    (10, Reason::Node),
+    (11, Reason::Replay),
+    (12, Reason::Myself),
+    (13, Reason::Duplicate),
+    (14, Reason::NoSession),
+    (15, Reason::Closing),
+    (16, Reason::Clients),
+    (17, Reason::Role),
 ];
 
 fn encode<M: Message>(message: &M, versions: Versions) -> Result<Vec<u8>, Rejection> {
     let body = postcard::to_stdvec(message).map_err(|error| {
-        Rejection::new(
-            ConnectionRejectReason::Protocol,
-            format!("cannot encode a handshake message: {error}"),
-        )
+        Rejection::new(Reason::Protocol, format!("cannot encode a handshake message: {error}"))
     })?;
     let mut bytes = Vec::with_capacity(PREFIX + body.len());
     bytes.extend_from_slice(&MAGIC);
@@ -217,21 +214,21 @@ pub(crate) async fn read_message<S: AsyncRead + Unpin, M: Message>(
     stream.read_exact(&mut prefix[..MAGIC.len()]).await.map_err(classify_io_error)?;
     if prefix[..MAGIC.len()] != MAGIC {
         let detail = format!("the stream starts with {:02x?}", &prefix[..MAGIC.len()]);
-        return Err(Rejection::new(ConnectionRejectReason::Protocol, detail));
+        return Err(Rejection::new(Reason::Protocol, detail));
     }
     stream.read_exact(&mut prefix[MAGIC.len()..]).await.map_err(classify_io_error)?;
     let number = |at: usize| u16::from_le_bytes([prefix[at], prefix[at + 1]]);
     let (kind, theirs) = (prefix[8], Versions { lowest: number(9), highest: number(11) });
     let length = usize::from(number(13));
     if length > MAX_MESSAGE {
-        return Err(Rejection::new(ConnectionRejectReason::TooLong, format!("{length} bytes")));
+        return Err(Rejection::new(Reason::TooLong, format!("{length} bytes")));
     }
     let mut body = [0; MAX_MESSAGE];
     stream.read_exact(&mut body[..length]).await.map_err(classify_io_error)?;
     if kind == Refuse::KIND {
         let message: Refuse = decode(&body[..length])?;
         let reason = REASONS.iter().find(|(number, _)| *number == message.reason);
-        let reason = reason.map_or(ConnectionRejectReason::Other, |(_, reason)| *reason);
+        let reason = reason.map_or(Reason::Other, |(_, reason)| *reason);
         return Err(Rejection::by_peer(reason, message.detail.escape_debug()));
     }
     let Some(version) = SUPPORTED_VERSIONS.common(theirs) else {
@@ -239,20 +236,17 @@ pub(crate) async fn read_message<S: AsyncRead + Unpin, M: Message>(
             "the peer supports versions {} to {}, and this node {} to {}",
             theirs.lowest, theirs.highest, SUPPORTED_VERSIONS.lowest, SUPPORTED_VERSIONS.highest
         );
-        return Err(Rejection::new(ConnectionRejectReason::Version, detail));
+        return Err(Rejection::new(Reason::Version, detail));
     };
     if kind != M::KIND {
-        return Err(Rejection::new(
-            ConnectionRejectReason::Protocol,
-            format!("unexpected handshake message of kind {kind}"),
-        ));
+        let detail = format!("unexpected handshake message of kind {kind}");
+        return Err(Rejection::new(Reason::Protocol, detail));
     }
     Ok((decode(&body[..length])?, ProtocolVersion(version)))
 }
 
 fn decode<M: Message>(bytes: &[u8]) -> Result<M, Rejection> {
-    postcard::from_bytes(bytes)
-        .map_err(|error| Rejection::new(ConnectionRejectReason::Protocol, error))
+    postcard::from_bytes(bytes).map_err(|error| Rejection::new(Reason::Protocol, error))
 }
 
 /// Classifies an I/O error during the handshake.
@@ -261,7 +255,7 @@ pub(crate) fn classify_io_error(error: std::io::Error) -> Rejection {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match tls {
         Some(Error::InvalidCertificate(_) | Error::NoCertificatesPresented) => {
-            Rejection::new(ConnectionRejectReason::Certificate, error)
+            Rejection::new(Reason::Certificate, error)
         }
         Some(Error::AlertReceived(
             Alert::UnknownCA
@@ -272,10 +266,10 @@ pub(crate) fn classify_io_error(error: std::io::Error) -> Rejection {
             | Alert::CertificateUnknown
             | Alert::UnsupportedCertificate
             | Alert::DecryptError,
-        )) => Rejection::by_peer(ConnectionRejectReason::Certificate, error),
-        Some(Error::AlertReceived(_)) => Rejection::by_peer(ConnectionRejectReason::Tls, error),
-        Some(_) => Rejection::new(ConnectionRejectReason::Tls, error),
-        None => Rejection::new(ConnectionRejectReason::Closed, error),
+        )) => Rejection::by_peer(Reason::Certificate, error),
+        Some(Error::AlertReceived(_)) => Rejection::by_peer(Reason::Tls, error),
+        Some(_) => Rejection::new(Reason::Tls, error),
+        None => Rejection::new(Reason::Closed, error),
     }
 }
 
@@ -394,7 +388,7 @@ mod tests {
         check_golden(Welcome { echo: [9; 16] }, 4, &[&[9; 16]]).await;
 
         let mut sent = Vec::new();
-        send_rejection(&mut sent, &Rejection::new(ConnectionRejectReason::Cluster, "no")).await;
+        send_rejection(&mut sent, &Rejection::new(Reason::Cluster, "no")).await;
         assert_eq!(sent, b"DURALINK\x05\x01\x00\x05\x00\x04\x00\x09\x02no");
     }
 
@@ -417,11 +411,11 @@ mod tests {
         let later = Versions { lowest: 8, highest: 9 };
         let bytes = encode(&hello(), later).ok().unwrap();
         let rejection = read_message::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
-        assert_eq!(rejection.reason, ConnectionRejectReason::Version);
+        assert_eq!(rejection.reason, Reason::Version);
         assert!(rejection.detail.contains("8 to 9"), "{}", rejection.detail);
 
         let rejection = read_message::<_, Hello>(&mut &[0_u8; 64][..]).await.unwrap_err();
-        assert_eq!(rejection.reason, ConnectionRejectReason::Protocol);
+        assert_eq!(rejection.reason, Reason::Protocol);
     }
 
     #[tokio::test]
@@ -429,20 +423,16 @@ mod tests {
         let mut bytes = encode(&hello(), SUPPORTED_VERSIONS).ok().unwrap();
         bytes[13..15].copy_from_slice(&1025_u16.to_le_bytes());
         let rejection = read_message::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
-        assert_eq!(rejection.reason, ConnectionRejectReason::TooLong);
+        assert_eq!(rejection.reason, Reason::TooLong);
     }
 
     #[tokio::test]
     async fn rejection_reason_reaches_peer() {
         let mut bytes = Vec::new();
-        send_rejection(&mut bytes, &Rejection::new(ConnectionRejectReason::Cluster, "of shop"))
-            .await;
+        send_rejection(&mut bytes, &Rejection::new(Reason::Cluster, "of shop")).await;
         let rejection = read_message::<_, Hello>(&mut bytes.as_slice()).await.unwrap_err();
         assert!(rejection.by_peer);
-        assert_eq!(
-            (rejection.reason, rejection.detail.as_str()),
-            (ConnectionRejectReason::Cluster, "of shop")
-        );
+        assert_eq!((rejection.reason, rejection.detail.as_str()), (Reason::Cluster, "of shop"));
     }
 
     #[test]
