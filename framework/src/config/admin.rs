@@ -2,7 +2,9 @@
 
 use std::{fmt, path::PathBuf};
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+
+use super::defaults::section_with_defaults;
 
 /// Text that is never printed or serialized.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -35,56 +37,36 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Settings of the admin API. An empty text or path means that the setting is not used.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct AdminSection {
-    /// The address of the admin server, as `HOST:PORT`.
-    pub listen: String,
-    /// A bearer token with all rights.
-    #[serde(skip_serializing)]
-    pub token: Secret,
-    /// A TOML file with users and their roles.
-    pub users_file: PathBuf,
-    /// The admin server's certificate.
-    pub tls_cert: PathBuf,
-    /// The admin server's private key.
-    pub tls_key: PathBuf,
-    /// The CA that signs the certificates of users.
-    pub client_ca: PathBuf,
-    /// Whether `/metrics` is served without credentials.
-    pub open_metrics: bool,
-    /// The maximum size of a request body in bytes.
-    pub max_body_bytes: usize,
-    /// The maximum number of items in one response.
-    pub max_page: usize,
-    /// The maximum requests per second for each user.
-    pub requests_per_s: u32,
-    /// The URL to which cluster events are posted. Such URLs often contain a secret.
-    #[serde(skip_serializing)]
-    pub webhook_url: Secret,
-    /// The bearer token to send to the webhook.
-    #[serde(skip_serializing)]
-    pub webhook_token: Secret,
-}
-
-impl Default for AdminSection {
-    fn default() -> Self {
-        Self {
-            listen: String::new(),
-            token: Secret::default(),
-            users_file: PathBuf::new(),
-            tls_cert: PathBuf::new(),
-            tls_key: PathBuf::new(),
-            client_ca: PathBuf::new(),
-            open_metrics: false,
-            max_body_bytes: 64 << 10,
-            max_page: 1000,
-            requests_per_s: 200,
-            webhook_url: Secret::default(),
-            webhook_token: Secret::default(),
-        }
+section_with_defaults! {
+    /// Settings of the admin API. An empty text or path means that the setting is not used.
+    AdminSection {
+        /// The address of the admin server, as `HOST:PORT`.
+        pub listen: String,
+        /// A bearer token with all rights.
+        #[serde(skip_serializing)]
+        pub token: Secret,
+        /// A TOML file with users and their roles.
+        pub users_file: PathBuf,
+        /// The admin server's certificate.
+        pub tls_cert: PathBuf,
+        /// The admin server's private key.
+        pub tls_key: PathBuf,
+        /// The CA that signs the certificates of users.
+        pub client_ca: PathBuf,
+        /// Whether `/metrics` is served without credentials.
+        pub open_metrics: bool = false,
+        /// The maximum size of a request body in bytes.
+        pub max_body_bytes: usize = 64 << 10,
+        /// The maximum number of items in one response.
+        pub max_page: usize = 1000,
+        /// The maximum requests per second for each user.
+        pub requests_per_s: u32 = 200,
+        /// The URL to which cluster events are posted. Such URLs often contain a secret.
+        #[serde(skip_serializing)]
+        pub webhook_url: Secret,
+        /// The bearer token to send to the webhook.
+        #[serde(skip_serializing)]
+        pub webhook_token: Secret,
     }
 }
 

@@ -1,42 +1,26 @@
 //! Settings of continuous backup, which the `duractor-backup` crate runs.
 
-use serde::{Deserialize, Serialize};
+use super::defaults::section_with_defaults;
 
-/// Settings of continuous backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct BackupSection {
-    /// The backup location, such as `s3://bucket/prefix`. Backup is off if this is empty.
-    pub url: String,
-    /// The time between two restore points.
-    pub interval_ms: u64,
-    /// The time between two full backups. With 0, only the first one is automatic.
-    pub full_interval_ms: u64,
-    /// How far back restore points are kept.
-    pub keep_ms: u64,
-    /// How many of the newest full backups are kept regardless of their age.
-    pub keep_count: usize,
-    /// The rate limit for reading data to back up, across the cluster. 0 means unlimited.
-    pub bytes_per_s: u64,
-    /// Whether a cluster that is about to form with no data restores the newest point first.
-    pub restore_if_empty: bool,
-    /// Whether that restore leaves deliveries and reminders paused.
-    pub restore_paused: bool,
-}
-
-impl Default for BackupSection {
-    fn default() -> Self {
-        Self {
-            url: String::new(),
-            interval_ms: 1000,
-            full_interval_ms: 86_400_000,
-            keep_ms: 7 * 86_400_000,
-            keep_count: 2,
-            bytes_per_s: 128 << 20,
-            restore_if_empty: false,
-            restore_paused: false,
-        }
+section_with_defaults! {
+    /// Settings of continuous backup.
+    BackupSection {
+        /// The backup location, such as `s3://bucket/prefix`. Backup is off if this is empty.
+        pub url: String,
+        /// The time between two restore points.
+        pub interval_ms: u64 = 1000,
+        /// The time between two full backups. With 0, only the first one is automatic.
+        pub full_interval_ms: u64 = 86_400_000,
+        /// How far back restore points are kept.
+        pub keep_ms: u64 = 7 * 86_400_000,
+        /// How many of the newest full backups are kept regardless of their age.
+        pub keep_count: usize = 2,
+        /// The rate limit for reading data to back up, across the cluster. 0 means unlimited.
+        pub bytes_per_s: u64 = 128 << 20,
+        /// Whether a cluster that is about to form with no data restores the newest point first.
+        pub restore_if_empty: bool = false,
+        /// Whether that restore leaves deliveries and reminders paused.
+        pub restore_paused: bool = false,
     }
 }
 

@@ -2,46 +2,29 @@
 
 use std::{fmt, sync::Arc};
 
-use serde::{Deserialize, Serialize};
+use super::{admin::Secret, backend::Backend, defaults::section_with_defaults};
 
-use super::{admin::Secret, backend::Backend};
-
-/// Settings of a journal in an external database.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct JournalSection {
-    /// The database, such as `postgres://db/orders`. If this is empty, the nodes store the data.
-    #[serde(skip_serializing)]
-    pub url: Secret,
-    /// The schema of the cluster's tables.
-    pub schema: String,
-    /// How long a node owns its shards after it last renewed their leases.
-    pub lease_ms: u64,
-    /// The interval at which a node looks for the changes of other nodes.
-    pub poll_ms: u64,
-    /// Whether the database also notifies the nodes of changes.
-    pub notify: bool,
-    /// The most connections that a node opens for reads and snapshots.
-    pub connections: usize,
-    /// The time limit of one request to the database.
-    pub timeout_ms: u64,
-    #[serde(skip)]
-    pub(super) backend: Registered,
-}
-
-impl Default for JournalSection {
-    fn default() -> Self {
-        Self {
-            url: Secret::default(),
-            schema: "duractor".into(),
-            lease_ms: 3_000,
-            poll_ms: 250,
-            notify: true,
-            connections: 6,
-            timeout_ms: 10_000,
-            backend: Registered::default(),
-        }
+section_with_defaults! {
+    /// Settings of a journal in an external database.
+    JournalSection {
+        /// The database, such as `postgres://db/orders`. If this is empty, the nodes store the
+        /// data.
+        #[serde(skip_serializing)]
+        pub url: Secret,
+        /// The schema of the cluster's tables.
+        pub schema: String = "duractor".into(),
+        /// How long a node owns its shards after it last renewed their leases.
+        pub lease_ms: u64 = 3_000,
+        /// The interval at which a node looks for the changes of other nodes.
+        pub poll_ms: u64 = 250,
+        /// Whether the database also notifies the nodes of changes.
+        pub notify: bool = true,
+        /// The most connections that a node opens for reads and snapshots.
+        pub connections: usize = 6,
+        /// The time limit of one request to the database.
+        pub timeout_ms: u64 = 10_000,
+        #[serde(skip)]
+        pub(super) backend: Registered,
     }
 }
 

@@ -29,6 +29,7 @@ mod admin;
 pub mod backend;
 mod backup;
 mod check;
+mod defaults;
 mod encryption;
 mod erasure;
 mod error;

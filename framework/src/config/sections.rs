@@ -415,9 +415,7 @@ fn conversion_error(error: serde_json::Error) -> ConfigError {
 
 impl fmt::Debug for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Config {\n")?;
-        f.write_str(&self.explain())?;
-        f.write_str("}")
+        write!(f, "Config {{\n{}}}", self.explain())
     }
 }
 

@@ -4,62 +4,41 @@ use std::{fmt, path::PathBuf, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use super::admin::Secret;
+use super::{admin::Secret, defaults::section_with_defaults};
 
-/// Settings of replication between clusters.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct SiteSection {
-    /// The name of this cluster among the sites. Replication is off if this is empty.
-    pub name: String,
-    /// The address that standbys give to callers while this site is the primary.
-    pub address: String,
-    /// The admin APIs of the sites. A site may have several, and this site's own are ignored.
-    pub peers: Vec<SitePeer>,
-    /// The site of which a new, empty cluster becomes a standby. Afterwards, the role is stored.
-    pub follow: String,
-    /// The backup location of that site, to read its changes from instead of its admin API.
-    pub backup_url: String,
-    /// The time between two requests for changes.
-    pub interval_ms: u64,
-    /// How long a standby waits before it applies what it has received.
-    pub delay_ms: u64,
-    /// The rate limit for the changes that this site receives. 0 means unlimited.
-    pub bytes_per_s: u64,
-    /// Whether the changes that this site receives are compressed.
-    pub compress: bool,
-    /// How long a primary waits for a switchover to complete before it accepts writes again.
-    pub max_pause_ms: u64,
-    /// The bearer token for the peers.
-    #[serde(skip_serializing)]
-    pub token: Secret,
-    /// The CA of the peers' certificates, instead of the system's.
-    pub tls_ca: PathBuf,
-    /// The client certificate for the peers.
-    pub tls_cert: PathBuf,
-    /// That certificate's private key.
-    pub tls_key: PathBuf,
-}
-
-impl Default for SiteSection {
-    fn default() -> Self {
-        Self {
-            name: String::new(),
-            address: String::new(),
-            peers: Vec::new(),
-            follow: String::new(),
-            backup_url: String::new(),
-            interval_ms: 250,
-            delay_ms: 0,
-            bytes_per_s: 0,
-            compress: true,
-            max_pause_ms: 5_000,
-            token: Secret::default(),
-            tls_ca: PathBuf::new(),
-            tls_cert: PathBuf::new(),
-            tls_key: PathBuf::new(),
-        }
+section_with_defaults! {
+    /// Settings of replication between clusters.
+    SiteSection {
+        /// The name of this cluster among the sites. Replication is off if this is empty.
+        pub name: String,
+        /// The address that standbys give to callers while this site is the primary.
+        pub address: String,
+        /// The admin APIs of the sites. A site may have several, and this site's own are ignored.
+        pub peers: Vec<SitePeer>,
+        /// The site of which a new, empty cluster becomes a standby. Afterwards, the role is
+        /// stored.
+        pub follow: String,
+        /// The backup location of that site, to read its changes from instead of its admin API.
+        pub backup_url: String,
+        /// The time between two requests for changes.
+        pub interval_ms: u64 = 250,
+        /// How long a standby waits before it applies what it has received.
+        pub delay_ms: u64 = 0,
+        /// The rate limit for the changes that this site receives. 0 means unlimited.
+        pub bytes_per_s: u64 = 0,
+        /// Whether the changes that this site receives are compressed.
+        pub compress: bool = true,
+        /// How long a primary waits for a switchover to complete before it accepts writes again.
+        pub max_pause_ms: u64 = 5_000,
+        /// The bearer token for the peers.
+        #[serde(skip_serializing)]
+        pub token: Secret,
+        /// The CA of the peers' certificates, instead of the system's.
+        pub tls_ca: PathBuf,
+        /// The client certificate for the peers.
+        pub tls_cert: PathBuf,
+        /// That certificate's private key.
+        pub tls_key: PathBuf,
     }
 }
 

@@ -5,29 +5,24 @@ use std::{fmt, str::FromStr};
 use duractor_journal::Tenant;
 use serde::{Deserialize, Serialize};
 
+use super::defaults::section_with_defaults;
+
 /// The highest rate limit.
 pub(super) const MAX_RATE: u32 = 100_000_000;
 
-/// The rate limits of [tenants](crate::Tenant).
-///
-/// Each node applies them to the commands of its own callers and of the clients that send to it.
-/// Deliveries, reminders, timers, side effects and singletons are never limited.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct TenantsSection {
-    /// The commands per second of each named tenant that has no override, or 0 for no limit.
-    pub commands_per_s: u32,
-    /// How much of its rate a tenant can save up and use at once, in milliseconds.
-    pub burst_ms: u64,
-    /// The limits of individual tenants. Only an override limits the default tenant. If a tenant
-    /// has several, the last one applies.
-    pub overrides: Vec<TenantLimit>,
-}
-
-impl Default for TenantsSection {
-    fn default() -> Self {
-        Self { commands_per_s: 0, burst_ms: 1000, overrides: Vec::new() }
+section_with_defaults! {
+    /// The rate limits of [tenants](crate::Tenant).
+    ///
+    /// Each node applies them to the commands of its own callers and of the clients that send to
+    /// it. Deliveries, reminders, timers, side effects and singletons are never limited.
+    TenantsSection {
+        /// The commands per second of each named tenant that has no override, or 0 for no limit.
+        pub commands_per_s: u32 = 0,
+        /// How much of its rate a tenant can save up and use at once, in milliseconds.
+        pub burst_ms: u64 = 1000,
+        /// The limits of individual tenants. Only an override limits the default tenant. If a
+        /// tenant has several, the last one applies.
+        pub overrides: Vec<TenantLimit>,
     }
 }
 

@@ -39,21 +39,14 @@ impl FromStr for Version {
         let fits = |part: &str| {
             !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
         };
-        let parts = |text: &str| -> Option<Vec<String>> {
-            let parts: Vec<_> = text.split('.').map(str::to_owned).collect();
-            parts.iter().all(|part| fits(part)).then_some(parts)
-        };
-        if build.is_some_and(|build| parts(build).is_none()) {
+        if ![build, prerelease].into_iter().flatten().all(|text| text.split('.').all(fits)) {
             return Err(invalid());
         }
         let numbers: Option<Vec<u64>> = core.split('.').map(number).collect();
         let numbers = numbers.and_then(|n| n.try_into().ok()).ok_or_else(invalid)?;
-        let prerelease = match prerelease {
-            None => Vec::new(),
-            Some(text) => parts(text).ok_or_else(invalid)?,
-        };
-        let part = |text: String| number(&text).map_or(Part::Text(text), Part::Number);
-        Ok(Self { numbers, prerelease: prerelease.into_iter().map(part).collect() })
+        let parts = prerelease.into_iter().flat_map(|text| text.split('.'));
+        let part = |text| number(text).map_or_else(|| Part::Text(text.to_owned()), Part::Number);
+        Ok(Self { numbers, prerelease: parts.map(part).collect() })
     }
 }
 

@@ -19,17 +19,12 @@ const MAX_DEPTH: usize = 256;
 const MAX_QUOTED: usize = 40;
 
 /// The reason why JSON does not fit a shape.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("payload{path}: {reason}")]
 pub(crate) struct Mismatch {
     /// The path to the value, such as `.lines[2].sku`.
     path: String,
     reason: String,
-}
-
-impl fmt::Display for Mismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "payload{}: {}", self.path, self.reason)
-    }
 }
 
 impl Mismatch {

@@ -86,16 +86,9 @@ pub(super) fn entry<T: DeserializeOwned>(probe: Probe<'_>) {
 }
 
 /// The error that ends an attempt.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the type is only being traced")]
 pub(super) struct Stop;
-
-impl fmt::Display for Stop {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the type is only being traced")
-    }
-}
-
-impl std::error::Error for Stop {}
 
 impl de::Error for Stop {
     fn custom<T: fmt::Display>(_: T) -> Self {

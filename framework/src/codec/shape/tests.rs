@@ -27,6 +27,13 @@ impl TryFrom<String> for Sku {
     }
 }
 
+/// Declares types that implement serde's traits.
+macro_rules! types {
+    ($($kind:tt $name:ident $body:tt)*) => {
+        $(#[derive(Serialize, Deserialize)] $kind $name $body)*
+    };
+}
+
 fn text<T: DeserializeOwned>() -> String {
     Shape::of::<T>().to_string()
 }
@@ -76,27 +83,11 @@ fn recursive_and_generic_types_are_traced() {
 
 #[test]
 fn aliases_are_not_members_of_their_own() {
-    #[derive(Deserialize)]
-    struct Old {
-        qty: u8,
-        unit: OldUnit,
-    }
-    #[derive(Deserialize)]
-    enum OldUnit {
-        Kg,
-        Piece,
-    }
-    #[derive(Deserialize)]
-    struct New {
-        #[serde(alias = "qty")]
-        amount: u8,
-        unit: NewUnit,
-    }
-    #[derive(Deserialize)]
-    enum NewUnit {
-        #[serde(alias = "Kg")]
-        Kilogram,
-        Piece,
+    types! {
+        struct Old { qty: u8, unit: OldUnit }
+        enum OldUnit { Kg, Piece }
+        struct New { #[serde(alias = "qty")] amount: u8, unit: NewUnit }
+        enum NewUnit { #[serde(alias = "Kg")] Kilogram, Piece }
     }
     assert_eq!(text::<New>(), "New { amount: u8, unit: NewUnit { Kg, Piece } }");
     assert_eq!(Shape::of::<New>().reads(&Shape::of::<Old>(), Renames::Rejected), Ok(()));
@@ -104,23 +95,10 @@ fn aliases_are_not_members_of_their_own() {
 
 #[test]
 fn renames_of_state_fields_are_free_unless_ambiguous() {
-    #[derive(Deserialize)]
-    struct Old {
-        from: String,
-        to: String,
-        cents: u64,
-    }
-    #[derive(Deserialize)]
-    struct Clear {
-        source: String,
-        to: String,
-        amount: u64,
-    }
-    #[derive(Deserialize)]
-    struct Ambiguous {
-        destination: String,
-        source: String,
-        cents: u64,
+    types! {
+        struct Old { from: String, to: String, cents: u64 }
+        struct Clear { source: String, to: String, amount: u64 }
+        struct Ambiguous { destination: String, source: String, cents: u64 }
     }
     let old = Shape::of::<Old>();
     assert_eq!(Shape::of::<Clear>().reads(&old, Renames::IfUnambiguous), Ok(()));
@@ -328,11 +306,6 @@ fn accepted_changes_of_generated_types_preserve_every_value() {
 /// The same property for every pair of a set of Rust types, which also covers tracing.
 #[test]
 fn accepted_changes_of_rust_types_preserve_every_value() {
-    macro_rules! types {
-        ($($kind:tt $name:ident $body:tt)*) => {
-            $(#[derive(Serialize, Deserialize)] $kind $name $body)*
-        };
-    }
     types! {
         struct Line { pieces: u32, cents: u32 }
         struct Wider { pieces: u64, cents: u32 }

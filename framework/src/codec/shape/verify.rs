@@ -42,6 +42,9 @@ impl ser::Error for Mismatch {
 }
 
 type Checked = Result<(), Mismatch>;
+type Started<'a> = Result<Parts<'a>, Mismatch>;
+/// The name of a type, variant or field.
+type Name = &'static str;
 
 /// Checks a value. `read_back` decodes it, and is called only if the names are inconclusive.
 /// `has_failed` means that the value could not be serialized, and that the cause is wanted.
@@ -169,7 +172,7 @@ impl<'a> Serializer for Value<'a> {
         serialize_u8 u8, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64,
         serialize_i8 i8, serialize_i16 i16, serialize_i32 i32, serialize_i64 i64,
         serialize_u128 u128, serialize_i128 i128, serialize_f32 f32, serialize_f64 f64,
-        serialize_unit_struct &'static str,
+        serialize_unit_struct Name,
     }
 
     fn is_human_readable(&self) -> bool {
@@ -192,70 +195,61 @@ impl<'a> Serializer for Value<'a> {
         self.parts("").next(value)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(
-        self,
-        _: &'static str,
-        value: &T,
-    ) -> Checked {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Checked {
         self.walk.value(self.ty, value)
     }
 
-    fn serialize_unit_variant(
-        self,
-        name: &'static str,
-        index: u32,
-        variant: &'static str,
-    ) -> Checked {
+    fn serialize_unit_variant(self, name: Name, index: u32, variant: Name) -> Checked {
         self.variant(name, index, variant).map(drop)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        name: &'static str,
+        name: Name,
         index: u32,
-        variant: &'static str,
+        variant: Name,
         value: &T,
     ) -> Checked {
         self.variant(name, index, variant)?.serialize_newtype_struct(name, value)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, Mismatch> {
+    fn serialize_seq(self, _: Option<usize>) -> Started<'a> {
         Ok(self.parts(""))
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Parts<'a>, Mismatch> {
+    fn serialize_tuple(self, _: usize) -> Started<'a> {
         Ok(self.parts("tuple"))
     }
 
-    fn serialize_tuple_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, Mismatch> {
+    fn serialize_tuple_struct(self, name: Name, _: usize) -> Started<'a> {
         Ok(self.parts(name))
     }
 
     fn serialize_tuple_variant(
         self,
-        name: &'static str,
+        name: Name,
         index: u32,
-        variant: &'static str,
+        variant: Name,
         _: usize,
-    ) -> Result<Parts<'a>, Mismatch> {
+    ) -> Started<'a> {
         Ok(self.variant(name, index, variant)?.parts(variant))
     }
 
-    fn serialize_map(self, len: Option<usize>) -> Result<Parts<'a>, Mismatch> {
+    fn serialize_map(self, len: Option<usize>) -> Started<'a> {
         len.map(|_| self.parts("")).ok_or_else(|| not_self_describing("#[serde(flatten)]"))
     }
 
-    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, Mismatch> {
+    fn serialize_struct(self, name: Name, _: usize) -> Started<'a> {
         Ok(self.parts(name))
     }
 
     fn serialize_struct_variant(
         self,
-        name: &'static str,
+        name: Name,
         index: u32,
-        variant: &'static str,
+        variant: Name,
         _: usize,
-    ) -> Result<Parts<'a>, Mismatch> {
+    ) -> Started<'a> {
         Ok(self.variant(name, index, variant)?.parts(variant))
     }
 }
@@ -264,7 +258,7 @@ impl<'a> Serializer for Value<'a> {
 struct Parts<'a> {
     walk: &'a mut Walk,
     ty: &'static Type,
-    name: &'static str,
+    name: Name,
     at: usize,
 }
 
@@ -347,16 +341,12 @@ macro_rules! structs {
             type Ok = ();
             type Error = Mismatch;
 
-            fn serialize_field<T: Serialize + ?Sized>(
-                &mut self,
-                name: &'static str,
-                value: &T,
-            ) -> Checked {
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: Name, value: &T) -> Checked {
                 self.check_name(name)?;
                 self.next(value)
             }
 
-            fn skip_field(&mut self, name: &'static str) -> Checked {
+            fn skip_field(&mut self, name: Name) -> Checked {
                 Err(self.shifted(&format!(
                     "`skip_serializing_if` omits field `{name}`, which shifts the later fields"
                 )))
