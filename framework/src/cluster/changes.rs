@@ -49,12 +49,10 @@ impl Cluster {
         from: u64,
         max: u64,
     ) -> Boxed<'_, Result<Vec<ClusterChange>, ClusterError>> {
-        Boxed::new(self.history_inner(from, max))
-    }
-
-    async fn history_inner(&self, from: u64, max: u64) -> Result<Vec<ClusterChange>, ClusterError> {
-        let changes = changes(&*self.shared.groups, Seq(from.max(1)), max).await?;
-        Ok(changes.iter().map(ClusterChange::of).collect())
+        Boxed::new(async move {
+            let changes = changes(&*self.shared.groups, Seq(from.max(1)), max).await?;
+            Ok(changes.iter().map(ClusterChange::of).collect())
+        })
     }
 }
 

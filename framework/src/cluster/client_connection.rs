@@ -172,7 +172,8 @@ impl ClientConnection {
         &self,
         (from, session): (Member, u64),
         (id, map): (u64, ShardMap),
-        list: MemberList,
+        revision: u64,
+        members: Vec<(Member, String)>,
     ) {
         let _update_guard = lock(&self.update_lock);
         let mut known = lock(&self.known);
@@ -187,19 +188,15 @@ impl ClientConnection {
         }
         // A partitioned member may send an outdated list.
         shards.update(&map);
-        if list.revision >= known.revision {
-            (known.revision, known.members) = (list.revision, list.members);
+        if revision >= known.revision {
+            known.revision = revision;
+            known.members = members.into_iter().collect();
         }
         let members = known.members.clone();
         let wanted: BTreeSet<String> = members.values().cloned().collect();
         let reached = std::mem::replace(&mut known.reached, wanted.clone());
         drop(known);
-        for address in reached.difference(&wanted) {
-            self.gate.forget(address);
-        }
-        for address in wanted.difference(&reached) {
-            self.gate.reach(address);
-        }
+        self.gate.redial(&reached, &wanted);
         for removed in self.gate.peers().iter().filter(|peer| !members.contains_key(peer)) {
             self.gate.expel(*removed);
         }
@@ -234,12 +231,6 @@ impl Drop for DisconnectGuard {
             runtime.spawn(async move { connect.disconnect().await });
         }
     }
-}
-
-/// A member list received from a member.
-struct MemberList {
-    revision: u64,
-    members: BTreeMap<Member, String>,
 }
 
 /// Runs discovery for as long as the client lives, because all members may change their addresses
@@ -284,11 +275,11 @@ impl Receiver for MemberListReceiver {
                     let Ok(map) = ShardMap::try_from((shards, splits)) else {
                         return tracing::warn!(%from, "received an invalid shard map");
                     };
-                    let members = members.into_iter().collect();
                     connection.apply_member_list(
                         (from, session),
                         (cluster_id, map),
-                        MemberList { revision, members },
+                        revision,
+                        members,
                     );
                 }
                 // Messages between members do not concern clients.

@@ -229,21 +229,16 @@ impl Cluster {
 
     #[inline(never)]
     fn force_new_cluster_with_boxed(
-        parts: ClusterComponents,
-        confirm: &str,
-    ) -> Boxed<'_, Result<Vec<ShardId>, ClusterError>> {
-        Boxed::new(Self::force_new_cluster_with_inner(parts, confirm))
-    }
-
-    async fn force_new_cluster_with_inner(
         mut parts: ClusterComponents,
         confirm: &str,
-    ) -> Result<Vec<ShardId>, ClusterError> {
-        if !parts.config.journal.url.is_empty() {
-            return Err(RejectReason::needs_embedded("forcing a new cluster").into());
-        }
-        parts.load_keys().await?;
-        parts.force(confirm).await
+    ) -> Boxed<'_, Result<Vec<ShardId>, ClusterError>> {
+        Boxed::new(async move {
+            if !parts.config.journal.url.is_empty() {
+                return Err(RejectReason::needs_embedded("forcing a new cluster").into());
+            }
+            parts.load_keys().await?;
+            parts.force(confirm).await
+        })
     }
 
     async fn run(parts: ClusterComponents, opened: Opened) -> Result<Self, ClusterError> {
@@ -356,11 +351,9 @@ impl Cluster {
 
     #[inline(never)]
     fn hand_over_boxed(&self, shard: ShardId, to: NodeId) -> Boxed<'_, Result<(), ClusterError>> {
-        Boxed::new(self.hand_over_inner(shard, to))
-    }
-
-    async fn hand_over_inner(&self, shard: ShardId, to: NodeId) -> Result<(), ClusterError> {
-        hand_over(&self.shared, shard, to, MAX_HOPS).await.map_err(ClusterError::Refused)
+        Boxed::new(async move {
+            hand_over(&self.shared, shard, to, MAX_HOPS).await.map_err(ClusterError::Refused)
+        })
     }
 
     /// Returns the address at which other nodes reach this node.
@@ -447,11 +440,8 @@ impl Cluster {
             }
             if Instant::now() >= until {
                 let after_ms = timeout.as_millis() as u64;
-                return Err(ClusterError::TimedOut {
-                    what: "waiting for the node to become ready",
-                    after_ms,
-                    last,
-                });
+                let what = "waiting for the node to become ready";
+                return Err(ClusterError::TimedOut { what, after_ms, last });
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -517,20 +507,18 @@ impl Cluster {
 
     #[inline(never)]
     fn shutdown_boxed(&self) -> Boxed<'_, ()> {
-        Boxed::new(self.shutdown_inner())
-    }
-
-    async fn shutdown_inner(&self) {
-        // An error means that the actor has already stopped.
-        let _ = self.manager.stop_and_wait(None, None).await;
-        self.shared.abort_tasks();
-        self.shared.queries.clear();
-        self.shared.groups.shutdown().await;
-        self.connect.disconnect().await;
+        Boxed::new(async move {
+            // An error means that the actor has already stopped.
+            let _ = self.manager.stop_and_wait(None, None).await;
+            self.shared.abort_tasks();
+            self.shared.queries.clear();
+            self.shared.groups.shutdown().await;
+            self.connect.disconnect().await;
+        })
     }
 
     async fn wait_removed(&self, what: &'static str, member: Member) -> Result<(), ClusterError> {
-        let until = Instant::now() + self.operation_timeout();
+        let until = Instant::now() + self.shared.operation_timeout();
         loop {
             let reply = self.ask_leader(what, Request::MembershipStatus { member }).await?;
             if reply == (Reply::MembershipStatus { present: false }) {
@@ -553,53 +541,49 @@ impl Cluster {
         what: &'static str,
         request: Request,
     ) -> Boxed<'_, Result<Reply, ClusterError>> {
-        Boxed::new(self.ask_leader_inner(what, request))
-    }
-
-    async fn ask_leader_inner(
-        &self,
-        what: &'static str,
-        request: Request,
-    ) -> Result<Reply, ClusterError> {
-        let until = Instant::now() + self.operation_timeout();
-        let (mut tries, mut last) = (0, String::new());
-        loop {
-            // Alternate between the known leader and each other peer, because this node may have
-            // missed that shard 0 moved on without it.
-            let peers = self.shared.gate.peers();
-            let other = peers.get(tries / 2 % peers.len().max(1)).copied();
-            let known = self.shared.groups.group(ShardId(0)).leader;
-            let leader = if tries % 2 == 0 { known.or(other) } else { other.or(known) };
-            tries += 1;
-            let response = match leader {
-                Some(leader) if leader == self.shared.me => self.ask_self(request.clone()).await?,
-                Some(leader) => {
-                    let wait = Duration::from_secs(10);
-                    self.shared.calls.ask(leader, request.clone(), wait).await
+        Boxed::new(async move {
+            let until = Instant::now() + self.shared.operation_timeout();
+            let (mut tries, mut last) = (0, String::new());
+            loop {
+                // Alternate between the known leader and each other peer, because this node may
+                // have missed that shard 0 moved on without it.
+                let peers = self.shared.gate.peers();
+                let other = peers.get(tries / 2 % peers.len().max(1)).copied();
+                let known = self.shared.groups.group(ShardId(0)).leader;
+                let leader = if tries % 2 == 0 { known.or(other) } else { other.or(known) };
+                tries += 1;
+                let response = match leader {
+                    Some(leader) if leader == self.shared.me => {
+                        self.ask_self(request.clone()).await?
+                    }
+                    Some(leader) => {
+                        let wait = Duration::from_secs(10);
+                        self.shared.calls.ask(leader, request.clone(), wait).await
+                    }
+                    None => Err(RejectReason::NotNow { reason: "shard 0 has no leader".into() }),
+                };
+                match response {
+                    Ok(reply) => return Ok(reply),
+                    // Keep the earlier error, because a non-leader does not know what blocks the
+                    // request.
+                    Err(RejectReason::NotLeader { .. }) if !last.is_empty() => {}
+                    // These are transient, and the requests are idempotent.
+                    Err(
+                        transient @ (RejectReason::NotLeader { .. }
+                        | RejectReason::NotNow { .. }
+                        | RejectReason::Unfinished { .. }),
+                    ) => last = transient.to_string(),
+                    Err(rejection) => return Err(rejection.into()),
                 }
-                None => Err(RejectReason::NotNow { reason: "shard 0 has no leader".into() }),
-            };
-            match response {
-                Ok(reply) => return Ok(reply),
-                // Keep the earlier error, because a non-leader does not know what blocks the
-                // request.
-                Err(RejectReason::NotLeader { .. }) if !last.is_empty() => {}
-                // These are transient, and the requests are idempotent.
-                Err(
-                    transient @ (RejectReason::NotLeader { .. }
-                    | RejectReason::NotNow { .. }
-                    | RejectReason::Unfinished { .. }),
-                ) => last = transient.to_string(),
-                Err(rejection) => return Err(rejection.into()),
+                if let Some(rejection) = self.shared.removal() {
+                    return Err(rejection.clone().into());
+                }
+                if Instant::now() >= until {
+                    return Err(self.timed_out(what, last));
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            if let Some(rejection) = self.shared.removal() {
-                return Err(rejection.clone().into());
-            }
-            if Instant::now() >= until {
-                return Err(self.timed_out(what, last));
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+        })
     }
 
     async fn ask_self(
@@ -609,10 +593,7 @@ impl Cluster {
         let (reply, response) = oneshot::channel();
         let asked = self.manager.cast(ManagerMessage::Local { request, reply });
         asked.map_err(|_| ClusterError::Closed)?;
-        match response.await.map_err(|_| ClusterError::Closed)? {
-            Reply::Rejected { rejection } => Ok(Err(rejection)),
-            reply => Ok(Ok(reply)),
-        }
+        response.await.map(Reply::into_result).map_err(|_| ClusterError::Closed)
     }
 }
 

@@ -66,30 +66,22 @@ impl Cluster {
         mode: DrainMode,
         reason: &'f str,
     ) -> Boxed<'f, Result<DrainStatus, ClusterError>> {
-        Boxed::new(self.drain_inner(node, mode, reason))
-    }
-
-    async fn drain_inner(
-        &self,
-        node: NodeId,
-        mode: DrainMode,
-        reason: &str,
-    ) -> Result<DrainStatus, ClusterError> {
-        let until = Instant::now() + self.operation_timeout();
-        self.operate("draining a node", Operation::Drain { node, mode }, reason).await?;
-        loop {
-            let status = self.draining(node).await?;
-            match status {
-                Some(status) if status.done => return Ok(status),
-                Some(status) if Instant::now() < until => drop(status),
-                Some(status) => return Err(self.timed_out("draining a node", status.why)),
-                None => {
-                    let reason = format!("node {node} was resumed during the drain");
-                    return Err(RejectReason::NotNow { reason }.into());
+        Boxed::new(async move {
+            let until = Instant::now() + self.shared.operation_timeout();
+            self.operate("draining a node", Operation::Drain { node, mode }, reason).await?;
+            loop {
+                match self.draining(node).await? {
+                    Some(status) if status.done => return Ok(status),
+                    Some(status) if Instant::now() < until => drop(status),
+                    Some(status) => return Err(self.timed_out("draining a node", status.why)),
+                    None => {
+                        let reason = format!("node {node} was resumed during the drain");
+                        return Err(RejectReason::NotNow { reason }.into());
+                    }
                 }
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        })
     }
 
     /// Returns the progress of a node's drain as seen by the leader of shard 0, or `None` if the
@@ -130,12 +122,10 @@ impl Cluster {
 
     #[inline(never)]
     fn step_down_boxed(&self, within: Duration) -> Boxed<'_, ()> {
-        Boxed::new(self.step_down_inner(within))
-    }
-
-    async fn step_down_inner(&self, within: Duration) {
-        self.shared.stopping.store(true, Ordering::Relaxed);
-        transfer_all(&self.shared, within).await;
+        Boxed::new(async move {
+            self.shared.stopping.store(true, Ordering::Relaxed);
+            transfer_all(&self.shared, within).await;
+        })
     }
 
     /// Steps down with the configured timeout. Called when the `Node` shuts down.
@@ -231,12 +221,7 @@ impl Cluster {
     ///
     /// After [`ClusterError::TimedOut`], the call may have taken effect. It is safe to repeat.
     pub async fn set_replication(&self, factor: u8, reason: &str) -> Result<(), ClusterError> {
-        // An older cluster leader could not decode the request, and would never respond.
-        let gate = &self.shared.gate;
-        let older = gate.peers().into_iter().find(|peer| gate.version(*peer) < ProtocolVersion::V2);
-        if let Some(peer) = older {
-            return Err(RejectReason::OlderRelease { node: peer.node }.into());
-        }
+        self.reject_first_release()?;
         let operation = Operation::Replication { factor };
         self.operate("setting the replication factor", operation, reason).await
     }
@@ -314,8 +299,12 @@ impl Cluster {
         self.ask_leader(what, Request::Operate { operation, reason }).await.map(drop)
     }
 
-    pub(super) fn operation_timeout(&self) -> Duration {
-        Duration::from_millis(self.shared.settings().timing.operation_timeout_ms)
+    /// Fails if a peer is of the first release. As the cluster leader, it could not decode a newer
+    /// request, and would never respond.
+    pub(super) fn reject_first_release(&self) -> Result<(), RejectReason> {
+        let gate = &self.shared.gate;
+        let older = gate.peers().into_iter().find(|peer| gate.version(*peer) < ProtocolVersion::V2);
+        older.map_or(Ok(()), |peer| Err(RejectReason::OlderRelease { node: peer.node }))
     }
 
     /// Returns the error for an operation that exceeded the operation timeout.

@@ -74,9 +74,8 @@ impl Cluster {
                 let request = Request::Query { name: name.to_owned(), body };
                 shared.calls.ask(to, request, timeout).await?
             };
-            match reply {
+            match reply.into_result()? {
                 Reply::Queried { body } => Ok(body),
-                Reply::Rejected { rejection } => Err(rejection),
                 _ => Err(unfinished(format!("{to} sent an unexpected response"))),
             }
         };

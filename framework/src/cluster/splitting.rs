@@ -1,12 +1,11 @@
 //! Splitting shards, and advice on which ones to split.
 
-use duractor_journal::{ShardId, ShardMap, Transport, transport::ProtocolVersion, wait::Boxed};
+use duractor_journal::{ShardId, ShardMap, wait::Boxed};
 use serde::Serialize;
+use tokio::time::{sleep, timeout};
 
 use super::{
-    handle::Cluster,
-    model::error::{ClusterError, RejectReason},
-    planner::balance_status::BalanceStatus,
+    handle::Cluster, model::error::ClusterError, planner::balance_status::BalanceStatus,
     protocol::wire::Operation,
 };
 
@@ -60,13 +59,7 @@ impl Cluster {
     /// if it has completed.
     pub async fn split(&self, shard: ShardId, reason: &str) -> Result<ShardId, ClusterError> {
         Boxed::new(async move {
-            // An older cluster leader could not decode the request, and would never respond.
-            let gate = &self.shared.gate;
-            if let Some(peer) =
-                gate.peers().into_iter().find(|it| gate.version(*it) < ProtocolVersion::V2)
-            {
-                return Err(RejectReason::OlderRelease { node: peer.node }.into());
-            }
+            self.reject_first_release()?;
             let (map, what) = (self.shared.groups.shard_map(), "splitting a shard");
             let before = map.get();
             self.operate(what, Operation::Split { shard, depth: before.depth(shard) }, reason)
@@ -76,11 +69,11 @@ impl Cluster {
                 let child =
                     map.get().children(shard).map(|it| it.0).find(|it| it.0 >= before.count());
                 while child.is_some_and(|child| self.state().shards <= child.0) {
-                    tokio::time::sleep(super::controller::context::TICK / 4).await;
+                    sleep(super::controller::context::TICK / 4).await;
                 }
                 child
             };
-            let child = tokio::time::timeout(self.operation_timeout(), child).await.ok().flatten();
+            let child = timeout(self.shared.operation_timeout(), child).await.ok().flatten();
             child.ok_or_else(|| {
                 self.timed_out(what, "the cluster's status says why it waits".to_owned())
             })

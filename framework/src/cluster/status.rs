@@ -8,13 +8,11 @@ use serde::Serialize;
 use super::{
     controller::context::ClusterContext,
     model::{
+        error::list,
         properties::Properties,
         state::{ClusterState, Drain, Phase},
     },
-    planner::{
-        balance_status::BalanceStatus,
-        safety_checks::{failures_survived, list},
-    },
+    planner::{balance_status::BalanceStatus, safety_checks::failures_survived},
     protocol::connect::Connect,
 };
 
@@ -131,8 +129,7 @@ pub(super) fn not_ready(shared: &ClusterContext) -> Option<String> {
     if let Some(reason) = shared.second_cluster() {
         return Some(reason);
     }
-    let groups = (0..shared.groups.shards()).map(|shard| shared.groups.group(ShardId(shard)));
-    let groups: Vec<GroupStatus> = groups.collect();
+    let groups = shared.all_groups();
     if let Some(reason) = waiting_for_voters(&groups) {
         return Some(reason);
     }
@@ -169,8 +166,7 @@ fn waiting_for_voters(groups: &[GroupStatus]) -> Option<String> {
 pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterStatus {
     let identity = shared.identity();
     let state = shared.state();
-    let groups = (0..shared.groups.shards()).map(|shard| shared.groups.group(ShardId(shard)));
-    let groups: Vec<GroupStatus> = groups.collect();
+    let groups = shared.all_groups();
     let forgetful = forgetful(&groups);
     let voters = groups.iter().map(|group| &group.voters).filter(|voters| !voters.is_empty());
     let survived_here = failures_survived(&state, voters, |voter| shared.reaches(voter));
@@ -266,7 +262,6 @@ fn with_local_drain_status(shared: &ClusterContext, mut balance: BalanceStatus) 
 }
 
 fn members(shared: &ClusterContext, state: &ClusterState) -> Vec<MemberStatus> {
-    let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
     let row = |(member, known): (&Member, &super::model::state::MemberState)| MemberStatus {
         member: member.to_string(),
         node: member.node.0,
@@ -279,7 +274,7 @@ fn members(shared: &ClusterContext, state: &ClusterState) -> Vec<MemberStatus> {
         properties: known.properties.clone(),
         drain: known.drain.clone(),
     };
-    present.map(row).collect()
+    state.current().map(row).collect()
 }
 
 #[cfg(test)]

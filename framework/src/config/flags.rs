@@ -47,14 +47,10 @@ impl fmt::Debug for Flags {
 impl Flags {
     /// Adds the file and the flags to a loader.
     pub fn apply(&self, loader: Loader) -> Loader {
-        self.add_values(self.add_file(loader))
-    }
-
-    fn add_file(&self, loader: Loader) -> Loader {
-        self.file.iter().fold(loader, Loader::file)
-    }
-
-    fn add_values(&self, loader: Loader) -> Loader {
+        let loader = match &self.file {
+            Some(file) => loader.file(file),
+            None => loader,
+        };
         self.values.iter().fold(loader, |loader, (key, value)| loader.set(key, value.as_str()))
     }
 
@@ -64,7 +60,11 @@ impl Flags {
     ///
     /// Returns a [`ConfigError`] that lists all problems.
     pub fn load(&self) -> Result<Config, ConfigError> {
-        self.add_values(self.add_file(Loader::new()).environment()).load()
+        let file = match &self.file {
+            Some(file) => Loader::new().file(file),
+            None => Loader::new(),
+        };
+        Self { file: None, values: self.values.clone() }.apply(file.environment()).load()
     }
 }
 

@@ -10,8 +10,8 @@ use std::{
 };
 
 use duractor_journal::{
-    Backpressure, Env, JournalError, Member, NodeId, Role, ShardId, ShardMap, Term, Transport,
-    transport::ProtocolVersion,
+    Backpressure, Env, GroupStatus, JournalError, Member, NodeId, Role, ShardId, ShardMap, Term,
+    Transport, transport::ProtocolVersion,
 };
 use futures_util::FutureExt;
 use tokio::{
@@ -140,6 +140,17 @@ pub(crate) struct ClusterContext {
     tasks: Mutex<Vec<AbortHandle>>,
 }
 
+/// Discards the reports that have expired, and returns the others.
+fn unexpired<K: Ord + Copy, V: Clone>(
+    entries: &Mutex<BTreeMap<K, (V, Instant)>>,
+    now: Instant,
+    life: Duration,
+) -> BTreeMap<K, V> {
+    let mut entries = lock(entries);
+    entries.retain(|_, (_, at)| now.duration_since(*at) < life);
+    entries.iter().map(|(key, (value, _))| (*key, value.clone())).collect()
+}
+
 /// Returns the problem subject for a peer's timing settings.
 fn timing_of(peer: Member) -> String {
     format!("the settings of {peer}")
@@ -167,7 +178,7 @@ impl ClusterContext {
             groups,
             storage: OnceLock::new(),
             is_isolated: AtomicBool::new(false),
-            hook_registry: HookRegistry::new(),
+            hook_registry: HookRegistry::default(),
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
             reported_map: Mutex::default(),
@@ -201,6 +212,11 @@ impl ClusterContext {
         reloaded.unwrap_or_else(|| self.config.clone())
     }
 
+    /// Returns the time limit for a membership operation.
+    pub(crate) fn operation_timeout(&self) -> Duration {
+        Duration::from_millis(self.settings().timing.operation_timeout_ms)
+    }
+
     /// Returns the nodes that are registered in the database, if there is one and it is reachable.
     pub(crate) fn live_nodes(&self) -> Vec<LiveNode> {
         self.storage.get().and_then(|storage| storage.leases.nodes().ok()).unwrap_or_default()
@@ -226,10 +242,9 @@ impl ClusterContext {
     }
 
     pub(crate) fn session_up(&self, peer: Member, number: u64) {
-        lock(&self.sessions).insert(
-            peer,
-            Session { number, since: Instant::now(), other_cluster: None, other_term: None },
-        );
+        let since = Instant::now();
+        let session = Session { number, since, other_cluster: None, other_term: None };
+        lock(&self.sessions).insert(peer, session);
         lock(&self.lost).remove(&peer);
     }
 
@@ -296,11 +311,15 @@ impl ClusterContext {
         member == self.me || self.gate.is_admitted(member)
     }
 
+    /// Returns this node's status in every group.
+    pub(crate) fn all_groups(&self) -> Vec<GroupStatus> {
+        (0..self.groups.shards()).map(|shard| self.groups.group(ShardId(shard))).collect()
+    }
+
     /// Returns the groups that this node leads.
     pub(crate) fn led(&self) -> Vec<GroupReport> {
         let executing: BTreeSet<ShardId> = lock(&self.executing).keys().copied().collect();
-        let groups = (0..self.groups.shards()).map(|shard| self.groups.group(ShardId(shard)));
-        let led = groups.filter(|group| group.role == Role::Leader);
+        let led = self.all_groups().into_iter().filter(|group| group.role == Role::Leader);
         led.map(|group| GroupReport {
             shard: group.shard,
             leader: self.me,
@@ -328,6 +347,14 @@ impl ClusterContext {
         let map = Some(self.groups.shard_map().get())
             .filter(|map| map.count() > state.shards.max(map.initial()));
         Message::Report(Report { groups: self.led(), about: Some(about), loads, map, misses })
+    }
+
+    /// Sends this node's report to all peers.
+    pub(crate) fn report_to_all(&self) {
+        let report = self.report(None);
+        for peer in self.gate.peers() {
+            self.calls.tell(peer, &report);
+        }
     }
 
     /// Returns this node's status for its report.
@@ -478,7 +505,10 @@ impl ClusterContext {
         let mut up: BTreeMap<Member, u64> =
             self.sessions().into_iter().filter_map(admitted).collect();
         up.insert(self.me, now.saturating_duration_since(self.started).as_millis() as u64);
-        let (groups, about, loads) = self.fresh(now);
+        let life = if planted!(StaleView) { 2 * STALE } else { REPORT_TTL };
+        let groups = unexpired(&self.reports, now, life);
+        let about = unexpired(&self.about, now, REPORT_TTL);
+        let loads = unexpired(&self.loads, now, REPORT_TTL);
         let busy = lock(&self.busy);
         View {
             down: self.down(now, &up, &about),
@@ -495,32 +525,6 @@ impl ClusterContext {
             about,
             loads,
         }
-    }
-
-    /// Returns the reports that have not expired.
-    fn fresh(
-        &self,
-        now: Instant,
-    ) -> (
-        BTreeMap<ShardId, GroupReport>,
-        BTreeMap<Member, MemberReport>,
-        BTreeMap<ShardId, ShardLoad>,
-    ) {
-        fn unexpired<K: Ord + Copy, V: Clone>(
-            entries: &Mutex<BTreeMap<K, (V, Instant)>>,
-            now: Instant,
-            life: Duration,
-        ) -> BTreeMap<K, V> {
-            let mut entries = lock(entries);
-            entries.retain(|_, (_, at)| now.duration_since(*at) < life);
-            entries.iter().map(|(key, (value, _))| (*key, value.clone())).collect()
-        }
-        let life = if planted!(StaleView) { 2 * STALE } else { REPORT_TTL };
-        (
-            unexpired(&self.reports, now, life),
-            unexpired(&self.about, now, REPORT_TTL),
-            unexpired(&self.loads, now, REPORT_TTL),
-        )
     }
 
     /// Returns how long each member has been unreachable, both from this node and from every node
@@ -604,9 +608,7 @@ impl ClusterContext {
     /// Cancels the change of a group that this node leads, if that is still possible. Returns
     /// `false` if there is no change in progress.
     pub(crate) fn cancel_change(&self, shard: ShardId) -> bool {
-        let executing = lock(&self.executing);
-        let cancelled = executing.get(&shard);
-        cancelled.inspect(|cancelled| cancelled.notify_one()).is_some()
+        lock(&self.executing).get(&shard).inspect(|cancelled| cancelled.notify_one()).is_some()
     }
 
     pub(crate) fn executed(&self, shard: ShardId) {

@@ -6,11 +6,12 @@ use std::{sync::Arc, time::Duration};
 use duractor_journal::{Member, NodeId, ShardId};
 
 use super::{
-    context::ClusterContext, execute::cancel_change, founding::may_decide, state_store::StateStore,
+    context::ClusterContext, execute::cancel_change, founding::may_decide, split,
+    state_store::StateStore,
 };
 use crate::cluster::{
     model::{
-        error::{ClusterError, RejectReason},
+        error::{ClusterError, RejectReason, list},
         event::{ClusterEvent, LaterEvent},
         properties::{Affinity, DrainMode, MemberReport},
         state::{LeaderPreference, Phase},
@@ -19,8 +20,7 @@ use crate::cluster::{
         auto_events::description,
         dry_run::forecast,
         safety_checks::{
-            check_drain, check_removal, check_replication, check_rest, drain_status, list,
-            lost_without,
+            check_drain, check_removal, check_replication, check_rest, drain_status, lost_without,
         },
     },
     protocol::wire::{Message, Operation, Reply, Request},
@@ -76,6 +76,7 @@ impl Decider {
         self.records.refresh_all().await?;
         self.shared.set_state(&self.records.state);
         self.check_reports(&request)?;
+        let done = |()| Reply::Done;
         match request {
             Request::Join { .. } if self.shared.storage.get().is_some() => {
                 let reason = "this cluster's data is in a database; set journal.url as on its \
@@ -85,17 +86,18 @@ impl Decider {
             Request::Join { node, address, token, about, only_if_new } => {
                 self.join(node, address, token, about, only_if_new).await
             }
-            Request::Leave => self.leave(from).await,
-            Request::Remove { node, force, reason } => self.remove(node, force, reason).await,
-            Request::Moved { address } => {
-                self.moved(from, address).await?;
-                Ok(Reply::Done)
+            Request::Leave => self.leave(from).await.map(done),
+            Request::Remove { node, force, reason } => {
+                self.remove(node, force, reason).await.map(done)
             }
+            Request::Moved { address } => self.moved(from, address).await.map(done),
             Request::MembershipStatus { member } => {
                 let phase = self.records.state.phase_of(member);
                 Ok(Reply::MembershipStatus { present: phase.is_some_and(|p| p != Phase::Removed) })
             }
-            Request::Operate { operation, reason } => self.operate(operation, reason).await,
+            Request::Operate { operation, reason } => {
+                self.operate(operation, reason).await.map(done)
+            }
             Request::Forecast { what_if } => {
                 let forecast = forecast(&self.records.state, &self.shared.view(), what_if)?;
                 Ok(Reply::Forecast { forecast })
@@ -210,17 +212,16 @@ impl Decider {
         }
     }
 
-    async fn leave(&mut self, member: Member) -> Result<Reply, ClusterError> {
+    async fn leave(&mut self, member: Member) -> Result<(), ClusterError> {
         let state = &self.records.state;
         match state.phase_of(member) {
             Some(Phase::Joined | Phase::Joining) => {}
-            Some(Phase::Leaving | Phase::Removing | Phase::Removed) => return Ok(Reply::Done),
+            Some(Phase::Leaving | Phase::Removing | Phase::Removed) => return Ok(()),
             None => return Err(RejectReason::UnknownNode { node: member.node }.into()),
         }
         check_rest(state, &self.shared.view(), member)?;
         let reason = "the node asked to leave".to_owned();
-        self.records.record(&ClusterEvent::Leaving { member, reason }).await?;
-        Ok(Reply::Done)
+        self.records.record(&ClusterEvent::Leaving { member, reason }).await
     }
 
     async fn remove(
@@ -228,26 +229,18 @@ impl Decider {
         node: NodeId,
         force: bool,
         reason: String,
-    ) -> Result<Reply, ClusterError> {
+    ) -> Result<(), ClusterError> {
+        let member = self.member(node)?;
         let state = &self.records.state;
-        let unknown = RejectReason::UnknownNode { node };
-        let member = state.newest(node).ok_or_else(|| unknown.clone())?;
-        match state.phase_of(member) {
-            Some(Phase::Removing) => return Ok(Reply::Done),
-            Some(Phase::Removed) | None => return Err(unknown.into()),
-            _ => {}
+        if state.phase_of(member) == Some(Phase::Removing) {
+            return Ok(());
         }
         check_removal(state, &self.shared.view(), member, force)?;
-        self.records.record(&ClusterEvent::Removing { member, reason }).await?;
-        Ok(Reply::Done)
+        self.records.record(&ClusterEvent::Removing { member, reason }).await
     }
 
     /// Executes an operator request. Records nothing if the requested state already holds.
-    async fn operate(
-        &mut self,
-        operation: Operation,
-        reason: String,
-    ) -> Result<Reply, ClusterError> {
+    async fn operate(&mut self, operation: Operation, reason: String) -> Result<(), ClusterError> {
         let settings = &self.records.state.settings;
         let is_shared = self.records.state.has_shared_storage();
         let event = match operation {
@@ -260,14 +253,13 @@ impl Decider {
             Operation::Drain { node, mode } => return self.drain(node, mode, reason).await,
             Operation::Replication { factor } => return self.replicate(factor, reason).await,
             Operation::Split { shard, depth } => {
-                super::split::start((&self.shared, &mut self.records), (shard, depth), reason)
-                    .await?;
-                return Ok(Reply::Done);
+                return split::start((&self.shared, &mut self.records), (shard, depth), reason)
+                    .await;
             }
             Operation::Resume { node } => {
                 let member = self.member(node)?;
                 if self.records.state.drained(member).is_none() {
-                    return Ok(Reply::Done);
+                    return Ok(());
                 }
                 ClusterEvent::Resumed { member, reason }
             }
@@ -280,14 +272,14 @@ impl Decider {
                         self.cancel_change(shard, false);
                     }
                 }
-                return Ok(Reply::Done);
+                return Ok(());
             }
-            Operation::Unpause if settings.paused.is_none() => return Ok(Reply::Done),
+            Operation::Unpause if settings.paused.is_none() => return Ok(()),
             Operation::Unpause => ClusterEvent::Unpaused { reason },
-            Operation::Modulo { on } if settings.modulo == on => return Ok(Reply::Done),
+            Operation::Modulo { on } if settings.modulo == on => return Ok(()),
             Operation::Modulo { on } => ClusterEvent::PlacementChosen { modulo: on, reason },
             Operation::PreferNewest { on } if settings.newest_leads == on => {
-                return Ok(Reply::Done);
+                return Ok(());
             }
             Operation::PreferNewest { on } => ClusterEvent::NewestPreferred { on, reason },
             Operation::Bind { shard, .. } | Operation::PreferLeader { shard, .. }
@@ -297,7 +289,7 @@ impl Decider {
             }
             Operation::Bind { shard, affinity } => {
                 if settings.affinity.get(&shard) == affinity.as_ref() {
-                    return Ok(Reply::Done);
+                    return Ok(());
                 }
                 bound(shard, affinity, reason)
             }
@@ -305,7 +297,7 @@ impl Decider {
                 if settings.leaders.get(&shard).copied()
                     == node.map(|node| LeaderPreference { node, pinned: true })
                 {
-                    return Ok(Reply::Done);
+                    return Ok(());
                 }
                 if let Some(node) = node {
                     self.member(node)?;
@@ -313,8 +305,7 @@ impl Decider {
                 ClusterEvent::LeaderPreferred { shard, node, pinned: true, reason }
             }
         };
-        self.record(event).await?;
-        Ok(Reply::Done)
+        self.record(event).await
     }
 
     async fn drain(
@@ -322,11 +313,11 @@ impl Decider {
         node: NodeId,
         mode: DrainMode,
         reason: String,
-    ) -> Result<Reply, ClusterError> {
+    ) -> Result<(), ClusterError> {
         let member = self.member(node)?;
         let state = &self.records.state;
         if state.drained(member) == Some(mode) {
-            return Ok(Reply::Done);
+            return Ok(());
         }
         if state.phase_of(member) != Some(Phase::Joined) {
             let reason = format!("node {node} is joining or leaving");
@@ -340,21 +331,20 @@ impl Decider {
         for shard in self.shared.running_steps().into_keys() {
             self.cancel_change(shard, true);
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
-    async fn replicate(&mut self, factor: u8, reason: String) -> Result<Reply, ClusterError> {
+    async fn replicate(&mut self, factor: u8, reason: String) -> Result<(), ClusterError> {
         let (state, view) = (&self.records.state, self.shared.view());
         if state.replication == factor {
-            return Ok(Reply::Done);
+            return Ok(());
         }
         check_replication(state, &view, factor)?;
         let event = LaterEvent::ReplicationChanged { factor, reason };
         if let Some((_, member)) = view.oldest(state).filter(|(level, _)| *level < event.level()) {
             return Err(RejectReason::OlderRelease { node: member.node }.into());
         }
-        self.records.record(&event).await?;
-        Ok(Reply::Done)
+        self.records.record(&event).await
     }
 
     /// Returns a node's current incarnation.

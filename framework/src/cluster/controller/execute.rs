@@ -20,7 +20,7 @@ use crate::cluster::{
         view::{GroupReport, MAX_CAUGHT_UP_LAG, View},
     },
     planner::{moves::RunningStep, plan::Step},
-    protocol::wire::{Basis, Message, Order, Reply, Request},
+    protocol::wire::{Basis, Order, Reply, Request},
 };
 
 /// How long a shard is left alone after a failed step.
@@ -69,7 +69,7 @@ pub(super) fn execute_order(
     tracing::info!(shard = shard.0, %leader, ?order, "changing a shard's Raft group");
     let ours = shared.clone();
     shared.spawn(async move {
-        let wait = Duration::from_millis(ours.settings().timing.operation_timeout_ms);
+        let wait = ours.operation_timeout();
         let done = if leader == ours.me {
             run(&ours, shard, order, Some(basis)).await
         } else {
@@ -119,23 +119,18 @@ pub(crate) fn order(
     (order, basis): (Order, Option<Basis>),
 ) {
     let known = shared.state().revision;
-    let rejection = if revision < known {
-        Some(format!(
-            "the order is based on revision {revision}, but this node already has revision \
-             {known}"
-        ))
+    let reason = if revision < known {
+        format!(
+            "the order is based on revision {revision}, but this node already has revision {known}"
+        )
     } else if shared.groups.group(shard).role != Role::Leader {
-        Some(format!("this node does not lead {shard}"))
+        format!("this node does not lead {shard}")
     } else {
-        None
+        let ours = shared.clone();
+        let work = async move { run(&ours, shard, order, basis).await };
+        return respond_after(shared, (from, id), work);
     };
-    if let Some(reason) = rejection {
-        let reply = Reply::Rejected { rejection: RejectReason::NotNow { reason } };
-        shared.calls.tell(from, &Message::Response { id, reply });
-        return;
-    }
-    let ours = shared.clone();
-    respond_after(shared, (from, id), async move { run(&ours, shard, order, basis).await });
+    shared.calls.respond(from, id, Reply::Rejected { rejection: RejectReason::NotNow { reason } });
 }
 
 /// Handles an operator's leadership transfer request from another node. Responds when the transfer
@@ -161,7 +156,7 @@ fn respond_after(
             Ok(()) => Reply::Done,
             Err(rejection) => Reply::Rejected { rejection },
         };
-        ours.calls.tell(from, &Message::Response { id, reply });
+        ours.calls.respond(from, id, reply);
     });
 }
 
@@ -178,14 +173,11 @@ pub(super) async fn run(
     };
     let _guard = Executing { shared, shard };
     let group = shared.groups.group(shard);
-    let stale = basis.filter(|_| !planted!(StaleView));
-    match stale.map_or(Ok(()), |basis| basis.check(&group)) {
-        Ok(()) => attempt(shared, group, order, &cancelled).await.map_err(|error| {
-            let reason = error.to_string();
-            RejectReason::Unfinished { reason }
-        }),
-        Err(rejection) => Err(rejection),
+    if let Some(basis) = basis.filter(|_| !planted!(StaleView)) {
+        basis.check(&group)?;
     }
+    let done = attempt(shared, group, order, &cancelled).await;
+    done.map_err(|error| RejectReason::Unfinished { reason: error.to_string() })
 }
 
 /// A guard that marks a group as being changed. A guard is needed because the requester may drop
@@ -269,7 +261,7 @@ async fn request_transfer(
     let (order, hops) = (Order::Transfer { to: next }, Some(hops - 1));
     // The request is not based on a revision, so it is never outdated.
     let request = Request::Order { revision: u64::MAX, shard, order, basis: None, hops };
-    let wait = Duration::from_millis(shared.settings().timing.operation_timeout_ms);
+    let wait = shared.operation_timeout();
     shared.calls.ask(target, request, wait).await.map(drop)
 }
 
@@ -377,7 +369,7 @@ async fn attempt(
     cancelled: &Notify,
 ) -> Result<(), JournalError> {
     let shard = group.shard;
-    let limit = Duration::from_millis(shared.settings().timing.operation_timeout_ms);
+    let limit = shared.operation_timeout();
     let hooks = match (shared.hook_registry.present(), &order) {
         (HookLookup::HandoffHooks(hooks), _) => Some(hooks),
         // Transfers are also allowed while the node starts, which can be slow: nothing runs there
@@ -388,6 +380,7 @@ async fn attempt(
             return Err(JournalError::Membership { shard, reason });
         }
     };
+    let finish = SINGLETON_GRACE.min(limit / 4);
     let work = async {
         match order {
             Order::Members { voters, learners } => {
@@ -398,15 +391,21 @@ async fn attempt(
                 }
                 change_members(shared, hooks, &group, (voters, learners), cancelled).await
             }
-            Order::Transfer { to } => {
-                transfer(shared, hooks, (shard, to), SINGLETON_GRACE.min(limit / 4)).await
-            }
+            Order::Transfer { to } => transfer(shared, hooks, (shard, to), finish).await,
             Order::Split { shards } => {
-                super::split::run(shared, hooks, (shard, shards), SINGLETON_GRACE.min(limit / 4))
-                    .await
+                super::split::run(shared, hooks, (shard, shards), finish).await
             }
         }
     };
+    limited(shard, limit, work).await
+}
+
+/// Awaits a change of a group, for at most `limit`.
+pub(super) async fn limited(
+    shard: ShardId,
+    limit: Duration,
+    work: impl Future<Output = Result<(), JournalError>>,
+) -> Result<(), JournalError> {
     tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
         let reason = format!("the change took longer than {} ms", limit.as_millis());
         Err(JournalError::Membership { shard, reason })
@@ -441,12 +440,10 @@ async fn change_members(
         let prepared = hooks.prepare(shard, group.term, voters.clone(), joining);
         let prepared = prepared.await.map_err(rejected)?;
         // Another leader may delete events whose snapshots the new voters were not asked to fetch.
-        let same = shared.groups.group(shard).term == group.term;
-        if same {
-            Ok(Some(prepared))
-        } else {
-            Err(rejected("the leadership changed during the operation".into()))
+        if shared.groups.group(shard).term != group.term {
+            return Err(rejected("the leadership changed during the operation".into()));
         }
+        Ok(Some(prepared))
     };
     let prepared = tokio::select! {
         biased;

@@ -8,9 +8,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use duractor_journal::{JournalError, Member, NodeId, Role, ShardId};
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::{context::ClusterContext, state_store::StateStore};
+use super::{context::ClusterContext, execute::limited, state_store::StateStore};
 use crate::cluster::{
     data_dir::identity::Stage,
     model::{
@@ -114,7 +114,7 @@ async fn catch_up(
     learners: BTreeSet<Member>,
 ) -> Result<(), JournalError> {
     change(shared, shard, [shared.me].into(), learners.clone()).await?;
-    limited(shard, shared.groups.catch_up(shard, learners)).await
+    limited(shard, CHANGE_TIMEOUT, shared.groups.catch_up(shard, learners)).await
 }
 
 async fn change(
@@ -127,17 +127,7 @@ async fn change(
     if group.voters == voters && group.learners == learners && !group.changing {
         return Ok(());
     }
-    limited(shard, shared.groups.change_members(shard, voters, learners)).await
-}
-
-async fn limited(
-    shard: ShardId,
-    work: impl Future<Output = Result<(), JournalError>>,
-) -> Result<(), JournalError> {
-    timeout(CHANGE_TIMEOUT, work).await.unwrap_or_else(|_| {
-        let reason = format!("the change took longer than {} ms", CHANGE_TIMEOUT.as_millis());
-        Err(JournalError::Membership { shard, reason })
-    })
+    limited(shard, CHANGE_TIMEOUT, shared.groups.change_members(shard, voters, learners)).await
 }
 
 /// Waits, without a time limit, until this node is no longer founding its cluster.

@@ -66,12 +66,13 @@ pub(crate) trait HandoffHooks: Send + Sync {
 }
 
 /// Registration of the hooks of the layer above the journal.
-pub(crate) struct HookRegistry {
-    inner: Mutex<Registration>,
-}
+#[derive(Default)]
+pub(crate) struct HookRegistry(Mutex<Registration>);
 
+#[derive(Default)]
 enum Registration {
     /// No hooks are registered yet.
+    #[default]
     Expected,
     /// The hooks of a node's entity runtime.
     Entities(Weak<dyn HandoffHooks>),
@@ -91,20 +92,16 @@ pub(crate) enum HookLookup {
 }
 
 impl HookRegistry {
-    pub(crate) fn new() -> Self {
-        Self { inner: Mutex::new(Registration::Expected) }
-    }
-
     pub(crate) fn take(&self, hooks: Weak<dyn HandoffHooks>) {
-        *lock(&self.inner) = Registration::Entities(hooks);
+        *lock(&self.0) = Registration::Entities(hooks);
     }
 
     pub(crate) fn no_members(&self) {
-        *lock(&self.inner) = Registration::NoHooks;
+        *lock(&self.0) = Registration::NoHooks;
     }
 
     pub(crate) fn present(&self) -> HookLookup {
-        match &*lock(&self.inner) {
+        match &*lock(&self.0) {
             Registration::Expected => HookLookup::Unavailable,
             Registration::NoHooks => HookLookup::NoHooks,
             Registration::Entities(hooks) => {

@@ -22,8 +22,7 @@ use tokio::{
 use super::{
     context::{ClusterContext, TICK},
     decide::{Decider, REPORT_GRACE},
-    execute::execute_order,
-    execute::{cancel_change, execute_step, handle_transfer_request, order},
+    execute::{cancel_change, execute_order, execute_step, handle_transfer_request, order},
     founding,
     handoff_hooks::HookLookup,
     handshake::{check_membership, notify_clients, reject_peer, send_hello},
@@ -34,15 +33,16 @@ use super::{
     state_store::StateStore,
 };
 use crate::{
-    cluster::planner::{desired::placement, placement::Place},
     cluster::{
         data_dir::identity::{Identity, Stage},
         model::{error::ClusterError, event::ClusterEvent, state::Phase, view::View},
         planner::{
             balance::{Balancer, Rules},
             balance_status::{digest, overview},
-            health::{HealthTracker, Rules as HealthRules},
+            desired::placement,
+            health::HealthTracker,
             moves::MoveTracker,
+            placement::Place,
             plan::{Step, plan},
             reachability::HealthSummary,
         },
@@ -114,22 +114,19 @@ impl Actor for Manager {
         _: ActorRef<ManagerMessage>,
         (shared, records, ticking, rules): Self::Arguments,
     ) -> Result<ManagerState, ActorProcessingErr> {
-        let decider = Decider { shared: shared.clone(), records };
-        let (balancer, reached) = (Balancer::default(), BTreeSet::new());
-        let (health, prober) = (HealthTracker::default(), Prober::default());
         Ok(ManagerState {
+            decider: Decider { shared: shared.clone(), records },
             shared,
-            decider,
             rules,
-            balancer,
-            health,
+            balancer: Balancer::default(),
+            health: HealthTracker::default(),
             moves: MoveTracker::default(),
             last_overview: None,
             leading: false,
-            prober,
+            prober: Prober::default(),
             candidate: Candidate::default(),
             ticking,
-            reached,
+            reached: BTreeSet::new(),
             placed: None,
         })
     }
@@ -146,27 +143,7 @@ impl Actor for Manager {
                 let problem = state.tick().await.err().map(|error| error.to_string());
                 state.shared.problem("the cluster state", problem);
             }
-            ManagerMessage::Asked {
-                id,
-                from,
-                request:
-                    Request::Order { shard, order: Order::Transfer { to }, hops: Some(hops), .. },
-            } => handle_transfer_request(&state.shared, (from, id), (shard, to.node), hops),
-            ManagerMessage::Asked {
-                id,
-                from,
-                request: Request::Order { revision, shard, order: what, basis, .. },
-            } => {
-                order(&state.shared, (from, id), revision, shard, (what, basis));
-            }
-            ManagerMessage::Asked { from, id, request: Request::CallOff { shard, keep } } => {
-                cancel_change(&state.shared, shard, keep);
-                state.shared.calls.tell(from, &Message::Response { id, reply: Reply::Done });
-            }
-            ManagerMessage::Asked { from, id, request } => {
-                let reply = state.decider.response(from, request).await;
-                state.shared.calls.tell(from, &Message::Response { id, reply });
-            }
+            ManagerMessage::Asked { from, id, request } => state.answer(from, id, request).await,
             ManagerMessage::Local { request, reply } => {
                 let me = state.shared.me;
                 // The requester may have stopped waiting.
@@ -178,6 +155,24 @@ impl Actor for Manager {
 }
 
 impl ManagerState {
+    /// Handles another node's request.
+    async fn answer(&mut self, from: Member, id: u64, request: Request) {
+        let shared = &self.shared;
+        match request {
+            Request::Order { shard, order: Order::Transfer { to }, hops: Some(hops), .. } => {
+                handle_transfer_request(shared, (from, id), (shard, to.node), hops);
+            }
+            Request::Order { revision, shard, order: what, basis, .. } => {
+                order(shared, (from, id), revision, shard, (what, basis));
+            }
+            Request::CallOff { shard, keep } => {
+                cancel_change(shared, shard, keep);
+                shared.calls.respond(from, id, Reply::Done);
+            }
+            request => shared.calls.respond(from, id, self.decider.response(from, request).await),
+        }
+    }
+
     async fn tick(&mut self) -> Result<(), ClusterError> {
         self.candidate.update(&self.shared);
         if self.shared.removal().is_some() {
@@ -227,12 +222,7 @@ impl ManagerState {
         present.extend(shared.live_nodes().into_iter().map(|node| (node.member, node.address)));
         let others = present.iter().filter(|(member, _)| **member != shared.me);
         let wanted: BTreeSet<String> = others.map(|(_, address)| address.clone()).collect();
-        for address in self.reached.difference(&wanted) {
-            shared.gate.forget(address);
-        }
-        for address in wanted.difference(&self.reached) {
-            shared.gate.reach(address);
-        }
+        shared.gate.redial(&self.reached, &wanted);
         self.reached = wanted;
         notify_clients(shared);
         for peer in shared.sessions().into_keys() {
@@ -289,10 +279,7 @@ impl ManagerState {
             Some(leader) => leader == shared.me && shared.about().stopping,
         };
         if to_all {
-            let message = shared.report(None);
-            for peer in shared.gate.peers() {
-                shared.calls.tell(peer, &message);
-            }
+            shared.report_to_all();
         }
         let Some(leader) = leader.filter(|leader| *leader != shared.me) else { return };
         shared.calls.tell(leader, &shared.report(Some(leader)));
@@ -356,7 +343,7 @@ impl ManagerState {
     fn check_health(&mut self, view: &View) -> BTreeMap<Member, String> {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
-        let unhealthy = self.health.look(state, view, HealthRules::default(), now_ms);
+        let unhealthy = self.health.look(state, view, now_ms);
         for (member, reason) in
             unhealthy.iter().filter(|(member, _)| !view.sick.contains_key(member))
         {

@@ -10,7 +10,7 @@ use super::context::ClusterContext;
 use crate::cluster::{
     model::view::View,
     planner::reachability::helpers,
-    protocol::wire::{Message, Reply, Request},
+    protocol::wire::{Reply, Request},
 };
 
 /// The interval between indirect probes of an unreachable member.
@@ -70,5 +70,5 @@ pub(crate) async fn handle_probe(
     let response = shared.calls.ask(member, Request::Which, PROBE_TIMEOUT).await;
     let ours = shared.identity().cluster_id;
     let responds = matches!(response, Ok(Reply::Cluster { cluster_id, .. }) if cluster_id == ours);
-    shared.calls.tell(from, &Message::Response { id, reply: Reply::Probed { responds } });
+    shared.calls.respond(from, id, Reply::Probed { responds });
 }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{GroupStatus, Member, Role, ShardId, Transport};
+use duractor_journal::{GroupStatus, Member, Role, ShardId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -66,10 +66,7 @@ impl Readiness {
             is_new = false;
             // Peers may still have the report with which the previous process announced its stop.
             // If one of them stopped next, it would not transfer its leaderships to this node.
-            let report = shared.report(None);
-            for peer in shared.gate.peers() {
-                shared.calls.tell(peer, &report);
-            }
+            shared.report_to_all();
             while !is_cut_off(shared, &shared.state()) {
                 sleep(TICK).await;
             }

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     cluster::{
+        data_dir::identity::Identity,
         model::error::RejectReason,
         planner::reachability::complement,
         protocol::wire::{Message, Reply, Report, Request, decode},
@@ -123,10 +124,8 @@ impl RequestHandler {
                 if rejection.is_final() && cluster_id != shared.identity().cluster_id => {}
             Message::Rejected { rejection, .. } => shared.rejected_by(from, rejection),
             Message::Ask { id, request: Request::Which } => {
-                let identity = shared.identity();
-                let (cluster_id, cluster) = (identity.cluster_id, identity.cluster);
-                let reply = Reply::Cluster { cluster_id, cluster };
-                shared.calls.tell(from, &Message::Response { id, reply });
+                let Identity { cluster_id, cluster, .. } = shared.identity();
+                shared.calls.respond(from, id, Reply::Cluster { cluster_id, cluster });
             }
             Message::Ask { id, request: Request::Probe { member } } if known => {
                 shared.spawn(handle_probe(shared.clone(), (from, id), member));
@@ -144,12 +143,9 @@ impl RequestHandler {
                 let _ = self.manager.cast(ManagerMessage::Asked { from, id, request });
             }
             Message::Ask { id, .. } => {
-                let rejection = RejectReason::NotNow {
-                    reason: "the requesting node has not been admitted yet".into(),
-                };
-                shared
-                    .calls
-                    .tell(from, &Message::Response { id, reply: Reply::Rejected { rejection } });
+                let reason = "the requesting node has not been admitted yet".into();
+                let rejection = RejectReason::NotNow { reason };
+                shared.calls.respond(from, id, Reply::Rejected { rejection });
             }
             Message::Response { id, reply } => shared.calls.on_response(from, id, reply),
             Message::Report(Report { groups, mut about, loads, map, misses }) if known => {

@@ -79,9 +79,7 @@ impl StateStore {
             LaterEvent::ReplicationChanged { .. } => {}
             LaterEvent::SplitStarted { shard, .. } => self.splitting = Some(*shard),
             LaterEvent::ShardSplit { split } => {
-                let map = self.map.clone().with(split.clone());
-                self.map =
-                    map.map_err(|error| ClusterError::State { reason: error.to_string() })?;
+                self.map = self.map.clone().with(split.clone()).map_err(invalid_state)?;
                 self.splitting = None;
             }
         }
@@ -111,9 +109,7 @@ impl StateStore {
                 Ok(())
             }
             Err(error) => Err(error.into()),
-            Ok(_) => Err(ClusterError::State {
-                reason: "the cluster state contains events that no node wrote".into(),
-            }),
+            Ok(_) => Err(invalid_state("the cluster state contains events that no node wrote")),
         }
     }
 
@@ -138,9 +134,7 @@ impl StateStore {
         let mut encoded = Vec::new();
         for event in events {
             let schema = event.schema();
-            let payload = event
-                .encode()
-                .map_err(|error| ClusterError::State { reason: error.to_string() })?;
+            let payload = event.encode().map_err(invalid_state)?;
             encoded.push(NewEvent::new(schema.name, schema.version, payload));
             let revision = self.state.revision + encoded.len() as u64;
             tracing::info!(?event, revision, "recording a cluster change");
@@ -196,8 +190,11 @@ pub(crate) async fn changes(
 }
 
 fn entity_of(journal: &dyn Journal) -> Result<EntityId, ClusterError> {
-    let entity = state_entity(journal.shard_map().initial());
-    entity.map_err(|error| ClusterError::State { reason: error.to_string() })
+    state_entity(journal.shard_map().initial()).map_err(invalid_state)
+}
+
+fn invalid_state(reason: impl ToString) -> ClusterError {
+    ClusterError::State { reason: reason.to_string() }
 }
 
 fn decode(record: &EventRecord) -> Result<Vec<StateEvent>, ClusterError> {
@@ -210,7 +207,7 @@ fn decode(record: &EventRecord) -> Result<Vec<StateEvent>, ClusterError> {
         let events = ClusterEvent::decode(name, version, payload);
         events.map(|events| events.into_iter().map(StateEvent::Original).collect())
     };
-    decoded.map_err(|error| ClusterError::State { reason: error.to_string() })
+    decoded.map_err(invalid_state)
 }
 
 /// Awaits a journal call with a timeout.

@@ -19,6 +19,7 @@ use duractor_journal::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::files::{if_found, read_file};
 use crate::{
     cluster::model::error::{ClusterError, file_error},
     config::Config,
@@ -98,11 +99,8 @@ impl Identity {
     /// Returns [`ClusterError::File`] if the file cannot be read or fails verification.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, ClusterError> {
         let path = dir.join(FILE);
-        let bytes = match read_file(disk, &path) {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => return Ok(None),
-            Err(error) => return Err(file_error(path, &error)),
-        };
+        let read = read_file(disk, &path).map_err(|error| file_error(&path, &error))?;
+        let Some(bytes) = read else { return Ok(None) };
         parse(&bytes).map(Some).map_err(|reason| ClusterError::File {
             path,
             reason: format!(
@@ -119,14 +117,12 @@ impl Identity {
     ///
     /// Returns [`ClusterError::File`]. The directory then has either the old or the new identity.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
-        let path = dir.join(FILE);
-        let line = serde_json::to_string(self).map_err(|error| ClusterError::File {
-            path: path.clone(),
-            reason: error.to_string(),
-        })?;
-        create_dir_durably(disk, dir)
-            .and_then(|()| write_atomically(disk, dir, FILE, &line))
-            .map_err(|error| file_error(path, &error))
+        let write = || {
+            let line = serde_json::to_string(self)?;
+            create_dir_durably(disk, dir)?;
+            write_atomically(disk, dir, FILE, &line)
+        };
+        write().map_err(|error| file_error(dir.join(FILE), &error))
     }
 
     /// Checks that the directory belongs to the configured node.
@@ -224,18 +220,6 @@ fn sum_of(line: &str) -> String {
     format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
 }
 
-/// Reads a file, or returns `None` if it does not exist.
-pub(super) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let file = match disk.open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let mut bytes = vec![0; usize::try_from(file.len()?.min(1 << 20)).unwrap_or(0)];
-    file.read_exact_at(0, &mut bytes)?;
-    Ok(Some(bytes))
-}
-
 /// Atomically writes a line and its checksum.
 pub(super) fn write_atomically(
     disk: &dyn Disk,
@@ -244,10 +228,7 @@ pub(super) fn write_atomically(
     line: &str,
 ) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
-    match disk.remove(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    if_found(disk.remove(&temporary))?;
     let file = disk.create(&temporary)?;
     file.write_at(0, format!("{line}\n{}", sum_of(line)).as_bytes())?;
     file.sync_data()?;
@@ -259,18 +240,14 @@ pub(super) fn write_atomically(
 /// empty.
 pub(crate) fn first_file(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, ClusterError> {
     for (sub, dir) in [("", dir.to_owned()), ("log/", dir.join("log"))] {
-        let names = match disk.list(&dir) {
-            Ok(names) => names,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(file_error(dir, &error)),
-        };
+        let names = if_found(disk.list(&dir)).map_err(|error| file_error(dir, &error))?;
         // Ignore the files that a process can leave if it dies before it has an identity.
         let ignored =
             [concat!("identity", ".tmp"), super::audit::FILE, super::audit::ADMIN_AUDIT_FILE];
         let counts = |name: &String| {
             !ignored.contains(&name.as_str()) && !name.starts_with(RESTORE_LEFTOVER)
         };
-        if let Some(name) = names.into_iter().find(counts) {
+        if let Some(name) = names.into_iter().flatten().find(counts) {
             return Ok(Some(format!("{sub}{name}")));
         }
     }

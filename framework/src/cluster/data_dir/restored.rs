@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     audit,
-    identity::{RESTORE_LEFTOVER, read_file, verified, write_atomically},
+    files::{if_found, read_file},
+    identity::{RESTORE_LEFTOVER, verified, write_atomically},
 };
 use crate::cluster::model::restore_error::RestoreError;
 
@@ -129,10 +130,7 @@ pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, RestoreE
 }
 
 fn or_empty(listed: io::Result<Vec<String>>, dir: &Path) -> Result<Vec<String>, RestoreError> {
-    match listed {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        listed => listed.map_err(|error| RestoreError::file(dir, error)),
-    }
+    if_found(listed).map(Option::unwrap_or_default).map_err(|error| RestoreError::file(dir, error))
 }
 
 /// Runs blocking work on a data directory.

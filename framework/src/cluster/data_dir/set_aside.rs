@@ -11,6 +11,7 @@ use std::{
 
 use duractor_journal::disk::{Disk, create_dir_durably};
 
+use super::files::{if_found, read_file};
 use crate::cluster::model::error::{ClusterError, file_error};
 
 const MARKER: &str = "setting-aside";
@@ -45,11 +46,8 @@ pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, ClusterE
 /// Finishes a move that an earlier process started, if there is one.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
     let marker = dir.join(MARKER);
-    let to = match read_marker(disk, &marker) {
-        Ok(Some(to)) => to,
-        Ok(None) => return Ok(()),
-        Err(error) => return Err(file_error(marker, &error)),
-    };
+    let to = read_marker(disk, &marker).map_err(|error| file_error(&marker, &error))?;
+    let Some(to) = to else { return Ok(()) };
     for subdir in SUBDIRS {
         let (from, place) = (dir.join(subdir), to.join(subdir));
         let moved = match move_files(disk, &from, &place) {
@@ -76,11 +74,8 @@ fn free_destination(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
             let mut place = base.clone().into_os_string();
             place.push(format!("-{n}"));
             let place = PathBuf::from(place);
-            match disk.list(&place) {
-                Ok(names) if names.is_empty() => {}
-                Ok(_) => continue,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
+            if if_found(disk.list(&place))?.is_some_and(|names| !names.is_empty()) {
+                continue;
             }
             match check_destination(disk, dir, &place) {
                 Ok(()) => return Ok(place),
@@ -96,12 +91,8 @@ fn free_destination(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
 fn check_destination(disk: &dyn Disk, dir: &Path, place: &Path) -> io::Result<()> {
     create_dir_durably(disk, place)?;
     let (from, to) = (dir.join("setting-aside.tmp"), place.join("setting-aside.tmp"));
-    for left in [&from, &to] {
-        match disk.remove(left) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
+    if_found(disk.remove(&from))?;
+    if_found(disk.remove(&to))?;
     disk.create(&from)?;
     let renamed = disk.rename(&from, &to);
     disk.remove(if renamed.is_ok() { &to } else { &from })?;
@@ -109,13 +100,7 @@ fn check_destination(disk: &dyn Disk, dir: &Path, place: &Path) -> io::Result<()
 }
 
 fn read_marker(disk: &dyn Disk, marker: &Path) -> io::Result<Option<PathBuf>> {
-    let file = match disk.open(marker) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let mut bytes = vec![0; usize::try_from(file.len()?.min(1 << 16)).unwrap_or(0)];
-    file.read_exact_at(0, &mut bytes)?;
+    let Some(bytes) = read_file(disk, marker)? else { return Ok(None) };
     let text = String::from_utf8(bytes).unwrap_or_default();
     // If the marker was created but not yet written, nothing has moved.
     if text.is_empty() {
@@ -126,11 +111,7 @@ fn read_marker(disk: &dyn Disk, marker: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 fn move_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    let names = match disk.list(from) {
-        Ok(names) => names,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
-    };
+    let Some(names) = if_found(disk.list(from))? else { return Ok(()) };
     create_dir_durably(disk, to)?;
     for name in names.iter().filter(|name| !KEPT_FILES.contains(&name.as_str())) {
         disk.rename(&from.join(name), &to.join(name))?;
@@ -146,6 +127,7 @@ mod tests {
     use duractor_journal::disk::StdDisk;
 
     use super::*;
+    use crate::cluster::data_dir::identity::first_file;
 
     fn filled() -> (tempfile::TempDir, PathBuf) {
         let home = tempfile::tempdir().expect("a temporary directory");
@@ -170,10 +152,7 @@ mod tests {
         assert!(to.ends_with("data.damaged-1"), "{}", to.display());
         assert_eq!(text(to.join("identity")) + &text(to.join("log/META")), "im");
         assert_eq!(text(to.join("log/1.log")), "l");
-        assert_eq!(
-            crate::cluster::data_dir::identity::first_file(&StdDisk, &dir).expect("lists"),
-            None
-        );
+        assert_eq!(first_file(&StdDisk, &dir).expect("lists"), None);
         assert_eq!(text(dir.join("audit.log")), "a", "the audit log stays with the node");
         fs::write(dir.join("identity"), "j").expect("writes");
         let again = set_aside(&StdDisk, &dir).expect("moves");
@@ -200,10 +179,7 @@ mod tests {
         std::os::unix::fs::symlink(other.path(), dir.join("log")).expect("links");
         let to = set_aside(&StdDisk, &dir).expect("moves");
         assert_eq!(text(to.join("identity")), "i");
-        assert_eq!(
-            crate::cluster::data_dir::identity::first_file(&StdDisk, &dir).expect("lists"),
-            None
-        );
+        assert_eq!(first_file(&StdDisk, &dir).expect("lists"), None);
     }
 
     #[test]
@@ -215,10 +191,7 @@ mod tests {
         fs::rename(dir.join("log/META"), to.join("log/META")).expect("moves");
         finish(&StdDisk, &dir).expect("finishes");
         assert_eq!(text(to.join("log/META")) + &text(to.join("log/1.log")), "ml");
-        assert_eq!(
-            crate::cluster::data_dir::identity::first_file(&StdDisk, &dir).expect("lists"),
-            None
-        );
+        assert_eq!(first_file(&StdDisk, &dir).expect("lists"), None);
         finish(&StdDisk, &dir).expect("nothing to do");
     }
 }

@@ -192,7 +192,8 @@ pub enum RejectReason {
 #[doc(hidden)]
 pub use RejectReason as Refusal;
 
-fn list(shards: &[ShardId]) -> String {
+/// Formats shards as `shard 1, shard 2`.
+pub(crate) fn list(shards: &[ShardId]) -> String {
     shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 

@@ -247,17 +247,8 @@ impl ClusterEvent {
             | E::Removing { .. }
             | E::Removed { .. }
             | E::Recovered { .. } => 1,
-            E::Described { .. }
-            | E::Draining { .. }
-            | E::Resumed { .. }
-            | E::Absent { .. }
-            | E::Returned { .. }
-            | E::Paused { .. }
-            | E::Unpaused { .. }
-            | E::PlacementChosen { .. }
-            | E::NewestPreferred { .. }
-            | E::Bound { .. }
-            | E::LeaderPreferred { .. } => 2,
+            // This enum cannot gain variants; events of higher levels are `LaterEvent`s.
+            _ => 2,
         }
     }
 }

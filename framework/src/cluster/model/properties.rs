@@ -120,23 +120,20 @@ pub struct MemberReport {
 #[deprecated(note = "renamed to `MemberReport`")]
 pub type About = MemberReport;
 
-#[cfg(test)]
 impl MemberReport {
     /// Returns the report of a healthy node that reaches no peers.
+    #[cfg(test)]
     pub(crate) fn for_tests() -> Self {
         Self::initial(Properties::default(), super::event::LEVEL)
     }
-}
 
-impl MemberReport {
     /// Returns the report of a node that has only its properties to report so far.
     pub(crate) fn initial(properties: Properties, level: u16) -> Self {
-        let reaches = Vec::new();
         Self {
             properties,
             level,
             stopping: false,
-            reaches,
+            reaches: Vec::new(),
             revision: 0,
             log_delay_ms: 0,
             probes: true,

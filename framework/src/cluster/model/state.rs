@@ -131,44 +131,27 @@ fn as_list<S: serde::Serializer>(
 impl ClusterState {
     /// Applies the next event, which has the given sequence number and timestamp.
     pub fn apply(&mut self, event: &ClusterEvent, seq: Seq, at: Timestamp) {
+        use ClusterEvent as E;
         self.revision = seq.0;
         self.level = self.level.max(event.level());
         match event {
-            ClusterEvent::Formed {
-                cluster_id,
-                name,
-                shards,
-                replication,
-                member,
-                address,
-                reason,
-            } => {
+            E::Formed { cluster_id, name, shards, replication, member, address, reason } => {
                 self.cluster_id = Some(*cluster_id);
                 self.name.clone_from(name);
                 (self.shards, self.replication) = (*shards, *replication);
                 self.put(*member, address, 0, Phase::Joined, reason, at);
             }
-            ClusterEvent::Joining { member, address, token, reason } => {
+            E::Joining { member, address, token, reason } => {
                 self.put(*member, address, *token, Phase::Joining, reason, at);
             }
-            ClusterEvent::Joined { member, reason } => {
-                self.phase(*member, Phase::Joined, reason, at);
+            E::Joined { member, reason } => self.phase(*member, Phase::Joined, reason, at),
+            E::Moved { member, address, .. } => {
+                self.update(*member, |state| state.address.clone_from(address))
             }
-            ClusterEvent::Moved { member, address, .. } => {
-                if let Some(state) = self.members.get_mut(member) {
-                    state.address.clone_from(address);
-                }
-            }
-            ClusterEvent::Leaving { member, reason } => {
-                self.phase(*member, Phase::Leaving, reason, at);
-            }
-            ClusterEvent::Removing { member, reason } => {
-                self.phase(*member, Phase::Removing, reason, at);
-            }
-            ClusterEvent::Removed { member, reason } => {
-                self.phase(*member, Phase::Removed, reason, at);
-            }
-            ClusterEvent::Recovered { cluster_id, member, address, reason } => {
+            E::Leaving { member, reason } => self.phase(*member, Phase::Leaving, reason, at),
+            E::Removing { member, reason } => self.phase(*member, Phase::Removing, reason, at),
+            E::Removed { member, reason } => self.phase(*member, Phase::Removed, reason, at),
+            E::Recovered { cluster_id, member, address, reason } => {
                 self.cluster_id = Some(*cluster_id);
                 let others: Vec<_> = self.members.keys().copied().collect();
                 for other in others {
@@ -176,10 +159,8 @@ impl ClusterState {
                 }
                 self.put(*member, address, 0, Phase::Joined, reason, at);
             }
-            ClusterEvent::Described {
-                member, roles, zone, rack, version, weight, level, ..
-            } => {
-                if let Some(state) = self.members.get_mut(member) {
+            E::Described { member, roles, zone, rack, version, weight, level, .. } => {
+                self.update(*member, |state| {
                     state.level = *level;
                     state.properties = Properties {
                         roles: roles.iter().cloned().collect(),
@@ -188,34 +169,44 @@ impl ClusterState {
                         version: version.clone(),
                         weight: *weight,
                     };
-                }
+                });
             }
-            ClusterEvent::Draining { member, decommission, reason } => {
-                if let Some(state) = self.members.get_mut(member) {
+            E::Draining { member, decommission, reason } => {
+                self.update(*member, |state| {
                     let mode = match decommission {
                         true => DrainMode::Decommission,
                         false => DrainMode::Leaderships,
                     };
                     let reason = reason.clone();
                     state.drain = Some(Drain { mode, since_ms: at.0, reason, revision: seq.0 });
-                }
+                });
             }
-            ClusterEvent::Resumed { member, .. } => {
-                if let Some(state) = self.members.get_mut(member) {
-                    state.drain = None;
-                }
+            E::Resumed { member, .. } => self.update(*member, |state| state.drain = None),
+            E::Absent { member, .. } => {
+                self.update(*member, |state| state.absent_since_ms = Some(at.0))
             }
-            ClusterEvent::Absent { member, .. } => {
-                if let Some(state) = self.members.get_mut(member) {
-                    state.absent_since_ms = Some(at.0);
-                }
+            E::Returned { member, .. } => {
+                self.update(*member, |state| state.absent_since_ms = None)
             }
-            ClusterEvent::Returned { member, .. } => {
-                if let Some(state) = self.members.get_mut(member) {
-                    state.absent_since_ms = None;
-                }
+            E::Paused { reason } => self.settings.paused = Some(reason.clone()),
+            E::Unpaused { .. } => self.settings.paused = None,
+            E::PlacementChosen { modulo, .. } => self.settings.modulo = *modulo,
+            E::NewestPreferred { on, .. } => self.settings.newest_leads = *on,
+            E::Bound { shard, nodes, role, zone, .. } => {
+                let affinity = match (nodes.is_empty(), role.is_empty(), zone.is_empty()) {
+                    (false, _, _) => Some(Affinity::Nodes(nodes.clone())),
+                    (_, false, _) => Some(Affinity::Role(role.clone())),
+                    (_, _, false) => Some(Affinity::Zone(zone.clone())),
+                    _ => None,
+                };
+                self.settings.affinity.remove(shard);
+                self.settings.affinity.extend(affinity.map(|affinity| (*shard, affinity)));
             }
-            set => self.set(set),
+            E::LeaderPreferred { shard, node, pinned, .. } => {
+                let request = node.map(|node| (*shard, LeaderPreference { node, pinned: *pinned }));
+                self.settings.leaders.remove(shard);
+                self.settings.leaders.extend(request);
+            }
         }
     }
 
@@ -226,8 +217,7 @@ impl ClusterState {
 
     /// Returns the highest level that every member is recorded to support.
     pub(crate) fn common_level(&self) -> u16 {
-        let present = self.members.values().filter(|member| member.phase != Phase::Removed);
-        present.map(|member| member.level).min().unwrap_or(1)
+        self.current().map(|(_, member)| member.level).min().unwrap_or(1)
     }
 
     /// Applies the next event like [`apply`](Self::apply), if it is of level 3 or higher.
@@ -245,33 +235,6 @@ impl ClusterState {
         }
     }
 
-    /// Applies an event that changes the cluster-wide settings.
-    fn set(&mut self, event: &ClusterEvent) {
-        let settings = &mut self.settings;
-        match event {
-            ClusterEvent::Paused { reason } => settings.paused = Some(reason.clone()),
-            ClusterEvent::Unpaused { .. } => settings.paused = None,
-            ClusterEvent::PlacementChosen { modulo, .. } => settings.modulo = *modulo,
-            ClusterEvent::NewestPreferred { on, .. } => settings.newest_leads = *on,
-            ClusterEvent::Bound { shard, nodes, role, zone, .. } => {
-                let affinity = match (nodes.is_empty(), role.is_empty(), zone.is_empty()) {
-                    (false, _, _) => Some(Affinity::Nodes(nodes.clone())),
-                    (_, false, _) => Some(Affinity::Role(role.clone())),
-                    (_, _, false) => Some(Affinity::Zone(zone.clone())),
-                    _ => None,
-                };
-                settings.affinity.remove(shard);
-                settings.affinity.extend(affinity.map(|affinity| (*shard, affinity)));
-            }
-            ClusterEvent::LeaderPreferred { shard, node, pinned, .. } => {
-                let request = node.map(|node| (*shard, LeaderPreference { node, pinned: *pinned }));
-                settings.leaders.remove(shard);
-                settings.leaders.extend(request);
-            }
-            _ => {}
-        }
-    }
-
     fn put(
         &mut self,
         member: Member,
@@ -281,34 +244,40 @@ impl ClusterState {
         reason: &str,
         at: Timestamp,
     ) {
-        let (address, reason) = (address.to_owned(), reason.to_owned());
         // A drained node that gets a new disk stays drained until it is resumed.
         let before = self.newest(member.node).and_then(|newest| self.members.get(&newest));
         let drain = before.filter(|before| before.phase != Phase::Removed);
         let drain = drain.and_then(|before| before.drain.clone());
-        let since_ms = at.0;
-        let (properties, level, absent_since_ms) = (Properties::default(), 1, None);
-        self.members.insert(
-            member,
-            MemberState {
-                address,
-                phase,
-                token,
-                since_ms,
-                reason,
-                properties,
-                level,
-                drain,
-                absent_since_ms,
-            },
-        );
+        let state = MemberState {
+            address: address.to_owned(),
+            phase,
+            token,
+            since_ms: at.0,
+            reason: reason.to_owned(),
+            properties: Properties::default(),
+            level: 1,
+            drain,
+            absent_since_ms: None,
+        };
+        self.members.insert(member, state);
     }
 
     fn phase(&mut self, member: Member, phase: Phase, reason: &str, at: Timestamp) {
-        if let Some(state) = self.members.get_mut(&member) {
+        self.update(member, |state| {
             (state.phase, state.since_ms) = (phase, at.0);
             reason.clone_into(&mut state.reason);
+        });
+    }
+
+    fn update(&mut self, member: Member, change: impl FnOnce(&mut MemberState)) {
+        if let Some(state) = self.members.get_mut(&member) {
+            change(state);
         }
+    }
+
+    /// Returns the members that have not been removed, in order.
+    pub(crate) fn current(&self) -> impl Iterator<Item = (&Member, &MemberState)> {
+        self.members.iter().filter(|(_, state)| state.phase != Phase::Removed)
     }
 
     /// Returns a member's phase, or `None` if it was never a member.
@@ -326,17 +295,15 @@ impl ClusterState {
     /// Returns the members that have not been removed, with their addresses.
     #[must_use]
     pub fn present(&self) -> BTreeMap<Member, String> {
-        let there = self.members.iter().filter(|(_, state)| state.phase != Phase::Removed);
-        there.map(|(member, state)| (*member, state.address.clone())).collect()
+        self.current().map(|(member, state)| (*member, state.address.clone())).collect()
     }
 
     /// Returns whether the members report different values of `node.version`. Absent members are
     /// ignored, because they may never return.
     #[must_use]
     pub fn is_mixed(&self) -> bool {
-        let counts =
-            |state: &&MemberState| state.phase != Phase::Removed && state.absent_since_ms.is_none();
-        let mut versions = self.members.values().filter(counts).map(|it| &it.properties.version);
+        let counted = self.current().filter(|(_, state)| state.absent_since_ms.is_none());
+        let mut versions = counted.map(|(_, state)| &state.properties.version);
         versions.next().is_some_and(|first| versions.any(|version| version != first))
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     properties::MemberReport,
-    state::{ClusterState, MemberState, Phase},
+    state::{ClusterState, MemberState},
 };
 use crate::cluster::model::load::ShardLoad;
 
@@ -166,10 +166,9 @@ impl View {
 
     /// Returns the lowest level among the members, and a member that has it.
     pub(crate) fn oldest(&self, state: &ClusterState) -> Option<(u16, Member)> {
-        let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
         let level = |(member, known): (&Member, &MemberState)| {
             (self.about.get(member).map_or(known.level, |about| about.level), *member)
         };
-        present.map(level).min()
+        state.current().map(level).min()
     }
 }

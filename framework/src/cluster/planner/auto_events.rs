@@ -49,8 +49,7 @@ fn members(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
 /// Returns events for the members whose properties changed, for example after a restart with new
 /// settings.
 fn described(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
-    let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
-    let differs = present.filter_map(|(member, known)| {
+    let differs = state.current().filter_map(|(member, known)| {
         let about = view.about.get(member)?;
         let same = known.properties == about.properties && known.level == about.level;
         (!same).then(|| (*member, about.clone()))

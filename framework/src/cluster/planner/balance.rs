@@ -16,11 +16,7 @@ use std::collections::BTreeMap;
 use duractor_journal::{Member, ShardId};
 
 use super::desired::placement;
-use crate::cluster::model::{
-    event::ClusterEvent,
-    state::ClusterState,
-    view::{GroupReport, View},
-};
+use crate::cluster::model::{event::ClusterEvent, state::ClusterState, view::View};
 
 /// The thresholds for moving a leadership because of load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,7 +120,7 @@ fn best_move(state: &ClusterState, view: &View, rules: Rules) -> Option<(ShardId
             if rate == 0 || is_constrained(state, shard) {
                 continue;
             }
-            let fit = |to: &&Member| takes(state, view, group, **to) && **to != *from;
+            let fit = |to: &&Member| view.can_lead(state, group, **to) && **to != *from;
             for to in
                 group.voters.iter().filter(|to| place.candidates.contains(&to.node)).filter(fit)
             {
@@ -139,10 +135,6 @@ fn best_move(state: &ClusterState, view: &View, rules: Rules) -> Option<(ShardId
         }
         best.map(|(_, shard, to)| (shard, *from, to))
     })
-}
-
-fn takes(state: &ClusterState, view: &View, group: &GroupReport, to: Member) -> bool {
-    view.can_lead(state, group, to)
 }
 
 /// Returns whether the shard has a pinned leader or an affinity.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::cluster::model::{
     load::ShardLoad,
-    state::{ClusterState, Phase},
+    state::ClusterState,
     view::{GroupReport, View},
 };
 
@@ -109,19 +109,13 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
     // A dry run without a hypothetical change cannot fail.
     let RebalancePlan { moves: wanted, unknown, held_back, .. } =
         forecast(state, view, WhatIf::Nothing).unwrap_or_default();
-    let moving: BTreeSet<u16> = view.busy.iter().map(|shard| shard.0).collect();
     let changes = |group: &&GroupReport| group.changing || group.newcomers().next().is_some();
-    let changing = view.groups.values().filter(changes);
-    let moving: BTreeSet<u16> =
-        moving.into_iter().chain(changing.map(|group| group.shard.0)).collect();
+    let changing = view.groups.values().filter(changes).map(|group| &group.shard);
+    let moving: BTreeSet<u16> = view.busy.iter().chain(changing).map(|shard| shard.0).collect();
     let waiting: BTreeSet<u16> = wanted.iter().map(|one| one.shard).collect();
     let waiting: Vec<u16> = waiting.difference(&moving).copied().collect();
     let known = usize::from(state.shards).saturating_sub(unknown.len());
-    let absent = state
-        .members
-        .iter()
-        .filter(|(_, known)| known.absent_since_ms.is_some() && known.phase != Phase::Removed);
-    let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
+    let absent = state.current().filter(|(_, known)| known.absent_since_ms.is_some());
     let loads: Vec<&ShardLoad> = view.loads.values().collect();
     let voters = view.groups.values().map(|group| &group.voters);
     BalanceStatus {
@@ -132,7 +126,7 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
         moves,
         waiting,
         unknown,
-        drains: present.filter_map(|(member, _)| drain_status(state, view, *member)).collect(),
+        drains: state.current().filter_map(|(it, _)| drain_status(state, view, *it)).collect(),
         absent: absent.map(|(member, _)| member.to_string()).collect(),
         sights: Vec::new(),
         commands_per_s: loads.iter().map(|load| load.commands_per_s).sum(),
@@ -157,17 +151,14 @@ fn hot_shards(loads: &[&ShardLoad], shards: u64) -> Vec<HotShard> {
 }
 
 fn hot_entities(loads: &[&ShardLoad]) -> Vec<HotEntity> {
-    let of = |load: &&ShardLoad| {
-        let shard = load.shard.0;
-        let entity = move |(entity, commands_per_s): &(String, u64)| HotEntity {
-            shard,
-            entity: entity.clone(),
-            commands_per_s: *commands_per_s,
-        };
-        load.entities.iter().map(entity).collect::<Vec<_>>()
-    };
-    let mut hot: Vec<HotEntity> = loads.iter().flat_map(of).collect();
-    hot.retain(|hot| hot.commands_per_s >= HOT_ENTITY_PER_S);
+    let mut hot = Vec::new();
+    for load in loads {
+        for &(ref entity, commands_per_s) in &load.entities {
+            if commands_per_s >= HOT_ENTITY_PER_S {
+                hot.push(HotEntity { shard: load.shard.0, entity: entity.clone(), commands_per_s });
+            }
+        }
+    }
     hot.sort_by(|a, b| {
         b.commands_per_s.cmp(&a.commands_per_s).then_with(|| a.entity.cmp(&b.entity))
     });

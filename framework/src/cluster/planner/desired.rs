@@ -21,18 +21,14 @@ pub(crate) fn placement(state: &ClusterState, view: &View) -> Placement {
             && (!is_shared || is_live(member));
         Some((node, Site { properties: known.properties.clone(), leads }))
     };
+    let settings = &state.settings;
     Placement {
         sites: state.placed_nodes().into_iter().filter_map(site).collect(),
         shards: state.shards,
         replication: if is_shared { u8::MAX } else { state.replication },
-        modulo: state.settings.modulo,
-        newest_leads: state.settings.newest_leads,
-        affinity: state.settings.affinity.clone(),
-        leaders: state
-            .settings
-            .leaders
-            .iter()
-            .map(|(shard, request)| (*shard, request.node))
-            .collect(),
+        modulo: settings.modulo,
+        newest_leads: settings.newest_leads,
+        affinity: settings.affinity.clone(),
+        leaders: settings.leaders.iter().map(|(shard, request)| (*shard, request.node)).collect(),
     }
 }

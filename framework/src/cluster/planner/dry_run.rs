@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, fmt};
 use duractor_journal::{Member, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::{desired::placement, placement::Place, safety_checks::list};
+use super::{desired::placement, placement::Place};
 use crate::cluster::model::{
-    error::RejectReason,
+    error::{RejectReason, list},
     event::ClusterEvent,
     properties::DrainMode,
     state::{ClusterState, Phase},

@@ -7,7 +7,7 @@
 //! symptoms for a long time.
 //!
 //! ```text
-//!              symptoms for hold_ms             no symptoms for recover_ms (doubles per relapse)
+//!              symptoms for HOLD_MS             no symptoms for RECOVER_MS (doubles per relapse)
 //!   healthy ───────────────────────► unhealthy: leads nothing ───────────────────────► healthy
 //! ```
 //!
@@ -24,26 +24,16 @@ use crate::cluster::model::{
     view::View,
 };
 
-/// The thresholds for marking a member unhealthy. Times are in milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Rules {
-    /// The log latency that counts as a symptom. A disk that takes 1 s to sync delays everything,
-    /// whereas elections and heartbeats work on a scale of 150 ms.
-    pub(crate) delay_ms: u64,
-    /// How long symptoms must persist without interruption. Ten times an election, so that problems
-    /// that an election resolves are not handled twice.
-    pub(crate) hold_ms: u64,
-    /// How long a member must be free of symptoms before it may lead again.
-    pub(crate) recover_ms: u64,
-    /// A relapse within this time doubles the recovery time, up to a factor of 16.
-    pub(crate) forget_ms: u64,
-}
-
-impl Default for Rules {
-    fn default() -> Self {
-        Self { delay_ms: 1_000, hold_ms: 5_000, recover_ms: 30_000, forget_ms: 3_600_000 }
-    }
-}
+/// The log latency that counts as a symptom. A disk that takes 1 s to sync delays everything,
+/// whereas elections and heartbeats work on a scale of 150 ms.
+const DELAY_MS: u64 = 1_000;
+/// How long symptoms must persist without interruption. Ten times an election, so that problems
+/// that an election resolves are not handled twice.
+const HOLD_MS: u64 = 5_000;
+/// How long a member must be free of symptoms before it may lead again.
+const RECOVER_MS: u64 = 30_000;
+/// A relapse within this time doubles the recovery time, up to a factor of 16.
+const FORGET_MS: u64 = 3_600_000;
 
 /// The health history of all members.
 #[derive(Debug, Default)]
@@ -80,7 +70,6 @@ impl HealthTracker {
         &mut self,
         state: &ClusterState,
         view: &View,
-        rules: Rules,
         now_ms: u64,
     ) -> BTreeMap<Member, String> {
         let joined: Vec<Member> = state.in_phase(&[Phase::Joined]).collect();
@@ -93,7 +82,7 @@ impl HealthTracker {
         let symptomatic: BTreeMap<Member, String> = joined
             .iter()
             .filter(|member| is_up(member))
-            .filter_map(|member| Some((*member, symptom(view, *member, rules)?)))
+            .filter_map(|member| Some((*member, symptom(view, *member)?)))
             .collect();
         let few = |unhealthy: usize| 2 * unhealthy < joined.len();
         let is_minority = few(symptomatic.len());
@@ -103,14 +92,14 @@ impl HealthTracker {
             match (entry.unhealthy.is_some(), symptomatic.get(&member)) {
                 (false, Some(cause)) if is_minority => {
                     let since = *entry.transition_ms.get_or_insert(now_ms);
-                    if now_ms - since >= rules.hold_ms && few(unhealthy + 1) {
-                        entry.mark_unhealthy(cause, rules, now_ms);
+                    if now_ms - since >= HOLD_MS && few(unhealthy + 1) {
+                        entry.mark_unhealthy(cause, now_ms);
                         unhealthy += 1;
                     }
                 }
                 (true, None) => {
                     let since = *entry.transition_ms.get_or_insert(now_ms);
-                    if now_ms - since >= rules.recover_ms << (entry.times - 1).min(4) {
+                    if now_ms - since >= RECOVER_MS << (entry.times - 1).min(4) {
                         (entry.unhealthy, entry.transition_ms, entry.recovered_ms) =
                             (None, None, Some(now_ms));
                         unhealthy -= 1;
@@ -126,22 +115,21 @@ impl HealthTracker {
 }
 
 impl HealthRecord {
-    fn mark_unhealthy(&mut self, cause: &str, rules: Rules, now_ms: u64) {
-        let relapse =
-            self.recovered_ms.is_some_and(|recovered| now_ms - recovered < rules.forget_ms);
+    fn mark_unhealthy(&mut self, cause: &str, now_ms: u64) {
+        let relapse = self.recovered_ms.is_some_and(|recovered| now_ms - recovered < FORGET_MS);
         self.times = if relapse { self.times + 1 } else { 1 };
         (self.unhealthy, self.transition_ms) = (Some(cause.to_owned()), None);
     }
 }
 
 /// Returns a member's current symptom, if any.
-fn symptom(view: &View, member: Member, rules: Rules) -> Option<String> {
+fn symptom(view: &View, member: Member) -> Option<String> {
     let about = view.about.get(&member);
     if about.is_some_and(|about| about.disk_full) {
         return Some("its disk is full".to_owned());
     }
     let delay_ms = about.map_or(0, |about| about.log_delay_ms);
-    if delay_ms >= rules.delay_ms {
+    if delay_ms >= DELAY_MS {
         return Some("its log is slow".to_owned());
     }
     let (reach, miss) = seen(view, member);
@@ -155,9 +143,6 @@ mod tests {
 
     use super::*;
     use crate::cluster::model::{event::ClusterEvent, properties::MemberReport};
-
-    const RULES: Rules =
-        Rules { delay_ms: 1_000, hold_ms: 5_000, recover_ms: 30_000, forget_ms: 3_600_000 };
 
     fn m(node: u32) -> Member {
         Member::new(node, 1)
@@ -209,14 +194,13 @@ mod tests {
             let mut unhealthy = BTreeMap::new();
             while self.now_ms < until {
                 self.now_ms += 200;
-                unhealthy = self.tracker.look(&self.state, &self.view, RULES, self.now_ms);
+                unhealthy = self.tracker.look(&self.state, &self.view, self.now_ms);
             }
             unhealthy.into_keys().collect()
         }
 
         fn slow(&mut self, node: u32, delay_ms: u64) {
-            self.view.about.get_mut(&m(node)).expect("the member has reported").log_delay_ms =
-                delay_ms;
+            self.view.about.get_mut(&m(node)).unwrap().log_delay_ms = delay_ms;
         }
 
         /// Cuts the link between two members.

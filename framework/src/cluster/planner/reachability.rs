@@ -11,11 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duractor_journal::Member;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::model::{
-    properties::MemberReport,
-    state::{ClusterState, Phase},
-    view::View,
-};
+use crate::cluster::model::{properties::MemberReport, state::ClusterState, view::View};
 
 /// The number of members asked per round to probe an unreachable member. This is the default in
 /// most implementations of SWIM (Das, Gupta and Motivala, 2002). Members are asked round-robin, so
@@ -49,12 +45,8 @@ pub(crate) fn reached(about: &BTreeMap<Member, MemberReport>) -> BTreeSet<Member
 
 /// Partitions the other reporting members into those that can reach a member and those that cannot.
 pub(crate) fn seen(view: &View, member: Member) -> (Vec<Member>, Vec<Member>) {
-    let others = view.about.iter().filter(|(other, _)| **other != member);
-    let (reach, miss): (Vec<_>, Vec<_>) =
-        others.partition(|(_, about)| about.reaches.contains(&member));
-    let names =
-        |some: Vec<(&Member, &MemberReport)>| some.into_iter().map(|(other, _)| *other).collect();
-    (names(reach), names(miss))
+    let others = view.about.keys().copied().filter(|other| *other != member);
+    others.partition(|other| view.about[other].reaches.contains(&member))
 }
 
 /// The health of all joined members, as sent between nodes. It lists only the exceptions from full
@@ -118,8 +110,7 @@ impl HealthSummary {
 /// members that `me` reaches and those that it misses.
 pub(crate) fn complement(state: &ClusterState, me: Member, listed: &[Member]) -> Vec<Member> {
     let listed: BTreeSet<_> = listed.iter().chain([&me]).collect();
-    let present = state.members.iter().filter(|(_, known)| known.phase != Phase::Removed);
-    present.map(|(member, _)| *member).filter(|member| !listed.contains(member)).collect()
+    state.current().map(|(member, _)| *member).filter(|member| !listed.contains(member)).collect()
 }
 
 /// Selects the members to ask, in the given round, to probe a member that `me` cannot reach. They

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{desired::placement, placement::Placement};
 use crate::cluster::model::{
-    error::{MAX_REPLICATION, RejectReason},
+    error::{MAX_REPLICATION, RejectReason, list},
     properties::DrainMode,
     state::{ClusterState, Phase},
     view::{GroupReport, View},
@@ -258,8 +258,4 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
         safe_to_stop: reason.is_empty(),
         why: reason,
     })
-}
-
-pub(crate) fn list(shards: &[ShardId]) -> String {
-    shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

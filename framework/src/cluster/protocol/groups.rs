@@ -110,21 +110,33 @@ fn cannot_split(shard: ShardId) -> JournalError {
     JournalError::Unavailable { shard, reason: "this journal cannot split shards".into() }
 }
 
+type Pending<'a, T> = BoxFuture<'a, Result<T, JournalError>>;
+
+/// Implements each method with the method of [`LogJournal`] that has the same signature.
+macro_rules! forward {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(
+        fn $name(&self, $($argument: $type),*) $(-> $result)? {
+            LogJournal::$name(self, $($argument),*)
+        }
+    )*};
+}
+
 impl Groups for LogJournal {
-    fn initialize(
-        &self,
-        shard: ShardId,
-        voters: BTreeSet<Member>,
-    ) -> BoxFuture<'_, Result<(), JournalError>> {
+    forward! {
+        fn group(shard: ShardId) -> GroupStatus;
+        fn group_changes() -> BoxStream<'static, ShardId>;
+        fn skip_absent_voters() -> Vec<ShardId>;
+        fn is_fresh() -> bool;
+        fn delay_ms() -> u64;
+        fn limit_lease(election_max_ms: u64);
+        fn reclaim(shard: ShardId, cleanup: BoxFuture<'static, Result<(), String>>)
+            -> Pending<'_, bool>;
+        fn split(shard: ShardId, epoch: Term, pinned: Vec<EntityId>) -> Pending<'_, ShardMap>;
+        fn adopt_shard_map(map: ShardMap) -> Pending<'_, ()>;
+    }
+
+    fn initialize(&self, shard: ShardId, voters: BTreeSet<Member>) -> Pending<'_, ()> {
         Box::pin(LogJournal::initialize(self, shard, voters))
-    }
-
-    fn group(&self, shard: ShardId) -> GroupStatus {
-        LogJournal::group(self, shard)
-    }
-
-    fn group_changes(&self) -> BoxStream<'static, ShardId> {
-        LogJournal::group_changes(self)
     }
 
     fn change_members(
@@ -132,68 +144,23 @@ impl Groups for LogJournal {
         shard: ShardId,
         voters: BTreeSet<Member>,
         learners: BTreeSet<Member>,
-    ) -> BoxFuture<'_, Result<(), JournalError>> {
+    ) -> Pending<'_, ()> {
         Box::pin(LogJournal::change_members(self, shard, voters, learners))
     }
 
-    fn transfer_leadership(
-        &self,
-        shard: ShardId,
-        to: Member,
-    ) -> BoxFuture<'_, Result<(), JournalError>> {
+    fn transfer_leadership(&self, shard: ShardId, to: Member) -> Pending<'_, ()> {
         Box::pin(LogJournal::transfer_leadership(self, shard, to))
     }
 
-    fn catch_up(
-        &self,
-        shard: ShardId,
-        replicas: BTreeSet<Member>,
-    ) -> BoxFuture<'_, Result<(), JournalError>> {
+    fn catch_up(&self, shard: ShardId, replicas: BTreeSet<Member>) -> Pending<'_, ()> {
         Box::pin(LogJournal::catch_up(self, shard, replicas))
-    }
-
-    fn skip_absent_voters(&self) -> Vec<ShardId> {
-        LogJournal::skip_absent_voters(self)
     }
 
     fn log_id(&self) -> Option<u64> {
         Some(LogJournal::log_id(self))
     }
 
-    fn is_fresh(&self) -> bool {
-        LogJournal::is_fresh(self)
-    }
-
-    fn delay_ms(&self) -> u64 {
-        LogJournal::delay_ms(self)
-    }
-
-    fn limit_lease(&self, election_max_ms: u64) {
-        LogJournal::limit_lease(self, election_max_ms);
-    }
-
-    fn reclaim(
-        &self,
-        shard: ShardId,
-        cleanup: BoxFuture<'static, Result<(), String>>,
-    ) -> BoxFuture<'_, Result<bool, JournalError>> {
-        LogJournal::reclaim(self, shard, cleanup)
-    }
-
     fn can_split(&self) -> bool {
         true
-    }
-
-    fn split(
-        &self,
-        shard: ShardId,
-        epoch: Term,
-        pinned: Vec<EntityId>,
-    ) -> BoxFuture<'_, Result<ShardMap, JournalError>> {
-        LogJournal::split(self, shard, epoch, pinned)
-    }
-
-    fn adopt_shard_map(&self, map: ShardMap) -> BoxFuture<'_, Result<(), JournalError>> {
-        LogJournal::adopt_shard_map(self, map)
     }
 }

@@ -86,8 +86,7 @@ impl Receiver for Inbox {
             Event::Frame { from, frame, .. } => match decode(&frame) {
                 Ok(Message::Response { id, reply }) => calls.on_response(from, id, reply),
                 Ok(Message::Ask { id, request: Request::Intent }) => {
-                    let reply = Reply::Intent { intent: self.intent() };
-                    calls.tell(from, &Message::Response { id, reply });
+                    calls.respond(from, id, Reply::Intent { intent: self.intent() });
                 }
                 _ => {}
             },
@@ -141,11 +140,15 @@ impl Joiner {
         found.remove(&self.address);
         found.remove(&self.config.net.listen);
         for address in &found {
-            if self.reached.insert(address.clone()) {
-                self.transport.reach(address);
-            }
+            self.reach(address);
         }
         found.len()
+    }
+
+    fn reach(&mut self, address: &str) {
+        if self.reached.insert(address.to_owned()) {
+            self.transport.reach(address);
+        }
     }
 
     /// Returns the peers that may be cluster members, excluding clients and others that are also
@@ -256,9 +259,7 @@ impl Joiner {
                 match self.ask(peer, token).await {
                     Ok(identity) => return Ok(identity),
                     Err(RejectReason::NotLeader { address: Some(address) }) => {
-                        if self.reached.insert(address.clone()) {
-                            self.transport.reach(&address);
-                        }
+                        self.reach(&address);
                         last = format!("the cluster leader at {address} does not respond");
                     }
                     Err(RejectReason::WouldReplaceDisk { .. }) => {

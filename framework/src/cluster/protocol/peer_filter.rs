@@ -12,7 +12,7 @@
 //! An admitted client can reach only entities, and does not count as a peer.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, RwLock, Weak},
 };
 
@@ -88,6 +88,12 @@ impl PeerFilter {
     /// Returns whether a peer's session is admitted.
     pub(crate) fn is_admitted(&self, peer: Member) -> bool {
         read(&self.admitted).contains_key(&peer)
+    }
+
+    /// Stops dialing the addresses that are only in `old`, and dials those that are only in `new`.
+    pub(crate) fn redial(&self, old: &BTreeSet<String>, new: &BTreeSet<String>) {
+        old.difference(new).for_each(|address| self.forget(address));
+        new.difference(old).for_each(|address| self.reach(address));
     }
 
     fn admits(&self, peer: Member, session: u64, channel: Channel) -> bool {
@@ -279,11 +285,11 @@ mod tests {
         }
     }
 
-    fn setup() -> (Arc<Wire<MockInner>>, Arc<PeerFilter>, Arc<Recorder>) {
+    fn setup(channel: Channel) -> (Arc<Wire<MockInner>>, Arc<PeerFilter>, Arc<Recorder>) {
         let mock = Wire::new(MockInner::default());
         let gate = PeerFilter::new(mock.clone());
         let recorder = Arc::new(Recorder::default());
-        gate.listen(Channel::Journal, recorder.clone());
+        gate.listen(channel, recorder.clone());
         (mock, gate, recorder)
     }
 
@@ -301,7 +307,7 @@ mod tests {
 
     #[test]
     fn nothing_passes_before_the_peer_is_admitted() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         let send = |channel| gate.send(PEER, channel, Priority::Data, Bytes::new());
         mock.event(up(7));
         mock.event(frame(7));
@@ -325,7 +331,7 @@ mod tests {
     /// the peer is admitted, within limits that are safe for an unknown peer.
     #[test]
     fn early_frames_are_buffered_within_limits() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         let sized = |bytes| {
             let frame = Bytes::from(vec![0; bytes]);
             Event::Frame { from: PEER, session: 7, frame }
@@ -353,7 +359,7 @@ mod tests {
 
     #[test]
     fn admission_applies_to_one_session() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         mock.event(up(7));
         gate.admit(PEER, 7);
         mock.event(down(7));
@@ -370,7 +376,7 @@ mod tests {
 
     #[test]
     fn admission_can_precede_session_up() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         gate.admit(PEER, 7);
         mock.event(up(7));
         assert_eq!(recorder.take(), [up(7)]);
@@ -386,10 +392,7 @@ mod tests {
             (Channel::Leader, false),
             (Channel::Entities, true),
         ] {
-            let mock = Wire::new(MockInner::default());
-            let gate = PeerFilter::new(mock.clone());
-            let recorder = Arc::new(Recorder::default());
-            gate.listen(channel, recorder.clone());
+            let (mock, gate, recorder) = setup(channel);
             mock.event(Event::Up { peer: client, session: 7 });
             gate.admit(client, 7);
             let frame = Bytes::from_static(b"x");
@@ -407,7 +410,7 @@ mod tests {
 
     #[test]
     fn expelled_peer_is_reported_down() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         mock.event(up(7));
         gate.admit(PEER, 7);
         gate.expel(PEER);

@@ -35,6 +35,11 @@ impl RpcClient {
         self.transport.send(to, Channel::Cluster, Priority::Control, frame).is_ok()
     }
 
+    /// Responds to a peer's request.
+    pub(crate) fn respond(&self, to: Member, id: u64, reply: Reply) {
+        self.tell(to, &Message::Response { id, reply });
+    }
+
     /// Sends a response that may be large, without delaying heartbeats.
     pub(crate) fn respond_in_bulk(&self, to: Member, id: u64, reply: Reply) {
         let frame = encode(&Message::Response { id, reply });
@@ -42,7 +47,7 @@ impl RpcClient {
         let lane = if frame.len() <= 4096 { Priority::Control } else { Priority::Bulk };
         if let Err(error) = self.transport.send(to, Channel::Cluster, lane, frame) {
             let rejection = RejectReason::Unfinished { reason: error.to_string() };
-            self.tell(to, &Message::Response { id, reply: Reply::Rejected { rejection } });
+            self.respond(to, id, Reply::Rejected { rejection });
         }
     }
 
@@ -63,8 +68,7 @@ impl RpcClient {
         let sent = self.tell(to, &Message::Ask { id: call.id, request });
         let response = if sent { timeout(wait, &mut call.response).await.ok() } else { None };
         match response {
-            Some(Ok(Reply::Rejected { rejection })) => Err(rejection),
-            Some(Ok(reply)) => Ok(reply),
+            Some(Ok(reply)) => reply.into_result(),
             Some(Err(_)) | None if sent => {
                 Err(RejectReason::Unfinished { reason: format!("{to} did not respond in time") })
             }

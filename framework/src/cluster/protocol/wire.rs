@@ -95,7 +95,7 @@ pub(crate) enum Message {
 }
 
 /// A node's report on itself and on the groups that it leads.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     /// All groups that the node leads.
     pub(crate) groups: Vec<GroupReport>,
@@ -429,6 +429,16 @@ pub(crate) enum Reply {
     },
 }
 
+impl Reply {
+    /// Returns a rejection as an error.
+    pub(crate) fn into_result(self) -> Result<Self, RejectReason> {
+        match self {
+            Self::Rejected { rejection } => Err(rejection),
+            reply => Ok(reply),
+        }
+    }
+}
+
 /// Encodes a message as a frame.
 pub(crate) fn encode(message: &Message) -> Bytes {
     let mut frame = vec![VERSION];
@@ -540,24 +550,22 @@ mod tests {
 
     #[test]
     fn intents_match_golden_bytes() {
+        let check = |message: Message, json: &str| {
+            let golden = [b"\x01", json.as_bytes()].concat();
+            assert_eq!(encode(&message), golden);
+            assert_eq!(decode(&golden), Ok(message));
+        };
         let ask = Message::Ask { id: 1, request: Request::Intent };
-        let mut all = vec![(ask, r#"{"type":"ask","id":1,"request":{"ask":"intent"}}"#.to_owned())];
+        check(ask, r#"{"type":"ask","id":1,"request":{"ask":"intent"}}"#);
         for (intent, json) in [
             (Intent::Empty { expect: 3, token: 7 }, r#"{"is":"empty","expect":3,"token":7}"#),
             (Intent::Join, r#"{"is":"join"}"#),
             (Intent::Bootstrap, r#"{"is":"bootstrap"}"#),
         ] {
-            all.push((
-                Message::Response { id: 1, reply: Reply::Intent { intent } },
-                format!(
-                    r#"{{"type":"answer","id":1,"reply":{{"reply":"intent","intent":{json}}}}}"#
-                ),
-            ));
-        }
-        for (message, json) in all {
-            let golden = [b"\x01", json.as_bytes()].concat();
-            assert_eq!(encode(&message), golden);
-            assert_eq!(decode(&golden), Ok(message));
+            let json = format!(
+                r#"{{"type":"answer","id":1,"reply":{{"reply":"intent","intent":{json}}}}}"#
+            );
+            check(Message::Response { id: 1, reply: Reply::Intent { intent } }, &json);
         }
     }
 
@@ -612,10 +620,8 @@ mod tests {
             Message::Response { id: 1, reply: Reply::Rejected { rejection } },
             Message::Report(Report {
                 groups: vec![group],
-                about: None,
-                loads: Vec::new(),
-                map: None,
                 misses: Some(vec![member]),
+                ..Report::default()
             }),
             Message::Overview(Overview {
                 term: Term(7),
@@ -647,12 +653,8 @@ mod tests {
         assert_eq!(basis.check(&group), Ok(()));
         let changes: [fn(&mut GroupStatus); 3] = [
             |group| group.term = Term(8),
-            |group| {
-                group.voters.insert(Member::new(3, 1));
-            },
-            |group| {
-                group.learners.insert(Member::new(3, 1));
-            },
+            |group| assert!(group.voters.insert(Member::new(3, 1))),
+            |group| assert!(group.learners.insert(Member::new(3, 1))),
         ];
         for change in changes {
             let mut group = group.clone();
@@ -673,13 +675,7 @@ mod tests {
         let newer = b"\x01{\"type\":\"hello\",\"cluster_id\":1,\"cluster\":\"c\",\"more\":1}";
         assert!(decode(newer).is_ok(), "a newer release may add fields");
         let older = b"\x01{\"type\":\"report\",\"groups\":[]}";
-        let less = Message::Report(Report {
-            groups: Vec::new(),
-            about: None,
-            loads: Vec::new(),
-            map: None,
-            misses: None,
-        });
+        let less = Message::Report(Report::default());
         assert_eq!(decode(older).as_ref(), Ok(&less), "an older release may omit fields");
         let reordered = b"\x01{\"groups\":[],\"type\":\"report\"}";
         assert_eq!(decode(reordered), Ok(less), "the type need not come first");

@@ -219,8 +219,8 @@ impl LinkContext {
         link.tear_down();
     }
 
-    /// Starts and registers the task that maintains a link to an address, unless one
-    /// already exists or the links are closed.
+    /// Starts and registers the task that maintains a link to an address, unless one already
+    /// exists or the links are closed.
     pub(crate) fn add_dial(&self, address: &str, start: impl FnOnce() -> AbortHandle) {
         let mut table = lock(&self.table);
         if table.closed || table.dials.contains_key(address) {

@@ -195,7 +195,6 @@ async fn connect(
     addresses: &[SocketAddr],
 ) -> Result<(TcpStream, SocketAddr), String> {
     let limit = Duration::from_millis(core.config.connect_ms);
-
     let mut last = String::new();
     for &resolved in addresses {
         if !core.may_dial(resolved.ip()) {

@@ -21,6 +21,7 @@
 //! | `receivers` | the receiver registered for each channel |
 //! | `early` | buffering of data that arrives before a link is announced |
 //! | `peer` | one link, with its outgoing queues and incoming frames |
+//! | `fixtures` | values that the unit tests and the fuzz targets share |
 //! | `hub` | notifications of sessions starting and ending |
 //! | `core` | the link table, and the choice between duplicate links |
 //! | `gateway` | the only actor that peers can send to |
