@@ -4,12 +4,14 @@
 use std::{
     any::Any,
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
 use duractor_journal::{EntityId, Member, ShardId, Term};
 use futures_util::future::BoxFuture;
+
+use crate::net::locks::lock;
 
 /// Hooks for membership changes and shard handoffs, implemented by a node's entity runtime.
 pub(crate) trait HandoffHooks: Send + Sync {
@@ -64,12 +66,13 @@ pub(crate) trait HandoffHooks: Send + Sync {
 }
 
 /// Registration of the hooks of the layer above the journal.
-pub(crate) struct HookRegistry {
-    inner: Mutex<Registration>,
-}
+#[derive(Default)]
+pub(crate) struct HookRegistry(Mutex<Registration>);
 
+#[derive(Default)]
 enum Registration {
     /// No hooks are registered yet.
+    #[default]
     Expected,
     /// The hooks of a node's entity runtime.
     Entities(Weak<dyn HandoffHooks>),
@@ -89,24 +92,16 @@ pub(crate) enum HookLookup {
 }
 
 impl HookRegistry {
-    pub(crate) fn new() -> Self {
-        Self { inner: Mutex::new(Registration::Expected) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Registration> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn take(&self, hooks: Weak<dyn HandoffHooks>) {
-        *self.lock() = Registration::Entities(hooks);
+        *lock(&self.0) = Registration::Entities(hooks);
     }
 
     pub(crate) fn no_members(&self) {
-        *self.lock() = Registration::NoHooks;
+        *lock(&self.0) = Registration::NoHooks;
     }
 
     pub(crate) fn present(&self) -> HookLookup {
-        match &*self.lock() {
+        match &*lock(&self.0) {
             Registration::Expected => HookLookup::Unavailable,
             Registration::NoHooks => HookLookup::NoHooks,
             Registration::Entities(hooks) => {

@@ -10,18 +10,21 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{GroupStatus, Member, Role, ShardId, Transport};
+use duractor_journal::{GroupStatus, Member, Role, ShardId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::context::{ClusterContext, TICK, lock};
-use crate::cluster::{
-    model::{
-        readiness::NotReady,
-        state::{ClusterState, Phase},
-        view::View,
+use super::context::{ClusterContext, TICK};
+use crate::{
+    cluster::{
+        model::{
+            readiness::NotReady,
+            state::{ClusterState, Phase},
+            view::View,
+        },
+        planner::{desired::placement, safety_checks::spare_voters},
     },
-    planner::{desired::placement, safety_checks::spare_voters},
+    net::locks::lock,
 };
 
 /// The delay between checks while the node catches up.
@@ -63,10 +66,7 @@ impl Readiness {
             is_new = false;
             // Peers may still have the report with which the previous process announced its stop.
             // If one of them stopped next, it would not transfer its leaderships to this node.
-            let report = shared.report(None);
-            for peer in shared.gate.peers() {
-                shared.calls.tell(peer, &report);
-            }
+            shared.report_to_all();
             while !is_cut_off(shared, &shared.state()) {
                 sleep(TICK).await;
             }

@@ -12,8 +12,8 @@
 //! An admitted client can reach only entities, and does not count as a peer.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, Weak},
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, RwLock, Weak},
 };
 
 use bytes::Bytes;
@@ -22,7 +22,10 @@ use duractor_journal::{
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 
-use crate::net::link::is_client;
+use crate::net::{
+    link::is_client,
+    locks::{lock, read, write},
+};
 
 /// The limits, in bytes and in frames, on what is buffered per peer and channel before admission.
 const EARLY_LIMITS: (usize, usize) = (1 << 20, 1_024);
@@ -68,7 +71,7 @@ impl PeerFilter {
 
     /// Admits a peer's session.
     pub(crate) fn admit(&self, peer: Member, session: u64) {
-        self.admitted.write().unwrap_or_else(PoisonError::into_inner).insert(peer, session);
+        write(&self.admitted).insert(peer, session);
         for filter in self.filters().iter().filter(|filter| may_use(peer, filter.channel)) {
             filter.open(peer, session);
         }
@@ -76,7 +79,7 @@ impl PeerFilter {
 
     /// Revokes a peer's admission.
     pub(crate) fn expel(&self, peer: Member) {
-        self.admitted.write().unwrap_or_else(PoisonError::into_inner).remove(&peer);
+        write(&self.admitted).remove(&peer);
         for filter in self.filters() {
             filter.close(peer);
         }
@@ -84,20 +87,22 @@ impl PeerFilter {
 
     /// Returns whether a peer's session is admitted.
     pub(crate) fn is_admitted(&self, peer: Member) -> bool {
-        self.admitted.read().unwrap_or_else(PoisonError::into_inner).contains_key(&peer)
+        read(&self.admitted).contains_key(&peer)
+    }
+
+    /// Stops dialing the addresses that are only in `old`, and dials those that are only in `new`.
+    pub(crate) fn redial(&self, old: &BTreeSet<String>, new: &BTreeSet<String>) {
+        old.difference(new).for_each(|address| self.forget(address));
+        new.difference(old).for_each(|address| self.reach(address));
     }
 
     fn admits(&self, peer: Member, session: u64, channel: Channel) -> bool {
-        let admitted = self.admitted.read().unwrap_or_else(PoisonError::into_inner);
+        let admitted = read(&self.admitted);
         admitted.get(&peer) == Some(&session) && may_use(peer, channel)
     }
 
     fn filters(&self) -> Vec<Arc<ChannelFilter>> {
-        self.lock().values().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Channel, Arc<ChannelFilter>>> {
-        self.filters.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.filters).values().cloned().collect()
     }
 }
 
@@ -134,7 +139,7 @@ impl Transport for PeerFilter {
         }
         let (gate, sessions) = (self.me.clone(), RwLock::default());
         let filter = Arc::new(ChannelFilter { channel, gate, receiver, sessions });
-        self.lock().insert(channel, filter.clone());
+        lock(&self.filters).insert(channel, filter.clone());
         self.inner.listen(channel, filter);
     }
 
@@ -163,7 +168,7 @@ impl Transport for PeerFilter {
 
 impl ChannelFilter {
     fn open(&self, peer: Member, session: u64) {
-        let mut sessions = self.write();
+        let mut sessions = write(&self.sessions);
         let Some((up, admission)) = sessions.get_mut(&peer) else { return };
         if *up != session || matches!(admission, Admission::Admitted) {
             return;
@@ -175,7 +180,7 @@ impl ChannelFilter {
     }
 
     fn close(&self, peer: Member) {
-        if let Some((session, admission)) = self.write().get_mut(&peer)
+        if let Some((session, admission)) = write(&self.sessions).get_mut(&peer)
             && let Admission::Admitted = std::mem::replace(admission, Admission::Expelled)
         {
             self.receiver.event(Event::Down { peer, session: *session });
@@ -190,10 +195,10 @@ impl ChannelFilter {
                 *up == session && matches!(admission, Admission::Admitted)
             })
         };
-        if is_open(self.sessions.read().unwrap_or_else(PoisonError::into_inner).get(&from)) {
+        if is_open(read(&self.sessions).get(&from)) {
             return true;
         }
-        let mut sessions = self.write();
+        let mut sessions = write(&self.sessions);
         if let Some((up, Admission::Buffering(frames))) = sessions.get_mut(&from)
             && *up == session
         {
@@ -208,10 +213,6 @@ impl ChannelFilter {
             }
         }
         is_open(sessions.get(&from))
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Member, (u64, Admission)>> {
-        self.sessions.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -229,14 +230,14 @@ impl Receiver for ChannelFilter {
             }
             Event::Up { peer, session } => {
                 self.close(peer);
-                self.write().insert(peer, (session, Admission::Buffering(Vec::new())));
+                write(&self.sessions).insert(peer, (session, Admission::Buffering(Vec::new())));
                 if self.gate.upgrade().is_some_and(|gate| gate.admits(peer, session, self.channel))
                 {
                     self.open(peer, session);
                 }
             }
             Event::Down { peer, session } => {
-                let mut sessions = self.write();
+                let mut sessions = write(&self.sessions);
                 if sessions.get(&peer).is_some_and(|(up, _)| *up == session)
                     && let Some((_, Admission::Admitted)) = sessions.remove(&peer)
                 {
@@ -284,11 +285,11 @@ mod tests {
         }
     }
 
-    fn setup() -> (Arc<Wire<MockInner>>, Arc<PeerFilter>, Arc<Recorder>) {
+    fn setup(channel: Channel) -> (Arc<Wire<MockInner>>, Arc<PeerFilter>, Arc<Recorder>) {
         let mock = Wire::new(MockInner::default());
         let gate = PeerFilter::new(mock.clone());
         let recorder = Arc::new(Recorder::default());
-        gate.listen(Channel::Journal, recorder.clone());
+        gate.listen(channel, recorder.clone());
         (mock, gate, recorder)
     }
 
@@ -306,7 +307,7 @@ mod tests {
 
     #[test]
     fn nothing_passes_before_the_peer_is_admitted() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         let send = |channel| gate.send(PEER, channel, Priority::Data, Bytes::new());
         mock.event(up(7));
         mock.event(frame(7));
@@ -330,7 +331,7 @@ mod tests {
     /// the peer is admitted, within limits that are safe for an unknown peer.
     #[test]
     fn early_frames_are_buffered_within_limits() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         let sized = |bytes| {
             let frame = Bytes::from(vec![0; bytes]);
             Event::Frame { from: PEER, session: 7, frame }
@@ -358,7 +359,7 @@ mod tests {
 
     #[test]
     fn admission_applies_to_one_session() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         mock.event(up(7));
         gate.admit(PEER, 7);
         mock.event(down(7));
@@ -375,7 +376,7 @@ mod tests {
 
     #[test]
     fn admission_can_precede_session_up() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         gate.admit(PEER, 7);
         mock.event(up(7));
         assert_eq!(recorder.take(), [up(7)]);
@@ -391,10 +392,7 @@ mod tests {
             (Channel::Leader, false),
             (Channel::Entities, true),
         ] {
-            let mock = Wire::new(MockInner::default());
-            let gate = PeerFilter::new(mock.clone());
-            let recorder = Arc::new(Recorder::default());
-            gate.listen(channel, recorder.clone());
+            let (mock, gate, recorder) = setup(channel);
             mock.event(Event::Up { peer: client, session: 7 });
             gate.admit(client, 7);
             let frame = Bytes::from_static(b"x");
@@ -412,7 +410,7 @@ mod tests {
 
     #[test]
     fn expelled_peer_is_reported_down() {
-        let (mock, gate, recorder) = setup();
+        let (mock, gate, recorder) = setup(Channel::Journal);
         mock.event(up(7));
         gate.admit(PEER, 7);
         gate.expel(PEER);

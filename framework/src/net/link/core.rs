@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
@@ -21,11 +21,11 @@ use super::{
     peer::Link,
     peer_identity::{FIRST_CLIENT, is_client},
     policy::{CurrentPolicy, Policy},
-    rejection::{ConnectionRejectReason, Rejection, RejectionLog},
+    rejection::{ConnectionRejectReason as Reason, Rejection, RejectionLog},
     traffic::TrafficTable,
     wire::{Purpose, SenderIdentity, Token},
 };
-use crate::net::host::Resolver;
+use crate::net::{host::Resolver, locks::lock};
 
 /// The number of ended sessions remembered per peer, so that the peer can be notified of one that
 /// it may still consider alive.
@@ -94,10 +94,6 @@ impl LinkContext {
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn speaker(&self) -> SenderIdentity {
         SenderIdentity {
             cluster: self.config.cluster.clone(),
@@ -108,17 +104,17 @@ impl LinkContext {
     }
 
     pub(crate) fn by_token(&self, token: &Token) -> Option<Arc<Link>> {
-        self.table().by_token.get(token).cloned()
+        lock(&self.table).by_token.get(token).cloned()
     }
 
     /// Returns the link to a member, whether or not it has been announced.
     pub(crate) fn link(&self, peer: Member) -> Option<Arc<Link>> {
-        self.table().links.get(&peer).cloned()
+        lock(&self.table).links.get(&peer).cloned()
     }
 
     /// Keeps the process behind a session from displacing another's link from now on.
     pub(crate) fn mark_foreign(&self, peer: Member, session: u64) {
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         if let Some(boot) =
             table.links.get(&peer).filter(|it| it.number == session).map(|it| it.boot)
         {
@@ -128,7 +124,7 @@ impl LinkContext {
 
     /// Returns all links in node order, with clients last.
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
-        self.table().links.values().cloned().collect()
+        lock(&self.table).links.values().cloned().collect()
     }
 
     /// Returns whether this address may be dialed.
@@ -143,24 +139,17 @@ impl LinkContext {
         met: &PeerInfo,
     ) -> Result<(Arc<Link>, Vec<Token>), Rejection> {
         let link = self.begin(met, true)?;
-        let lost = self.table().lost.get(&met.peer.node).cloned().unwrap_or_default();
+        let lost = lock(&self.table).lost.get(&met.peer.node).cloned().unwrap_or_default();
         Ok((link, lost))
     }
 
-    /// Starts a link for an incoming session.
-    pub(crate) fn begin_accepted(&self, met: &PeerInfo) -> Result<Arc<Link>, Rejection> {
-        self.begin(met, false)
-    }
-
-    fn begin(&self, met: &PeerInfo, dialled: bool) -> Result<Arc<Link>, Rejection> {
+    /// Starts a link for a session, which this node has dialed or accepted.
+    pub(crate) fn begin(&self, met: &PeerInfo, dialled: bool) -> Result<Arc<Link>, Rejection> {
         let policy = self.policy.get();
         policy.deny.check(met.peer, met.credentials.as_ref().map_or(&[], |it| &it.theirs))?;
-        let mut table = self.table();
+        let mut table = lock(&self.table);
         if table.closed {
-            return Err(Rejection::new(
-                ConnectionRejectReason::Closing,
-                "no new links are accepted",
-            ));
+            return Err(Rejection::new(Reason::Closing, "no new links are accepted"));
         }
         let old = table.links.get(&met.peer).cloned();
         if let Some(old) = &old {
@@ -168,16 +157,13 @@ impl LinkContext {
             let is_foreign =
                 old.boot != met.boot && table.foreign.get(&met.peer) == Some(&met.boot);
             if is_foreign || !replaces_existing(self.config.me.node, &existing, met, dialled) {
-                return Err(Rejection::new(
-                    ConnectionRejectReason::Duplicate,
-                    format!("with {}", met.peer),
-                ));
+                return Err(Rejection::new(Reason::Duplicate, format!("with {}", met.peer)));
             }
         }
         if is_client(met.peer) && old.is_none() && table.clients() >= policy.max_clients {
             let detail =
                 format!("{} are connected, so {} is rejected", table.clients(), client_name(met));
-            return Err(Rejection::new(ConnectionRejectReason::Clients, detail));
+            return Err(Rejection::new(Reason::Clients, detail));
         }
         let number = self.next_number.fetch_add(1, SeqCst);
         let (receivers, traffic) = (self.hub.receivers.clone(), self.traffic.of(met.peer));
@@ -199,19 +185,15 @@ impl LinkContext {
     /// Returns the link to which a lane's connection belongs.
     pub(crate) fn lane_of(&self, met: &PeerInfo) -> Result<Arc<Link>, Rejection> {
         let (Purpose::Data(token) | Purpose::Bulk(token)) = met.purpose else {
-            return Err(Rejection::new(
-                ConnectionRejectReason::Protocol,
-                "expected a lane connection, but got a session",
-            ));
+            let detail = "expected a lane connection, but got a session";
+            return Err(Rejection::new(Reason::Protocol, detail));
         };
         self.by_token(&token)
             .filter(|link| {
                 (link.peer, link.boot, link.dialled) == (met.peer, met.boot, false)
                     && link.is_forming()
             })
-            .ok_or_else(|| {
-                Rejection::new(ConnectionRejectReason::NoSession, format!("of {}", met.peer))
-            })
+            .ok_or_else(|| Rejection::new(Reason::NoSession, format!("of {}", met.peer)))
     }
 
     /// Ends a link: announces its end after all of its frames, and frees its resources.
@@ -220,7 +202,7 @@ impl LinkContext {
             return;
         }
         {
-            let mut table = self.table();
+            let mut table = lock(&self.table);
             table.by_token.remove(&link.token);
             if table.links.get(&link.peer).is_some_and(|existing| Arc::ptr_eq(existing, link)) {
                 table.links.remove(&link.peer);
@@ -237,39 +219,37 @@ impl LinkContext {
         link.tear_down();
     }
 
-    /// Starts and registers the task that maintains a link to an address. Returns false if one
-    /// already exists or the links are closed.
-    pub(crate) fn add_dial(&self, address: &str, start: impl FnOnce() -> AbortHandle) -> bool {
-        let mut table = self.table();
+    /// Starts and registers the task that maintains a link to an address, unless one already
+    /// exists or the links are closed.
+    pub(crate) fn add_dial(&self, address: &str, start: impl FnOnce() -> AbortHandle) {
+        let mut table = lock(&self.table);
         if table.closed || table.dials.contains_key(address) {
-            return false;
+            return;
         }
-        let task = start();
-        table.dials.insert(address.to_owned(), task);
+        table.dials.insert(address.to_owned(), start());
         table.resolving.insert(address.to_owned());
-        true
     }
 
     /// Returns whether the first lookup of a dialed address is still in progress.
     pub(crate) fn is_resolving(&self, address: &str) -> bool {
-        self.table().resolving.contains(address)
+        lock(&self.table).resolving.contains(address)
     }
 
     pub(crate) fn end_resolving(&self, address: &str) {
-        self.table().resolving.remove(address);
+        lock(&self.table).resolving.remove(address);
     }
 
     /// Aborts the task that maintains a link to an address.
-    pub(crate) fn drop_dial(&self, address: &str) -> bool {
+    pub(crate) fn drop_dial(&self, address: &str) {
         self.end_resolving(address);
-        let task = self.table().dials.remove(address);
-        task.inspect(AbortHandle::abort).is_some()
+        let task = lock(&self.table).dials.remove(address);
+        task.inspect(AbortHandle::abort);
     }
 
     /// Stops accepting links and ends the existing ones.
     pub(crate) fn close(&self) {
         let links = {
-            let mut table = self.table();
+            let mut table = lock(&self.table);
             table.closed = true;
             for task in std::mem::take(&mut table.dials).into_values() {
                 task.abort();
@@ -287,31 +267,26 @@ impl LinkContext {
 /// A guard that ends a link unless its setup completes.
 pub(crate) struct SetupGuard {
     core: Arc<LinkContext>,
-    link: Mutex<Option<Arc<Link>>>,
+    link: OnceLock<Arc<Link>>,
 }
 
 impl SetupGuard {
     pub(crate) fn new(core: &Arc<LinkContext>) -> Self {
-        Self { core: core.clone(), link: Mutex::default() }
-    }
-
-    fn slot(&self) -> MutexGuard<'_, Option<Arc<Link>>> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
+        Self { core: core.clone(), link: OnceLock::new() }
     }
 
     pub(crate) fn set(&self, link: &Arc<Link>) {
-        *self.slot() = Some(link.clone());
+        self.link.get_or_init(|| link.clone());
     }
 
-    pub(crate) fn keep(self) {
-        self.slot().take();
+    pub(crate) fn keep(mut self) {
+        self.link.take();
     }
 }
 
 impl Drop for SetupGuard {
     fn drop(&mut self) {
-        let link = self.slot().take();
-        if let Some(link) = link {
+        if let Some(link) = self.link.take() {
             self.core.end(&link);
         }
     }
@@ -345,7 +320,7 @@ fn replaces_existing(me: NodeId, existing: &ExistingLink, new: &PeerInfo, dialle
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use duractor_journal::transport::{Channel, Event, Priority, ProtocolVersion, Receiver};
+    use duractor_journal::transport::{Channel, Event, Priority, Receiver};
     use ractor_cluster::ClusterBidiStream;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt, copy, duplex, join, repeat, sink},
@@ -357,36 +332,13 @@ mod tests {
     use crate::net::link::{
         config::Security,
         connection::Wire,
+        fixtures::{config, link, met},
         lane,
         peer::Phase,
         receivers::Receivers,
         stream::{CLIENT_BYTES, SessionStream},
         wire::{Head, Kind},
     };
-
-    fn met(peer: u32, boot: u64, lost: Vec<Token>) -> PeerInfo {
-        PeerInfo {
-            peer: Member::new(peer, 1),
-            boot,
-            gateway: 0,
-            version: ProtocolVersion::CURRENT,
-            purpose: Purpose::Session,
-            token: [0; 16],
-            cookie: String::new(),
-            lost,
-            name: None,
-            credentials: None,
-        }
-    }
-
-    fn config() -> LinkConfig {
-        let listen = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        LinkConfig::new(Member::new(1, 1), "shop", listen, Security::Insecure)
-    }
-
-    fn link(peer: u32) -> Arc<Link> {
-        Link::new(&met(peer, 7, vec![]), 1, false, &config(), Arc::default(), Arc::default())
-    }
 
     #[test]
     fn both_sides_keep_same_duplicate_session() {
@@ -415,8 +367,9 @@ mod tests {
     /// control window.
     #[test]
     fn data_before_link_is_up_is_bounded() {
-        let link = link(2);
-        let control_frame = Bytes::from(vec![0; config().control_window_bytes]);
+        let link = link(2, Arc::default());
+        let control_frame =
+            Bytes::from(vec![0; config(1, Security::Insecure).control_window_bytes]);
         link.control_frame(control_frame.clone());
         assert_eq!(link.close_reason(), None, "one window of data is allowed");
         link.control_frame(control_frame);
@@ -431,23 +384,20 @@ mod tests {
         for (peer, waits) in [(2, false), (FIRST_CLIENT, true)] {
             let input = repeat(0).take(3 * CLIENT_BYTES);
             let wire: Wire = Box::new(join(input, sink()));
-            let (mut read, _write) = Box::new(SessionStream { wire, link: link(peer) }).split();
+            let (mut read, _write) =
+                Box::new(SessionStream { wire, link: link(peer, Arc::default()) }).split();
             let started = Instant::now();
             let bytes = copy(&mut read, &mut sink()).await.unwrap();
             assert_eq!(bytes, 3 * CLIENT_BYTES);
-            assert_eq!(
-                started.elapsed() > Duration::from_secs(1),
-                waits,
-                "{:?}",
-                started.elapsed()
-            );
+            let elapsed = started.elapsed();
+            assert_eq!(elapsed > Duration::from_secs(1), waits, "{elapsed:?}");
         }
     }
 
     #[test]
     fn client_cannot_send_control_frames() {
         for (peer, ends) in [(2, false), (FIRST_CLIENT, true)] {
-            let link = link(peer);
+            let link = link(peer, Arc::default());
             *link.phase() = Phase::Up;
             let send_record = |kind| {
                 let head = Head { kind, channel: Channel::Cluster as u8, length: 0 };
@@ -461,7 +411,7 @@ mod tests {
 
     #[test]
     fn large_commands_and_replies_do_not_block_snapshots() {
-        let link = link(2);
+        let link = link(2, Arc::default());
         let send = |channel| link.send(channel, Priority::Bulk, Bytes::from(vec![0; 1 << 20]));
         for channel in [Channel::Entities, Channel::Leader] {
             while send(channel).is_ok() {}
@@ -482,7 +432,7 @@ mod tests {
         let (sender, mut events) = mpsc::unbounded_channel();
         let receivers = Arc::new(Receivers::default());
         receivers.set(Channel::Journal, Arc::new(Forward(sender)));
-        let link = Link::new(&met(2, 7, vec![]), 1, false, &config(), receivers, Arc::default());
+        let link = link(2, receivers);
         *link.phase() = Phase::Up;
         // An unknown kind, a frame for an unknown channel, and a frame for the journal.
         let records =

@@ -3,15 +3,18 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
+
+use crate::net::locks::lock;
 
 /// The overhead charged per frame, so that empty frames are bounded too.
 const FRAME_COST: u64 = 32;
 
 /// The credit of one priority class, in both directions.
+#[derive(Default)]
 pub(crate) struct Credit {
     window: u64,
     sent: Mutex<Sent>,
@@ -41,22 +44,13 @@ fn fits(in_flight: u64, bytes: u64, window: u64) -> bool {
 
 impl Credit {
     pub(crate) fn new(window_bytes: usize) -> Self {
-        Self {
-            window: window_bytes as u64,
-            sent: Mutex::default(),
-            taken: AtomicU64::new(0),
-            reported: AtomicU64::new(0),
-        }
-    }
-
-    fn sent(&self) -> MutexGuard<'_, Sent> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
+        Self { window: window_bytes as u64, ..Self::default() }
     }
 
     /// Reserves credit for a frame. Returns false if too many bytes are in flight.
     pub(crate) fn spend(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
-        let mut sent = self.sent();
+        let mut sent = lock(&self.sent);
         let allowed =
             fits((sent.all - sent.acked).saturating_sub(sent.secondary), bytes, self.window);
         if allowed {
@@ -69,7 +63,7 @@ impl Credit {
     /// secondary window of half the size.
     pub(crate) fn spend_secondary(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
-        let mut sent = self.sent();
+        let mut sent = lock(&self.sent);
         let allowed = fits(sent.secondary, bytes, self.window / 2);
         if allowed {
             sent.all += bytes;
@@ -82,7 +76,7 @@ impl Credit {
 
     /// Records the total number of bytes that the peer has consumed.
     pub(crate) fn ack(&self, taken: u64) {
-        let mut sent = self.sent();
+        let mut sent = lock(&self.sent);
         sent.acked = sent.acked.max(taken.min(sent.all));
         while let Some((end, bytes)) = sent.secondary_frames.front().copied()
             && end <= sent.acked
