@@ -173,8 +173,12 @@ mod tests {
             ("file:///a#b", "%23"),
             ("ftp://host/path", "unknown scheme"),
             ("s3://id:hunter2@bucket", "credentials"),
+            #[cfg(feature = "s3")]
             ("s3://bucket?secret_access_key=hunter2", "not an option"),
+            #[cfg(feature = "s3")]
             ("s3://bucket?endpoint=localhost:9000", "http://"),
+            #[cfg(not(feature = "s3"))]
+            ("s3://bucket", "`s3` feature"),
         ] {
             let error = open(url).err().expect(url).to_string();
             assert!(error.contains(cause) && !error.contains("hunter2"), "{url}: {error}");
