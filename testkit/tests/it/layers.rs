@@ -10,7 +10,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
@@ -38,21 +38,8 @@ const TESTKIT: &[&str] = &[
     "fuzz",
 ];
 
-const CRATES: &[&str] = &[
-    "journal/src",
-    "snapshot/src",
-    "framework/src",
-    "framework/backup/src",
-    "framework/derive/src",
-    "framework/sinks/src",
-    "journal/postgres/src",
-    "testkit/src",
-    "testkit/src/bin/bench",
-    "testkit/src/bin/crash",
-    "testkit/src/bin/sim",
-    "examples/devices/src",
-    "examples/orders/src",
-];
+/// The package that is not part of the workspace.
+const FUZZ: &str = "testkit/fuzz";
 
 /// The segments of a path, starting below the crate root.
 type ItemPath = Vec<String>;
@@ -73,10 +60,9 @@ struct Crate(BTreeMap<ItemPath, Vec<Import>>);
 type Siblings = BTreeMap<ItemPath, BTreeMap<String, BTreeMap<String, String>>>;
 
 impl Crate {
-    fn read(directory: &str) -> Self {
+    fn read(directory: impl AsRef<Path>) -> Self {
         let mut sources = BTreeMap::new();
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(directory);
-        read_sources(&root, &[], &mut sources);
+        read_sources(&workspace().join(directory), &[], &mut sources);
         Self::parse(&sources)
     }
 
@@ -152,6 +138,34 @@ impl Crate {
         }
         found
     }
+}
+
+fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Returns the subdirectories of a directory. All paths are relative to the workspace.
+fn subdirectories(directory: &Path) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(workspace().join(directory)).into_iter().flatten().flatten();
+    let entries = entries.filter(|it| it.file_type().unwrap().is_dir());
+    entries.map(|it| directory.join(it.file_name())).collect()
+}
+
+/// Returns the source directory of every package below `directory`, and those of its binaries.
+fn find_crates(directory: &Path) -> Vec<PathBuf> {
+    let has = |name| workspace().join(directory).join(name).exists();
+    let mut found = Vec::new();
+    if has("Cargo.toml") && has("src") {
+        found.push(directory.join("src"));
+        found.extend(subdirectories(&directory.join("src/bin")));
+    }
+    for child in subdirectories(directory) {
+        let name = child.file_name().unwrap().to_string_lossy();
+        if !name.starts_with('.') && name != "target" && child != Path::new(FUZZ) {
+            found.extend(find_crates(&child));
+        }
+    }
+    found
 }
 
 fn read_sources(directory: &Path, module: &[String], sources: &mut BTreeMap<ItemPath, String>) {
@@ -265,9 +279,14 @@ fn every_framework_module_belongs_to_a_layer() {
 
 #[test]
 fn there_are_no_import_cycles() {
+    let crates = find_crates(Path::new(""));
+    for known in ["framework/admin/src", "testkit/derive/src", "testkit/src/bin/bench"] {
+        assert!(crates.contains(&known.into()), "{known} is not among {crates:?}");
+    }
     let mut cyclic = Vec::new();
-    for name in CRATES {
-        cyclic.extend(Crate::read(name).cyclic_imports().iter().map(|it| format!("{name}: {it}")));
+    for root in crates {
+        let imports = Crate::read(&root).cyclic_imports();
+        cyclic.extend(imports.iter().map(|it| format!("{}: {it}", root.display())));
     }
     assert!(cyclic.is_empty(), "imports that form a cycle:\n{}", cyclic.join("\n"));
 }

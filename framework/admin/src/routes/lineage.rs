@@ -4,7 +4,7 @@ use axum::{Json, extract::State};
 use duractor::Node;
 use utoipa_axum::routes;
 
-use super::operations::done;
+use super::change::done;
 use crate::{
     access::Access,
     api::{Done, LineageStatus, Reason},

@@ -2,6 +2,7 @@
 
 mod audit;
 mod backup;
+mod change;
 mod diagnostics;
 mod encryption;
 mod entities;

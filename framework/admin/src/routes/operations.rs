@@ -14,7 +14,11 @@ use tokio::time::{sleep, timeout};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{node_of, status::drain_kind};
+use super::{
+    change::{done, signed},
+    node_of,
+    status::drain_kind,
+};
 use crate::{
     access::Access,
     api::{
@@ -54,15 +58,6 @@ pub(super) fn register(registry: &mut Registry) {
 struct NodePath {
     /// The node number.
     node: u32,
-}
-
-/// Returns the reason that the cluster's history records.
-pub(super) fn signed(reason: &str, user: &User) -> String {
-    format!("{} ({})", if reason.is_empty() { "no reason given" } else { reason }, user.name)
-}
-
-pub(super) fn done(message: impl Into<String>) -> ApiResult<Done> {
-    Ok(Json(Done { message: message.into() }))
 }
 
 /// Waits briefly for a read from the cluster leader, which would otherwise be retried for a minute.

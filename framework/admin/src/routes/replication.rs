@@ -4,7 +4,7 @@ use axum::{Extension, extract::State};
 use duractor::cluster::{ClusterError, RejectReason};
 use utoipa_axum::routes;
 
-use super::operations::{done, signed};
+use super::change::{done, signed};
 use crate::{
     access::Access,
     api::{Done, ErrorCode, ReplicationRequest, User},

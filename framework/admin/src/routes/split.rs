@@ -4,7 +4,7 @@ use axum::{Json, extract::State};
 use duractor::ShardId;
 use utoipa_axum::routes;
 
-use super::operations::{done, signed};
+use super::change::{done, signed};
 use crate::{
     access::Access,
     api::{Done, Reason, SplitAdvice, User},

@@ -17,7 +17,7 @@ use crate::{
     error::{ApiError, ApiResult},
     http::extract::{JsonBody, Path, Query},
     registry::Registry,
-    routes::operations::done,
+    routes::change::done,
 };
 
 pub(super) fn register(registry: &mut Registry) {
