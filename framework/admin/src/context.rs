@@ -141,16 +141,22 @@ impl Context {
         query: Q,
     ) -> Result<PerNode<Q::Reply>, ApiError> {
         let (node, members) = (self.node()?, self.members(only)?);
-        let replies = members.iter().map(|member| async {
-            match node.cluster() {
-                Some(cluster) if *member != cluster.me() => {
-                    cluster.query(*member, &query, QUERY_TIMEOUT).await
-                }
-                _ => Ok(self.answer(node, query.clone()).await),
-            }
-        });
+        let mut replies: Vec<_> = members.iter().map(|_| None).collect();
+        // The futures are boxed and return nothing, so that one `join_all` serves every type of query.
+        let mut asking: Vec<BoxFuture<'_, ()>> = Vec::new();
+        for (member, reply) in members.iter().zip(&mut replies) {
+            asking.push(Box::pin(async {
+                *reply = Some(match node.cluster() {
+                    Some(cluster) if *member != cluster.me() => {
+                        cluster.query(*member, &query, QUERY_TIMEOUT).await
+                    }
+                    _ => Ok(self.answer(node, query.clone()).await),
+                });
+            }));
+        }
+        join_all(asking).await;
         let mut all = PerNode { nodes: Vec::new(), unreachable: Vec::new() };
-        for (member, reply) in members.iter().zip(join_all(replies).await) {
+        for (member, reply) in members.iter().zip(replies.into_iter().flatten()) {
             match reply {
                 Ok(reply) => all.nodes.push(reply),
                 Err(error) => all.fail(member.node.0, error),

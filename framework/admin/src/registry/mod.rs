@@ -4,8 +4,14 @@
 mod conceal;
 mod guard;
 
-use axum::{Router, middleware::from_fn_with_state};
+use axum::{
+    Router,
+    extract::{Request, State},
+    middleware::from_fn_with_state,
+    response::Response,
+};
 use duractor::Node;
+use futures_util::future::BoxFuture;
 use utoipa::{
     PartialSchema, ToSchema,
     openapi::{
@@ -28,6 +34,21 @@ use crate::{
 
 /// A function that makes a node answer one type of query.
 pub(crate) type Install = fn(&Shared, &Node);
+
+/// A handler whose extractors and response type are hidden.
+pub(crate) type ErasedHandler = fn(State<Shared>, Request) -> BoxFuture<'static, Response>;
+
+/// Like [`utoipa_axum::routes`], for one handler. All routes get the same handler type, so that
+/// axum's services are compiled once instead of once per route.
+macro_rules! routes {
+    ($handler:ident) => {{
+        // The variable shadows the function, because the name also selects the OpenAPI operation.
+        let $handler: $crate::registry::ErasedHandler =
+            |context, request| axum::handler::Handler::call($handler, request, context.0);
+        utoipa_axum::routes!($handler)
+    }};
+}
+pub(crate) use routes;
 
 /// The routes and queries of the admin API.
 pub(crate) struct Registry {

@@ -1,19 +1,6 @@
 //! Reading the audit logs.
 
-use axum::{Json, extract::State};
-use duractor::{Node, cluster::NodeQuery};
-use serde::{Deserialize, Serialize};
-use utoipa::IntoParams;
-use utoipa_axum::routes;
-
-use crate::{
-    access::Access,
-    api::{AuditPage, PerNode, Problem},
-    context::{Answer, Shared},
-    error::ApiResult,
-    http::extract::Query,
-    registry::Registry,
-};
+use crate::{api::AuditPage, routes::prelude::*};
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(audit));

@@ -1,17 +1,12 @@
 //! The state of the backups, and taking a full one.
 
-use axum::{Json, extract::State};
 use duractor::{Timestamp, site::SiteRole};
 use duractor_backup::{Backup, BackupError, BackupStatus};
-use utoipa_axum::routes;
 
 use crate::{
-    access::Access,
-    api::{BackupProgress, BackupRequest, Backups, ErrorCode, Reason},
-    context::{Context, Shared},
-    error::{ApiError, ApiResult},
-    http::extract::JsonBody,
-    registry::Registry,
+    api::{BackupProgress, BackupRequest, Backups},
+    context::Context,
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

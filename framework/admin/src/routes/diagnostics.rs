@@ -2,26 +2,15 @@
 
 use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
-use axum::{Json, extract::State};
-use duractor::{
-    Node,
-    cluster::{Cluster, NodeQuery},
-    config::Config,
-    link::Validity,
-};
+use duractor::{cluster::Cluster, config::Config, link::Validity};
 use futures_util::future::{join, join_all};
 use rustix::process::{Resource, getrlimit};
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
-use utoipa_axum::routes;
 
 use crate::{
-    access::Access,
-    api::{CertificateValidity, ClockOffset, DiskSpace, NodeDiagnostics, PeerLink, PerNode},
-    context::{Answer, Shared},
-    error::ApiResult,
+    api::{CertificateValidity, ClockOffset, DiskSpace, NodeDiagnostics, PeerLink},
     http::tls,
-    registry::Registry,
+    routes::prelude::*,
 };
 
 /// How often each clock is read. The fastest reading is the most accurate.

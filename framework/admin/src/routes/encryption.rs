@@ -2,18 +2,11 @@
 
 use std::{fs, path::Path};
 
-use axum::{Json, extract::State};
-use duractor::{Node, cluster::NodeQuery, encryption::KeyUsage};
-use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
+use duractor::encryption::KeyUsage;
 
 use crate::{
-    access::Access,
-    api::{EncryptionState, FilesOfKey, NodeEncryption, PerNode, Problem, Reason},
-    context::{Answer, Shared},
-    error::ApiResult,
-    http::extract::JsonBody,
-    registry::Registry,
+    api::{EncryptionState, FilesOfKey, NodeEncryption},
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

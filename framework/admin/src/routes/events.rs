@@ -3,7 +3,6 @@
 use std::{convert::Infallible, time::Duration};
 
 use axum::{
-    extract::State,
     http::request::Parts,
     response::{
         IntoResponse, Response,
@@ -13,15 +12,8 @@ use axum::{
 use duractor::{NodeEventId, NodeEvents};
 use futures_util::{StreamExt, stream};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
-use utoipa_axum::routes;
 
-use crate::{
-    access::Access,
-    api::{ErrorCode, NodeEvent},
-    context::{MAX_EVENT_STREAMS, Shared},
-    error::ApiError,
-    registry::Registry,
-};
+use crate::{api::NodeEvent, context::MAX_EVENT_STREAMS, routes::prelude::*};
 
 /// How long a stream may be silent before it sends a comment, so that proxies keep it open.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);

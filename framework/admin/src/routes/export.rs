@@ -6,9 +6,7 @@ use std::{
 };
 
 use axum::{
-    Extension, Json,
     body::{Body, Bytes},
-    extract::State,
     http::{header, request::Parts},
     response::{IntoResponse, Response},
 };
@@ -20,19 +18,9 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use serde::Deserialize;
 use tokio::time::Instant;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
-use crate::{
-    access::{Access, Scope},
-    api::{ErrorCode, Imported, User},
-    context::Shared,
-    error::{ApiError, ApiResult},
-    http::extract::Query,
-    registry::Registry,
-};
+use crate::{api::Imported, routes::prelude::*};
 
 /// How long an export may be silent before it sends a space, so that proxies keep it open.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);

@@ -1,18 +1,6 @@
 //! The lineage, and resuming the work that a restore has paused.
 
-use axum::{Json, extract::State};
-use duractor::Node;
-use utoipa_axum::routes;
-
-use super::change::done;
-use crate::{
-    access::Access,
-    api::{Done, LineageStatus, Reason},
-    context::Shared,
-    error::ApiResult,
-    http::extract::JsonBody,
-    registry::Registry,
-};
+use crate::{api::LineageStatus, routes::prelude::*};
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(lineage));

@@ -1,9 +1,8 @@
 //! Routes about the API itself.
 
-use axum::{Extension, Json, body::Bytes, http::header, response::IntoResponse};
-use utoipa_axum::routes;
+use axum::{body::Bytes, http::header, response::IntoResponse};
 
-use crate::{access::Access, api::User, registry::Registry};
+use crate::routes::prelude::*;
 
 /// The OpenAPI document as JSON. It is complete only after all routes have been registered.
 #[derive(Clone)]

@@ -2,24 +2,16 @@
 
 use std::time::Duration;
 
-use axum::{Json, extract::State, http::header::CONTENT_TYPE, response::IntoResponse};
-use duractor::{
-    Node,
-    cluster::NodeQuery,
-    monitoring::{Histogram, Series, Traffic, Value},
-};
-use serde::{Deserialize, Serialize};
+use axum::{http::header::CONTENT_TYPE, response::IntoResponse};
+use duractor::monitoring::{Histogram, Series, Traffic, Value};
 use tokio::time::timeout;
-use utoipa_axum::routes;
 
 use super::probes::readiness;
 use crate::{
-    access::Access,
-    api::{Latency, NodeStats, PerNode, ShardStats},
-    context::{Answer, Context, Shared},
-    error::ApiResult,
+    api::{Latency, NodeStats, ShardStats},
+    context::Context,
     prometheus,
-    registry::Registry,
+    routes::prelude::*,
 };
 
 /// A node that takes longer to check its readiness is reported as not ready.

@@ -13,6 +13,7 @@ mod meta;
 mod metrics;
 mod nodes;
 mod operations;
+mod prelude;
 mod probes;
 mod replication;
 mod scrub;

@@ -1,25 +1,11 @@
 //! Routes that each node answers for itself: configuration, versions and the log filter.
 
-use axum::{Json, extract::State};
-use duractor::{
-    Node,
-    cluster::{Cluster, NodeQuery},
-    config::Reloadable,
-};
-use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
+use duractor::{cluster::Cluster, config::Reloadable};
 
 use crate::{
-    access::Access,
-    api::{
-        ErrorCode, LogLevelRequest, NodeConfig, NodeLogLevel, NodeVersions, PerNode, Problem,
-        Setting,
-    },
-    context::{Answer, Shared},
-    error::ApiResult,
-    http::extract::JsonBody,
+    api::{LogLevelRequest, NodeConfig, NodeLogLevel, NodeVersions, Setting},
     logging,
-    registry::Registry,
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

@@ -2,33 +2,20 @@
 
 use std::time::Duration;
 
-use axum::{Json, extract::State, http::StatusCode};
+use axum::http::StatusCode;
 use duractor::{
-    Node, NodeId, ShardId,
-    cluster::{
-        ClusterError, DrainMode, DrainStatus, NodeQuery, RejectReason, WhatIf, dry_run::Change,
-    },
+    NodeId, ShardId,
+    cluster::{ClusterError, DrainMode, DrainStatus, RejectReason, WhatIf, dry_run::Change},
 };
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
-use super::{
-    change::{done, signed},
-    node_of,
-    status::drain_kind,
-};
+use super::{node_of, status::drain_kind};
 use crate::{
-    access::Access,
     api::{
-        Done, DrainProgress, DrainRequest, ErrorCode, PerNode, Plan, PlannedMove, Reason,
-        RemoveRequest, SkippedVoters, TransferRequest, User,
+        DrainProgress, DrainRequest, Plan, PlannedMove, RemoveRequest, SkippedVoters,
+        TransferRequest,
     },
-    context::{Answer, Shared},
-    error::{ApiError, ApiResult},
-    http::extract::{JsonBody, Path, Query},
-    registry::Registry,
+    routes::prelude::*,
 };
 
 const DEFAULT_WAIT_MS: u32 = 30_000;
@@ -36,7 +23,7 @@ const DEFAULT_WAIT_MS: u32 = 30_000;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-type Caller = axum::Extension<User>;
+type Caller = Extension<User>;
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(drain_progress));

@@ -2,15 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use axum::{extract::State, http::StatusCode};
+use axum::http::StatusCode;
 use duractor::NotReady;
-use utoipa_axum::routes;
 
-use crate::{
-    access::Access,
-    context::{Context, Shared},
-    registry::Registry,
-};
+use crate::{context::Context, routes::prelude::*};
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Open, routes!(livez));

@@ -1,18 +1,8 @@
 //! The route that changes the replication factor.
 
-use axum::{Extension, extract::State};
 use duractor::cluster::{ClusterError, RejectReason};
-use utoipa_axum::routes;
 
-use super::change::{done, signed};
-use crate::{
-    access::Access,
-    api::{Done, ErrorCode, ReplicationRequest, User},
-    context::Shared,
-    error::ApiResult,
-    http::extract::JsonBody,
-    registry::Registry,
-};
+use crate::{api::ReplicationRequest, routes::prelude::*};
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Admin, routes!(set_replication));

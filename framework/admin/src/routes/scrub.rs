@@ -1,18 +1,6 @@
 //! The status of the scrub, and starting a pass.
 
-use axum::{Json, extract::State};
-use duractor::{Node, cluster::NodeQuery};
-use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
-
-use crate::{
-    access::Access,
-    api::{NodeScrub, PerNode, Problem, Reason},
-    context::{Answer, Shared},
-    error::ApiResult,
-    http::extract::JsonBody,
-    registry::Registry,
-};
+use crate::{api::NodeScrub, routes::prelude::*};
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(scrub_status));

@@ -2,20 +2,15 @@
 
 use std::time::Duration;
 
-use axum::{Json, body::Bytes, extract::State};
+use axum::body::Bytes;
 use duractor_backup::site::{self, Promotion, SiteError};
-use utoipa_axum::routes;
 
 use crate::{
-    access::Access,
     api::{
-        ErrorCode, FollowRequest, PromoteRequest, Promoted, Reason, SitePeer, SiteRole, SiteStatus,
-        SiteVerification, SwitchoverRequest,
+        FollowRequest, PromoteRequest, Promoted, SitePeer, SiteRole, SiteStatus, SiteVerification,
+        SwitchoverRequest,
     },
-    context::Shared,
-    error::{ApiError, ApiResult},
-    http::extract::JsonBody,
-    registry::Registry,
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

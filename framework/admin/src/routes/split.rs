@@ -1,18 +1,8 @@
 //! Splitting shards.
 
-use axum::{Json, extract::State};
 use duractor::ShardId;
-use utoipa_axum::routes;
 
-use super::change::{done, signed};
-use crate::{
-    access::Access,
-    api::{Done, Reason, SplitAdvice, User},
-    context::Shared,
-    error::ApiResult,
-    http::extract::{JsonBody, Path},
-    registry::Registry,
-};
+use crate::{api::SplitAdvice, routes::prelude::*};
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(split_advice));
@@ -36,7 +26,7 @@ async fn split_advice(State(context): State<Shared>) -> ApiResult<Vec<SplitAdvic
     responses((status = OK, description = "The shard was split", body = Done)))]
 async fn split(
     State(context): State<Shared>,
-    caller: axum::Extension<User>,
+    caller: Extension<User>,
     Path(shard): Path<u16>,
     JsonBody(Reason { reason }): JsonBody<Reason>,
 ) -> ApiResult<Done> {

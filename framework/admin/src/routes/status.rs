@@ -2,27 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use axum::{Json, extract::State};
 use duractor::{
-    Member, Node, ShardId,
-    cluster::{self, BalanceStatus, Cluster, DrainMode, NodeQuery, moves::MovePhase},
+    Member, ShardId,
+    cluster::{self, BalanceStatus, Cluster, DrainMode, moves::MovePhase},
 };
 use duractor_journal::{GroupStatus, ReplicaStats, Role};
-use serde::{Deserialize, Serialize};
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::{entities::quarantine_problem, lineage::lineage_status, node_of, probes::readiness};
 use crate::{
-    access::Access,
     api::{
-        ClusterChange, DrainKind, Health, History, MoveStatus, NodeStatus, Phase, Problem,
-        RebalanceStatus, ReplicaStatus, ShardStatus, Status,
+        ClusterChange, DrainKind, Health, History, MoveStatus, NodeStatus, Phase, RebalanceStatus,
+        ReplicaStatus, ShardStatus, Status,
     },
-    context::{Answer, Shared},
-    error::{ApiError, ApiResult},
-    http::extract::Query,
-    registry::Registry,
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

@@ -1,23 +1,15 @@
 //! Routes for an entity's state and events.
 
-use axum::{Extension, Json, extract::State};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use duractor::{
     AsOf, EntityId, Seq, Timestamp,
     inspect::{EventContents, EventInfo, EventPage, EventRange},
 };
-use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::{EntityPath, name, not_stored};
 use crate::{
-    access::{Access, Scope},
-    api::{EntityEvent, EntityEvents, EntityName, EntityState, ErrorCode},
-    context::Shared,
-    error::{ApiError, ApiResult},
-    http::extract::{Path, Query},
-    registry::Registry,
+    api::{EntityEvent, EntityEvents, EntityName, EntityState},
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

@@ -1,25 +1,17 @@
 //! Routes for locks, singletons, schedules and open transactions.
 
-use axum::{Json, extract::State};
 use duractor::{
     HolderInfo, Timestamp,
     inspect::{LockInfo, ScheduleInfo, SingletonInfo, TransactionInfo},
 };
-use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::{PageParams, name, named, number_of, problems};
 use crate::{
-    access::Access,
     api::{
         LockHolder, LockPage, LockStatus, OpenTransaction, ScheduleStatus, Schedules,
         SingletonStatus, Singletons, Transactions,
     },
-    context::Shared,
-    error::ApiResult,
-    http::extract::Query,
-    registry::Registry,
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

@@ -1,19 +1,11 @@
 //! Erasing an entity, and the progress of erasures.
 
-use axum::{Extension, Json, extract::State};
 use duractor::erasure::{self, EraseError, ErasureStatus};
-use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::{EntityPath, KeyParams, problems};
 use crate::{
-    access::{Access, Scope},
-    api::{EraseRequest, ErasureInfo, ErasureStage, Erasures, ErrorCode, Problem},
-    context::Shared,
-    error::ApiResult,
-    http::extract::{JsonBody, Path, Query},
-    registry::Registry,
+    api::{EraseRequest, ErasureInfo, ErasureStage, Erasures},
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

@@ -2,23 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use axum::{Extension, Json, extract::State};
 use duractor::{
-    Node, StoredSchemas,
-    cluster::NodeQuery,
+    StoredSchemas,
     inspect::{KindInfo, ShapeOf, StoredShape},
 };
-use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 use super::{PageParams, named};
 use crate::{
-    access::{Access, Scope},
-    api::{ErrorCode, KeyPage, Kind, KindSchemas, KindShape, Kinds, ShapeSubject},
-    context::{Answer, Shared},
-    error::{ApiError, ApiResult},
-    http::extract::{Path, Query},
-    registry::Registry,
+    api::{KeyPage, Kind, KindSchemas, KindShape, Kinds, ShapeSubject},
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

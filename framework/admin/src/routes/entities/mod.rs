@@ -10,25 +10,16 @@ mod query;
 mod repair;
 mod tenants;
 
-use axum::{Extension, Json, extract::State};
 use duractor::{
-    EntityId, Member, Node, PendingDelivery, Tenant,
-    inspect::{self, Cursor, Gap, WorkInfo, redact},
+    AskError, EntityId, Member, PendingDelivery, Seq, Tenant,
+    inspect::{self, Cursor, EventRange, Gap, WorkInfo, redact},
 };
-use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use crate::{
-    access::{Access, Scope},
     api::{
-        AbandonedDelivery, Delivery, EntityName, EntitySummary, ErrorCode, Quarantined, Reminder,
-        ShardProblem, User,
+        AbandonedDelivery, Delivery, EntityName, EntitySummary, Quarantined, Reminder, ShardProblem,
     },
-    context::Shared,
-    error::{ApiError, ApiResult},
-    http::extract::{Path, Query},
-    registry::Registry,
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {
@@ -105,6 +96,22 @@ fn invalid_after(error: impl std::fmt::Display) -> ApiError {
 
 fn not_stored(entity: &EntityId) -> ApiError {
     ErrorCode::NotFound.because(format!("nothing is stored for the entity {entity}"))
+}
+
+/// Fails if nothing is stored for an entity.
+async fn require_stored(node: &Node, entity: &EntityId) -> Result<(), ApiError> {
+    let stored = node.inspect().timeline(entity, EventRange::From(Seq::MAX), 1).await?;
+    stored.map(drop).ok_or_else(|| not_stored(entity))
+}
+
+/// Converts the error of a change. A quarantine's reason is shown as far as the user may see it.
+fn failed_change(entity: &EntityId, error: AskError, user: &User, if_unknown: String) -> ApiError {
+    match error {
+        AskError::Quarantined { reason, .. } => ErrorCode::Rejected
+            .because(format!("{entity} is quarantined: {}", visible(&reason, user).0)),
+        AskError::UnknownCommand { .. } => ErrorCode::Rejected.because(if_unknown),
+        error => error.into(),
+    }
 }
 
 /// Returns an entity's location, revision, quarantine, deliveries and reminders.

@@ -1,23 +1,14 @@
 //! Inspecting and operating projections and their dead-letter queues.
 
-use axum::{Extension, Json, extract::State};
 use duractor::{DeadLetter, ProjectionError, ProjectionName, ProjectionStatus, Seq, WorkerStatus};
-use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::{EntityPath, KeyParams, name, visible};
 use crate::{
-    access::{Access, Scope},
     api::{
-        DeadLetterInfo, DeadLetterRequest, DeadLetters, Done, ErrorCode, ProjectionInfo,
-        ProjectionList, ProjectionPhase, ProjectionRequest, ProjectionWorker, User,
+        DeadLetterInfo, DeadLetterRequest, DeadLetters, ProjectionInfo, ProjectionList,
+        ProjectionPhase, ProjectionRequest, ProjectionWorker,
     },
-    context::Shared,
-    error::{ApiError, ApiResult},
-    http::extract::{JsonBody, Path, Query},
-    registry::Registry,
-    routes::change::done,
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {

@@ -2,23 +2,16 @@
 
 use std::time::Duration;
 
-use axum::{Extension, Json, extract::State};
 use duractor::{
     QueryError, Timestamp,
     inspect::{FoundEvent, Search},
 };
 use duractor_journal::follow::TenantFilter;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::{contents::event, invalid_after, kinds::schemas_with, name};
 use crate::{
-    access::{Access, Scope},
-    api::{ErrorCode, QueriedEvent, QueryPage, User},
-    context::Shared,
-    error::{ApiError, ApiResult},
-    http::extract::Query,
-    registry::Registry,
+    api::{QueriedEvent, QueryPage},
+    routes::prelude::*,
 };
 
 const MAX_WAIT_MS: u64 = 10_000;

@@ -1,26 +1,14 @@
 //! Routes for quarantined entities and abandoned deliveries.
 
-use axum::{Extension, Json, extract::State};
-use duractor::{
-    AskError, EntityId, Seq,
-    inspect::{EventRange, Retry},
-};
-use utoipa_axum::routes;
+use duractor::{EntityId, inspect::Retry};
 
 use super::{
-    EntityPath, KeyParams, PageParams, abandoned, invalid_after, not_stored, problems, quarantined,
-    visible,
+    EntityPath, KeyParams, PageParams, abandoned, failed_change, invalid_after, not_stored,
+    problems, quarantined, require_stored,
 };
 use crate::{
-    access::{Access, Scope},
-    api::{
-        AbandonedPage, ErrorCode, QuarantinePage, Reason, Released, Retried, Retries, RetryRequest,
-        User,
-    },
-    context::Shared,
-    error::{ApiError, ApiResult},
-    http::extract::{JsonBody, Path, Query},
-    registry::Registry,
+    api::{AbandonedPage, QuarantinePage, Released, Retried, Retries, RetryRequest},
+    routes::prelude::*,
 };
 
 pub(super) fn register(registry: &mut Registry) {
@@ -63,15 +51,15 @@ async fn release(
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(_): JsonBody<Reason>,
 ) -> ApiResult<Released> {
-    let (id, inspector) = (path.id(&scope, key)?, context.node()?.inspect());
-    let released = inspector.clear_quarantine(&id).await?;
+    let id = path.id(&scope, key)?;
+    let node = context.node()?;
+    let released = node.inspect().clear_quarantine(&id).await?;
     let message = if released {
         format!(
             "cleared the quarantine of {id}; if the cause remains, its next command restores it"
         )
     } else {
-        let stored = inspector.timeline(&id, EventRange::From(Seq::MAX), 1).await?;
-        stored.ok_or_else(|| not_stored(&id))?;
+        require_stored(node, &id).await?;
         format!("{id} is not quarantined")
     };
     Ok(Json(Released { released, message }))
@@ -108,7 +96,11 @@ async fn retry_deliveries(
 ) -> ApiResult<Retries> {
     let id = path.id(&scope, key)?;
     let results = context.node()?.inspect().retry_deliveries(&id, only, force).await;
-    let results = results.map_err(|error| failed_retry(&id, error, &user))?;
+    let if_unknown = format!(
+        "the node that runs {id} has not registered its kind, or runs a release that cannot retry \
+         deliveries"
+    );
+    let results = results.map_err(|error| failed_change(&id, error, &user, if_unknown))?;
     let (mut retried, mut skipped) = (Vec::new(), Vec::new());
     for (number, retry) in results.ok_or_else(|| not_stored(&id))? {
         match retry {
@@ -141,16 +133,4 @@ fn summarize(retried: &[Retried], skipped: usize) -> String {
         message += &format!("; skipped because they need `force`: {skipped}");
     }
     message
-}
-
-fn failed_retry(id: &EntityId, error: AskError, user: &User) -> ApiError {
-    match error {
-        AskError::Quarantined { reason, .. } => ErrorCode::Rejected
-            .because(format!("{id} is quarantined: {}", visible(&reason, user).0)),
-        AskError::UnknownCommand { .. } => ErrorCode::Rejected.because(format!(
-            "the node that runs {id} has not registered its kind, or runs a release that cannot \
-             retry deliveries"
-        )),
-        error => error.into(),
-    }
 }

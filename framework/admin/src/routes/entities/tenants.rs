@@ -2,20 +2,12 @@
 
 use std::time::Duration;
 
-use axum::{Extension, Json, extract::State};
 use duractor::{CommitStatus, Timestamp, erasure::EraseError};
-use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use super::problems;
 use crate::{
-    access::{Access, Scope},
-    api::{ErrorCode, Reason, TenantErased, TenantPurge, TenantSummary, Tenants},
-    context::Shared,
-    error::ApiResult,
-    http::extract::{JsonBody, Path, Query},
-    registry::Registry,
+    api::{TenantErased, TenantPurge, TenantSummary, Tenants},
+    routes::prelude::*,
 };
 
 /// How long one request erases, so that it ends before a proxy's timeout.
