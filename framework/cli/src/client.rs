@@ -31,6 +31,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 const RATE_LIMIT_RETRIES: usize = 5;
 const JSON: &str = "application/json";
 const JSON_LINES: &str = "application/x-ndjson";
+const NO_BODY: (&str, Bytes) = (JSON, Bytes::new());
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const ADDRESS_HINT: &str = "check that the node is running, and that --at has the address of its \
                             admin API (admin.listen), with http or https as configured";
@@ -120,8 +121,7 @@ impl Client {
         body: impl Serialize,
     ) -> Result<Reply<T>> {
         let body = serde_json::to_string(&body).map_err(|error| Exit::Failed.because(error))?;
-        let response = self.exchange(&Method::POST, &route, &body).await?;
-        parse(check(response, &Method::POST)?, &Method::POST)
+        parse(self.post_as(&route, JSON, body.into()).await?, &Method::POST)
     }
 
     /// Posts JSON lines.
@@ -130,8 +130,11 @@ impl Client {
         route: &Route,
         lines: Bytes,
     ) -> Result<Reply<T>> {
-        let response = self.exchange_as(&Method::POST, route, (JSON_LINES, lines)).await?;
-        parse(check(response, &Method::POST)?, &Method::POST)
+        parse(self.post_as(route, JSON_LINES, lines).await?, &Method::POST)
+    }
+
+    async fn post_as(&self, route: &Route, media: &str, body: Bytes) -> Result<String> {
+        check(self.exchange(&Method::POST, route, (media, body)).await?, &Method::POST)
     }
 
     /// Opens a stream of JSON lines.
@@ -151,12 +154,12 @@ impl Client {
 
     /// Returns the body of a successful `GET`, whatever its format.
     pub(crate) async fn text(&self, route: Route) -> Result<String> {
-        check(self.exchange(&Method::GET, &route, "").await?, &Method::GET)
+        check(self.exchange(&Method::GET, &route, NO_BODY).await?, &Method::GET)
     }
 
     /// Returns whether a probe succeeds, and its explanation.
     pub(crate) async fn probe(&self, route: Route) -> Result<(bool, String)> {
-        match self.exchange(&Method::GET, &route, "").await? {
+        match self.exchange(&Method::GET, &route, NO_BODY).await? {
             (StatusCode::SERVICE_UNAVAILABLE, why) => Ok((false, why)),
             response => Ok((true, check(response, &Method::GET)?)),
         }
@@ -170,7 +173,7 @@ impl Client {
     async fn stream(&self, route: Route, media: &str, after: Option<HeaderValue>) -> Result<Body> {
         let get = &Method::GET;
         let open = async {
-            let mut request = self.request(get, &route, (JSON, Bytes::new()))?;
+            let mut request = self.request(get, &route, NO_BODY)?;
             request.headers_mut().extend(after.map(|id| (LAST_EVENT_ID, id)));
             let response = self.send(request).await?;
             let content_type = response.headers().get(header::CONTENT_TYPE);
@@ -184,15 +187,6 @@ impl Client {
     }
 
     async fn exchange(
-        &self,
-        method: &Method,
-        route: &Route,
-        body: &str,
-    ) -> Result<(StatusCode, String)> {
-        self.exchange_as(method, route, (JSON, body.to_owned().into())).await
-    }
-
-    async fn exchange_as(
         &self,
         method: &Method,
         route: &Route,

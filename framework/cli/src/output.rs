@@ -7,6 +7,7 @@ use std::{
 };
 
 use comfy_table::{Table, presets::NOTHING};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde::Serialize;
 use serde_json::json;
 
@@ -147,6 +148,14 @@ impl Output {
             let _ = self.error.set(error);
         }
     }
+}
+
+/// Returns a progress bar that clears itself. It draws only if standard error is a terminal.
+pub(crate) fn progress_bar(is_wanted: bool, length: u64, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template);
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
+    let bar = if is_wanted { ProgressBar::new(length) } else { ProgressBar::hidden() };
+    bar.with_style(style).with_finish(ProgressFinish::AndClear)
 }
 
 /// Prints text on standard error, keeping its line breaks.

@@ -1,21 +1,17 @@
 //! The commands that read a backup location directly: `backup list`, `backup verify` and `restore`.
 
-use std::{
-    io::{self, IsTerminal},
-    path::PathBuf,
-};
+use std::path::PathBuf;
 
 use clap::Args;
 use duractor::{Env, Timestamp, restore::RestoreError};
 use duractor_admin::api::Backups;
 use duractor_backup::{BackupError, Location, Progress, Target};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::json;
 
 use super::keys::KeyArgs;
 use crate::{
     failure::{Exit, Failure, Result, problems},
-    output::{Output, row},
+    output::{Output, progress_bar, row},
     text::{bytes, count, exact_time, parse_time},
 };
 
@@ -91,12 +87,8 @@ fn failure(error: BackupError) -> Failure {
 }
 
 /// Returns a function that draws progress on a terminal until it is dropped.
-fn progress_bar(out: &Output) -> impl Fn(Progress) + Send + Sync + 'static {
-    let style = ProgressStyle::with_template("[{bar:30}] {bytes} of {total_bytes}, {eta} left");
-    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
-    let is_shown = io::stderr().is_terminal() && !out.json;
-    let bar = if is_shown { ProgressBar::new(1) } else { ProgressBar::hidden() };
-    let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);
+fn show_progress(out: &Output) -> impl Fn(Progress) + Send + Sync + 'static {
+    let bar = progress_bar(!out.json, 1, "[{bar:30}] {bytes} of {total_bytes}, {eta} left");
     move |Progress { done, total, .. }| {
         bar.set_length(total);
         bar.set_position(done);
@@ -127,7 +119,7 @@ pub(crate) async fn list(out: &Output, from: &str, keys: &KeyArgs) -> Result {
 
 impl VerifyBackup {
     pub(crate) async fn run(self, out: &Output) -> Result {
-        let mut verify = open(&self.from, &self.keys)?.verify().on_progress(progress_bar(out));
+        let mut verify = open(&self.from, &self.keys)?.verify().on_progress(show_progress(out));
         let parent = self.scratch.unwrap_or_else(std::env::temp_dir);
         let scratch = self.deep.then(|| tempfile::tempdir_in(&parent)).transpose();
         let scratch = scratch.map_err(|error| Failure::file(&parent, error))?;
@@ -181,7 +173,7 @@ impl RestoreBackup {
                  run again; restore with --paused to hold them back",
             );
         }
-        let restored = restore.on_progress(progress_bar(out)).run(&self.data_dir).await;
+        let restored = restore.on_progress(show_progress(out)).run(&self.data_dir).await;
         let restored = restored.map_err(failure)?;
         let lost: Vec<_> = restored.unrecoverable.iter().map(ToString::to_string).collect();
         let report = json!({

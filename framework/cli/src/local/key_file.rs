@@ -9,7 +9,7 @@ use std::{
 
 use duractor::{
     Env,
-    encryption::{FileKeys, KeyId, KeyProvider, MasterKey},
+    encryption::{FileKeys, KeyId, MasterKey},
 };
 use serde_json::json;
 

@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 use duractor::cluster::{ADMIN_AUDIT_FILE, ClusterError};
 use duractor_admin::audit;
 use duractor_journal::{JournalError, LogReader, encryption::Keyring};
-use indicatif::{ProgressBar, ProgressFinish, ProgressIterator, ProgressStyle};
 use serde::Serialize;
 
 use super::data_dir::DataDir;
 use crate::{
     failure::{Exit, Result, problems},
-    output::{Output, row},
+    output::{Output, progress_bar, row},
     text::{count, name, optional},
 };
 
@@ -82,10 +81,7 @@ fn check_log(
         }
     };
     let files = log.verify();
-    let style = ProgressStyle::with_template("[{bar:30}] {pos} of {len} log files");
-    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
-    let bar = if out.json { ProgressBar::hidden() } else { ProgressBar::new(files.len() as u64) };
-    let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);
+    let bar = progress_bar(!out.json, files.len() as u64, "[{bar:30}] {pos} of {len} log files");
     let checked = files.progress_with(bar).map(|(file, frames)| {
         match (frames, log.torn_tail().filter(|(torn, _)| *torn == file)) {
             (Err(error), _) => log_failure(&file, error),

@@ -7,7 +7,7 @@ use std::{
 
 use clap::Args;
 use duractor_admin::api::{DrainKind, DrainProgress, DrainRequest};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::ProgressBar;
 use tokio::time::{Instant, sleep};
 
 use super::{Confirmed, Remote, Why};
@@ -15,7 +15,7 @@ use crate::{
     client::{Reply, Route},
     connection::parse_duration,
     failure::{Exit, Result},
-    output::Output,
+    output::{Output, progress_bar},
     text::{count, escape, list, yes_no},
 };
 
@@ -88,15 +88,9 @@ impl Remote<'_> {
                 deadline = deadline.min(Instant::now() + SETTLE_TIME);
             }
             sleep(POLL_INTERVAL).await;
-            match self.client.get(progress_route(node)).await {
-                Ok(reply) => last = reply,
-                // The cluster's leadership can be among those that move.
-                Err(failure) if failure.exit == Exit::Unreachable => bar.say(failure.message),
-                Err(failure) => {
-                    let why = format!("the operation began, but then: {}", failure.message);
-                    return Err(Exit::OutcomeUnknown.because(why));
-                }
-            }
+            let reply = self.client.get(progress_route(node)).await;
+            // The cluster's leadership can be among those that move.
+            last = bar.polled(reply, "the operation began")?.unwrap_or(last);
         }
         Ok(last)
     }
@@ -111,10 +105,8 @@ pub(super) struct Bar<'a> {
 
 impl<'a> Bar<'a> {
     pub(super) fn new(out: &'a Output) -> Self {
-        let style = ProgressStyle::with_template("[{bar:30}] {elapsed:>3} {wide_msg}");
-        let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
         let bar = (io::stderr().is_terminal() && !out.json)
-            .then(|| ProgressBar::new(1).with_style(style).with_finish(ProgressFinish::AndClear));
+            .then(|| progress_bar(true, 1, "[{bar:30}] {elapsed:>3} {wide_msg}"));
         Self { out, bar, said: String::new() }
     }
 
@@ -124,6 +116,21 @@ impl<'a> Bar<'a> {
             let total = bar.length().unwrap_or(0).max(left as u64);
             bar.set_length(total);
             bar.set_position(total - left as u64);
+        }
+    }
+
+    /// Handles a poll that follows a change, which `done` describes. An unreachable node is only
+    /// shown, and gives `None`.
+    pub(super) fn polled<T>(&mut self, reply: Result<T>, done: &str) -> Result<Option<T>> {
+        match reply {
+            Ok(reply) => Ok(Some(reply)),
+            Err(failure) if failure.exit == Exit::Unreachable => {
+                self.say(failure.message);
+                Ok(None)
+            }
+            Err(failure) => {
+                Err(Exit::OutcomeUnknown.because(format!("{done}, but then: {}", failure.message)))
+            }
         }
     }
 

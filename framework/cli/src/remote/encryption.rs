@@ -8,7 +8,6 @@ use std::{
 
 use clap::Subcommand;
 use duractor_admin::api::{EncryptionState, NodeEncryption, PerNode};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
 use super::{Remote, Why, note_unreachable};
@@ -17,7 +16,7 @@ use crate::{
     connection::{Connection, parse_duration},
     failure::{Exit, Result},
     local::{key_file, keys::KeyArgs},
-    output::{Output, row},
+    output::{Output, progress_bar, row},
     text::{bytes, list, name, optional},
 };
 
@@ -79,10 +78,7 @@ impl Remote<'_> {
         // A node that has not noticed a new key yet would count as finished. One that fails to load
         // its keys reports a problem, and a slow one has at least begun.
         self.client.post::<Nodes>(reload_route(), Why { reason: None }.body()).await?;
-        let style = ProgressStyle::with_template("[{bar:30}] {bytes} of {total_bytes} rewritten");
-        let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
-        let bar = if self.out.json { ProgressBar::hidden() } else { ProgressBar::new(0) };
-        let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);
+        let bar = progress_bar(!self.out.json, 0, "[{bar:30}] {bytes} of {total_bytes} rewritten");
         let (started, mut total) = (Instant::now(), 0);
         loop {
             let reply = self.client.get::<Nodes>(status_route()).await?;

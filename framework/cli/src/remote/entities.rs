@@ -13,7 +13,7 @@ use super::{
     Confirmed, Remote,
     erasure::{Erase, UntilGone},
     note_unreachable,
-    paging::{Page, PageSize, Paging},
+    paging::{Extent, Page, PageSize, Paging},
 };
 use crate::{
     client::Route,
@@ -135,24 +135,16 @@ impl Entity {
 }
 
 impl Page for KeyPage {
-    fn rows(&self) -> usize {
-        self.keys.len()
-    }
-
-    fn next(&self) -> Option<String> {
-        self.next.clone()
+    fn extent(&self) -> Extent<'_> {
+        Extent { rows: self.keys.len(), next: self.next.clone(), skipped: &[] }
     }
 }
 
 impl Page for EntityEvents {
     const CURSOR: &str = "from";
 
-    fn rows(&self) -> usize {
-        self.events.len()
-    }
-
-    fn next(&self) -> Option<String> {
-        self.next.map(|seq| seq.to_string())
+    fn extent(&self) -> Extent<'_> {
+        Extent { rows: self.events.len(), next: self.next.map(|seq| seq.to_string()), skipped: &[] }
     }
 }
 
@@ -186,9 +178,8 @@ impl Remote<'_> {
                 let warning = format!("Deleting {name} cannot be undone.");
                 // Scripts are not asked.
                 self.out.confirm(flags.yes || !stdin().is_terminal(), &warning, "yes")?;
-                let reply = self.client.post(entity.route(&["delete"]), flags.why.body()).await?;
-                reply.print(self.out, |out, it: &Deleted| out.line(&it.message));
-                Ok(())
+                let show = |out: &Output, it: &Deleted| out.line(&it.message);
+                self.change_and_show(entity.route(&["delete"]), flags.why.body(), show).await
             }
             EntitiesCommand::Erase { entity, erase } => {
                 self.erase(|below| entity.route(below), erase).await

@@ -88,14 +88,8 @@ impl Remote<'_> {
             bar.remaining(last.value.pending_nodes.len());
             bar.say(format!("{}: {}", stage(&last.value), waiting(&last.value)));
             sleep(POLL_INTERVAL).await;
-            match self.client.get(route.clone()).await {
-                Ok(reply) => last = reply,
-                Err(failure) if failure.exit == Exit::Unreachable => bar.say(failure.message),
-                Err(failure) => {
-                    let why = format!("the entity is erased, but then: {}", failure.message);
-                    return Err(Exit::OutcomeUnknown.because(why));
-                }
-            }
+            let reply = self.client.get(route.clone()).await;
+            last = bar.polled(reply, "the entity is erased")?.unwrap_or(last);
         }
         drop(bar);
         match last.print(self.out, show).completed_ms {

@@ -14,7 +14,7 @@ use duractor::{
     export::{MAX_LINE_BYTES, Marker},
 };
 use flate2::{Compression, write::GzEncoder};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::ProgressBar;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -23,7 +23,7 @@ use crate::{
     client::{Client, Route},
     connection::Connection,
     failure::{Exit, Failure, Result},
-    output::Output,
+    output::{self, Output},
     text::{count, escape_json, parse_time},
 };
 
@@ -67,13 +67,11 @@ pub(crate) struct Export {
 
 /// Returns a progress bar, which is hidden unless a person is watching.
 pub(super) fn progress_bar(is_wanted: bool) -> ProgressBar {
-    if !is_wanted || !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
+    let template = "[{bar:30}] {percent:>3}% {elapsed:>3} {wide_msg}";
+    let bar = output::progress_bar(is_wanted, 1, template);
+    if !bar.is_hidden() {
+        bar.enable_steady_tick(Duration::from_millis(200));
     }
-    let style = ProgressStyle::with_template("[{bar:30}] {percent:>3}% {elapsed:>3} {wide_msg}");
-    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
-    let bar = ProgressBar::new(1).with_style(style).with_finish(ProgressFinish::AndClear);
-    bar.enable_steady_tick(Duration::from_millis(200));
     bar
 }
 

@@ -91,8 +91,17 @@ impl Remote<'_> {
 
     /// Makes a change and prints what was done.
     async fn change(&self, route: Route, body: impl Serialize) -> Result {
-        let reply = self.client.post(route, body).await?;
-        reply.print(self.out, |out, done: &Done| out.line(&done.message));
+        self.change_and_show(route, body, |out, done: &Done| out.line(&done.message)).await
+    }
+
+    /// Makes a change and prints the response.
+    async fn change_and_show<T: DeserializeOwned>(
+        &self,
+        route: Route,
+        body: impl Serialize,
+        show: impl Fn(&Output, &T),
+    ) -> Result {
+        self.client.post(route, body).await?.print(self.out, show);
         Ok(())
     }
 

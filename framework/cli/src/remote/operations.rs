@@ -70,14 +70,10 @@ impl Remote<'_> {
         let advice = Route::api("cluster/split-advice");
         let shards = match (shard, advised) {
             (Some(shard), _) => vec![shard],
-            (None, true) => self
-                .client
-                .get::<Vec<SplitAdvice>>(advice.clone())
-                .await?
-                .value
-                .iter()
-                .map(|it| it.shard)
-                .collect(),
+            (None, true) => {
+                let advised: Vec<SplitAdvice> = self.client.get(advice.clone()).await?.value;
+                advised.iter().map(|it| it.shard).collect()
+            }
             (None, false) => Vec::new(),
         };
         if shards.is_empty() {

@@ -35,13 +35,15 @@ pub(super) trait Page: DeserializeOwned {
     /// The parameter, and the flag, that selects a page.
     const CURSOR: &str = "after";
 
-    fn rows(&self) -> usize;
+    fn extent(&self) -> Extent<'_>;
+}
 
-    fn next(&self) -> Option<String>;
-
-    fn skipped(&self) -> &[ShardProblem] {
-        &[]
-    }
+/// What a page covers.
+pub(super) struct Extent<'a> {
+    pub(super) rows: usize,
+    /// The cursor of the next page, if there is one.
+    pub(super) next: Option<String>,
+    pub(super) skipped: &'a [ShardProblem],
 }
 
 impl Remote<'_> {
@@ -58,14 +60,14 @@ impl Remote<'_> {
         loop {
             let page = route.clone().query(T::CURSOR, cursor.as_ref());
             let reply = self.client.get::<T>(page).await?;
-            let (page, previous) = (&reply.value, cursor);
-            cursor = page.next().filter(|next| Some(next) != previous.as_ref());
-            rows += page.rows();
+            let (page, previous) = (reply.value.extent(), cursor);
+            cursor = page.next.filter(|next| Some(next) != previous.as_ref());
+            rows += page.rows;
             let is_last = cursor.is_none() || (!all && rows >= enough) || out.is_closed();
-            note_skipped(out, page.skipped());
+            note_skipped(out, page.skipped);
             if !out.json {
                 pages.push(reply.value);
-            } else if page.rows() > 0 || is_last {
+            } else if page.rows > 0 || is_last {
                 out.json_text(&reply.json);
             }
             if !out.json && (rows >= MAX_TABLE_ROWS || is_last && (rows > 0 || !has_printed)) {

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{
     Remote,
     entities::{entity_name, payload},
-    paging::{Page, Paging},
+    paging::{Extent, Page, Paging},
 };
 use crate::{
     client::{Client, Route},
@@ -68,12 +68,12 @@ pub(crate) struct Query {
 }
 
 impl Page for QueryPage {
-    fn rows(&self) -> usize {
-        self.events.len()
-    }
-
-    fn next(&self) -> Option<String> {
-        self.more.then(|| self.cursor.clone())
+    fn extent(&self) -> Extent<'_> {
+        Extent {
+            rows: self.events.len(),
+            next: self.more.then(|| self.cursor.clone()),
+            skipped: &[],
+        }
     }
 }
 

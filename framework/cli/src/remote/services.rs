@@ -1,12 +1,11 @@
 //! Locks, singletons, schedules and open transactions.
 
-use duractor_admin::api::{LockPage, Schedules, ShardProblem, Singletons, Transactions};
+use duractor_admin::api::{LockPage, Schedules, Singletons, Transactions};
 
 use super::{
     Remote,
-    entities::entity_name,
-    entities::tenant_name,
-    paging::{Page, Paging, note_skipped},
+    entities::{entity_name, tenant_name},
+    paging::{Extent, Page, Paging, note_skipped},
 };
 use crate::{
     client::Route,
@@ -16,16 +15,8 @@ use crate::{
 };
 
 impl Page for LockPage {
-    fn rows(&self) -> usize {
-        self.locks.len()
-    }
-
-    fn next(&self) -> Option<String> {
-        self.next.clone()
-    }
-
-    fn skipped(&self) -> &[ShardProblem] {
-        &self.unreachable
+    fn extent(&self) -> Extent<'_> {
+        Extent { rows: self.locks.len(), next: self.next.clone(), skipped: &self.unreachable }
     }
 }
 

@@ -45,13 +45,11 @@ impl Remote<'_> {
             SiteCommand::Status => {
                 let status =
                     self.client.get(Route::api("site")).await?.print(self.out, show_status);
-                return problems(
-                    status.problems.len() + usize::from(status.role == SiteRole::Fenced),
-                );
+                problems(status.problems.len() + usize::from(status.role == SiteRole::Fenced))
             }
             SiteCommand::Switchover(Confirmed { why, yes }) => {
                 self.out.confirm(yes, SWITCH_WARNING, "yes")?;
-                self.switch_over(&why, false).await?;
+                self.switch_over(&why, false).await
             }
             SiteCommand::Promote { flags, force, discard_delayed } => {
                 let status = self.client.get::<SiteStatus>(Route::api("site")).await?.value;
@@ -62,29 +60,18 @@ impl Remote<'_> {
                     self.out.confirm(flags.yes, &warning, "yes")?;
                 }
                 let request = PromoteRequest { reason: flags.why.text(), force, discard_delayed };
-                self.client
-                    .post(Route::api("site/promote"), request)
-                    .await?
-                    .print(self.out, show_promoted);
+                self.change_and_show(Route::api("site/promote"), request, show_promoted).await
             }
             SiteCommand::Follow { site, why } => {
                 let request = FollowRequest { reason: why.text(), source: site };
-                self.client
-                    .post(Route::api("site/follow"), request)
-                    .await?
-                    .print(self.out, show_status);
+                self.change_and_show(Route::api("site/follow"), request, show_status).await
             }
         }
-        Ok(())
     }
 
     pub(super) async fn switch_over(&self, why: &Why, verified: bool) -> Result {
         let request = SwitchoverRequest { reason: why.text(), verified };
-        self.client
-            .post(Route::api("site/switchover"), request)
-            .await?
-            .print(self.out, show_promoted);
-        Ok(())
+        self.change_and_show(Route::api("site/switchover"), request, show_promoted).await
     }
 }
 

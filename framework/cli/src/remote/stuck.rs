@@ -1,14 +1,12 @@
 //! Work that needs an operator: quarantined entities and abandoned deliveries.
 
 use clap::Subcommand;
-use duractor_admin::api::{
-    AbandonedPage, QuarantinePage, Released, Retries, RetryRequest, ShardProblem,
-};
+use duractor_admin::api::{AbandonedPage, QuarantinePage, Released, Retries, RetryRequest};
 
 use super::{
     Confirmed, Remote, Why,
     entities::{Entity, entity_name, tenant_name},
-    paging::{Page, Paging},
+    paging::{Extent, Page, Paging},
 };
 use crate::{
     client::Route,
@@ -51,30 +49,14 @@ pub(crate) enum DeliveriesCommand {
 }
 
 impl Page for QuarantinePage {
-    fn rows(&self) -> usize {
-        self.entities.len()
-    }
-
-    fn next(&self) -> Option<String> {
-        self.next.clone()
-    }
-
-    fn skipped(&self) -> &[ShardProblem] {
-        &self.unreachable
+    fn extent(&self) -> Extent<'_> {
+        Extent { rows: self.entities.len(), next: self.next.clone(), skipped: &self.unreachable }
     }
 }
 
 impl Page for AbandonedPage {
-    fn rows(&self) -> usize {
-        self.deliveries.len()
-    }
-
-    fn next(&self) -> Option<String> {
-        self.next.clone()
-    }
-
-    fn skipped(&self) -> &[ShardProblem] {
-        &self.unreachable
+    fn extent(&self) -> Extent<'_> {
+        Extent { rows: self.deliveries.len(), next: self.next.clone(), skipped: &self.unreachable }
     }
 }
 
@@ -85,9 +67,8 @@ impl Remote<'_> {
                 self.show_pages(Route::api("quarantine"), paging, show_quarantine).await
             }
             QuarantineCommand::Clear { entity, why } => {
-                let reply = self.client.post(entity.route(&["release"]), why.body()).await?;
-                reply.print(self.out, |out, it: &Released| out.line(&it.message));
-                Ok(())
+                let show = |out: &Output, it: &Released| out.line(&it.message);
+                self.change_and_show(entity.route(&["release"]), why.body(), show).await
             }
         }
     }
@@ -101,15 +82,13 @@ impl Remote<'_> {
                 let warning = "A forced retry may take effect twice.";
                 self.out.confirm(flags.yes || !force, warning, "yes")?;
                 let request = RetryRequest { reason: flags.why.text(), number, force };
-                let reply =
-                    self.client.post(sender.route(&["deliveries", "retry"]), request).await?;
-                reply.print(self.out, |out, it: &Retries| {
+                let show = |out: &Output, it: &Retries| {
                     out.line(&it.message);
                     if !it.skipped.is_empty() {
                         out.note(format!("These need --force: {}", list(&it.skipped)));
                     }
-                });
-                Ok(())
+                };
+                self.change_and_show(sender.route(&["deliveries", "retry"]), request, show).await
             }
         }
     }

@@ -80,14 +80,8 @@ impl Remote<'_> {
         while !purged && wait.is_some_and(|limit| began.elapsed() < limit) {
             sleep(POLL_INTERVAL).await;
             let route = route("purge").query("committed_ms", Some(committed_ms));
-            match self.client.get::<TenantPurge>(route).await {
-                Ok(reply) => purged = reply.value.purged,
-                Err(failure) if failure.exit == Exit::Unreachable => bar.say(failure.message),
-                Err(failure) => {
-                    let why = format!("the tenant is erased, but then: {}", failure.message);
-                    return Err(Exit::OutcomeUnknown.because(why));
-                }
-            }
+            let reply = self.client.get::<TenantPurge>(route).await;
+            purged = bar.polled(reply, "the tenant is erased")?.is_some_and(|it| it.value.purged);
         }
         drop(bar);
         let result = json!({ "tenant": tenant, "erased": erased, "purged": purged });
