@@ -87,7 +87,7 @@ pub(crate) async fn run(run: &Run, args: &cli::Admin) -> Result<(), Failure> {
         .number("kept_error", variance.sqrt() / quiet.per_s())
         .number("quiet_cpu_us", quiet.cpu_us())
         .number("watched_cpu_us", watched.cpu_us());
-    Ok(run.print(row, watched.per_s(), probe)?)
+    run.print(row, watched.per_s(), probe)
 }
 
 /// Starts the nodes, each with an admin server, and waits until no shard is moving.
@@ -111,8 +111,7 @@ async fn measure(
     servers: &[SocketAddr],
     args: &cli::Admin,
 ) -> Result<Vec<[Work; 2]>, Failure> {
-    let entities = entity::references(node, args.entities)?;
-    entity::touch(entities.iter().cloned(), 256).await?;
+    let entities = entity::activate(node, args.entities).await?;
     let (done, data) = (Arc::new(AtomicU64::new(0)), payload(args.event_bytes));
     let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
     for caller in 0..args.callers {

@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use duractor::{
-    EntityRef, EntitySettings, Node,
+    EntityRef, Node,
     config::{Config, LogCompression},
     encryption::{Keyring, MasterKey},
 };
@@ -17,12 +17,13 @@ use tokio::{
 
 use crate::{
     cli::{Append, Target},
-    entity::{self, Note, Notes},
+    entity::{self, Count, Note, Notes},
     latency::{Latency, Summary},
     load::{self, Events, Log},
     report::Row,
     run::{Failure, Run},
     system,
+    tool::finish,
 };
 
 const DEFAULT_ENTITIES: usize = 1000;
@@ -103,7 +104,7 @@ impl Measured {
 
 /// Waits for all tasks and returns the measurements.
 pub(crate) async fn join(
-    mut tasks: JoinSet<Result<(), Failure>>,
+    tasks: JoinSet<Result<(), Failure>>,
     window: Window,
     latency: &Latency,
 ) -> Result<Measured, Failure> {
@@ -113,13 +114,7 @@ pub(crate) async fn join(
         sleep_until(window.end).await;
         Ok::<_, Failure>(system::cpu_seconds()? - before)
     };
-    let joined = async {
-        while let Some(done) = tasks.join_next().await {
-            done??;
-        }
-        Ok(())
-    };
-    let (cpu, ()) = tokio::try_join!(cpu, joined)?;
+    let (cpu, ()) = tokio::try_join!(cpu, finish(tasks))?;
     Ok(Measured { calls: latency.total(), cpu })
 }
 
@@ -212,31 +207,42 @@ pub(crate) async fn write(
 
 async fn entities(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Measured), Failure> {
     let count = args.entities.unwrap_or(DEFAULT_ENTITIES);
-    let settings = EntitySettings::default().mailbox(writers.max(1024));
-    let node = Node::builder(dir).storage(&storage(dir, args)?).register(Notes { settings });
-    let node = node.start().await?;
+    let node = Node::builder(dir).storage(&storage(dir, args)?);
+    let node = node.register(Notes::for_callers(writers)).start().await?;
     let entities = entity::references(&node, count)?;
     entity::ask_each(entities.iter().cloned(), 256, 0, || {}).await?;
-    let data = load::payload(args.event_bytes);
-    let times = u32::try_from(args.batch)?;
+    let note = Note { data: load::payload(args.event_bytes), times: args.batch.try_into()? };
+    let measured = call(&entities, writers, args.seconds, Some(note)).await?;
+    node.shutdown().await;
+    Ok((count, measured))
+}
+
+/// Has each caller send `note`, or else a read, to one random entity after another.
+pub(crate) async fn call(
+    entities: &Arc<[EntityRef<Notes>]>,
+    callers: usize,
+    seconds: f64,
+    note: Option<Note>,
+) -> Result<Measured, Failure> {
     let latency = Arc::new(Latency::new()?);
-    let window = Window::new(args.seconds);
-    let mut tasks = JoinSet::new();
-    for task in 0..writers {
-        let (entities, data, latency) = (entities.clone(), data.clone(), latency.clone());
+    let window = Window::new(seconds);
+    let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
+    for task in 0..callers {
+        let (entities, latency, note) = (entities.clone(), latency.clone(), note.clone());
         tasks.spawn(async move {
             let mut rng = Rng::new(task as u64);
             loop {
+                let entity = &entities[rng.index(entities.len())];
                 let began = Instant::now();
-                let entity: &EntityRef<Notes> = &entities[rng.index(entities.len())];
-                entity.ask(Note { data: data.clone(), times }).await?;
+                match &note {
+                    None => entity.ask(Count).await?,
+                    Some(note) => entity.ask(note.clone()).await?,
+                };
                 if !window.note(&latency, task, began) {
                     return Ok(());
                 }
             }
         });
     }
-    let measured = join(tasks, window, &latency).await?;
-    node.shutdown().await;
-    Ok((count, measured))
+    join(tasks, window, &latency).await
 }

@@ -1,17 +1,14 @@
 //! `ask`: commands to entities, and their replies.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use duractor::{EntitySettings, Node};
-use duractor_testkit::Rng;
 use serde::{Deserialize, Serialize};
-use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
-    append::{Measured, Window, join},
+    append::{Measured, call},
     cli::Ask,
-    entity::{self, Count, Note},
-    latency::Latency,
+    entity::{self, Note},
     load::payload,
     report::Row,
     run::{Failure, Run},
@@ -30,30 +27,9 @@ pub(crate) struct Load {
 impl Load {
     /// Activates all entities, then sends commands for the configured time.
     pub(crate) async fn run(&self, node: &Node) -> Result<Measured, Failure> {
-        let entities = entity::references(node, self.entities)?;
-        entity::touch(entities.iter().cloned(), 256).await?;
-        let latency = Arc::new(Latency::new()?);
-        let window = Window::new(self.seconds);
-        let data = self.bytes.map(payload);
-        let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
-        for task in 0..self.callers {
-            let (entities, latency, data) = (entities.clone(), latency.clone(), data.clone());
-            tasks.spawn(async move {
-                let mut rng = Rng::new(task as u64);
-                loop {
-                    let entity = &entities[rng.index(entities.len())];
-                    let began = Instant::now();
-                    match &data {
-                        None => entity.ask(Count).await?,
-                        Some(data) => entity.ask(Note { data: data.clone(), times: 1 }).await?,
-                    };
-                    if !window.note(&latency, task, began) {
-                        return Ok(());
-                    }
-                }
-            });
-        }
-        join(tasks, window, &latency).await
+        let entities = entity::activate(node, self.entities).await?;
+        let note = self.bytes.map(|bytes| Note { data: payload(bytes), times: 1 });
+        call(&entities, self.callers, self.seconds, note).await
     }
 }
 

@@ -81,8 +81,7 @@ impl Setup {
         let (nodes, location) = (in_process::start(&configs, args.callers).await?, location(dir)?);
         let back_up = |node| Backup::start(node, location.clone(), &BackupSection::default());
         let backups = nodes.iter().filter(|_| name == "archived").map(back_up).collect();
-        let entities = entity::references(&nodes[0], ENTITIES)?;
-        entity::touch(entities.iter().cloned(), 256).await?;
+        let entities = entity::activate(&nodes[0], ENTITIES).await?;
         let latency = Arc::new(Latency::new()?);
         let setup = Self { nodes, backups, entities, latency, rates: Vec::new(), cpu: 0.0 };
         setup.flush().await.map(|()| setup)
@@ -196,9 +195,7 @@ async fn restore(
     drop(node);
     std::fs::remove_dir_all(&source)?;
 
-    let [seconds, peak] = measure_in_child("restore", &dir, &[]).await?[..] else {
-        return Err("unexpected output from the child process".into());
-    };
+    let [seconds, peak] = measure_in_child("restore", &dir, &[]).await?;
     let log = Log::open(&entity::log_dir(&dir.join("restored"))).await?;
     let mut restored = 0;
     for id in &ids {

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum, builder::RangedU64ValueParser};
 
+use crate::tool::nodes;
+
 /// Measures Duractor's performance on this machine, relative to its disk.
 ///
 /// Every result includes `fdatasync_per_s`, measured in the same run and directory: the number of
@@ -667,13 +669,6 @@ pub(crate) enum Child {
     Restore { folder: PathBuf },
     Project { folder: PathBuf, events: usize, entities: usize, encrypt: u8 },
     Primary { folder: PathBuf, address: std::net::SocketAddr, nodes: u32, seconds: f64 },
-}
-
-fn nodes(text: &str) -> Result<u32, String> {
-    match text.parse() {
-        Ok(nodes @ (1 | 3..=7)) => Ok(nodes),
-        _ => Err("must be 1, or 3 to 7".into()),
-    }
 }
 
 fn count(text: &str) -> Result<usize, String> {

@@ -22,7 +22,7 @@ pub(crate) struct Noted {
 }
 
 /// Persists the data `times` times.
-#[derive(Command)]
+#[derive(Clone, Command)]
 #[command(reply = u64)]
 pub(crate) struct Note {
     pub data: Bytes,
@@ -38,6 +38,13 @@ pub(crate) struct Count;
 #[derive(Default)]
 pub(crate) struct Notes {
     pub settings: EntitySettings,
+}
+
+impl Notes {
+    /// Returns entities whose mailboxes have space for one command from each caller.
+    pub(crate) fn for_callers(callers: usize) -> Self {
+        Self { settings: EntitySettings::default().mailbox(callers.max(1024)) }
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -95,12 +102,11 @@ pub(crate) fn references(node: &Node, n: usize) -> Result<Arc<[EntityRef<Notes>]
     (0..n).map(|i| Ok(node.entity::<Notes>(&i.to_string())?)).collect()
 }
 
-/// Asks each entity once for its count, `callers` at a time.
-pub(crate) async fn touch(
-    entities: impl Iterator<Item = EntityRef<Notes>>,
-    callers: usize,
-) -> Result<(), Failure> {
-    counts(entities, callers).try_for_each(|_| std::future::ready(Ok(()))).await
+/// Activates entities `0..n`, and returns references to them.
+pub(crate) async fn activate(node: &Node, n: usize) -> Result<Arc<[EntityRef<Notes>]>, Failure> {
+    let entities = references(node, n)?;
+    counts(entities.iter().cloned(), 256).try_for_each(|_| std::future::ready(Ok(()))).await?;
+    Ok(entities)
 }
 
 /// Asks each entity once for its count, `callers` at a time, and checks the replies.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use duractor::{
-    EntitySettings, Node,
+    Node,
     config::{Config, Loader},
     link::dev::free_addresses,
 };
@@ -42,8 +42,8 @@ pub(crate) async fn start(configs: &[Config], callers: usize) -> Result<Vec<Node
             }
             _ => Node::clustered(config.clone()).bootstrap(nodes.is_empty()),
         };
-        let settings = EntitySettings::default().mailbox(callers.max(1024));
-        nodes.push(builder.register(Notes { settings }).start().await?);
+
+        nodes.push(builder.register(Notes::for_callers(callers)).start().await?);
     }
     let is_settled = || {
         nodes[0].cluster().is_none_or(|cluster| {

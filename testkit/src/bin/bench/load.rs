@@ -127,6 +127,16 @@ pub(crate) async fn fill(
     Ok(())
 }
 
+/// Seals all segments of the closed log in `dir`, and merges its files.
+pub(crate) async fn maintain(run: &Run, dir: &Path) -> Result<(), Failure> {
+    let log = Log::open(dir).await?;
+    let bar = run.progress("maintenance", None);
+    log.journal.maintain().await?;
+    bar.finish_and_clear();
+    log.journal.shutdown().await;
+    Ok(())
+}
+
 /// Waits until background maintenance has finished.
 pub(crate) async fn settle(log: &Log) {
     let (mut quiet, mut before) = (0, log.journal.usage());

@@ -4,6 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `tool` | the parts that `crash` shares |
 //! | `cli` | the command line; its `--help` describes what each benchmark measures |
 //! | `report` | results as a table or as JSON lines |
 //! | `latency` | latency histograms |
@@ -42,11 +43,11 @@ mod soak;
 mod spawn;
 mod standby;
 mod system;
+mod tool;
 
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use std::{path::Path, process::ExitCode};
 
 use clap::Parser;
-use tokio::signal::unix::{SignalKind, signal};
 
 use cli::{Benchmark, Child, Cli};
 use run::{Failure, Run};
@@ -59,52 +60,33 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    match start(cli) {
-        Ok(code) => code,
-        Err(failure) => {
-            eprintln!("bench: {failure}");
-            ExitCode::FAILURE
+    tool::exit_code(match &cli.benchmark {
+        Benchmark::Child(child) => tool::run_child(measure_as_child(child)),
+        Benchmark::Node { config } => tool::run_child(cluster::node(config)),
+        Benchmark::Chart(args) => chart::run(args).map(|()| ExitCode::SUCCESS),
+        _ => {
+            let parent = cli.common.dir.as_deref().unwrap_or(Path::new("target"));
+            tool::run_in_dir(parent, async |dir| measure(&cli, parent, dir).await)
         }
-    }
+    })
 }
 
-/// Runs the selected benchmark. The working directory is removed only after the runtime has shut
-/// down, so nothing is still writing to it, even after Ctrl-C.
-fn start(cli: Cli) -> Result<ExitCode, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    if let Benchmark::Child(child) = &cli.benchmark {
-        runtime.block_on(measure_as_child(child))?;
-        return Ok(ExitCode::SUCCESS);
+/// Runs the selected benchmark in `dir`, which is below `parent`.
+async fn measure(cli: &Cli, parent: &Path, dir: &Path) -> Result<ExitCode, Failure> {
+    if system::is_memory(parent) {
+        eprintln!(
+            "bench: {} is on tmpfs, where fsync is free, so write results are meaningless; use \
+             --dir to choose a directory on a disk",
+            parent.display()
+        );
     }
-    if let Benchmark::Node { config } = &cli.benchmark {
-        runtime.block_on(cluster::node(config))?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    if let Benchmark::Chart(args) = &cli.benchmark {
-        chart::run(args)?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    let dir = run::dir(cli.common.dir.as_deref())?;
-    let code = runtime.block_on(until_stopped(&cli, dir.path().to_owned()));
-    runtime.shutdown_timeout(Duration::from_secs(10));
-    run::remove(dir);
-    code
-}
-
-async fn until_stopped(cli: &Cli, dir: PathBuf) -> Result<ExitCode, Failure> {
     let quick = matches!(&cli.benchmark, Benchmark::All(args) if args.quick);
     let probe_seconds = if quick { 0.1 } else { cli.common.probe_seconds };
-    let run = Run::new(dir, cli.common.json || cli.common.record, probe_seconds);
+    let run = Run::new(dir.to_owned(), cli.common.json || cli.common.record, probe_seconds);
     if cli.common.record {
         run.print_machine()?;
     }
-    let mut terminated = signal(SignalKind::terminate())?;
-    tokio::select! {
-        biased;
-        result = perform(&run, &cli.benchmark) => result.map(|()| ExitCode::SUCCESS),
-        _ = tokio::signal::ctrl_c() => Ok(ExitCode::from(130)),
-        _ = terminated.recv() => Ok(ExitCode::from(143)),
-    }
+    perform(&run, &cli.benchmark).await.map(|()| ExitCode::SUCCESS)
 }
 
 pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Failure> {

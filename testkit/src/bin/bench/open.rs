@@ -9,7 +9,7 @@ use crate::{
     cli::Open,
     load::{self, Events, Log},
     report::Row,
-    run::{Failure, Run, measure_in_child},
+    run::{Failure, Run, blocking, measure_in_child},
     system,
 };
 
@@ -29,16 +29,13 @@ pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
             let before = run.probe(args.event_bytes).await?;
             let (log_dir, whole) = (dir.clone(), args.drop_caches);
             let cold_by = match cold {
-                true => Some(run.blocking(move || system::drop_cache(&log_dir, whole)).await??),
+                true => Some(blocking(move || system::drop_cache(&log_dir, whole)).await??),
                 false => None,
             };
             let bar = run.progress("open", None);
-            let measured = measure_in_child("open", &dir, &[]).await?;
+            let [seconds, rss, disk] = measure_in_child("open", &dir, &[]).await?;
             bar.finish_and_clear();
             let probe = before.and(run.probe(args.event_bytes).await?);
-            let [seconds, rss, disk] = measured[..] else {
-                return Err("unexpected output from the child process".into());
-            };
             let row = Row::new("open")
                 .with("events", entities.len() * args.stream_events)
                 .with("event_bytes", args.event_bytes)

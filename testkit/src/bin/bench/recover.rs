@@ -25,11 +25,7 @@ pub(crate) async fn run(run: &Run, args: &Recover) -> Result<(), Failure> {
 
     for clustered in [false, true] {
         if clustered {
-            let log = Log::open(&log_dir).await?;
-            let bar = run.progress("maintenance", None);
-            log.journal.maintain().await?;
-            bar.finish_and_clear();
-            log.journal.shutdown().await;
+            load::maintain(run, &log_dir).await?;
         }
         let before = run.probe(args.event_bytes).await?;
         system::fill_cache(&log_dir)?;

@@ -1,23 +1,28 @@
 //! `replay`: read throughput of the journal.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use duractor_journal::{EntityId, Journal, ReplayRange};
 use duractor_testkit::Rng;
 use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
     cli::{Replay, Streams},
     load::{self, Events, Log},
+    probe::Probe,
     report::Row,
-    run::{Failure, Run},
+    run::{Failure, Run, blocking},
     system,
+    tool::shuffle,
 };
 
 pub(crate) async fn run(run: &Run, args: &Replay) -> Result<(), Failure> {
-    let kinds = args.streams.map_or(vec![Streams::One, Streams::Many], |streams| vec![streams]);
-    for streams in kinds {
+    for streams in kinds(args) {
         let dir = run.new_dir()?;
         measure(run, args, streams, &dir).await?;
         std::fs::remove_dir_all(&dir)?;
@@ -25,89 +30,135 @@ pub(crate) async fn run(run: &Run, args: &Replay) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn measure(run: &Run, args: &Replay, streams: Streams, dir: &Path) -> Result<(), Failure> {
-    let (count, each) = match streams {
+/// Returns the kinds of streams to measure.
+pub(crate) fn kinds(args: &Replay) -> Vec<Streams> {
+    args.streams.map_or(vec![Streams::One, Streams::Many], |streams| vec![streams])
+}
+
+/// Returns the number of entities, and the number of events of each.
+pub(crate) fn shape(args: &Replay, streams: Streams) -> (usize, usize) {
+    match streams {
         Streams::One => (1, args.events),
         Streams::Many => (args.events.div_ceil(args.stream_events), args.stream_events),
-    };
-    let mut entities = load::entities("bench", count)?;
+    }
+}
+
+/// Adds the fields that describe the log.
+pub(crate) fn describe(row: Row, args: &Replay, streams: Streams) -> Row {
+    let (entities, each) = shape(args, streams);
+    row.with("streams", if streams == Streams::One { "one" } else { "many" })
+        .with("events", entities * each)
+        .with("event_bytes", args.event_bytes)
+        .with("stream_events", each)
+}
+
+async fn measure(run: &Run, args: &Replay, streams: Streams, dir: &Path) -> Result<(), Failure> {
+    let (entities, each) = shape(args, streams);
     let log = Log::open(dir).await?;
-    load::fill(run, &log, &entities, each, &Events::new(args.event_bytes, 1)).await?;
-    shuffle(&mut entities);
+    load::fill(
+        run,
+        &log,
+        &load::entities("bench", entities)?,
+        each,
+        &Events::new(args.event_bytes, 1),
+    )
+    .await?;
+
     log.journal.shutdown().await;
     drop(log);
 
     for clustered in [false, true] {
         if clustered {
-            let log = Log::open(dir).await?;
-            let bar = run.progress("maintenance", None);
-            log.journal.maintain().await?;
-            bar.finish_and_clear();
-            log.journal.shutdown().await;
+            load::maintain(run, dir).await?;
         }
         for cold in [false, true] {
             let before = run.probe(args.event_bytes).await?;
-            let read = read_once(run, args, dir, &entities, cold).await?;
+            let pass = Pass::new(args, entities, cold);
+            let log = Log::open(dir).await?;
+            let read = run.timed(pass.name(), pass.limit, pass.run(&log, dir.to_owned())).await?;
+            log.journal.shutdown().await;
             let probe = before.and(run.probe(args.event_bytes).await?);
-            let row = Row::new("replay")
-                .with("streams", if streams == Streams::One { "one" } else { "many" })
-                .with("events", count * each)
-                .with("event_bytes", args.event_bytes)
-                .with("stream_events", each)
-                .with("clustered", clustered)
-                .with("cache", if cold { "cold" } else { "hot" })
-                .with("cold_by", read.cold_by)
-                .with("events_read", read.events)
-                .with("disk_read_mib", read.disk_bytes >> 20)
-                .number("events_per_s", read.rate)
-                .number("cpu_us", read.cpu_us);
-            run.print(row, read.rate, probe)?;
+            let row = describe(Row::new("replay"), args, streams).with("clustered", clustered);
+            read.print(run, row, probe)?;
         }
     }
     Ok(())
 }
 
-struct Read {
-    cold_by: Option<&'static str>,
-    events: u64,
-    disk_bytes: u64,
-    rate: f64,
-    cpu_us: f64,
+/// One pass over the entities of a log, in random order.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Pass {
+    entities: usize,
+    readers: usize,
+    pub limit: Duration,
+    cold: bool,
+    drop_caches: bool,
 }
 
-/// Opens the log and measures one read pass. A hot pass is preceded by an uncounted one.
-async fn read_once(
-    run: &Run,
-    args: &Replay,
-    dir: &Path,
-    entities: &[EntityId],
-    cold: bool,
-) -> Result<Read, Failure> {
-    let log = Log::open(dir).await?;
-    let limit = Duration::from_secs_f64(args.seconds);
-    let log_dir = dir.to_owned();
-    let mut cold_by = None;
-    if cold {
-        let whole = args.drop_caches;
-        cold_by = Some(run.blocking(move || system::drop_cache(&log_dir, whole)).await??);
-    } else {
-        run.blocking(move || system::fill_cache(&log_dir)).await??;
-        read(&log, entities, args.readers, limit).await?;
+impl Pass {
+    pub(crate) fn new(args: &Replay, entities: usize, cold: bool) -> Self {
+        let limit = Duration::from_secs_f64(args.seconds);
+        Self { entities, readers: args.readers, limit, cold, drop_caches: args.drop_caches }
     }
-    let (began, disk) = (Instant::now(), system::disk_read_bytes());
-    let cpu = system::cpu_seconds()?;
-    let what = if cold { "replay, cold" } else { "replay, hot" };
-    let events = run.timed(what, limit, read(&log, entities, args.readers, limit)).await?;
-    let rate = events as f64 / began.elapsed().as_secs_f64();
-    let cpu_us = (system::cpu_seconds()? - cpu) * 1e6 / events as f64;
-    let disk_bytes = system::disk_read_bytes() - disk;
-    log.journal.shutdown().await;
-    Ok(Read { cold_by, events, disk_bytes, rate, cpu_us })
+
+    pub(crate) fn name(&self) -> &'static str {
+        if self.cold { "replay, cold" } else { "replay, hot" }
+    }
+
+    /// Measures the pass on the log in `dir`. A hot pass is preceded by an uncounted one.
+    pub(crate) async fn run(&self, log: &Log, dir: PathBuf) -> Result<Read, Failure> {
+        let Self { entities, readers, limit, cold, drop_caches } = *self;
+        let mut entities = load::entities("bench", entities)?;
+        shuffle(&mut entities, &mut Rng::new(1));
+        let mut cold_by = None;
+        if cold {
+            cold_by = Some(blocking(move || system::drop_cache(&dir, drop_caches)).await??);
+        } else {
+            blocking(move || system::fill_cache(&dir)).await??;
+            read(log, &entities, readers, limit).await?;
+        }
+        let began = Instant::now();
+        let disk = system::disk_read_bytes();
+        let cpu = system::cpu_seconds()?;
+        Ok(Read {
+            events: read(log, &entities, readers, limit).await?,
+            seconds: began.elapsed().as_secs_f64(),
+            cpu: system::cpu_seconds()? - cpu,
+            disk_bytes: system::disk_read_bytes() - disk,
+            cold_by: cold_by.map(str::to_owned),
+        })
+    }
+}
+
+/// The result of a [`Pass`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Read {
+    events: u64,
+    seconds: f64,
+    cpu: f64,
+    disk_bytes: u64,
+    /// How the files were evicted before a cold pass.
+    cold_by: Option<String>,
+}
+
+impl Read {
+    /// Prints the result after the fields of `row`.
+    pub(crate) fn print(self, run: &Run, row: Row, probe: Probe) -> Result<(), Failure> {
+        let rate = self.events as f64 / self.seconds;
+        let row = row
+            .with("cache", if self.cold_by.is_some() { "cold" } else { "hot" })
+            .with("cold_by", self.cold_by)
+            .with("events_read", self.events)
+            .with("disk_read_mib", self.disk_bytes >> 20)
+            .number("events_per_s", rate)
+            .number("cpu_us", self.cpu * 1e6 / self.events.max(1) as f64);
+        run.print(row, rate, probe)
+    }
 }
 
 /// Reads the entities' events until done or until `limit` has elapsed. Returns the number of events
 /// read.
-pub(crate) async fn read(
+async fn read(
     log: &Log,
     entities: &[EntityId],
     readers: usize,
@@ -138,11 +189,4 @@ pub(crate) async fn read(
         events += read??;
     }
     Ok(events)
-}
-
-pub(crate) fn shuffle(entities: &mut [EntityId]) {
-    let mut rng = Rng::new(1);
-    for i in (1..entities.len()).rev() {
-        entities.swap(i, rng.index(i + 1));
-    }
 }

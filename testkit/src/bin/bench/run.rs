@@ -1,60 +1,27 @@
 //! Context shared by all benchmarks.
 
 use std::{
-    error::Error,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use duractor_journal::Env;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use tempfile::TempDir;
+use indicatif::ProgressBar;
 
 use crate::{
     probe::Probe,
     report::{Report, Row},
     system,
+    tool::progress_bar,
 };
 
-/// An error that aborts a benchmark.
-pub(crate) type Failure = Box<dyn Error + Send + Sync>;
+pub(crate) use crate::tool::Failure;
 
 /// Approximate size of a frame excluding the event payload: header, entity id, numbers and event
 /// name.
 const FRAME_OVERHEAD: usize = 64;
-
-/// Creates the temporary working directory for a run.
-pub(crate) fn dir(dir: Option<&Path>) -> Result<TempDir, Failure> {
-    let dir = match dir {
-        Some(dir) => dir.to_owned(),
-        None => PathBuf::from("target"),
-    };
-    fs::create_dir_all(&dir)?;
-    if system::is_memory(&dir) {
-        eprintln!(
-            "bench: {} is on tmpfs, where fsync is free, so write results are meaningless; use \
-             --dir to choose a directory on a disk",
-            dir.display()
-        );
-    }
-    Ok(tempfile::Builder::new().prefix("bench-").tempdir_in(dir)?)
-}
-
-/// Removes a run's working directory. Retries because a log thread may still be creating a file in
-/// it.
-pub(crate) fn remove(dir: TempDir) {
-    let path = dir.keep();
-    for _ in 0..1000 {
-        match fs::remove_dir_all(&path) {
-            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
-            Err(error) => return eprintln!("bench: failed to remove {}: {error}", path.display()),
-            Ok(()) => {}
-        }
-    }
-}
 
 /// One invocation of the program.
 pub(crate) struct Run {
@@ -80,24 +47,16 @@ impl Run {
     pub(crate) fn print_machine(&self) -> io::Result<()> {
         let command: Vec<_> = std::env::args().skip(1).collect();
         let row = system::machine()?.with("command", command.join(" "));
-        self.report.lock().unwrap_or_else(PoisonError::into_inner).print(&row)
+        lock(&self.report).print(&row)
     }
 
     /// Creates an empty subdirectory.
     pub(crate) fn new_dir(&self) -> io::Result<PathBuf> {
-        let mut dir_count = self.dir_count.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut dir_count = lock(&self.dir_count);
         *dir_count += 1;
         let path = self.dir.join(dir_count.to_string());
         fs::create_dir(&path)?;
         Ok(path)
-    }
-
-    /// Runs blocking work off the runtime's threads.
-    pub(crate) async fn blocking<T: Send + 'static>(
-        &self,
-        job: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Failure> {
-        self.env.offload(job).await.ok_or_else(|| "a blocking job panicked or was cancelled".into())
     }
 
     /// Measures the disk's current raw rate for events of `event_bytes`.
@@ -111,7 +70,7 @@ impl Run {
         let time = self.probe_time;
         let probe = |file: u32| {
             let path = self.dir.join(format!("probe-{file}.raw"));
-            self.blocking(move || Probe::measure(&path, event_bytes + FRAME_OVERHEAD, time))
+            blocking(move || Probe::measure(&path, event_bytes + FRAME_OVERHEAD, time))
         };
         let probes = futures_util::future::try_join_all((0..files).map(probe)).await?;
         bar.finish_and_clear();
@@ -120,27 +79,23 @@ impl Run {
     }
 
     /// Prints a result, adding the disk's raw rate and the ratio of `rate` to it.
-    pub(crate) fn print(&self, row: Row, rate: f64, probe: Probe) -> io::Result<()> {
+    pub(crate) fn print(&self, row: Row, rate: f64, probe: Probe) -> Result<(), Failure> {
         let raw = probe.per_second();
         let row = row
             .number("fdatasync_per_s", raw)
             .number("fdatasync_p50_us", probe.p50_us())
             .number("ratio", rate / raw.max(f64::EPSILON));
-        self.report.lock().unwrap_or_else(PoisonError::into_inner).print(&row)
+        Ok(lock(&self.report).print(&row)?)
     }
 
     /// Shows a progress bar if stderr is a terminal. Without a `length`, it shows only the elapsed
     /// time.
     pub(crate) fn progress(&self, what: &str, length: Option<u64>) -> ProgressBar {
-        // Draws nothing if stderr is not a terminal.
-        let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr());
         let template = match length {
             Some(_) => "{spinner} {msg} [{bar:30}] {percent}% {elapsed}",
             None => "{spinner} {msg} {elapsed}",
         };
-        if let Ok(style) = ProgressStyle::with_template(template) {
-            bar.set_style(style.progress_chars("=> "));
-        }
+        let bar = progress_bar(length, template);
         bar.set_message(what.to_owned());
         if !bar.is_hidden() {
             bar.enable_steady_tick(Duration::from_millis(100));
@@ -173,11 +128,11 @@ impl Run {
 
 /// Runs a measurement in a new process of this program and parses the line of numbers that it
 /// prints.
-pub(crate) async fn measure_in_child(
+pub(crate) async fn measure_in_child<const N: usize>(
     what: &str,
     dir: &Path,
     args: &[&str],
-) -> Result<Vec<f64>, Failure> {
+) -> Result<[f64; N], Failure> {
     let output = tokio::process::Command::new(std::env::current_exe()?)
         .args(["child", what])
         .arg(dir)
@@ -190,5 +145,21 @@ pub(crate) async fn measure_in_child(
         return Err(format!("the child process exited with {}", output.status).into());
     }
     let text = String::from_utf8(output.stdout)?;
-    Ok(text.split_whitespace().map(str::parse).collect::<Result<_, _>>()?)
+    let numbers: Vec<f64> = text.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+    numbers.try_into().map_err(|_| "unexpected output from the child process".into())
+}
+
+/// Runs blocking work off the runtime's threads.
+pub(crate) async fn blocking<T: Send + 'static>(
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    Env::production()
+        .offload(job)
+        .await
+        .ok_or_else(|| "a blocking job panicked or was cancelled".into())
+}
+
+/// Locks a mutex, even a poisoned one.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,6 +14,7 @@ use crate::{
     report::Row,
     run::{Failure, Run},
     system,
+    tool::finish,
 };
 
 pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
@@ -46,9 +47,7 @@ pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
         });
     }
     let (samples, active) = run.timed("soak", time, sample(&node, end)).await?;
-    while let Some(done) = callers.join_next().await {
-        done??;
-    }
+    finish(callers).await?;
     let rate = latency.total().count as f64 / began.elapsed().as_secs_f64();
     let log_mib = system::dir_bytes(&entity::log_dir(&dir))? >> 20;
     node.shutdown().await;
@@ -67,8 +66,7 @@ pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
         .number("rss_max_mib", memory.max)
         .number("rss_last_mib", memory.last)
         .number("drift_percent", (memory.last / memory.warm - 1.0) * 100.0);
-    run.print(row, rate, probe)?;
-    Ok(())
+    run.print(row, rate, probe)
 }
 
 /// Samples resident memory in MiB every second, or every twentieth of the run if that is shorter.

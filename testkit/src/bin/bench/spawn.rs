@@ -22,21 +22,17 @@ pub(crate) async fn run(run: &Run, args: &Spawn) -> Result<(), Failure> {
     let before = run.probe(0).await?;
     let bar = run.progress("spawn", None);
     let entities = args.entities.to_string();
-    let measured = measure_in_child("spawn", &dir, &[&entities]).await?;
+    let [seconds, grown, total] = measure_in_child("spawn", &dir, &[&entities]).await?;
     bar.finish_and_clear();
     let probe = before.and(run.probe(0).await?);
     std::fs::remove_dir_all(&dir)?;
-    let [seconds, grown, total] = measured[..] else {
-        return Err("unexpected output from the child process".into());
-    };
     let rate = args.entities as f64 / seconds;
     let row = Row::new("spawn")
         .with("entities", args.entities)
         .number("entities_per_s", rate)
         .number("bytes_per_entity", grown / args.entities as f64)
         .number("rss_mib", total / f64::from(1 << 20));
-    run.print(row, rate, probe)?;
-    Ok(())
+    run.print(row, rate, probe)
 }
 
 /// Activates the entities and prints the seconds taken, the growth of resident memory in bytes, and

@@ -97,7 +97,7 @@ pub(crate) async fn run(run: &Run, args: &cli::Standby) -> Result<(), Failure> {
         .number("max_lag_s", lags[lags.len() - 1].as_secs_f64())
         .number("promotion_s", promotion.as_secs_f64())
         .number("all_written_s", recovery.as_secs_f64());
-    Ok(run.print(row, per_s, probe)?)
+    run.print(row, per_s, probe)
 }
 
 /// Starts a site. The first node of the primary has the admin server at `primary`.
@@ -134,8 +134,8 @@ pub(crate) async fn child(
     seconds: f64,
 ) -> Result<(), Failure> {
     let (nodes, _admins) = start(dir, nodes, address, false).await?;
-    let (entities, done) = (entity::references(&nodes[0], ENTITIES)?, Arc::new(AtomicU64::new(0)));
-    entity::touch(entities.iter().cloned(), CALLERS).await?;
+    let entities = entity::activate(&nodes[0], ENTITIES).await?;
+    let done = Arc::new(AtomicU64::new(0));
     let load = |pace: Duration| {
         let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
         for caller in 0..CALLERS {

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
+use crate::tool::nodes;
+
 /// Kills a writing process with SIGKILL at random times, restarts it, and checks for lost data.
 ///
 /// Each trial starts a real process that opens a log and writes from several concurrent tasks:
@@ -148,6 +150,9 @@ impl Scenario {
     }
 }
 
+/// A planted bug affects one write in this many.
+pub(crate) const PLANT_EVERY: u64 = 20;
+
 /// A bug planted in the worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Plant {
@@ -167,12 +172,5 @@ impl Plant {
             Plant::Duplicate => "duplicate",
             Plant::Differ => "differ",
         }
-    }
-}
-
-fn nodes(text: &str) -> Result<u32, String> {
-    match text.parse() {
-        Ok(nodes @ (1 | 3..=7)) => Ok(nodes),
-        _ => Err("must be 1, or 3 to 7".into()),
     }
 }

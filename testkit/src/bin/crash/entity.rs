@@ -14,17 +14,16 @@ use tokio::task::JoinSet;
 
 use crate::{
     Failure,
-    cli::{Plant, Worker},
+    cli::{PLANT_EVERY, Plant, Worker},
     commands::Commands,
     findings::Findings,
     lines::Line,
     place::{ENTITIES, TASKS, log_config},
+    tool::finish,
 };
 
 /// Commands in flight per task.
 const IN_FLIGHT: usize = 4;
-/// A planted bug affects one command in this many.
-const PLANT_EVERY: u64 = 20;
 /// Number of already acknowledged commands to resend to each entity.
 const RESENDS: usize = 5;
 
@@ -135,10 +134,7 @@ pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
             Ok(())
         });
     }
-    while let Some(done) = tasks.join_next().await {
-        done??;
-    }
-    Ok(())
+    finish(tasks).await
 }
 
 /// Starts a node in `dir`, concurrently resends every command without a reply and some of the

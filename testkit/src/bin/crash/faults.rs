@@ -9,7 +9,7 @@ use duractor_testkit::{
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use crate::{Failure, transfer_order::Order};
+use crate::{Failure, tool::shuffle, transfer_order::Order};
 
 /// Timeout for a replaced node to become a voter in all groups.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,9 +35,7 @@ impl Fault {
         let all: Vec<u32> = (1..=nodes).collect();
         let majority = nodes as usize / 2 + 1;
         let mut shuffled = all.clone();
-        for i in (1..shuffled.len()).rev() {
-            shuffled.swap(i, rng.index(i + 1));
-        }
+        shuffle(&mut shuffled, rng);
         let (one, two) = (shuffled[0], shuffled[1]);
         let some = shuffled[..majority].to_vec();
         let how = if rng.chance(0.5) { Cut::Stall } else { Cut::Reset };

@@ -12,16 +12,14 @@ use tokio::task::JoinSet;
 
 use crate::{
     Failure,
-    cli::{Plant, Worker},
+    cli::{PLANT_EVERY, Plant, Worker},
     findings::Findings,
     lines::Line,
     mark::Mark,
     place::{ENTITIES, ENTITIES_EACH, TASKS, entity, log_config},
     streams::ReadStream,
+    tool::finish,
 };
-
-/// A planted bug affects one write in this many.
-const PLANT_EVERY: u64 = 20;
 
 /// Writes until the process is killed.
 pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
@@ -38,25 +36,20 @@ pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
         let mut writer = Writer {
             journal: journal.clone(),
             epochs: epochs.clone(),
-            run: args.run,
-            batches: (task as u64) << 40,
+            mark: Mark::start(args.run, task),
             plant: args.plant,
             rng: rng.fork(),
         };
         tasks.spawn(async move { writer.run(task).await });
     }
-    while let Some(done) = tasks.join_next().await {
-        done??;
-    }
-    Ok(())
+    finish(tasks).await
 }
 
 /// One task of the worker, with its own entities.
 struct Writer {
     journal: Arc<LogJournal>,
     epochs: Arc<[Term]>,
-    run: u32,
-    batches: u64,
+    mark: Mark,
     plant: Option<Plant>,
     rng: Rng,
 }
@@ -88,7 +81,7 @@ impl Writer {
     ) -> Result<Seq, Failure> {
         let mut in_flight = Vec::new();
         for _ in 0..1 + self.rng.index(3) {
-            let mut first = self.next_batch();
+            let mut first = self.mark.next_batch(&mut self.rng);
             let plant = self.plant.filter(|_| self.rng.below(PLANT_EVERY) == 0);
             for again in [false, true] {
                 if again && plant != Some(Plant::Duplicate) {
@@ -120,12 +113,6 @@ impl Writer {
         self.journal.delete_to(id, Seq(to), self.epoch(id)).await?;
         Line::Deleted { entity: number, to }.print()?;
         Ok(())
-    }
-
-    fn next_batch(&mut self) -> Mark {
-        self.batches += 1;
-        let count = if self.rng.chance(0.05) { 50 } else { 1 + self.rng.below(6) as u16 };
-        Mark { run: self.run, batch: self.batches, index: 0, count }
     }
 
     fn batch(&self, id: &EntityId, expected_seq: Seq, first: Mark) -> AppendBatch {

@@ -11,6 +11,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `tool` | the parts that `bench` shares |
 //! | `cli` | the command line |
 //! | `findings` | counts and descriptions of violations |
 //! | `mark` | self-describing payloads |
@@ -37,91 +38,46 @@ mod place;
 mod replicated;
 mod single_node;
 mod streams;
+#[path = "../bench/tool.rs"]
+mod tool;
 mod transfer;
 mod transfer_order;
 mod trials;
 
-use std::{error::Error, fs, io, path::Path, process::ExitCode, time::Duration};
+use std::{path::Path, process::ExitCode};
 
 use clap::Parser;
 use duractor_testkit::process::wire::NodeConfig;
-use tokio::signal::unix::{SignalKind, signal};
 
 use cli::{Args, Mode, Scenario, Target, Worker};
 use replicated::trials::JournalCluster;
 use single_node::SingleNode;
+use tool::Failure;
 use transfer::trials::TransferCluster;
-
-/// An error that aborts the program.
-type Failure = Box<dyn Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let result = match &args.mode {
-        Some(Mode::Worker(worker)) => work(worker),
-        Some(Mode::Node { config }) => serve(config),
-        None => run_parent(&args),
-    };
-    result.unwrap_or_else(|failure| {
-        eprintln!("crash: {failure}");
-        ExitCode::FAILURE
+    tool::exit_code(match &args.mode {
+        Some(Mode::Worker(worker)) => tool::run_child(work(worker)),
+        Some(Mode::Node { config }) => tool::run_child(serve(config)),
+        None => tool::run_in_dir(&args.dir, async |dir| trials(&args, dir).await),
     })
 }
 
 /// Runs the worker, which writes until it is killed.
-fn work(worker: &Worker) -> Result<ExitCode, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(async {
-        match worker.target {
-            Target::Journal => journal::work(worker).await,
-            Target::Entity => entity::work(worker).await,
-        }
-    })?;
-    Ok(ExitCode::SUCCESS)
+async fn work(worker: &Worker) -> Result<(), Failure> {
+    match worker.target {
+        Target::Journal => journal::work(worker).await,
+        Target::Entity => entity::work(worker).await,
+    }
 }
 
 /// Runs a cluster node until the parent process exits.
-fn serve(config: &str) -> Result<ExitCode, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(async {
-        match serde_json::from_str::<NodeConfig>(config)?.whole {
-            None => replicated::node::run(config).await,
-            Some(_) => transfer::host::run(config).await,
-        }
-    })?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Runs the trials. The working directory is removed only after the runtime has shut down, which
-/// also stops the worker and any other writer, even after Ctrl-C.
-fn run_parent(args: &Args) -> Result<ExitCode, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    fs::create_dir_all(&args.dir)?;
-    let work_dir = tempfile::Builder::new().prefix("crash-").tempdir_in(&args.dir)?;
-    let code = runtime.block_on(async {
-        let mut terminated = signal(SignalKind::terminate())?;
-        tokio::select! {
-            biased;
-            result = trials(args, work_dir.path()) => result,
-            _ = tokio::signal::ctrl_c() => Ok(ExitCode::from(130)),
-            _ = terminated.recv() => Ok(ExitCode::from(143)),
-        }
-    });
-    runtime.shutdown_timeout(Duration::from_secs(10));
-    let path = work_dir.keep();
-    for _ in 0..1000 {
-        match fs::remove_dir_all(&path) {
-            // A killed worker may not have exited yet.
-            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => break,
-            Err(error) => {
-                eprintln!("crash: failed to remove {}: {error}", path.display());
-                break;
-            }
-            Ok(()) => {}
-        }
+async fn serve(config: &str) -> Result<(), Failure> {
+    match serde_json::from_str::<NodeConfig>(config)?.whole {
+        None => replicated::node::run(config).await,
+        Some(_) => transfer::host::run(config).await,
     }
-    code
 }
 
 async fn trials(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {

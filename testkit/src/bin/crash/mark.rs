@@ -21,6 +21,18 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
+    /// Returns the mark before a writer's first batch.
+    pub(crate) fn start(run: u32, task: usize) -> Self {
+        Self { run, batch: (task as u64) << 40, index: 0, count: 0 }
+    }
+
+    /// Advances to the first event of the writer's next batch, which has a random size.
+    pub(crate) fn next_batch(&mut self, rng: &mut Rng) -> Self {
+        self.batch += 1;
+        self.count = if rng.chance(0.05) { 50 } else { 1 + rng.below(6) as u16 };
+        *self
+    }
+
     /// Returns the event's payload: the mark, the filler length, and filler bytes derived from the
     /// mark.
     pub(crate) fn payload(self) -> Vec<u8> {

@@ -7,10 +7,9 @@ use duractor_testkit::{
     Rng,
     process::{Cluster, Setup},
 };
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::time::Instant;
 
-use crate::{Failure, cli::Args, findings::Findings};
+use crate::{Failure, cli::Args, findings::Findings, tool::progress_bar};
 
 /// A system under test and its expected contents. It is reused for `--rounds` trials.
 pub(crate) trait Fixture: Sized {
@@ -55,7 +54,9 @@ pub(crate) async fn run<F: Fixture>(args: &Args, dir: &Path) -> Result<ExitCode,
     if !args.json {
         println!("seed {seed}");
     }
-    let (bar, dir) = (progress(args.trials), dir.join(F::DIR));
+    let template = "{spinner} {pos}/{len} kills [{bar:30}] {elapsed}, {msg}";
+    let bar = progress_bar(Some(args.trials), template);
+    let dir = dir.join(F::DIR);
     let (began, mut rng, mut results) = (Instant::now(), Rng::new(seed), Results::default());
     let mut trials = 0;
     while trials < args.trials && results.findings.is_clean() {
@@ -115,16 +116,6 @@ pub(crate) fn cluster_setup(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Se
     setup.fan_in = Some(2 + rng.index(3));
     setup.plant = args.plant.map(|plant| plant.name().to_owned());
     Ok(setup)
-}
-
-fn progress(trials: u64) -> ProgressBar {
-    // Draws nothing if stderr is not a terminal.
-    let bar = ProgressBar::with_draw_target(Some(trials), ProgressDrawTarget::stderr());
-    let template = "{spinner} {pos}/{len} kills [{bar:30}] {elapsed}, {msg}";
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        bar.set_style(style.progress_chars("=> "));
-    }
-    bar
 }
 
 fn report(args: &Args, seed: u64, trials: u64, results: &Results, took: Duration) {

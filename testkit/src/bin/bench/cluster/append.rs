@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use super::{
     node::Order,
-    start::{LEADER, ask, cpu_seconds, start_gathered},
+    start::{LEADER, ask, cluster_row, cpu_seconds, start_gathered},
 };
 use crate::{
     append::Load,
     cli::{Append, Target},
     latency::Summary,
-    report::Row,
     run::{Failure, Run},
 };
 
@@ -39,10 +38,7 @@ pub(crate) async fn run(run: &Run, args: &Append) -> Result<(), Failure> {
         let events_per_s = events as f64 / args.seconds;
         // The CPU time includes the warm-up, so scale it down proportionally.
         let warm_up = 1.0 + (args.seconds / 10.0).min(1.0) / args.seconds;
-        let row = Row::new("append")
-            .with("nodes", nodes)
-            .with("shards", groups.shards)
-            .with("tls", !groups.insecure)
+        let row = cluster_row("append", nodes, groups)
             .with("writers", writers)
             .with("entities", load.entities)
             .with("event_bytes", args.event_bytes)

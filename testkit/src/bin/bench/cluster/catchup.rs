@@ -7,11 +7,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     flow::Flow,
-    start::{LEADER, start_gathered},
+    start::{LEADER, cluster_row, start_gathered},
 };
 use crate::{
     cli::Catchup,
-    report::Row,
     run::{Failure, Run},
 };
 
@@ -47,10 +46,7 @@ pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
         caught_up(&cluster).await?;
         let (took, meanwhile) = (began.elapsed(), flow.rate_since(mark).await?);
         bar.finish_and_clear();
-        let row = Row::new("catchup")
-            .with("nodes", 3)
-            .with("shards", args.groups.shards)
-            .with("tls", !args.groups.insecure)
+        let row = cluster_row("catchup", 3, &args.groups)
             .with("lag", lag)
             .with("missed_events", missed)
             .with("writers", args.writers)

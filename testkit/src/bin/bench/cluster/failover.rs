@@ -1,7 +1,7 @@
 //! `failover`: the leader is killed or restarted gracefully.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -16,12 +16,12 @@ use tokio::{
 
 use super::{
     node::{Order, entity_of},
-    start::start,
+    start::{cluster_row, groups_of, start},
 };
 use crate::{
     cli::Failover,
-    report::Row,
-    run::{Failure, Run},
+    run::{Failure, Run, lock},
+    tool::finish,
 };
 
 /// Timeout for a group to accept writes again.
@@ -58,11 +58,7 @@ pub(crate) async fn run(run: &Run, args: &Failover) -> Result<(), Failure> {
     std::fs::remove_dir_all(&dir)?;
     let probe = before.and(run.probes(args.event_bytes, 3).await?);
     let events_per_s = acked as f64 / seconds;
-    let row = Row::new("failover")
-        .with("nodes", 3)
-        .with("shards", args.groups.shards)
-        .with("tls", !args.groups.insecure)
-        .with("trials", args.trials);
+    let row = cluster_row("failover", 3, &args.groups).with("trials", args.trials);
     let all = [("p50", 0.5), ("p99", 0.99), ("worst", 1.0)];
     let row = row
         .quantiles("", &mut chosen, &all)
@@ -70,8 +66,7 @@ pub(crate) async fn run(run: &Run, args: &Failover) -> Result<(), Failure> {
         .with("graceful_trials", args.graceful)
         .quantiles("graceful_", &mut gaps, &all)
         .number("events_per_s", events_per_s);
-    run.print(row, events_per_s, probe)?;
-    Ok(())
+    run.print(row, events_per_s, probe)
 }
 
 /// Kills a group's leader and restarts it once the other nodes have taken over. Returns the
@@ -122,11 +117,6 @@ async fn led_by(cluster: &Cluster, shard: u16) -> Result<u32, Failure> {
     cluster.wait_led(RECOVERY_TIMEOUT).await?;
     let leader = cluster.leader(shard).await;
     leader.map(|(node, _)| node).ok_or_else(|| format!("shard {shard} has no leader").into())
-}
-
-async fn groups_of(cluster: &Cluster, node: u32) -> Result<Vec<u16>, Failure> {
-    let groups = cluster.status(node).await?.into_iter().zip(0..);
-    Ok(groups.filter(|(group, _)| group.leads).map(|(_, shard)| shard).collect())
 }
 
 /// Waits until a restarted node has applied what the leaders had applied when it came back.
@@ -194,7 +184,7 @@ impl Load {
                     let acked = Acked { at: Instant::now(), by: client.leader(shard) };
                     total.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                     let group: &Mutex<Vec<Acked>> = &groups[usize::from(shard)];
-                    group.lock().unwrap_or_else(PoisonError::into_inner).push(acked);
+                    lock(group).push(acked);
                 }
                 Ok(())
             });
@@ -204,7 +194,7 @@ impl Load {
 
     fn group<T>(&self, shard: u16, see: impl FnOnce(&mut Vec<Acked>) -> T) -> T {
         let group = &self.groups[usize::from(shard)];
-        see(&mut group.lock().unwrap_or_else(PoisonError::into_inner))
+        see(&mut lock(group))
     }
 
     /// Discards all recorded acknowledgements except each group's latest.
@@ -250,13 +240,10 @@ impl Load {
     }
 
     /// Stops all writers and returns how many seconds they ran.
-    async fn stop(mut self) -> Result<f64, Failure> {
+    async fn stop(self) -> Result<f64, Failure> {
         self.stop.set(RECOVERY_TIMEOUT);
         let seconds = self.began.elapsed().as_secs_f64();
-        while let Some(writer) = self.writers.join_next().await {
-            writer??;
-        }
-        Ok(seconds)
+        finish(self.writers).await.map(|()| seconds)
     }
 }
 

@@ -6,12 +6,11 @@ use duractor_testkit::process::{Cluster, wire::Request};
 use tokio::time::sleep;
 
 use super::{
-    start::{setup, start_with},
-    whole::{Callers, Observations, Order, ask, now_us},
+    start::{cluster_row, groups_of, setup, start_with},
+    whole::{Callers, Observations, now_us, start_callers, stop},
 };
 use crate::{
     cli::Handoff,
-    report::Row,
     run::{Failure, Run},
 };
 
@@ -41,14 +40,11 @@ pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
         event_bytes: args.event_bytes,
         deadline_ms: (args.deadline_s * 1e3) as u64,
     };
-    for node in cluster.nodes() {
-        let load = Callers { name: node.to_string(), ..load.clone() };
-        ask::<Observations>(&cluster, node, &Order::Start(load)).await?;
-    }
+    start_callers(&cluster, load).await?;
     let bar = run.progress("handoff", Some(args.moves as u64));
     // Warm up, and discard those observations.
     sleep(2 * QUIET).await;
-    collect_observations(&cluster).await?;
+    Observations::default().collect(&cluster).await?;
     let quiet = baseline(&cluster, args.groups.shards).await?;
     let mut moves = Moves::default();
     while moves.gaps.len() < args.moves {
@@ -57,62 +53,48 @@ pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
             let moved = hand_off_all(&cluster, node).await?;
             sleep(QUIET).await;
             bar.inc(moved.len() as u64);
-            moves.add(&moved, collect_observations(&cluster).await?, began);
+            moves.add(&cluster, &moved, began).await?;
         }
     }
     bar.finish_and_clear();
-    for node in cluster.nodes() {
-        ask::<Observations>(&cluster, node, &Order::Stop).await?;
-    }
-    cluster.shutdown().await?;
+    stop(&cluster).await?;
     std::fs::remove_dir_all(&dir)?;
     let probe = before.and(run.probes(args.event_bytes, 3).await?);
-    let asks_per_s = moves.replies as f64 / moves.seconds;
+    let asks_per_s = moves.seen.replies() as f64 / moves.seconds;
     let times = |gaps: &[u64]| gaps.iter().map(|us| Duration::from_micros(*us)).collect::<Vec<_>>();
-    let row = Row::new("handoff")
-        .with("nodes", 3)
-        .with("shards", args.groups.shards)
-        .with("tls", !args.groups.insecure)
+    let row = cluster_row("handoff", 3, &args.groups)
         .with("callers", 3 * args.callers)
         .with("moves", moves.gaps.len());
-    let longest = moves.gaps.iter().copied().max().unwrap_or(0).max(moves.worst_us);
+    let longest = moves.gaps.iter().copied().max().unwrap_or(0).max(moves.seen.worst_us);
     let row = row
         .quantiles("gap_", &mut times(&moves.gaps), &[("p50", 0.5), ("p99", 0.99)])
         .number("worst_ms", longest as f64 / 1e3)
-        .with("errors", moves.errors)
+        .with("errors", moves.seen.errors)
         .quantiles("quiet_gap_", &mut times(&quiet.gaps), &[("p50", 0.5), ("p99", 0.99)])
-        .number("quiet_worst_ms", quiet.worst_us as f64 / 1e3)
+        .number("quiet_worst_ms", quiet.seen.worst_us as f64 / 1e3)
         .number("asks_per_s", asks_per_s);
-    let row = match moves.error {
-        Some(error) => row.with("error", error),
-        None => row,
-    };
-    run.print(row, asks_per_s, probe)?;
-    Ok(())
+    run.print(moves.seen.add_error(row), asks_per_s, probe)
 }
 
 /// Accumulated results of all handoffs.
 #[derive(Default)]
 struct Moves {
     gaps: Vec<u64>,
-    worst_us: u64,
-    replies: usize,
-    errors: u64,
-    error: Option<String>,
+    seen: Observations,
     seconds: f64,
 }
 
 impl Moves {
-    /// Adds a round of handoffs. `saw` holds the callers' observations since `began`.
-    fn add(&mut self, moved: &[Move], mut saw: Observations, began: u64) {
+    /// Adds a round of handoffs, with the callers' observations since `began`.
+    async fn add(&mut self, cluster: &Cluster, moved: &[Move], began: u64) -> Result<(), Failure> {
+        let mut saw = Observations::default();
+        saw.collect(cluster).await?;
         let ended = now_us();
         saw.responds.values_mut().for_each(|times| times.sort_unstable());
         self.gaps.extend(moved.iter().map(|one| gap(&saw, one, ended)));
-        self.worst_us = self.worst_us.max(saw.worst_us);
-        self.replies += saw.responds.values().map(Vec::len).sum::<usize>();
-        self.errors += saw.errors;
-        self.error = self.error.take().or(saw.error);
+        self.seen.merge(saw);
         self.seconds += (ended - began) as f64 / 1e6;
+        Ok(())
     }
 }
 
@@ -125,7 +107,7 @@ async fn baseline(cluster: &Arc<Cluster>, shards: u16) -> Result<Moves, Failure>
         let at = now_us();
         sleep(QUIET).await;
         let all: Vec<_> = (0..shards).map(|shard| Move { shard, began: at, done: at }).collect();
-        none.add(&all, collect_observations(cluster).await?, began);
+        none.add(cluster, &all, began).await?;
     }
     Ok(none)
 }
@@ -139,8 +121,7 @@ struct Move {
 
 /// Hands off all shards that a node leads, one by one, alternating between the other two nodes.
 async fn hand_off_all(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Failure> {
-    let groups = cluster.status(node).await?.into_iter().zip(0..);
-    let led: Vec<u16> = groups.filter(|(group, _)| group.leads).map(|(_, shard)| shard).collect();
+    let led = groups_of(cluster, node).await?;
     let members: Vec<_> = cluster.members().into_iter().collect();
     let mut others = members.iter().filter(|member| member.node.0 != node).cycle();
     let mut moves = Vec::new();
@@ -151,21 +132,6 @@ async fn hand_off_all(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Fa
         moves.push(Move { shard, began, done: now_us() });
     }
     Ok(moves)
-}
-
-/// Collects the observations of all nodes' callers.
-async fn collect_observations(cluster: &Arc<Cluster>) -> Result<Observations, Failure> {
-    let mut all = Observations::default();
-    for node in cluster.nodes() {
-        let saw: Observations = ask(cluster, node, &Order::Look).await?;
-        all.worst_us = all.worst_us.max(saw.worst_us);
-        all.errors += saw.errors;
-        all.error = all.error.or(saw.error);
-        for (shard, replies) in saw.responds {
-            all.responds.entry(shard).or_default().extend(replies);
-        }
-    }
-    Ok(all)
 }
 
 /// Returns the longest gap between replies, in microseconds, that overlaps a shard's handoff or the

@@ -1,20 +1,16 @@
 //! The node process, which executes the benchmark's requests.
 
-use std::{
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicU64, Ordering},
 };
 
-use duractor::EntitySettings;
-use duractor_journal::{EntityId, Env, Journal, NewEvent, RequestId, Seq, ShardId};
+use duractor_journal::{EntityId, Journal, NewEvent, RequestId, Seq, ShardId};
 use duractor_testkit::process::{self, Handler, Node};
 use futures_util::{TryStreamExt, future::BoxFuture, stream::FuturesOrdered};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::task::JoinSet;
 
 use crate::{
     append::{self, Load},
@@ -22,9 +18,9 @@ use crate::{
     entity::Notes,
     latency::Summary,
     load::{self, Events, Log, payload},
-    replay::{read, shuffle},
-    run::Failure,
-    system,
+    replay::Pass,
+    run::{Failure, lock},
+    tool::host_builder,
 };
 
 /// Batches in flight while filling a log.
@@ -39,8 +35,8 @@ pub(crate) enum Order {
     Fill { entities: usize, each: usize, event_bytes: usize },
     /// Wait until this node has all committed entries.
     Barrier,
-    /// Read the entities. Responds with a [`Read`].
-    Read { entities: usize, readers: usize, seconds: f64, cold: bool, drop_caches: bool },
+    /// Read the entities. Responds with a [`Read`](crate::replay::Read).
+    Read(Pass),
     /// Start continuous writers on the leader of all groups.
     Flow { writers: usize, event_bytes: usize },
     /// Return the number of events written by those writers, or an error if one of them failed.
@@ -52,16 +48,6 @@ pub(crate) enum Order {
     Ask(ask::Load),
     /// Write one event with a request id, if this node is the leader.
     Write { entity: usize, request: String, event_bytes: usize },
-}
-
-/// The result of a read pass.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Read {
-    pub events: u64,
-    pub seconds: f64,
-    pub cpu: f64,
-    pub disk_bytes: u64,
-    pub cold_by: Option<String>,
 }
 
 /// Serves requests until the parent process exits.
@@ -105,29 +91,28 @@ impl Worker {
                 }
                 Value::Null
             }
-            Order::Read { entities, readers, seconds, cold, drop_caches } => {
-                let limit = Duration::from_secs_f64(seconds);
-                let cold = cold.then_some(drop_caches);
-                serde_json::to_value(read_all(node, entities, readers, limit, cold).await?)?
+            Order::Read(pass) => {
+                let log = Log::reading(journal.clone());
+                serde_json::to_value(pass.run(&log, node.config.dir.join("log")).await?)?
             }
             Order::Flow { writers, event_bytes } => {
                 self.start_flow(&Log::claim(journal.clone()).await?, writers, event_bytes)?;
                 Value::Null
             }
             Order::Flown => {
-                let mut flow = self.flow.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut flow = lock(&self.flow);
                 if let Some(ended) = flow.try_join_next() {
                     ended??;
                 }
                 self.events_written.load(Ordering::Relaxed).into()
             }
             Order::Host { callers } => {
-                let host = host(node, callers).await?;
-                *self.host.lock().unwrap_or_else(PoisonError::into_inner) = Some(host);
+                let host = host_builder(node).register(Notes::for_callers(callers)).start().await?;
+                *lock(&self.host) = Some(host);
                 Value::Null
             }
             Order::Ask(load) => {
-                let host = self.host.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let host = lock(&self.host).clone();
                 let host = host.ok_or("this node hosts no entities")?;
                 serde_json::to_value(load.run(&host).await?.calls)?
             }
@@ -144,7 +129,7 @@ impl Worker {
         for entity in load::entities("flow", writers)? {
             let (log, events, events_written) =
                 (log.clone(), events.clone(), self.events_written.clone());
-            let mut flow = self.flow.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut flow = lock(&self.flow);
             flow.spawn(async move {
                 let note = |_| {
                     events_written.fetch_add(1, Ordering::Relaxed);
@@ -155,16 +140,6 @@ impl Worker {
         }
         Ok(())
     }
-}
-
-async fn host(node: &Node, callers: usize) -> Result<duractor::Node, Failure> {
-    let groups = node.journal.clone();
-    let settings = EntitySettings::default().mailbox(callers.max(1024));
-    let builder = duractor::Node::builder(&node.config.dir)
-        .journal(node.journal.clone())
-        .replicas(node.transport(), move |shard| groups.group(shard).voters)
-        .register(Notes { settings });
-    Ok(builder.start().await?)
 }
 
 /// Returns the id of the entity that [`Order::Write`] writes to for `number`.
@@ -186,37 +161,4 @@ async fn fill(log: &Log, entities: usize, each: usize, events: &Events) -> Resul
     }
     while in_flight.try_next().await?.is_some() {}
     Ok(())
-}
-
-async fn read_all(
-    node: &Node,
-    entities: usize,
-    readers: usize,
-    limit: Duration,
-    cold: Option<bool>,
-) -> Result<Read, Failure> {
-    let log = Log::reading(node.journal.clone());
-    let mut entities = load::entities("bench", entities)?;
-    shuffle(&mut entities);
-    let (dir, env) = (node.config.dir.join("log"), Env::production());
-    let mut cold_by = None;
-    if let Some(whole) = cold {
-        let dropped = env.offload(move || system::drop_cache(&dir, whole)).await;
-        cold_by = Some(dropped.ok_or("a blocking job panicked or was cancelled")??.to_owned());
-    } else {
-        env.offload(move || system::fill_cache(&dir))
-            .await
-            .ok_or("a blocking job panicked or was cancelled")??;
-        read(&log, &entities, readers, limit).await?;
-    }
-    let (began, disk) = (Instant::now(), system::disk_read_bytes());
-    let cpu = system::cpu_seconds()?;
-    let events = read(&log, &entities, readers, limit).await?;
-    Ok(Read {
-        events,
-        seconds: began.elapsed().as_secs_f64(),
-        cpu: system::cpu_seconds()? - cpu,
-        disk_bytes: system::disk_read_bytes() - disk,
-        cold_by,
-    })
 }

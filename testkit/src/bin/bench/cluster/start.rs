@@ -4,10 +4,12 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use duractor_testkit::process::{Cluster, Setup, control::CallError, wire::Request};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::node::Order;
 use crate::{
     cli::GroupArgs,
+    report::Row,
     run::{Failure, Run},
     system,
 };
@@ -78,4 +80,15 @@ pub(crate) async fn ask<T: DeserializeOwned>(
 pub(crate) fn cpu_seconds(cluster: &Cluster) -> Result<f64, Failure> {
     let times = cluster.pids().into_iter().map(|pid| system::cpu_seconds_of(&pid.to_string()));
     Ok(times.sum::<Result<f64, _>>()?)
+}
+
+/// Returns the shards that a node leads.
+pub(crate) async fn groups_of(cluster: &Cluster, node: u32) -> Result<Vec<u16>, Failure> {
+    let groups = cluster.status(node).await?.into_iter().zip(0..);
+    Ok(groups.filter(|(group, _)| group.leads).map(|(_, shard)| shard).collect())
+}
+
+/// Starts a result with the fields that describe its cluster.
+pub(crate) fn cluster_row(bench: &str, nodes: impl Into<Value>, groups: &GroupArgs) -> Row {
+    Row::new(bench).with("nodes", nodes).with("shards", groups.shards).with("tls", !groups.insecure)
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     future::IntoFuture,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -20,9 +20,12 @@ use tokio::{task::JoinSet, time::Instant};
 use crate::{
     entity::{self, Note, Notes},
     load::payload,
-    run::Failure,
+    report::Row,
+    run::{Failure, lock},
 };
 
+/// The number of nodes that have callers.
+pub(crate) const NODES: u32 = 3;
 /// Timeout for requests to a node.
 const LIMIT: Duration = Duration::from_secs(30);
 /// Mailbox capacity of each entity.
@@ -81,6 +84,34 @@ impl Observations {
         self.worst_us = self.worst_us.max(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 
+    /// Returns the number of replies.
+    pub(crate) fn replies(&self) -> u64 {
+        self.responds.values().map(|times| times.len() as u64).sum()
+    }
+
+    /// Adds later observations, or those of another node.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.worst_us = self.worst_us.max(other.worst_us);
+        self.errors += other.errors;
+        self.error = self.error.take().or(other.error);
+        for (shard, replies) in other.responds {
+            self.responds.entry(shard).or_default().extend(replies);
+        }
+    }
+
+    /// Adds the observations that the callers of all three nodes have made since the last time.
+    pub(crate) async fn collect(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+        for node in 1..=NODES {
+            self.merge(ask(cluster, node, &Order::Look).await?);
+        }
+        Ok(())
+    }
+
+    /// Adds the sample error to a result, if there is one.
+    pub(crate) fn add_error(self, row: Row) -> Row {
+        self.error.into_iter().fold(row, |row, error| row.with("error", error))
+    }
+
     fn failed(&mut self, error: String) {
         self.errors += 1;
         self.error = Some(error);
@@ -92,10 +123,6 @@ impl Observations {
 pub(crate) fn now_us() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec as u64 * 1_000_000 + now.tv_nsec as u64 / 1_000
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Application for Hosted {
@@ -170,4 +197,21 @@ pub(crate) async fn ask<T: DeserializeOwned>(
 ) -> Result<T, Failure> {
     let request = Request::Own(serde_json::to_value(order)?);
     Ok(cluster.running(node)?.call(&request, LIMIT).await?)
+}
+
+/// Starts the same callers on each node. Their name becomes the node's number.
+pub(crate) async fn start_callers(cluster: &Cluster, load: Callers) -> Result<(), Failure> {
+    for node in 1..=NODES {
+        let load = Callers { name: node.to_string(), ..load.clone() };
+        ask::<Observations>(cluster, node, &Order::Start(load)).await?;
+    }
+    Ok(())
+}
+
+/// Stops the callers, and then the cluster.
+pub(crate) async fn stop(cluster: &Cluster) -> Result<(), Failure> {
+    for node in 1..=NODES {
+        ask::<Observations>(cluster, node, &Order::Stop).await?;
+    }
+    Ok(cluster.shutdown().await?)
 }

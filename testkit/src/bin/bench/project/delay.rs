@@ -53,8 +53,7 @@ pub(super) async fn run(run: &Run, args: &Project) -> Result<(), Failure> {
 
     let (projected, model) = (History::at(&run.new_dir()?, 0, args.encrypt), ReadModel::new());
     let node = with_tallies(projected.node()?, &model).start().await?;
-    let entities = entity::references(&node, entities)?;
-    entity::touch(entities.iter().cloned(), 256).await?;
+    let entities = entity::activate(&node, entities).await?;
     model.wait_built().await?;
     let (calls, delays) = (Latency::new()?, [Latency::new()?, Latency::new()?]);
     let window = Window::new(seconds);

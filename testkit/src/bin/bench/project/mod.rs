@@ -70,9 +70,7 @@ async fn memory(
     let bar = run.progress(&format!("building from {} events", history.events), None);
     let numbers = [history.events, args.entities, args.encrypt.into()].map(|n| n.to_string());
     let numbers = numbers.each_ref().map(String::as_str);
-    let [seconds, peak] = measure_in_child("project", &history.dir, &numbers).await?[..] else {
-        return Err("unexpected output from the child process".into());
-    };
+    let [seconds, peak] = measure_in_child("project", &history.dir, &numbers).await?;
     bar.finish_and_clear();
     let rate = history.events as f64 / seconds;
     let row = Row::new("project")

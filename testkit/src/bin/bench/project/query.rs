@@ -10,7 +10,7 @@ use crate::{
     cli::Project,
     entity::{self, Noted, Notes},
     report::Row,
-    run::{Failure, Run},
+    run::{Failure, Run, blocking},
     system,
 };
 
@@ -21,7 +21,7 @@ pub(super) async fn run(
     clustered: bool,
 ) -> Result<(), Failure> {
     let (before, log) = (run.probe(args.event_bytes).await?, entity::log_dir(&history.dir));
-    run.blocking(move || system::fill_cache(&log)).await??;
+    blocking(move || system::fill_cache(&log)).await??;
     let (node, bar) = (history.node()?.start().await?, run.progress("querying", None));
     let tag = rare(&node, history).await?;
 
@@ -44,7 +44,7 @@ pub(super) async fn run(
         .number("speedup", scan / tag)
         .number("range_ms", range * 1e3);
     let probe = before.and(run.probe(args.event_bytes).await?);
-    Ok(run.print(row, history.events as f64 / scan, probe)?)
+    run.print(row, history.events as f64 / scan, probe)
 }
 
 fn matches(history: &History) -> usize {

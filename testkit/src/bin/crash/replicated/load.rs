@@ -20,9 +20,8 @@ use crate::{
 struct Writer {
     client: Arc<Client>,
     shards: u16,
-    run: u32,
     task: usize,
-    batches: u64,
+    mark: Mark,
     /// Sequence number of each entity's last acknowledged event.
     last: Vec<u64>,
     rng: Rng,
@@ -43,9 +42,8 @@ impl Load {
             let mut writer = Writer {
                 client: client.clone(),
                 shards,
-                run,
                 task,
-                batches: (task as u64) << 40,
+                mark: Mark::start(run, task),
                 last: vec![0; ENTITIES_EACH],
                 rng: rng.fork(),
                 lines: Vec::new(),
@@ -96,7 +94,7 @@ impl Writer {
     async fn append(&mut self, index: usize, stop: &Deadline) -> Result<(), Failure> {
         let number = self.task * ENTITIES_EACH + index;
         let batches = 1 + self.rng.index(3);
-        let firsts: Vec<Mark> = (0..batches).map(|_| self.next_batch()).collect();
+        let firsts: Vec<Mark> = (0..batches).map(|_| self.mark.next_batch(&mut self.rng)).collect();
         let order = Order::Write { entity: number, firsts: firsts.clone() };
         let (shard, order) = (entity(number)?.shard(self.shards).0, serde_json::to_value(order)?);
         let (first_seqs, trouble) = match self.client.write(shard, order, || stop.is_over()).await {
@@ -124,11 +122,5 @@ impl Writer {
         self.client.repeat(shard, order, || stop.is_over()).await?;
         self.lines.push(Line::Deleted { entity: number, to });
         Ok(())
-    }
-
-    fn next_batch(&mut self) -> Mark {
-        self.batches += 1;
-        let count = if self.rng.chance(0.05) { 50 } else { 1 + self.rng.below(6) as u16 };
-        Mark { run: self.run, batch: self.batches, index: 0, count }
     }
 }

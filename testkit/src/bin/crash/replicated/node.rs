@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::{
     Failure,
-    cli::Plant,
+    cli::{PLANT_EVERY, Plant},
     findings::Findings,
     journal::read_all,
     mark::Mark,
@@ -26,8 +26,6 @@ use crate::{
     transfer::host::Bare,
 };
 
-/// A planted bug affects one batch in this many.
-const PLANT_EVERY: u64 = 20;
 /// The sequence number reported for a batch that was never written.
 const FAKE_SEQ: u64 = 1 << 40;
 

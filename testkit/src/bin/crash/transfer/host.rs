@@ -25,13 +25,12 @@ use tokio::sync::OnceCell;
 use super::counter;
 use crate::{
     Failure,
-    cli::Plant,
+    cli::{PLANT_EVERY, Plant},
     order::Order as AnyOrder,
+    tool::host_builder,
     transfer_order::{Ended, Order},
 };
 
-/// A planted bug affects one transfer in this many.
-const PLANT_EVERY: u64 = 20;
 /// Events between snapshots. Kept small so that purses also recover from snapshots.
 const SNAPSHOT_EVERY: u64 = 40;
 
@@ -160,12 +159,7 @@ fn settings() -> EntitySettings {
 }
 
 async fn start(node: &Node) -> Result<duractor::Node, Failure> {
-    let groups = node.journal.clone();
-    let builder = duractor::Node::builder(&node.config.dir)
-        .journal(node.journal.clone())
-        .replicas(node.transport(), move |shard| groups.group(shard).voters)
-        .register(Purse { settings: settings() });
-    Ok(builder.start().await?)
+    Ok(host_builder(node).register(Purse { settings: settings() }).start().await?)
 }
 
 fn purse_of(entities: &duractor::Node, purse: usize) -> Result<EntityRef<Purse>, Failure> {
