@@ -39,6 +39,26 @@ fn bench(line: &str, rows: usize, fields: &str) -> Vec<Value> {
     results
 }
 
+/// Runs three trials of `crash` that must find no violation, and returns the result.
+fn crash_passes(line: &str) -> Value {
+    let mut results = results(CRASH, &format!("{line} --trials 3 --json"));
+    assert_eq!((results.len(), &results[0]["trials"]), (1, &3.into()), "{line}: {results:?}");
+    for field in ["lost", "duplicated", "other"] {
+        assert_eq!(results[0][field], 0, "{line}: {results:?}");
+    }
+    results.remove(0)
+}
+
+/// Runs `crash`, which must count a violation in `field`. Returns the result and the notes.
+fn crash_fails(line: &str, field: &str) -> (Value, String) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let output = run(CRASH, dir.path(), &format!("{line} --json"));
+    assert_eq!(output.status.code(), Some(1), "{line}");
+    let result: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert!(result[field].as_u64() > Some(0), "{line}: {result}");
+    (result, String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
 #[test]
 fn append_to_journal() {
     let results = bench(
@@ -223,48 +243,30 @@ fn idle() {
 
 #[test]
 fn crash_passes_on_three_nodes() {
-    let results = results(CRASH, "--nodes 3 --trials 3 --json");
-    assert_eq!((&results[0]["trials"], &results[0]["nodes"]), (&3.into(), &3.into()));
-    assert!(results[0]["acked"].as_u64() > Some(0), "{results:?}");
-    assert_eq!(results[0]["replicas_equal"], true, "{results:?}");
-    for field in ["lost", "duplicated", "other"] {
-        assert_eq!(results[0][field], 0, "{results:?}");
-    }
+    let result = crash_passes("--nodes 3");
+    assert!(result["nodes"] == 3 && result["acked"].as_u64() > Some(0), "{result}");
+    assert_eq!(result["replicas_equal"], true, "{result}");
 }
 
 #[test]
 fn crash_detects_planted_bugs_on_three_nodes() {
     for (plant, field) in [("lose", "lost"), ("duplicate", "duplicated"), ("differ", "other")] {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let line = format!("--nodes 3 --trials 2 --plant {plant} --json");
-        let output = run(CRASH, dir.path(), &line);
-        assert_eq!(output.status.code(), Some(1), "{line}");
-        let result: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-        assert!(result[field].as_u64() > Some(0), "{line}: {result}");
-        assert_eq!(result["replicas_equal"], plant != "differ", "{line}: {result}");
+        let (result, _) = crash_fails(&format!("--nodes 3 --trials 2 --plant {plant}"), field);
+        assert_eq!(result["replicas_equal"], plant != "differ", "{plant}: {result}");
     }
 }
 
 #[test]
 fn crash_transfers_conserve_money() {
-    let results = results(CRASH, "--nodes 3 --scenario transfer --trials 3 --json");
-    assert_eq!((&results[0]["trials"], &results[0]["nodes"]), (&3.into(), &3.into()));
-    assert!(results[0]["acked"].as_u64() > Some(0), "{results:?}");
-    for field in ["lost", "duplicated", "other"] {
-        assert_eq!(results[0][field], 0, "{results:?}");
-    }
+    let result = crash_passes("--nodes 3 --scenario transfer");
+    assert!(result["nodes"] == 3 && result["acked"].as_u64() > Some(0), "{result}");
 }
 
 #[test]
 fn crash_detects_planted_transfer_bugs() {
     for (plant, says) in [("lose", "is lost"), ("duplicate", "transfer")] {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let line = format!("--nodes 3 --scenario transfer --trials 4 --plant {plant} --json");
-        let output = run(CRASH, dir.path(), &line);
-        assert_eq!(output.status.code(), Some(1), "{line}");
-        let result: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-        assert!(result["other"].as_u64() > Some(0), "{line}: {result}");
-        let notes = String::from_utf8_lossy(&output.stderr);
+        let line = format!("--nodes 3 --scenario transfer --trials 4 --plant {plant}");
+        let (_, notes) = crash_fails(&line, "other");
         assert!(notes.contains(says), "{line}: {notes}");
     }
 }
@@ -272,13 +274,8 @@ fn crash_detects_planted_transfer_bugs() {
 #[test]
 fn crash_passes_on_one_node() {
     for target in ["journal", "entity"] {
-        let line = format!("--trials 3 --rounds 2 --target {target} --json");
-        let results = results(CRASH, &line);
-        assert_eq!((results.len(), &results[0]["trials"]), (1, &3.into()), "{results:?}");
-        assert!(results[0]["acked"].is_u64(), "{results:?}");
-        for field in ["lost", "duplicated", "other"] {
-            assert_eq!(results[0][field], 0, "{results:?}");
-        }
+        let result = crash_passes(&format!("--rounds 2 --target {target}"));
+        assert!(result["acked"].is_u64(), "{result}");
     }
 }
 
@@ -286,15 +283,10 @@ fn crash_passes_on_one_node() {
 fn crash_detects_planted_losses_and_duplicates() {
     for target in ["journal", "entity"] {
         for (plant, field) in [("lose", "lost"), ("duplicate", "duplicated")] {
-            let dir = tempfile::tempdir().expect("a temporary directory");
             // The tool stops at the first trial that shows the bug.
-            let line = format!("--trials 100 --target {target} --plant {plant} --json");
-            let output = run(CRASH, dir.path(), &line);
-            assert_eq!(output.status.code(), Some(1), "{line}");
-            let result: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-            assert!(result[field].as_u64() > Some(0), "{line}: {result}");
-            let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert!(errors.contains("again with: crash --target"), "{errors}");
+            let line = format!("--trials 100 --target {target} --plant {plant}");
+            let (_, notes) = crash_fails(&line, field);
+            assert!(notes.contains("again with: crash --target"), "{notes}");
         }
     }
 }

@@ -2,6 +2,7 @@
 //! mailers.
 
 use std::{
+    future::pending,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -15,7 +16,10 @@ use axum::{
 use tokio::{net::TcpListener, task::JoinHandle};
 
 use super::audit::Taken;
-use crate::outbox::{LINEAGE, NUMBER, Notice, TOKEN};
+use crate::{
+    connections::{Bounds, serve},
+    outbox::{LINEAGE, NUMBER, Notice, TOKEN},
+};
 
 /// The receiver's state. A real receiver that must survive restarts would persist it atomically
 /// with its own work.
@@ -85,11 +89,7 @@ impl Receiver {
         let address = listener.local_addr().map_err(|error| error.to_string())?;
         let inbox = Arc::<Mutex<Inbox>>::default();
         let routes = Router::new().route("/notices", post(handle_notice)).with_state(inbox.clone());
-        let server = tokio::spawn(async move {
-            if let Err(error) = axum::serve(listener, routes).await {
-                tracing::error!(%error, "the notice receiver stopped");
-            }
-        });
+        let server = tokio::spawn(serve(listener, routes, Bounds::default(), pending()));
         Ok(Self { address, inbox, server })
     }
 

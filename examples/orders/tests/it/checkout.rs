@@ -1,8 +1,7 @@
 //! Tests of the checkout saga, its compensations, and the mailer that sends its notices.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{
+    fmt::Debug,
     path::Path,
     sync::{
         Arc, Mutex,
@@ -31,10 +30,9 @@ use orders::{
     web,
 };
 use serde_json::json;
-use tokio::{
-    net::TcpListener,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
+
+use crate::common::serve;
 
 /// Timeout for every wait in these tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,16 +53,22 @@ async fn buy(node: &Node, id: &str, amount_cents: u64) -> Result<Checkout, Alrea
     node.entity::<Checkouts>(id).unwrap().ask(start).await.unwrap()
 }
 
-async fn ended(node: &Node, id: &str) -> Checkout {
+/// Polls `read` until its value is `wanted`, and returns that value.
+async fn until<T: Debug>(read: impl AsyncFn() -> T, wanted: impl Fn(&T) -> bool) -> T {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let checkout = node.entity::<Checkouts>(id).unwrap().ask(LookAtCheckout).await.unwrap();
-        if matches!(checkout.stage, Stage::Shipped | Stage::Refused) {
-            return checkout;
+        let value = read().await;
+        if wanted(&value) {
+            return value;
         }
-        assert!(Instant::now() < deadline, "{checkout:?}");
+        assert!(Instant::now() < deadline, "the value is still {value:?}");
         sleep(Duration::from_millis(5)).await;
     }
+}
+
+async fn ended(node: &Node, id: &str) -> Checkout {
+    let read = async || node.entity::<Checkouts>(id).unwrap().ask(LookAtCheckout).await.unwrap();
+    until(read, |checkout| matches!(checkout.stage, Stage::Shipped | Stage::Refused)).await
 }
 
 async fn status(node: &Node, id: &str) -> Status {
@@ -73,15 +77,8 @@ async fn status(node: &Node, id: &str) -> Status {
 
 /// Returns the account once it has no reservations.
 async fn account(node: &Node) -> Account {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let account = node.entity::<Accounts>("ada").unwrap().ask(LookAt).await.unwrap();
-        if account.reserved.is_empty() {
-            return account;
-        }
-        assert!(Instant::now() < deadline, "{account:?}");
-        sleep(Duration::from_millis(5)).await;
-    }
+    let read = async || node.entity::<Accounts>("ada").unwrap().ask(LookAt).await.unwrap();
+    until(read, |account| account.reserved.is_empty()).await
 }
 
 async fn depot(node: &Node) -> Depot {
@@ -143,11 +140,7 @@ async fn checkout_ships_or_is_fully_compensated() {
     node.shutdown().await;
     // No mailer has run, so the outbox holds one notice per checkout.
     let node = start(dir.path()).await;
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while notices(&node).await.len() < 5 && Instant::now() < deadline {
-        sleep(Duration::from_millis(5)).await;
-    }
-    let mut outbox_data = notices(&node).await;
+    let mut outbox_data = until(async || notices(&node).await, |all| all.len() >= 5).await;
     outbox_data.sort();
     let orders: Vec<_> = outbox_data.iter().map(|(order, _)| order.as_str()).collect();
     assert_eq!(orders, ["dear", "good", "large", "none", "other"]);
@@ -313,16 +306,8 @@ async fn checkout_resumes_after_restarts() {
 
 /// Waits until `notices` notices have been added to the outbox and it is empty.
 async fn emptied(node: &Node, notices: u64) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
     let outbox = node.entity::<Outbox>(OUTBOX).unwrap();
-    loop {
-        let counts = outbox.ask(CountNotices).await.unwrap();
-        if counts == (notices, 0) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "notices added and remaining: {counts:?}");
-        sleep(Duration::from_millis(20)).await;
-    }
+    until(async || outbox.ask(CountNotices).await.unwrap(), |it| *it == (notices, 0)).await;
 }
 
 /// Cause: the mailer ran only if a receiver was configured. Consequence: without one, notices
@@ -352,11 +337,8 @@ async fn mailer_retries_until_acknowledged() {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         }
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let uri = format!("http://{}/", listener.local_addr().unwrap());
-    let uri: Uri = uri.parse().unwrap();
-    let server = Router::new().route("/", post(handler));
-    let server = tokio::spawn(async move { axum::serve(listener, server).await.unwrap() });
+    let (server, address) = serve(Router::new().route("/", post(handler))).await;
+    let uri: Uri = format!("http://{address}/").parse().unwrap();
 
     let dir = tempfile::tempdir().unwrap();
     let pool = web::pool();

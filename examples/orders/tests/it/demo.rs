@@ -1,11 +1,9 @@
 //! Runs the demo at a small scale, with the real binary, child processes and SIGKILL.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{
     io::{BufRead, BufReader},
     net::TcpListener,
-    process::{Command, Output, Stdio},
+    process::{Child, Command, Output, Stdio},
 };
 
 use duractor::link::dev::free_addresses;
@@ -33,16 +31,44 @@ fn row<'a>(text: &'a str, name: &str) -> &'a str {
     text.lines().find_map(|line| line.trim().strip_prefix(name)).expect(text).trim()
 }
 
+/// Checks that a demo succeeded without lost or doubled writes, and returns its report.
+#[track_caller]
+fn passed((run, text): (Output, String)) -> String {
+    assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
+    assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "0"), "{text}");
+    text
+}
+
+/// Sends SIGTERM to a server, which must then exit successfully.
+#[track_caller]
+fn terminate(server: &mut Child) {
+    let id = server.id().to_string();
+    assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
+    assert!(server.wait().unwrap().success());
+}
+
+/// Runs a server whose port is taken, and returns its exit code and its log.
+fn serve_on_taken_port(filter: &str) -> (Option<i32>, String) {
+    let data_dir = tempfile::tempdir().unwrap();
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_orders"))
+        .args(["serve", "--listen", &taken.local_addr().unwrap().to_string(), "--data"])
+        .arg(data_dir.path())
+        .env("RUST_LOG", filter)
+        .env_remove("NO_COLOR")
+        .output()
+        .unwrap();
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
 #[test]
 fn kills_lose_and_duplicate_nothing() {
-    let (run, text) = demo(&["--kills", "2"]);
-    assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
+    let text = passed(demo(&["--kills", "2"]));
     assert_eq!(
         text.matches("SIGKILL").count(),
         3,
         "expected two kills, plus one before the check: {text}"
     );
-    assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "0"), "{text}");
     assert!(row(&text, "orders checked").starts_with("40, with 290 events"), "{text}");
     assert!(row(&text, "acknowledged").starts_with("210,"), "{text}");
 }
@@ -75,7 +101,7 @@ fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
     BufReader::new(first.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     let address = line.trim().strip_prefix("listening on http://").unwrap().to_owned();
 
-    let failure = |child: std::process::Child| {
+    let failure = |child: Child| {
         let output = child.wait_with_output().unwrap();
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8(output.stderr).unwrap()
@@ -86,9 +112,7 @@ fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
     let same_port = failure(serve(&address, elsewhere.path()));
     assert!(same_port.contains(&format!("cannot listen on {address}")), "{same_port}");
 
-    let id = first.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
-    assert!(first.wait().unwrap().success());
+    terminate(&mut first);
 }
 
 /// Cause: signal handlers were installed only once the service was listening. Consequence: SIGTERM
@@ -110,9 +134,7 @@ fn server_waiting_for_cluster_stops_on_sigterm() {
     // By its first log line, the handlers are installed. The other node never starts.
     let mut log = BufReader::new(server.stderr.take().unwrap());
     log.read_line(&mut String::new()).unwrap();
-    let id = server.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
-    assert!(server.wait().unwrap().success());
+    terminate(&mut server);
 }
 
 /// Cause: a listener error ended the service immediately. Consequence: the node was not shut down;
@@ -120,40 +142,22 @@ fn server_waiting_for_cluster_stops_on_sigterm() {
 /// error is returned after the shutdown.
 #[test]
 fn server_shuts_node_down_if_port_is_taken() {
-    let data_dir = tempfile::tempdir().unwrap();
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["serve", "--listen", &taken.local_addr().unwrap().to_string(), "--data"])
-        .arg(data_dir.path())
-        .env("RUST_LOG", "info")
-        .output()
-        .unwrap();
-    let log = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{log}");
+    let (code, log) = serve_on_taken_port("info");
+    assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("the node is shut down") && log.contains("cannot listen on"), "{log}");
 }
 
 #[test]
 fn piped_log_has_bare_identifiers_and_no_color_codes() {
-    let data_dir = tempfile::tempdir().unwrap();
     // The port is taken, so the server exits after its journal has elected itself in every shard.
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["serve", "--listen", &taken.local_addr().unwrap().to_string(), "--data"])
-        .arg(data_dir.path())
-        .env("RUST_LOG", "duractor=debug")
-        .env_remove("NO_COLOR")
-        .output()
-        .unwrap();
-    let log = String::from_utf8(output.stderr).unwrap();
+    let (_, log) = serve_on_taken_port("duractor=debug");
     assert!(log.contains("shard=7 ") && !log.contains("shard=shard"), "{log}");
     assert!(!log.contains('\x1b'), "{log}");
 }
 
 #[test]
 fn cluster_survives_leader_kill_without_loss() {
-    let (run, text) = demo(&["--nodes", "3", "--kills", "1"]);
-    assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
+    let text = passed(demo(&["--nodes", "3", "--kills", "1"]));
     assert_eq!(text.matches("SIGKILL").count(), 1, "{text}");
     assert!(text.contains("is back and has caught up"), "{text}");
     assert!(
@@ -161,7 +165,6 @@ fn cluster_survives_leader_kill_without_loss() {
         "{text}"
     );
     assert!(text.contains("the receiver got each notice once"), "{text}");
-    assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "0"), "{text}");
     // Every order is read from every node.
     assert!(row(&text, "orders checked").starts_with("120, with 870 events"), "{text}");
 }
@@ -187,20 +190,17 @@ fn incomplete_handoff_fails_the_demo() {
 /// Clients that retry on 503, and try another node if a connection fails, see no failures.
 #[test]
 fn rolling_restart_fails_no_request() {
-    let (run, text) = run(&["--orders", "800", "--clients", "4", "--nodes", "3", "--rolling"]);
-    assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
+    let text = passed(run(&["--orders", "800", "--clients", "4", "--nodes", "3", "--rolling"]));
     assert_eq!(text.matches("stopped on SIGTERM").count(), 3, "{text}");
     assert!(text.contains("versions 2.0.0, 1.0.0, 1.0.0"), "{text}");
     assert!(text.contains(" 0 requests failed"), "{text}");
-    assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "0"), "{text}");
 }
 
 /// Follows the operator's procedure: each node is drained before it is stopped.
 #[test]
 fn rolling_restart_with_drain_fails_no_request() {
-    let (run, text) =
-        run(&["--orders", "160", "--clients", "4", "--nodes", "3", "--rolling", "--drain"]);
-    assert!(run.status.success(), "{text}{}", String::from_utf8_lossy(&run.stderr));
+    let text =
+        passed(run(&["--orders", "160", "--clients", "4", "--nodes", "3", "--rolling", "--drain"]));
     let steps = text.lines().filter_map(|line| {
         let (node, what) = line.trim().strip_prefix("node ")?.split_once(' ')?;
         let step = ["is drained", "stopped on SIGTERM"].into_iter().find(|it| what.starts_with(it));
@@ -209,5 +209,4 @@ fn rolling_restart_with_drain_fails_no_request() {
     let one = |node| [(node, "is drained"), (node, "stopped on SIGTERM")];
     assert_eq!(steps.collect::<Vec<_>>(), [one("1"), one("2"), one("3")].concat(), "{text}");
     assert!(text.contains(" 0 requests failed"), "{text}");
-    assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "0"), "{text}");
 }

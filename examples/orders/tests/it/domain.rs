@@ -1,7 +1,5 @@
 //! Tests of the order's rules, run through the framework.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use duractor::{EventSourced, Node, golden};
 use orders::{
     account::Accounts,

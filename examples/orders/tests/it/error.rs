@@ -1,7 +1,5 @@
 //! Tests of how framework errors map to HTTP responses.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use axum::{http::header::RETRY_AFTER, response::IntoResponse};
 use duractor::{
     AskError, CodecError, EntityId, JournalError, NodeId, ShardId,

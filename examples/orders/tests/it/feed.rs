@@ -1,7 +1,5 @@
 //! `GET /events`.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::time::Duration;
 
 use duractor::Tenant;

@@ -1,7 +1,5 @@
 //! Tests of the HTTP API, with a real server on a free port and a raw TCP client.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{convert::Infallible, future::pending, time::Duration};
 
 use axum::{

@@ -1,7 +1,5 @@
 //! Tests of the invoice book and the writes that it rejects.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{fs, sync::Arc, thread, time::Duration};
 
 use duractor::{Node, SessionOptions};

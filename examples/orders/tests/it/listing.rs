@@ -1,7 +1,5 @@
 //! `GET /orders`.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use duractor::EntityId;
 use serde_json::{Value, json};
 
@@ -17,8 +15,9 @@ fn ids(page: &Value) -> Vec<String> {
 }
 
 async fn list(service: &Service, query: &str, token: &str) -> Reply {
-    let head = format!("host: x\r\nconnection: close\r\nconsistency-token: {token}");
-    service.raw(&format!("GET /orders?{query} HTTP/1.1\r\n{head}\r\n\r\n")).await
+    service
+        .request(&format!("GET /orders?{query}"), &format!("consistency-token: {token}\r\n"), "")
+        .await
 }
 
 #[tokio::test]
@@ -103,15 +102,10 @@ async fn bad_parameters_are_named() {
 async fn tenants_have_their_own_lists() {
     let service = Service::start().await;
     let own = service.post("/orders", Some("same"), json!({ "customer": "ada" })).await;
-    let (head, body) = ("host: x\r\nconnection: close\r\nx-tenant: acme", r#"{"customer":"bob"}"#);
-    let request = format!(
-        "POST /orders HTTP/1.1\r\n{head}\r\nidempotency-key: same\r\n\
-         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    let other = service.raw(&request).await;
+    let headers = "x-tenant: acme\r\nidempotency-key: same\r\n";
+    let other = service.request("POST /orders", headers, r#"{"customer":"bob"}"#).await;
     let query = format!("token={},{}", token(&own), token(&other));
-    let in_acme = service.raw(&format!("GET /orders?{query} HTTP/1.1\r\n{head}\r\n\r\n")).await;
+    let in_acme = service.request(&format!("GET /orders?{query}"), "x-tenant: acme\r\n", "").await;
     for (page, placed) in [(service.get(&format!("/orders?{query}")).await, own), (in_acme, other)]
     {
         assert_eq!(ids(&page.json), [placed.json["id"].as_str().unwrap()]);

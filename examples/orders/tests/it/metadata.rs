@@ -1,7 +1,5 @@
 //! Tests that the trace context and the correlation id of a request are stored with its events.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use serde_json::{Value, json};
 
 use crate::common::{Reply, Service, code};
@@ -10,11 +8,7 @@ const PARENT: &str = "00-000000000000000000000000000000a1-00000000000000b2-01";
 
 async fn place(service: &Service, headers: &str) -> Reply {
     let body = r#"{"customer":"ada","lines":[]}"#;
-    let head = "POST /orders HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
-                content-type: application/json";
-    service
-        .raw(&format!("{head}\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}", body.len()))
-        .await
+    service.request("POST /orders", &format!("{headers}\r\n"), body).await
 }
 
 async fn stored(service: &Service, headers: &str) -> Value {

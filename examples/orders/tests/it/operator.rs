@@ -1,8 +1,6 @@
 //! Tests of the operator commands, with the real binary and a real node. The demo covers draining
 //! in a three-node cluster.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{
     path::Path,
     process::Stdio,
@@ -25,6 +23,8 @@ use tokio::{
     process::{Child, Command},
     task::JoinHandle,
 };
+
+use crate::common::serve;
 
 /// Runs the binary to completion and returns its exit code, stdout and stderr.
 async fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
@@ -132,9 +132,8 @@ async fn operator_pauses_rebalancing_and_chooses_leaders() {
 
 /// Starts a mock node that serves `routes` until it is aborted, and returns its URL.
 async fn mock_node(routes: Router) -> (JoinHandle<()>, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = format!("http://{}", listener.local_addr().unwrap());
-    (tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() }), at)
+    let (server, address) = serve(routes).await;
+    (server, format!("http://{address}"))
 }
 
 /// Cause: the reason appeared only in the balance section of `/cluster`. Consequence: a node that

@@ -1,7 +1,5 @@
 //! Tests the export of traces from a real process to a mock collector.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{process::Stdio, time::Duration};
 
 use axum::{
@@ -13,11 +11,12 @@ use axum::{
 use orders::connections::{ClientTls, client};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
-    net::TcpListener,
     process::Command,
     sync::mpsc,
     time::timeout,
 };
+
+use crate::common::serve;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -66,10 +65,8 @@ fn spans(request: &[u8]) -> Vec<Span> {
 async fn one_trace_covers_request_command_and_delivery() {
     let (sender, mut exported) = mpsc::unbounded_channel();
     let collect = async move |body: Bytes| sender.send(spans(&body)).unwrap_or_default();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    let collector = Router::new().route("/v1/traces", post(collect));
-    tokio::spawn(axum::serve(listener, collector).into_future());
+    let (_, collector) = serve(Router::new().route("/v1/traces", post(collect))).await;
+    let endpoint = format!("http://{collector}");
 
     let dir = tempfile::tempdir().unwrap();
     let mut server = Command::new(env!("CARGO_BIN_EXE_orders"))

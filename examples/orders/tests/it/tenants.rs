@@ -1,15 +1,11 @@
 //! Tests of the `X-Tenant` header.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use duractor::config::TenantsSection;
 
 use crate::common::{Reply, Service, code};
 
 async fn send(service: &Service, tenant: &str, target: &str, body: &str) -> Reply {
-    let head = format!("{target} HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx-tenant: {tenant}");
-    let content = format!("content-type: application/json\r\ncontent-length: {}", body.len());
-    service.raw(&format!("{head}\r\n{content}\r\n\r\n{body}")).await
+    service.request(target, &format!("x-tenant: {tenant}\r\n"), body).await
 }
 
 #[tokio::test]

@@ -8,11 +8,10 @@ use axum::{
     http::{Method, Request, StatusCode},
     routing::get,
 };
-use duractor_admin::{Admin, http};
+use duractor_admin::Admin;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 
-use crate::support::{PATIENCE, ROOT, USERS, config, send, standalone};
+use crate::support::{PATIENCE, ROOT, USERS, config, send, serve, standalone, until};
 
 /// Returns the users who may call an operation. This is written independently of the document, so
 /// that a route that declares too little fails the test.
@@ -115,8 +114,7 @@ async fn limits_name_their_setting() {
     let large = json!({ "reason": "x".repeat(2000) }).to_string();
     let chunks = futures_util::stream::iter([Ok::<_, String>(large.clone())]);
     for body in [Body::from(large), Body::from_stream(chunks)] {
-        let request = served.request(Method::POST, "/api/v1/cluster/scrub", Some(ROOT));
-        let reply = send(served.client(), request.body(body).unwrap()).await;
+        let reply = served.call(Method::POST, "/api/v1/cluster/scrub", Some(ROOT), body).await;
         assert!(reply.status == 413 && message(&reply.body).contains("admin.max_body_bytes"));
     }
     let reply = served.get_as(Some(ROOT), "/api/v1/audit?limit=6").await;
@@ -162,12 +160,8 @@ async fn users_reload_when_their_file_changes() {
     let text =
         format!("\u{feff}[[user]]\r\nname = 'ann'\r\nrole = 'Operator'\r\ntoken_sha256 = '{hash}'");
     std::fs::write(served.dir.path().join("users.toml"), text).unwrap();
-    let reloaded = async {
-        while served.get_as(Some("abc"), "/api/v1/whoami").await.body["role"] != "operator" {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, reloaded).await.unwrap();
+    until(async || served.get_as(Some("abc"), "/api/v1/whoami").await.body["role"] == "operator")
+        .await;
     assert_eq!(served.get_as(Some("viewer-token"), "/api/v1/whoami").await.status, 401);
     served.node.shutdown().await;
 }
@@ -197,9 +191,7 @@ async fn invalid_users_are_named_without_showing_tokens() {
 async fn router_can_be_mounted_in_the_application() {
     let served = standalone(&[], |node| node).await;
     let app = Router::new().route("/", get(async || "app")).nest("/admin", served.admin.router());
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(http::serve(listener, app, Default::default(), std::future::pending()));
+    let address = serve(app).await;
     let get = async |path: &str, token: &str| {
         let request = Request::get(format!("http://{address}{path}"));
         let request = request.header("authorization", format!("bearer {token}"));

@@ -1,16 +1,14 @@
 //! The audit log and its chain.
 
 use axum::{Router, http::Request, routing::post};
-use duractor::{Node, cluster::ADMIN_AUDIT_FILE};
+use duractor::cluster::ADMIN_AUDIT_FILE;
 use duractor_admin::{
     api::{AuditOutcome, AuditPage, PerNode},
     audit::{ChainError, parse, verify},
-    http,
 };
 use serde_json::json;
-use tokio::net::TcpListener;
 
-use crate::support::{Served, config, send, standalone};
+use crate::support::{Served, open, send, serve, standalone};
 
 async fn pages(served: &Served) -> Vec<AuditPage> {
     let (mut pages, mut from) = (Vec::new(), Some(1));
@@ -37,9 +35,7 @@ async fn changes_are_chained_across_restarts_and_tampering_is_found() {
     // A crash can leave a part of a line.
     let path = served.dir.path().join("data").join(ADMIN_AUDIT_FILE);
     std::fs::write(&path, std::fs::read_to_string(&path).unwrap() + "{\"seq\":3,").unwrap();
-    let config = config(&served.dir, &[]);
-    let builder = Node::builder(&config.node.data_dir).shards(4);
-    let served = Served::start(served.dir, config, builder).await;
+    let served = open(served.dir, &[], |node| node).await;
     let drain = served.post("/api/v1/cluster/nodes/1/drain", json!({ "wait_ms": 5 })).await;
     assert_eq!(drain.body["message"], "this needs a cluster, and the node is standalone");
 
@@ -85,10 +81,7 @@ async fn changes_are_chained_across_restarts_and_tampering_is_found() {
 async fn application_routes_are_recorded_and_otherwise_unchanged() {
     let served = standalone(&[], |node| node).await;
     let routes = Router::new().route("/echo", post(async |body: String| body));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/echo", listener.local_addr().unwrap());
-    let routes = served.admin.audit("anonymous", routes);
-    tokio::spawn(http::serve(listener, routes, Default::default(), std::future::pending()));
+    let url = format!("http://{}/echo", serve(served.admin.audit("anonymous", routes)).await);
     let echo = async |body: &'static str| {
         send(served.client(), Request::post(&url).body(body.into()).unwrap()).await.body
     };

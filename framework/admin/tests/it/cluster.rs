@@ -2,11 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{ROOT, cluster, shut_down};
-
-fn column(list: &Value, field: &str) -> Value {
-    list.as_array().unwrap().iter().map(|item| item[field].clone()).collect()
-}
+use crate::support::{ROOT, cluster, column, shut_down};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_reports_on_and_changes_the_whole_cluster() {

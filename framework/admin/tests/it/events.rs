@@ -1,7 +1,5 @@
 //! Cluster events in Rust, as server-sent events, and through the webhook.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 use std::{
     collections::VecDeque,
     sync::{Arc, Mutex},
@@ -15,12 +13,12 @@ use axum::{
 };
 use duractor::{EntityId, NodeEventKind, prelude::*};
 use duractor_admin::Admin;
-use duractor_journal::{AppendBatch, Limits, MemoryJournal, NewEvent, Seq, Term, Timestamp};
+use duractor_journal::{Limits, MemoryJournal, NewEvent};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 
-use crate::support::{self, Note, Notes, PATIENCE, ROOT, Served, shut_down};
+use crate::support::{self, PATIENCE, ROOT, Served, shut_down};
 
 const PATH: &str = "/api/v1/events";
 
@@ -96,15 +94,9 @@ async fn in_memory(settings: &[(&str, &str)]) -> (Served, Arc<MemoryJournal>) {
     (Served::start(dir, config, builder).await, journal)
 }
 
-/// Stores an event that cannot be decoded, and has the node quarantine its entity.
+/// Quarantines an entity with an event whose name and payload must not be revealed.
 async fn quarantine(node: &Node, key: &str) {
-    let (journal, entity) = (node.journal(), EntityId::new("notes", key).unwrap());
-    let events = vec![NewEvent::new("confidential", 1, &b"confidential"[..])];
-    let (epoch, expected_seq, timestamp) = (Term(1), Seq::ZERO, Timestamp(1));
-    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
-    journal.append(batch).await.unwrap();
-    let asked = node.entity::<Notes>(key).unwrap().ask(Note("a".into())).await;
-    assert!(matches!(asked, Err(AskError::Quarantined { .. })), "{asked:?}");
+    support::quarantine(node, key, NewEvent::new("confidential", 1, &b"confidential"[..])).await;
 }
 
 #[tokio::test]

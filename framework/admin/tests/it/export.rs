@@ -3,14 +3,13 @@
 use axum::{body::Body, http::Method};
 use http_body_util::BodyExt;
 
-use crate::support::{ROOT, send, standalone};
+use crate::support::{ROOT, standalone};
 
 #[tokio::test]
 async fn whole_file_is_imported_and_a_failed_export_breaks_the_response() {
     let served = standalone(&[], |node| node).await;
     let import = async |query: &str, body: String| {
-        let request = served.request(Method::POST, &format!("/api/v1/import?{query}"), Some(ROOT));
-        send(served.client(), request.body(body.into()).unwrap()).await
+        served.call(Method::POST, &format!("/api/v1/import?{query}"), Some(ROOT), body.into()).await
     };
     let line = |key: &str| {
         format!(r#"{{"kind":"notes","key":"{key}","name":"Noted","payload":{{"text":"t"}}}}"#)

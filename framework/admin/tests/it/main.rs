@@ -11,6 +11,7 @@ mod events;
 mod export;
 mod growing;
 mod metrics;
+mod notes;
 mod reload;
 mod start;
 mod support;

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use axum::{
+    Router,
     body::Body,
     http::{HeaderMap, Method, Request, StatusCode},
 };
@@ -13,12 +14,15 @@ use duractor::{
 };
 use duractor_admin::{
     Admin,
-    http::{Client, ClientTls, client},
+    http::{self, Client, ClientTls, client},
 };
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::net::TcpListener;
+
+pub(crate) use crate::notes::{Note, Noted, Notes, PATIENCE, append, note, quarantine};
 
 /// The token with all rights.
 pub(crate) const ROOT: &str = "root-token";
@@ -45,37 +49,6 @@ name = "admin"
 role = "admin"
 token = "admin-token"
 "#;
-/// A limit on waiting, so that a broken test fails instead of hanging.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-#[derive(Event)]
-pub(crate) struct Noted {
-    pub(crate) text: String,
-}
-
-#[derive(Command)]
-#[command(reply = usize)]
-pub(crate) struct Note(pub(crate) String);
-
-/// An entity that keeps a list of texts.
-pub(crate) struct Notes;
-
-impl EventSourced for Notes {
-    const KIND: &'static str = "notes";
-    type State = Vec<String>;
-    type Event = Noted;
-    type Commands = (Note,);
-
-    fn apply(notes: &mut Vec<String>, event: &Noted) {
-        notes.push(event.text.clone());
-    }
-}
-
-impl Handle<Note> for Notes {
-    fn handle(&self, _: &Vec<String>, Note(text): Note, _: &Context) -> Effect<Self, usize> {
-        Self::persist(Noted { text }).reply(Vec::len)
-    }
-}
 
 /// A response. A body that is not JSON becomes a JSON string.
 #[derive(Debug)]
@@ -114,7 +87,15 @@ pub(crate) async fn standalone(
     settings: &[(&str, &str)],
     register: fn(NodeBuilder) -> NodeBuilder,
 ) -> Served {
-    let dir = tempfile::tempdir().unwrap();
+    open(tempfile::tempdir().unwrap(), settings, register).await
+}
+
+/// Like [`standalone`], in a directory that may have data.
+pub(crate) async fn open(
+    dir: TempDir,
+    settings: &[(&str, &str)],
+    register: fn(NodeBuilder) -> NodeBuilder,
+) -> Served {
     let config = config(&dir, settings);
     let builder = Node::builder(&config.node.data_dir).shards(4);
     Served::start(dir, config, register(builder)).await
@@ -176,6 +157,29 @@ pub(crate) async fn send(client: &Client, request: Request<Body>) -> Reply {
     Reply { status: parts.status, headers: parts.headers, body }
 }
 
+/// Returns one field of each element of an array.
+pub(crate) fn column(array: &Value, field: &str) -> Value {
+    array.as_array().unwrap().iter().map(|it| it[field].clone()).collect()
+}
+
+/// Polls until a condition holds.
+pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, wait).await.unwrap();
+}
+
+/// Serves an application's routes on a free port.
+pub(crate) async fn serve(routes: Router) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(http::serve(listener, routes, Default::default(), std::future::pending()));
+    address
+}
+
 impl Served {
     pub(crate) async fn start(dir: TempDir, config: Config, builder: NodeBuilder) -> Self {
         let admin = Admin::new(config).unwrap();
@@ -202,9 +206,26 @@ impl Served {
         &self.client
     }
 
+    pub(crate) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        token: Option<&str>,
+        body: Body,
+    ) -> Reply {
+        send(&self.client, self.request(method, path, token).body(body).unwrap()).await
+    }
+
     pub(crate) async fn get_as(&self, token: Option<&str>, path: &str) -> Reply {
-        send(&self.client, self.request(Method::GET, path, token).body(Body::empty()).unwrap())
-            .await
+        self.call(Method::GET, path, token, Body::empty()).await
+    }
+
+    /// Checks the status of a `GET` with all rights of each path below `/api/v1`.
+    pub(crate) async fn check_statuses(&self, cases: &[(&str, u16)]) {
+        for (path, status) in cases {
+            let reply = self.get_as(Some(ROOT), &format!("/api/v1/{path}")).await;
+            assert_eq!(reply.status, *status, "{path}: {}", reply.body);
+        }
     }
 
     /// Returns the body of a successful `GET` with all rights.
@@ -215,8 +236,7 @@ impl Served {
     }
 
     pub(crate) async fn post_as(&self, token: Option<&str>, path: &str, body: Value) -> Reply {
-        let request = self.request(Method::POST, path, token).body(body.to_string().into());
-        send(&self.client, request.unwrap()).await
+        self.call(Method::POST, path, token, body.to_string().into()).await
     }
 
     pub(crate) async fn post(&self, path: &str, body: Value) -> Reply {

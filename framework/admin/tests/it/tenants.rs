@@ -1,11 +1,11 @@
 //! Tenants, and users who are limited to one.
 
-use axum::{body::Body, http::Method};
+use axum::body::Body;
 use duractor::Node;
 use duractor_admin::Admin;
 use serde_json::{Value, json};
 
-use crate::support::{Note, Notes, ROOT, Served, USERS, config, send};
+use crate::support::{Note, Notes, ROOT, Served, USERS, config};
 
 const ACME: Option<&str> = Some("acme-token");
 const ACME_USER: &str = "[[user]]\nname = 'ann'\nrole = 'admin'\npayloads = true\n\
@@ -48,8 +48,7 @@ async fn tenant_user_reaches_nothing_of_other_tenants() {
         };
         for (name, operation) in item.as_object().unwrap() {
             let call = async |path: String| {
-                let request = served.request(name.to_uppercase().parse().unwrap(), &path, ACME);
-                send(served.client(), request.body(Body::empty()).unwrap()).await
+                served.call(name.to_uppercase().parse().unwrap(), &path, ACME, Body::empty()).await
             };
             assert_eq!(operation["x-tenant"] == true, is_tenant_aware(template), "{template}");
             let own = call(path("acme")).await;
@@ -95,8 +94,7 @@ async fn parameter_or_token_selects_the_tenant() {
     let import = async |query: &str, tenant: Value| {
         let line = json!({ "tenant": tenant, "kind": "notes", "key": "new", "name": "Noted",
             "payload": { "text": "t" } });
-        let request = served.request(Method::POST, &format!("/api/v1/import?{query}"), ACME);
-        send(served.client(), request.body(line.to_string().into()).unwrap()).await
+        served.post_as(ACME, &format!("/api/v1/import?{query}"), line).await
     };
     assert_eq!(import("", json!("globex")).await.status, 400);
     assert_eq!(import("step=write", json!("default")).await.body["bad_lines"][0]["line"], 1);

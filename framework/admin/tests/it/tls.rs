@@ -6,7 +6,7 @@ use axum::{body::Body, http::Request};
 use duractor_admin::http::{ClientTls, client};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-use crate::support::{PATIENCE, ROOT, send, standalone};
+use crate::support::{ROOT, send, standalone, until};
 
 /// Writes `ca.pem`, and a certificate and key for the server and for each of two clients.
 fn issue(dir: &Path) -> impl Fn(&str) -> (PathBuf, PathBuf) {
@@ -53,11 +53,6 @@ async fn certificates_identify_users_and_reload() {
     assert!(connect(Some(foreign("prometheus"))).request(plain()).await.is_err());
 
     drop(issue(dir.path()));
-    let reloaded = async {
-        while connect(Some(files("prometheus"))).request(plain()).await.is_err() {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, reloaded).await.unwrap();
+    until(async || connect(Some(files("prometheus"))).request(plain()).await.is_ok()).await;
     served.node.shutdown().await;
 }

@@ -12,7 +12,7 @@ use duractor::{
     Env, NodeId,
     link::dev::{Authority, AuthorityError, Holder},
 };
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::Serialize;
 use x509_parser::{extensions::GeneralName, time::ASN1Time};
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use duractor::cluster::{ClusterError, DataDirOwner};
-use duractor_journal::disk::{DiskLock, ReadOnlyDisk};
+use duractor_journal::disk::{Disk, DiskLock, ReadOnlyDisk};
 
 use crate::failure::{Exit, Failure, Result};
 

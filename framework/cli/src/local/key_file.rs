@@ -9,7 +9,7 @@ use std::{
 
 use duractor::{
     Env,
-    encryption::{FileKeys, KeyId, MasterKey},
+    encryption::{FileKeys, KeyId, KeyProvider, MasterKey},
 };
 use serde_json::json;
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use duractor::cluster::{ADMIN_AUDIT_FILE, ClusterError};
 use duractor_admin::audit;
 use duractor_journal::{JournalError, LogReader, encryption::Keyring};
+use indicatif::ProgressIterator;
 use serde::Serialize;
 
 use super::data_dir::DataDir;

@@ -18,7 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::support::{KEY, PAYLOAD, Served, TIMEOUT, TOKEN, cluster, finish, run, standalone};
+use crate::support::{KEY, PATIENCE, PAYLOAD, Served, TOKEN, cluster, finish, run, standalone};
 
 /// Each command, its exit code, and a part of what it prints for people, in the order of execution.
 const COMMANDS: &[(&str, i32, &str)] = &[
@@ -120,17 +120,17 @@ async fn every_operation_of_the_api_has_a_working_command() {
     let mut nodes = cluster(certs.path(), &[("timing.join_timeout_ms", "77000")]).await;
     nodes[0].note(KEY, PAYLOAD).await;
     nodes[0].note("doomed", PAYLOAD).await;
-    let guard = nodes[0].node.lock("report").unwrap().try_acquire(TIMEOUT).await.unwrap();
+    let guard = nodes[0].node.lock("report").unwrap().try_acquire(PATIENCE).await.unwrap();
     let used = mount_recording(&mut nodes[0]).await;
     let first = &nodes[0];
 
     let mut events = first.command("events --json --count 1").spawn().unwrap();
     let mut notes = BufReader::new(events.stderr.take().unwrap()).lines();
-    timeout(TIMEOUT, notes.next_line()).await.unwrap().unwrap().unwrap();
+    timeout(PATIENCE, notes.next_line()).await.unwrap().unwrap().unwrap();
     for (command, code, text) in COMMANDS {
         first.run(command).await.exits(*code).says(text);
     }
-    let event = timeout(TIMEOUT, events.wait_with_output()).await.unwrap().unwrap();
+    let event = timeout(PATIENCE, events.wait_with_output()).await.unwrap().unwrap();
     assert_eq!(serde_json::from_slice::<Value>(&event.stdout).unwrap()["cluster"], "shop");
 
     drop(guard);

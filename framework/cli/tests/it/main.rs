@@ -8,6 +8,8 @@ mod credentials;
 mod encryption;
 mod exit_codes;
 mod export;
+#[path = "../../../admin/tests/it/notes.rs"]
+mod notes;
 mod projections;
 mod sites;
 mod stopped;

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use duractor::{Batch, EventQuery, FailurePolicy, ProjectionSpec, Sink, SinkError, Worker};
 use futures_util::future::join_all;
-use tokio::time::{Duration, Instant, sleep};
+use tokio::time::Instant;
 
-use crate::support::{KEY, Noted, Notes, PAYLOAD, Served, TIMEOUT, cluster_with};
+use crate::support::{self, KEY, Noted, Notes, PATIENCE, PAYLOAD, Served, cluster_with};
 
 /// The texts that a projection has accepted, and whether they were replays. It rejects [`PAYLOAD`].
 #[derive(Clone, Default)]
@@ -25,18 +25,6 @@ impl Sink<Noted> for Texts {
     }
 }
 
-async fn until_says(served: &Served, command: &str, text: &str) {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        let ran = served.run(command).await;
-        if ran.stdout.contains(text) {
-            return;
-        }
-        assert!(Instant::now() < until, "{text}: {ran:#?}");
-        sleep(Duration::from_millis(50)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn operator_pauses_discards_and_resets() {
     let (certs, texts) = (tempfile::tempdir().unwrap(), Texts::default());
@@ -49,6 +37,10 @@ async fn operator_pauses_discards_and_resets() {
     let other = nodes.iter().find(|it| Some(it.node.cluster().unwrap().me().node) != notes.owner());
     let (other, seen) = (other.unwrap(), || texts.0.lock().unwrap().clone());
 
+    let until_says = async |command: &str, text: &str| {
+        support::until_says(text, async || other.run(command).await).await;
+    };
+
     other.run("projections pause texts --version 1").await.exits(0).says("is paused");
     for text in [PAYLOAD, "later"] {
         other.note(KEY, text).await;
@@ -57,18 +49,17 @@ async fn operator_pauses_discards_and_resets() {
     let listed = &listed["projections"][0];
     assert_eq!((&listed["paused"], &listed["lag_events"]), (&true.into(), &2.into()), "{listed}");
     other.run("projections resume texts").await.exits(0);
-    until_says(other, "projections dead-letters texts", r"cannot store planted-payload\u{1b}")
-        .await;
-    until_says(other, "problems", "has parked events").await;
+    until_says("projections dead-letters texts", r"cannot store planted-payload\u{1b}").await;
+    until_says("problems", "has parked events").await;
     other.run("projections show texts").await.exits(0).says("POSITION");
     other.run("projections discard texts notes KEY --seq 2 --yes").await.exits(5);
     assert_eq!(seen(), []);
 
     other.run("projections discard texts notes KEY --seq 1 --yes").await.exits(0);
-    until_says(other, "projections dead-letters texts", "No dead letters").await;
+    until_says("projections dead-letters texts", "No dead letters").await;
     let token = other.node.consistency_token(notes.id()).await;
-    let is_reached = async || other.node.projections().wait_for("texts", &token, TIMEOUT).await;
-    let until = Instant::now() + TIMEOUT;
+    let is_reached = async || other.node.projections().wait_for("texts", &token, PATIENCE).await;
+    let until = Instant::now() + PATIENCE;
     while let Err(error) = is_reached().await {
         assert!(Instant::now() < until, "{error}");
     }
@@ -76,7 +67,7 @@ async fn operator_pauses_discards_and_resets() {
 
     other.run("projections reset texts").await.exits(2).says("--yes");
     other.run("projections reset texts --yes").await.exits(0);
-    until_says(other, "projections dead-letters texts", "cannot store").await;
+    until_says("projections dead-letters texts", "cannot store").await;
     other.run("projections retry texts notes KEY").await.exits(0).says("will be retried");
     assert!(!other.run("audit list").await.exits(0).stdout.contains("planted-key"));
     join_all(nodes.iter().map(Served::kill)).await;

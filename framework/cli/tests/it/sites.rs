@@ -3,9 +3,8 @@
 use std::fs;
 
 use duractor::{Node, link::dev::free_addresses};
-use tokio::time::{Duration, Instant, sleep};
 
-use crate::support::{KEY, PAYLOAD, Ran, Served, TIMEOUT, config, run, standalone};
+use crate::support::{KEY, PAYLOAD, Ran, Served, config, run, standalone, until_says};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sites_migrate_switch_over_and_promote() {
@@ -51,11 +50,7 @@ async fn sites_migrate_switch_over_and_promote() {
             .await
     };
     let until = async |site: &Served, text: &str| {
-        let deadline = Instant::now() + TIMEOUT;
-        while !at(site, "site status").await.stdout.contains(text) {
-            assert!(Instant::now() < deadline, "{text}: {:?}", at(site, "site").await);
-            sleep(Duration::from_millis(50)).await;
-        }
+        until_says(text, async || at(site, "site status").await).await;
     };
 
     let east = start(0, "sites", "1h").await;

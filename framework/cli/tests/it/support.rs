@@ -12,7 +12,7 @@ use duractor::{
     prelude::*,
 };
 use duractor_admin::Admin;
-use duractor_journal::{AppendBatch, Env, JournalError, LogJournal, NewEvent, Seq, Term};
+use duractor_journal::{Env, LogJournal, NewEvent};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -21,40 +21,13 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+pub(crate) use crate::notes::{Noted, Notes, PATIENCE};
+use crate::notes::{note, quarantine};
+
 pub(crate) const TOKEN: &str = "planted-token-5f1c";
-/// A limit on waiting, so that a broken test fails instead of hanging.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// A key that needs encoding in a URL, and escaping on a terminal.
 pub(crate) const KEY: &str = "planted-key/../a b?c#%41\u{202e}";
 pub(crate) const PAYLOAD: &str = "planted-payload\x1b[2J\u{9b}\x7f\u{2066}";
-
-#[derive(Event)]
-pub(crate) struct Noted {
-    pub(crate) text: String,
-}
-
-#[derive(Command)]
-#[command(reply = usize)]
-pub(crate) struct Note(String);
-
-pub(crate) struct Notes;
-
-impl EventSourced for Notes {
-    const KIND: &'static str = "notes";
-    type State = Vec<String>;
-    type Event = Noted;
-    type Commands = (Note,);
-
-    fn apply(notes: &mut Vec<String>, event: &Noted) {
-        notes.push(event.text.clone());
-    }
-}
-
-impl Handle<Note> for Notes {
-    fn handle(&self, _: &Vec<String>, Note(text): Note, _: &Context) -> Effect<Self, usize> {
-        Self::persist(Noted { text }).reply(Vec::len)
-    }
-}
 
 /// The result of running the binary.
 #[derive(Debug)]
@@ -100,7 +73,7 @@ pub(crate) fn command(dir: &Path, arguments: &str) -> Process {
 /// Runs the binary, and checks that it prints nothing that controls a terminal.
 pub(crate) async fn finish(process: &mut Process) -> Ran {
     let child = process.spawn().unwrap();
-    let output = timeout(TIMEOUT, child.wait_with_output()).await.unwrap().unwrap();
+    let output = timeout(PATIENCE, child.wait_with_output()).await.unwrap().unwrap();
     let [stdout, stderr] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
     let ran = Ran { code: output.status.code().unwrap(), stdout, stderr };
     let is_unsafe = |c: char| (c.is_control() && c != '\n') || "\u{202e}\u{2066}".contains(c);
@@ -110,6 +83,19 @@ pub(crate) async fn finish(process: &mut Process) -> Ran {
 
 pub(crate) async fn run(dir: &Path, arguments: &str) -> Ran {
     finish(&mut command(dir, arguments)).await
+}
+
+/// Repeats a command until its output contains `text`.
+pub(crate) async fn until_says(text: &str, command: impl AsyncFn() -> Ran) {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let ran = command().await;
+        if ran.stdout.contains(text) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{text}: {ran:#?}");
+        sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// A running node and its admin server.
@@ -212,32 +198,17 @@ impl Served {
 
     /// Adds a note, and returns how many the entity has.
     pub(crate) async fn note(&self, key: &str, text: &str) -> usize {
-        let entity = self.node.entity::<Notes>(key).unwrap();
-        entity.ask(Note(text.to_owned())).with_generated_request_id().await.unwrap()
+        note(&self.node, key, text).await
     }
 
     /// Stores an event that the entity cannot read, and starts the entity.
     pub(crate) async fn quarantine(&self, key: &str) {
-        let entity = self.node.entity::<Notes>(key).unwrap();
-        let mut batch = AppendBatch {
-            entity: entity.id().clone(),
-            epoch: Term(0),
-            expected_seq: Seq::ZERO,
-            timestamp: self.node.env().clock.now(),
-            request: None,
-            events: vec![NewEvent::new("Unknown", 1, PAYLOAD)],
-        };
-        while let Err(error) = self.node.journal().append(batch.clone()).await {
-            let JournalError::StaleEpoch { current, .. } = error else { panic!("{error}") };
-            batch.epoch = current;
-        }
-        let result = entity.ask(Note(String::new())).await;
-        assert!(matches!(result, Err(AskError::Quarantined { .. })), "{result:?}");
+        quarantine(&self.node, key, NewEvent::new("Unknown", 1, PAYLOAD)).await;
     }
 
     /// Polls the status until it satisfies a condition.
     pub(crate) async fn until(&self, is_done: impl Fn(&Value) -> bool) {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + PATIENCE;
         loop {
             let status = self.run("status --json").await.exits(0).json();
             if is_done(&status) {

@@ -1,9 +1,8 @@
 //! An in-process server and a raw TCP client.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{future::pending, net::SocketAddr, time::Duration};
 
+use axum::Router;
 use duractor::Node;
 use duractor_sinks::embedded::ReadModel;
 use orders::{feed, http::router, invoices::Book, kinds, leader::who_leads, listing, shop};
@@ -48,13 +47,11 @@ impl Service {
         let node = kinds(Node::builder(dir.path())).leader_handler(who_leads(1));
         let model = ReadModel::new().build_timeout(Duration::from_secs(30));
         let node = listing::register(node, &model).start().await.unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
         let book = Book::new(dir.path().join("invoices.txt"));
         let more =
             shop::routes(node.clone(), Some(book)).merge(listing::routes(node.clone(), model));
         let app = router(node.clone(), more.merge(feed::routes(node.clone(), pending())));
-        let server = tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
+        let (server, address) = serve(app).await;
         Self { node, dir, address, server }
     }
 
@@ -74,12 +71,14 @@ impl Service {
         body: &str,
     ) -> Reply {
         let key = key.map(|key| format!("idempotency-key: {key}\r\n")).unwrap_or_default();
-        let length = body.len();
-        self.raw(&format!(
-            "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-type: application/json\r\n\
-             {key}content-length: {length}\r\n\r\n{body}"
-        ))
-        .await
+        self.request(&format!("{method} {path}"), &key, body).await
+    }
+
+    /// Sends a JSON request to a target such as `GET /orders`. Each header ends with a line break.
+    pub(crate) async fn request(&self, target: &str, headers: &str, body: &str) -> Reply {
+        let head = format!("{target} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}");
+        let content = format!("content-type: application/json\r\ncontent-length: {}", body.len());
+        self.raw(&format!("{head}{content}\r\n\r\n{body}")).await
     }
 
     /// Sends a request verbatim. It must ask the server to close the connection.
@@ -120,4 +119,11 @@ pub(crate) fn code(reply: &Reply) -> (u16, &str) {
     let error = &reply.json["error"];
     assert!(!error["message"].as_str().unwrap().is_empty());
     (reply.status, error["code"].as_str().unwrap())
+}
+
+/// Serves routes on a free port until the task is aborted.
+pub(crate) async fn serve(routes: Router) -> (JoinHandle<()>, SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    (tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() }), address)
 }

@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Cluster, PATIENCE, TOKEN, eventually, request};
+use super::{Cluster, PATIENCE, TOKEN, request, until};
 
 const MARKUP: &str = "<img src=x onerror=window.injected=1>";
 
@@ -85,8 +85,7 @@ impl Browser {
     }
 
     async fn until(&self, condition: &str) {
-        eventually(condition, async || (self.evaluate(condition).await == true).then_some(()))
-            .await;
+        until(condition, async || self.evaluate(condition).await == true).await;
     }
 
     async fn shows(&self, text: &str) {
@@ -117,7 +116,7 @@ impl Browser {
 }
 
 #[tokio::test]
-#[ignore = "needs chromium and chromedriver; .ci/run installs them"]
+#[ignore = "needs chromium and chromedriver; .ci/servers installs them"]
 async fn operator_watches_inspects_and_drains() {
     let users = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&users, "[[user]]\nname = 'reader'\nrole = 'viewer'\ntoken = 'viewer-token'")
@@ -146,9 +145,9 @@ async fn operator_watches_inspects_and_drains() {
     browser.shows("3 / 3").await;
     let is_charted = "state.points.filter((it) => it.commands > 0 && it.p99 > 0).length > 1 \
                       && document.querySelectorAll('path.line').length == 4";
-    eventually("the charts show the load", async || {
+    until("the charts show the load", async || {
         post("/accounts/load/deposit", json!({ "cents": 1 })).await;
-        (browser.evaluate(is_charted).await == true).then_some(())
+        browser.evaluate(is_charted).await == true
     })
     .await;
     browser.screenshot("overview").await;

@@ -2,9 +2,8 @@
 
 use std::{process::Stdio, time::Duration};
 
-use axum::http::{Method, Request, StatusCode};
+use axum::http::{Method, StatusCode};
 use futures_util::future::join_all;
-use orders::web;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -12,7 +11,7 @@ use tokio::{
     process::Command,
 };
 
-use super::{Cluster, eventually, postgres_server::PostgresServer, request};
+use super::{Cluster, attempt, eventually, postgres_server::PostgresServer, request};
 
 fn demo(url: &str, more: &[&str]) -> Command {
     let mut demo = Command::new(env!("CARGO_BIN_EXE_orders"));
@@ -22,7 +21,7 @@ fn demo(url: &str, more: &[&str]) -> Command {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn demo_survives_killed_nodes_and_the_promotion_of_a_standby() {
     let mut primary = PostgresServer::start().await;
     let standby = primary.synchronous_standby().await;
@@ -49,7 +48,7 @@ async fn demo_survives_killed_nodes_and_the_promotion_of_a_standby() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn no_request_fails_in_a_rolling_restart() {
     let database = PostgresServer::start().await;
     let output = demo(&database.url(), &["--rolling", "--orders", "80"]).output().await.unwrap();
@@ -58,20 +57,17 @@ async fn no_request_fails_in_a_rolling_restart() {
 
 /// Sends a request to node 1 until it succeeds.
 async fn post(cluster: &Cluster, path: &str, key: &str, body: &Value) -> Value {
-    let attempt = async || {
-        let request = Request::post(format!("http://{}{path}", cluster.service[0]));
-        let request =
-            request.header("idempotency-key", key).header("content-type", "application/json");
-        let request = request.body(body.to_string().into()).unwrap();
-        let (status, bytes) =
-            web::exchange_within(Duration::from_secs(2), &web::pool(), request).await.ok()?;
-        status.is_success().then(|| serde_json::from_slice(&bytes).unwrap())
+    let url = format!("http://{}{path}", cluster.service[0]);
+    let send = async || {
+        let (status, reply) =
+            attempt(&Method::POST, &url, key, body, Duration::from_secs(2)).await?;
+        status.is_success().then_some(reply)
     };
-    eventually(&format!("POST {path} succeeds"), attempt).await
+    eventually(&format!("POST {path} succeeds"), send).await
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_node_paused_beyond_its_lease_serves_nothing_stale() {
     let database = PostgresServer::start().await;
     let cluster = Cluster::start(3, &[("DURACTOR_JOURNAL_URL", &database.url())]).await;

@@ -5,14 +5,13 @@ use std::{
     time::Duration,
 };
 
-use axum::http::{Method, Request};
+use axum::http::Method;
 use duractor::link::dev::free_addresses;
 use futures_util::future::{join, join_all};
-use orders::web;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Cluster, TOKEN, eventually, postgres_server::PostgresServer, request};
+use super::{Cluster, TOKEN, attempt, eventually, postgres_server::PostgresServer, request, until};
 
 const CUSTOMERS: usize = 4;
 
@@ -27,24 +26,19 @@ struct Shop {
 impl Shop {
     /// Repeats a request with one idempotency key until it succeeds. A null body makes it a `GET`.
     async fn send(&self, path: &str, key: &str, body: Value) -> Value {
-        let attempt = async || {
+        let send = async || {
             let at = self.current.get();
-            let request = Request::builder()
-                .method(if body.is_null() { Method::GET } else { Method::POST })
-                .uri(format!("http://{}{path}", self.clusters[at].service[0]))
-                .header("idempotency-key", key)
-                .header("content-type", "application/json");
-            let request = request.body(body.to_string().into()).unwrap();
-            let (status, bytes) =
-                web::exchange_within(Duration::from_secs(10), &web::pool(), request).await.ok()?;
-            let reply: Value = serde_json::from_slice(&bytes).unwrap();
+            let method = if body.is_null() { Method::GET } else { Method::POST };
+            let url = format!("http://{}{path}", self.clusters[at].service[0]);
+            let (status, reply) =
+                attempt(&method, &url, key, &body, Duration::from_secs(10)).await?;
             assert!(!status.is_client_error(), "{path}: {reply}");
             if reply["error"]["code"] == "standby" {
                 self.current.set((at + 1) % self.clusters.len());
             }
             status.is_success().then_some(reply)
         };
-        let reply = eventually(&format!("{path} succeeds"), attempt).await;
+        let reply = eventually(&format!("{path} succeeds"), send).await;
         let (last, longest) = self.replies.get();
         self.replies.set((Instant::now(), longest.max(last.elapsed())));
         reply
@@ -71,7 +65,7 @@ impl Shop {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
     let (database, ports) = (PostgresServer::start().await, free_addresses(21).unwrap());
     let (old, sql, new, url) = (&ports[..9], &ports[9..18], &ports[18..], database.url());
@@ -112,8 +106,7 @@ async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
     };
     let more_orders = async || {
         let wanted = orders.borrow().len() + 40;
-        eventually("orders are placed", async || (orders.borrow().len() >= wanted).then_some(()))
-            .await;
+        until("orders are placed", async || orders.borrow().len() >= wanted).await;
     };
     let operate = async {
         more_orders().await;
@@ -145,11 +138,8 @@ async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
     for cluster in &shop.clusters {
         let url = |status| format!("http://{}/orders?status={status}&limit=1", cluster.service[0]);
         let has = async |status| {
-            Some(
-                request(Method::GET, &url(status), &Value::Null).await?.1["orders"]
-                    .as_array()?
-                    .len(),
-            )
+            let (_, page) = request(Method::GET, &url(status), &Value::Null).await?;
+            page["orders"].as_array().map(Vec::len)
         };
         let are_shipped = async || {
             ([has("open").await?, has("paid").await?, has("shipped").await?] == [0, 0, 1])

@@ -1,7 +1,5 @@
 //! Tests that need another program, such as Prometheus or Chromium. They are ignored by default.
-//! `.ci/run` installs the programs and runs them, and they fail if a program is missing.
-
-#![allow(clippy::unwrap_used, reason = "tests")]
+//! `.ci/servers` installs the programs and runs them, and they fail if a program is missing.
 
 mod dashboard;
 mod journal;
@@ -15,7 +13,10 @@ mod schemathesis;
 
 use std::{net::SocketAddr, path::PathBuf, process::Stdio, time::Duration};
 
-use axum::http::{Method, Request, StatusCode};
+use axum::{
+    body::Bytes,
+    http::{Method, Request, StatusCode, request::Builder},
+};
 use duractor::link::dev::free_addresses;
 use orders::{certs, web};
 use serde_json::Value;
@@ -133,11 +134,29 @@ pub(crate) async fn request(
 ) -> Option<(StatusCode, Value)> {
     let request = Request::builder().method(method).uri(url);
     let request = request.header("authorization", format!("Bearer {TOKEN}"));
-    let body = if body.is_null() { String::new() } else { body.to_string() };
-    let request = request.header("content-type", "application/json").body(body.into()).unwrap();
-    let (status, bytes) = web::exchange_within(PATIENCE, &web::pool(), request).await.ok()?;
+    let (status, bytes) = exchange(request, body, PATIENCE).await?;
     let text = || String::from_utf8_lossy(&bytes).into();
     Some((status, serde_json::from_slice(&bytes).unwrap_or_else(|_| text())))
+}
+
+/// Sends a request with an idempotency key to the service. Returns `None` if there is no response
+/// within `limit`.
+pub(crate) async fn attempt(
+    method: &Method,
+    url: &str,
+    key: &str,
+    body: &Value,
+    limit: Duration,
+) -> Option<(StatusCode, Value)> {
+    let request = Request::builder().method(method).uri(url).header("idempotency-key", key);
+    let (status, bytes) = exchange(request, body, limit).await?;
+    Some((status, serde_json::from_slice(&bytes).unwrap()))
+}
+
+async fn exchange(request: Builder, body: &Value, limit: Duration) -> Option<(StatusCode, Bytes)> {
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let request = request.header("content-type", "application/json").body(body.into()).unwrap();
+    web::exchange_within(limit, &web::pool(), request).await.ok()
 }
 
 /// Polls until `check` returns a value.
@@ -150,4 +169,9 @@ pub(crate) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Op
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Polls until a condition holds.
+pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    eventually(what, async || holds().await.then_some(())).await;
 }

@@ -7,13 +7,13 @@ use std::{
     time::Duration,
 };
 
-use axum::http::{Method, Request};
+use axum::http::Method;
 use futures_util::future::join_all;
-use orders::{demo::plan::steps, web};
+use orders::demo::plan::steps;
 use serde_json::{Value, json};
 use tokio::{process::Command, time::sleep};
 
-use super::{Cluster, eventually, postgres_server::PostgresServer};
+use super::{Cluster, attempt, eventually, postgres_server::PostgresServer, until};
 
 const CLIENTS: u32 = 4;
 /// A client moves on to the next node after this long.
@@ -30,17 +30,13 @@ struct Load {
 
 impl Load {
     async fn send(&self, method: &Method, path: &str, key: &str, body: &Value) -> Value {
-        let attempt = async || {
+        let send = async || {
             let node = self.nodes[self.turn.replace(self.turn.get() + 1) % self.nodes.len()];
-            let request = Request::builder().method(method).uri(format!("http://{node}{path}"));
-            let request = request.header("idempotency-key", key);
-            let body = if body.is_null() { String::new() } else { body.to_string() };
-            let request = request.header("content-type", "application/json").body(body.into());
-            let response = web::exchange_within(ATTEMPT, &web::pool(), request.unwrap()).await;
-            let (status, bytes) = response.ok()?;
-            status.is_success().then(|| serde_json::from_slice(&bytes).unwrap())
+            let url = format!("http://{node}{path}");
+            let (status, reply) = attempt(method, &url, key, body, ATTEMPT).await?;
+            status.is_success().then_some(reply)
         };
-        eventually(&format!("{method} {path} succeeds"), attempt).await
+        eventually(&format!("{method} {path} succeeds"), send).await
     }
 
     async fn place_orders(&self, first: u32) {
@@ -61,8 +57,7 @@ impl Load {
     /// Waits until a few more orders are complete.
     async fn progress(&self) {
         let goal = self.ids.borrow().len() + CLIENTS as usize;
-        eventually("orders complete", async || (self.ids.borrow().len() >= goal).then_some(()))
-            .await;
+        until("orders complete", async || self.ids.borrow().len() >= goal).await;
     }
 
     /// Returns an order's row according to the journal.
@@ -97,7 +92,7 @@ async fn catch_up(database: &PostgresServer, load: &Load) {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn table_equals_the_journal_after_kills_and_pauses() {
     let mut database = PostgresServer::start().await;
     let mut cluster = Cluster::start_with(3, &[], &["--postgres", &database.url()]).await;
@@ -149,7 +144,7 @@ async fn table_equals_the_journal_after_kills_and_pauses() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn demo_replaces_and_checks_its_table() {
     let database = PostgresServer::start().await;
     let stale = "CREATE SCHEMA orders_demo_v1; CREATE TABLE orders_demo_v1.orders ()";

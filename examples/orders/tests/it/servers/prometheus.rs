@@ -116,14 +116,14 @@ fn dashboard_queries() -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs promtool; .ci/run installs it"]
+#[ignore = "needs promtool; .ci/servers installs it"]
 async fn alert_rules_pass_their_unit_tests() {
     promtool(&["check", "rules", "alerts.yml"], &shipped(""), Stdio::null()).await;
     promtool(&["test", "rules", "alerts.test.yml"], &shipped(""), Stdio::null()).await;
 }
 
 #[tokio::test]
-#[ignore = "needs prometheus and promtool; .ci/run installs them"]
+#[ignore = "needs prometheus and promtool; .ci/servers installs them"]
 async fn killing_two_of_three_nodes_fires_the_alerts() {
     let backups = tempfile::tempdir().unwrap();
     let location = format!("file://{}", backups.path().display());

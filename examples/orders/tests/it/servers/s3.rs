@@ -57,7 +57,7 @@ fn files_with(dir: &Path, text: &str) -> usize {
 }
 
 #[tokio::test]
-#[ignore = "needs minio; .ci/run installs it"]
+#[ignore = "needs minio; .ci/servers installs it"]
 async fn destroyed_cluster_is_restored_from_s3() {
     let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).unwrap()[0]);
     let (bucket, key) = (dir.path().join("store/backups"), dir.path().join("key"));

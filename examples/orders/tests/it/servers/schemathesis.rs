@@ -17,7 +17,7 @@ expected-statuses = ["2xx", "4xx", "503", "504"]
 "#;
 
 #[tokio::test]
-#[ignore = "needs schemathesis; .ci/run installs it"]
+#[ignore = "needs schemathesis; .ci/servers installs it"]
 async fn no_request_causes_an_internal_error() {
     let variables = [
         ("DURACTOR_ADMIN_REQUESTS_PER_S", "100000"),

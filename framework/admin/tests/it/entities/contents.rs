@@ -5,8 +5,8 @@ use duractor_journal::NewEvent;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::{Boxes, all_pages, append, column, escape, note, restart, with_all};
-use crate::support::{Note, Notes, ROOT, cluster, shut_down, standalone};
+use super::{Boxes, all_pages, escape, restart, with_all};
+use crate::support::{Note, Notes, ROOT, append, cluster, column, note, shut_down, standalone};
 
 #[tokio::test]
 async fn every_key_is_listed_and_addressable() {
@@ -40,7 +40,7 @@ async fn bad_requests_are_rejected_and_create_nothing() {
     let served = standalone(&[], |node| node).await;
     note(&served.node, "a", "text").await;
     let long = format!("entities/notes/{}", "x".repeat(256));
-    for (path, status) in [
+    let cases = [
         ("entities/notes/b", 404),
         ("entities/notes/b/state", 404),
         ("entities/notes/b/events", 404),
@@ -62,10 +62,8 @@ async fn bad_requests_are_rejected_and_create_nothing() {
         ("quarantine?after=x", 400),
         ("locks?after=x", 400),
         ("deliveries/abandoned?after=65535", 200),
-    ] {
-        let reply = served.get_as(Some(ROOT), &format!("/api/v1/{path}")).await;
-        assert_eq!(reply.status, status, "{path}: {}", reply.body);
-    }
+    ];
+    served.check_statuses(&cases).await;
     for change in ["release", "deliveries/retry"] {
         let reply = served.post(&format!("/api/v1/entities/notes/b/{change}"), json!({})).await;
         assert_eq!(reply.status, 404, "{change}: {}", reply.body);

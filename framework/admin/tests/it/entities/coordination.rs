@@ -5,8 +5,8 @@ use std::sync::{Condvar, Mutex};
 use duractor::{EntityId, Schedule, SessionOptions, prelude::*};
 use serde_json::{Value, json};
 
-use super::{all_pages, column};
-use crate::support::{Note, Noted, Notes, PATIENCE, standalone};
+use super::all_pages;
+use crate::support::{Note, Noted, Notes, PATIENCE, column, standalone};
 
 #[tokio::test]
 async fn locks_in_use_are_listed_with_holders_and_waiters() {

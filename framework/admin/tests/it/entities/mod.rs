@@ -7,11 +7,10 @@ mod repair;
 
 use std::time::Duration;
 
-use duractor::{DurableState, EntityId, JournalError, Outcome, Replace, prelude::*};
-use duractor_journal::{AppendBatch, NewEvent, Term};
+use duractor::{DurableState, Outcome, Replace, prelude::*};
 use serde_json::Value;
 
-use crate::support::{Note, Notes, Served, config};
+use crate::support::{Note, Served, open};
 
 /// A payload that viewers must never see. Handlers and `apply` panic with it.
 const SECRET: &str = "s3cret";
@@ -113,36 +112,11 @@ fn with_all(builder: NodeBuilder) -> NodeBuilder {
 
 async fn restart(served: Served, register: fn(NodeBuilder) -> NodeBuilder) -> Served {
     served.node.shutdown().await;
-    let config = config(&served.dir, &[]);
-    let builder = Node::builder(&config.node.data_dir).shards(4);
-    Served::start(served.dir, config, register(builder)).await
-}
-
-async fn note(node: &Node, key: &str, text: &str) {
-    let notes = node.entity::<Notes>(key).unwrap();
-    notes.ask(Note(text.to_owned())).with_generated_request_id().await.unwrap();
-}
-
-/// Appends events to an entity that is not in memory. `node` must own its shard.
-async fn append(node: &Node, (kind, key): (&str, &str), events: Vec<NewEvent>) {
-    let (journal, entity) = (node.journal(), EntityId::new(kind, key).unwrap());
-    let expected_seq = journal.head(&entity).await.unwrap().last_seq;
-    let (epoch, timestamp) = (Term(0), node.env().clock.now());
-    let mut batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
-    match journal.append(batch.clone()).await {
-        Err(JournalError::StaleEpoch { current, .. }) => batch.epoch = current,
-        other => panic!("the shard is not claimed: {other:?}"),
-    }
-    journal.append(batch).await.unwrap();
+    open(served.dir, &[], register).await
 }
 
 fn escape(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
-}
-
-/// Returns one field of each element of an array.
-fn column(array: &Value, field: &str) -> Value {
-    array.as_array().unwrap().iter().map(|it| it[field].clone()).collect()
 }
 
 /// Follows `next` through all pages of a route, and returns their items.

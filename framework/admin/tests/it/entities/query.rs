@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use super::{Boxes, SECRET, column, note, with_all};
-use crate::support::{Note, Notes, ROOT, standalone};
+use super::{Boxes, SECRET, with_all};
+use crate::support::{Note, Notes, column, note, standalone};
 
 #[tokio::test]
 async fn events_are_filtered_paged_and_awaited() {
@@ -59,7 +59,7 @@ async fn earlier_states_are_shown_and_bad_requests_rejected() {
         let state = served.get(&format!("/api/v1/entities/notes/1/state?{point}")).await;
         assert_eq!(json!([state["revision"], state["state"]]), expected);
     }
-    for (path, status) in [
+    let cases = [
         ("entities/box/1/state?seq=4", 200),
         ("entities/box/1/state?seq=3", 409),
         ("entities/notes/2/state?seq=1", 404),
@@ -73,9 +73,7 @@ async fn earlier_states_are_shown_and_bad_requests_rejected() {
         ("query/events?key=a&key=b", 400),
         ("query/events?since_ms=18446744073709551615&key=%00", 200),
         ("query/events?other=1", 400),
-    ] {
-        let reply = served.get_as(Some(ROOT), &format!("/api/v1/{path}")).await;
-        assert_eq!(reply.status, status, "{path}: {}", reply.body);
-    }
+    ];
+    served.check_statuses(&cases).await;
     served.node.shutdown().await;
 }

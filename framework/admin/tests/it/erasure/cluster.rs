@@ -5,7 +5,7 @@ use duractor_journal::NodeId;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::support::{Served, cluster, shut_down};
+use crate::support::{Served, cluster, shut_down, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erasure_waits_for_a_node_that_is_down() {

@@ -13,9 +13,6 @@ use std::{
 use duractor::{
     BoxError, Chunk, Deletion, EntityId, Metadata, Projection, RequestId, Singleton, prelude::*,
 };
-use tokio::time::timeout;
-
-use crate::support::PATIENCE;
 
 /// Everything about the erased entity contains this, and nothing else does.
 const MARKER: &str = "m4rk3r";
@@ -170,13 +167,4 @@ fn traces(dir: &Path) -> Vec<PathBuf> {
         }
     }
     found
-}
-
-async fn until(condition: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, wait).await.unwrap();
 }

@@ -4,9 +4,10 @@ use duractor::erasure::{EraseError, Erasure, record};
 use duractor_journal::{AppendBatch, Journal, LogJournal, NewEvent, Seq, Timestamp};
 use serde_json::json;
 use tempfile::TempDir;
+use tokio::time::timeout;
 
 use super::*;
-use crate::support::{ROOT, Served, config};
+use crate::support::{PATIENCE, ROOT, Served, config, until};
 
 async fn start(
     dir: TempDir,

@@ -1,0 +1,64 @@
+//! A test entity, and operations on its node. The tests of `duractor-cli` include this file too.
+
+use std::time::Duration;
+
+use duractor::{EntityId, JournalError, prelude::*};
+use duractor_journal::{AppendBatch, NewEvent, Term};
+
+/// A limit on waiting, so that a broken test fails instead of hanging.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Event)]
+pub(crate) struct Noted {
+    pub(crate) text: String,
+}
+
+#[derive(Command)]
+#[command(reply = usize)]
+pub(crate) struct Note(pub(crate) String);
+
+/// An entity that keeps a list of texts.
+pub(crate) struct Notes;
+
+impl EventSourced for Notes {
+    const KIND: &'static str = "notes";
+    type State = Vec<String>;
+    type Event = Noted;
+    type Commands = (Note,);
+
+    fn apply(notes: &mut Vec<String>, event: &Noted) {
+        notes.push(event.text.clone());
+    }
+}
+
+impl Handle<Note> for Notes {
+    fn handle(&self, _: &Vec<String>, Note(text): Note, _: &Context) -> Effect<Self, usize> {
+        Self::persist(Noted { text }).reply(Vec::len)
+    }
+}
+
+/// Adds a note, and returns how many the entity has.
+pub(crate) async fn note(node: &Node, key: &str, text: &str) -> usize {
+    let notes = node.entity::<Notes>(key).unwrap();
+    notes.ask(Note(text.to_owned())).with_generated_request_id().await.unwrap()
+}
+
+/// Appends events to an entity that is not in memory. `node` must own its shard.
+pub(crate) async fn append(node: &Node, (kind, key): (&str, &str), events: Vec<NewEvent>) {
+    let (journal, entity) = (node.journal(), EntityId::new(kind, key).unwrap());
+    let expected_seq = journal.head(&entity).await.unwrap().last_seq;
+    let (epoch, timestamp) = (Term(0), node.env().clock.now());
+    let mut batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
+    match journal.append(batch.clone()).await {
+        Err(JournalError::StaleEpoch { current, .. }) => batch.epoch = current,
+        other => panic!("the shard is not claimed: {other:?}"),
+    }
+    journal.append(batch).await.unwrap();
+}
+
+/// Stores an event that cannot be decoded, and has the node quarantine its entity.
+pub(crate) async fn quarantine(node: &Node, key: &str, event: NewEvent) {
+    append(node, ("notes", key), vec![event]).await;
+    let asked = node.entity::<Notes>(key).unwrap().ask(Note(String::new())).await;
+    assert!(matches!(asked, Err(AskError::Quarantined { .. })), "{asked:?}");
+}
