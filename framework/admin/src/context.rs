@@ -142,7 +142,7 @@ impl Context {
     ) -> Result<PerNode<Q::Reply>, ApiError> {
         let (node, members) = (self.node()?, self.members(only)?);
         let mut replies: Vec<_> = members.iter().map(|_| None).collect();
-        // The futures are boxed and return nothing, so that one `join_all` serves every type of query.
+        // The futures are boxed and return nothing, so one `join_all` serves every type of query.
         let mut asking: Vec<BoxFuture<'_, ()>> = Vec::new();
         for (member, reply) in members.iter().zip(&mut replies) {
             asking.push(Box::pin(async {

@@ -36,7 +36,7 @@ async fn events_are_filtered_paged_and_awaited() {
         assert_eq!(keys.join(" "), expected, "{query}");
     }
     let path = format!("/api/v1/query/events?after={cursor}&wait_ms=10000");
-    let (page, ()) = tokio::join!(served.get(&path), note(&served.node, "a", "new"));
+    let (page, _) = tokio::join!(served.get(&path), note(&served.node, "a", "new"));
     assert_eq!(column(&page["events"], "payload"), json!([{ "text": "new" }]));
 
     let timeline = served.get_as(Some("viewer-token"), "/api/v1/query/timeline").await.body;

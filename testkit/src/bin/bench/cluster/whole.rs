@@ -213,5 +213,5 @@ pub(crate) async fn stop(cluster: &Cluster) -> Result<(), Failure> {
     for node in 1..=NODES {
         ask::<Observations>(cluster, node, &Order::Stop).await?;
     }
-    Ok(cluster.shutdown().await?)
+    cluster.shutdown().await
 }
