@@ -2,6 +2,7 @@
 
 mod audit;
 mod backup;
+mod change;
 mod diagnostics;
 mod encryption;
 mod entities;
@@ -12,6 +13,7 @@ mod meta;
 mod metrics;
 mod nodes;
 mod operations;
+mod prelude;
 mod probes;
 mod replication;
 mod scrub;
