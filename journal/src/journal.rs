@@ -174,7 +174,29 @@ impl ReplayRange {
 /// - A batch whose epoch is older than the shard's latest [`claim`](Journal::claim) is rejected.
 /// - A read sees everything that was committed before it was called, and never sees uncommitted
 ///   data.
+///
+/// # Wrapping a journal
+///
+/// A wrapper implements the required methods and [`inner`](Journal::inner). Its other methods then
+/// behave in one of two ways, unless it overrides them:
+///
+/// - The *derived* methods call the wrapper's own methods, so that the wrapper sees every batch and
+///   every replayed or tailed record. They are [`submit`](Journal::submit),
+///   [`submit_early`](Journal::submit_early), [`append`](Journal::append),
+///   [`append_all`](Journal::append_all), [`import`](Journal::import),
+///   [`entities_with_last_event`](Journal::entities_with_last_event), [`follow`](Journal::follow)
+///   and [`backlog`](Journal::backlog). A wrapper that does not intercept their data can forward
+///   them too, because the wrapped journal may have faster versions.
+/// - All others are *capabilities*, and go straight to the wrapped journal. The defaults that they
+///   describe apply only if there is none. A wrapper that alters ids or records must override those
+///   that carry them, such as [`skip_to`](Journal::skip_to) and [`changes`](Journal::changes).
 pub trait Journal: Send + Sync + 'static {
+    /// Returns the journal that this one [wraps](Journal#wrapping-a-journal), whose capabilities it
+    /// then has too. Defaults to `None`.
+    fn inner(&self) -> Option<&dyn Journal> {
+        None
+    }
+
     /// Returns the limits on a batch.
     fn limits(&self) -> Limits;
 
@@ -184,7 +206,10 @@ pub trait Journal: Send + Sync + 'static {
     /// Returns the mapping from entities to shards. The default suits a journal that never splits
     /// a shard.
     fn shard_map(&self) -> SharedShardMap {
-        SharedShardMap::new(self.shards())
+        match self.inner() {
+            Some(inner) => inner.shard_map(),
+            None => SharedShardMap::new(self.shards()),
+        }
     }
 
     /// Installs and returns a new writer epoch for a shard, which is at least 1. From then on, the
@@ -197,8 +222,7 @@ pub trait Journal: Send + Sync + 'static {
     /// forces it to discard that state. It is called for every command, so the common `None` case
     /// must be lock-free. A batch may still be rejected after `None` was returned.
     fn shortage(&self, shard: ShardId) -> Option<Backpressure> {
-        let _ = shard;
-        None
+        self.inner()?.shortage(shard)
     }
 
     /// Submits a batch and calls `done` when it is committed or rejected, possibly before this
@@ -252,8 +276,10 @@ pub trait Journal: Send + Sync + 'static {
     /// call, which makes them linearizable. Returns a lower bound on the position that they
     /// reflect. Without a barrier, reads may be stale.
     fn barrier(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
-        let _ = shard;
-        Box::pin(future::ready(Ok(Position::ZERO)))
+        match self.inner() {
+            Some(inner) => inner.barrier(shard),
+            None => Box::pin(future::ready(Ok(Position::ZERO))),
+        }
     }
 
     /// Confirms that, at some point after the call, `epoch` was current and this node had all
@@ -272,7 +298,9 @@ pub trait Journal: Send + Sync + 'static {
     /// Returns [`JournalError::StaleEpoch`] if another owner was installed, or any error of the
     /// barrier.
     fn confirm(&self, shard: ShardId, epoch: Term) -> BoxFuture<'static, Result<(), JournalError>> {
-        let _ = epoch;
+        if let Some(inner) = self.inner() {
+            return inner.confirm(shard, epoch);
+        }
         let barrier = self.barrier(shard);
         Box::pin(async move { barrier.await.map(|_| ()) })
     }
@@ -280,15 +308,13 @@ pub trait Journal: Send + Sync + 'static {
     /// Returns `true` if a call to [`confirm`](Journal::confirm) is known to succeed without
     /// contacting another node. `false` is inconclusive.
     fn is_confirmed(&self, shard: ShardId, epoch: Term) -> bool {
-        let _ = (shard, epoch);
-        false
+        self.inner().is_some_and(|inner| inner.is_confirmed(shard, epoch))
     }
 
     /// Returns whether the owner of a shard may serve reads without [confirming](Journal::confirm)
     /// its epoch, provided that its process is not paused. Defaults to `true`.
     fn has_lease(&self, shard: ShardId) -> bool {
-        let _ = shard;
-        true
+        self.inner().is_none_or(|inner| inner.has_lease(shard))
     }
 
     /// Returns how much longer the previous owner of a shard may still consider itself the owner.
@@ -296,24 +322,33 @@ pub trait Journal: Send + Sync + 'static {
     /// That node can no longer write or read. Work that must run on only one node at a time, such
     /// as a singleton, has to wait this long. Defaults to zero.
     fn overlap(&self, shard: ShardId) -> std::time::Duration {
-        let _ = shard;
-        std::time::Duration::ZERO
+        self.inner().map_or(std::time::Duration::ZERO, |inner| inner.overlap(shard))
     }
 
     /// Lets the journal replace a shard's owner before that node's ownership has expired. The
-    /// caller must respect [`overlap`](Journal::overlap) and [`has_lease`](Journal::has_lease), so a
-    /// wrapper that forwards this method must forward those too. Defaults to doing nothing.
-    fn enable_early_elections(&self) {}
+    /// caller must respect [`overlap`](Journal::overlap) and [`has_lease`](Journal::has_lease), so
+    /// a wrapper that overrides those must override this method too. Defaults to doing nothing.
+    fn enable_early_elections(&self) {
+        if let Some(inner) = self.inner() {
+            inner.enable_early_elections();
+        }
+    }
 
     /// Returns whether this node has a replica of the shard, in which case local reads reflect the
     /// committed state as of some point in time.
     fn has_replica(&self, shard: ShardId) -> bool {
-        shard.0 < self.shards()
+        match self.inner() {
+            Some(inner) => inner.has_replica(shard),
+            None => shard.0 < self.shards(),
+        }
     }
 
     /// Returns a stream of the current and future owners of all shards. A single-node journal
     /// always reports this node with term 0, which means that ownership never changes.
     fn ownerships(&self) -> Ownerships {
+        if let Some(inner) = self.inner() {
+            return inner.ownerships();
+        }
         let mine = (0..self.shards()).map(|n| (ShardId(n), Ownership::Mine { term: Term(0) }));
         stream::iter(mine.collect::<Vec<_>>()).chain(stream::pending()).boxed()
     }
@@ -324,7 +359,10 @@ pub trait Journal: Send + Sync + 'static {
     /// The journal's user must stop too, even if it is idle. A replica that only follows serves no
     /// requests, so its failure would otherwise show only as a missing member of the quorum.
     fn stopped(&self) -> BoxFuture<'static, JournalError> {
-        Box::pin(future::pending())
+        match self.inner() {
+            Some(inner) => inner.stopped(),
+            None => Box::pin(future::pending()),
+        }
     }
 
     /// Like [`submit`](Journal::submit), but returns a future.
@@ -422,30 +460,30 @@ pub trait Journal: Send + Sync + 'static {
     /// Returns how many of the journal's files are encrypted under each master key, or under none.
     /// Must not block.
     fn key_usage(&self) -> Vec<KeyUsage> {
-        Vec::new()
+        self.inner().map_or_else(Vec::new, Journal::key_usage)
     }
 
     /// Returns a number that identifies this node's copy of the journal, and changes if that is
     /// created again. Defaults to `None`.
     fn storage_id(&self) -> Option<u64> {
-        None
+        self.inner()?.storage_id()
     }
 
     /// Returns the status of the journal's background scrub, or `None` if it has none.
     fn scrub_status(&self) -> Option<ScrubStatus> {
-        None
+        self.inner()?.scrub_status()
     }
 
     /// Starts a pass of the scrub now, or as soon as the current one is complete. Returns `false`
     /// if the journal has no scrub or it is disabled.
     fn start_scrub(&self) -> bool {
-        false
+        self.inner().is_some_and(Journal::start_scrub)
     }
 
     /// Returns the journal's purger if it implements [erasure](crate::erasure). The default returns
     /// `None`.
     fn purger(&self) -> Option<&dyn Purger> {
-        None
+        self.inner()?.purger()
     }
 
     /// Stops accepting writes, completes the accepted ones, and closes all files. Later calls fail
@@ -454,7 +492,7 @@ pub trait Journal: Send + Sync + 'static {
 
     /// Returns the journal's statistics, or `None` if it keeps none. Must not block.
     fn stats(&self) -> Option<JournalStats> {
-        None
+        self.inner()?.stats()
     }
 
     /// Like [`delete_to`](Journal::delete_to), but if `to` is after the entity's last event, the
@@ -468,7 +506,9 @@ pub trait Journal: Send + Sync + 'static {
         to: Seq,
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
-        let _ = (to, epoch);
+        if let Some(inner) = self.inner() {
+            return inner.skip_to(entity, to, epoch);
+        }
         Box::pin(future::ready(Err(unsupported(self.shard_map().of(entity), "skip events"))))
     }
 
@@ -509,8 +549,10 @@ pub trait Journal: Send + Sync + 'static {
     /// Returns [`JournalError::OutcomeUnknown`] or [`JournalError::NotLeader`] if this node does not
     /// lead the shard until then.
     fn on_all_voters(&self, shard: ShardId) -> BoxFuture<'static, Result<(), JournalError>> {
-        let _ = shard;
-        Box::pin(future::ready(Ok(())))
+        match self.inner() {
+            Some(inner) => inner.on_all_voters(shard),
+            None => Box::pin(future::ready(Ok(()))),
+        }
     }
 
     /// Queues the writes to a shard that this node owns, instead of proposing them, until the hold
@@ -524,7 +566,10 @@ pub trait Journal: Send + Sync + 'static {
     /// Fails if this node does not own the shard. The default returns
     /// [`JournalError::Unavailable`].
     fn hold(&self, shard: ShardId) -> Result<Hold, JournalError> {
-        Err(unsupported(shard, "hold writes"))
+        match self.inner() {
+            Some(inner) => inner.hold(shard),
+            None => Err(unsupported(shard, "hold writes")),
+        }
     }
 
     /// Reads a shard's changes after position `after`, up to `through` or about `max_bytes`.
@@ -539,8 +584,10 @@ pub trait Journal: Send + Sync + 'static {
         through: Position,
         max_bytes: usize,
     ) -> BoxFuture<'static, Result<Changes, JournalError>> {
-        let _ = (after, through, max_bytes);
-        Box::pin(future::ready(Err(unsupported(shard, "read changes"))))
+        match self.inner() {
+            Some(inner) => inner.changes(shard, after, through, max_bytes),
+            None => Box::pin(future::ready(Err(unsupported(shard, "read changes")))),
+        }
     }
 
     /// Lists up to `max` entities that may have had events deleted after position `since`, with
@@ -553,8 +600,10 @@ pub trait Journal: Send + Sync + 'static {
         after: Option<&EntityId>,
         max: usize,
     ) -> BoxFuture<'static, Result<Vec<(EntityId, Seq)>, JournalError>> {
-        let _ = (since, after, max);
-        Box::pin(future::ready(Err(unsupported(shard, "read changes"))))
+        match self.inner() {
+            Some(inner) => inner.deleted_since(shard, since, after, max),
+            None => Box::pin(future::ready(Err(unsupported(shard, "read changes")))),
+        }
     }
 
     /// Streams the records that [`tail`](Journal::tail) would, as far as they match a filter.
@@ -568,7 +617,10 @@ pub trait Journal: Send + Sync + 'static {
     /// Returns a position at or after every record of the shard that is readable on this node, and
     /// before every later one. The default returns [`JournalError::Unavailable`].
     fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
-        Box::pin(future::ready(Err(unsupported(shard, "report the end of a shard"))))
+        match self.inner() {
+            Some(inner) => inner.end(shard),
+            None => Box::pin(future::ready(Err(unsupported(shard, "report the end of a shard")))),
+        }
     }
 
     /// Counts the records that [`follow`](Journal::follow) would return without waiting.
