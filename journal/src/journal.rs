@@ -190,6 +190,8 @@ impl ReplayRange {
 /// - All others are *capabilities*, and go straight to the wrapped journal. The defaults that they
 ///   describe apply only if there is none. A wrapper that alters ids or records must override those
 ///   that carry them, such as [`skip_to`](Journal::skip_to) and [`changes`](Journal::changes).
+///   One that overrides [`barrier`](Journal::barrier) or [`confirm`](Journal::confirm) must check
+///   whether the other of the two, and [`is_confirmed`](Journal::is_confirmed), still hold.
 pub trait Journal: Send + Sync + 'static {
     /// Returns the journal that this one [wraps](Journal#wrapping-a-journal), whose capabilities it
     /// then has too. Defaults to `None`.

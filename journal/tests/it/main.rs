@@ -10,3 +10,4 @@ mod memory_contract;
 mod memory_hooks;
 mod transport_catches;
 mod transport_memory;
+mod wrapper;

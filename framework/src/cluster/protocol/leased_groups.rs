@@ -6,10 +6,9 @@
 use std::collections::BTreeSet;
 
 use duractor_journal::{
-    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Backpressure, Changes, Deletions, EntityId,
-    EventRecord, GroupStatus, Head, Hold, Imported, Journal, JournalError, JournalStats, Limits,
-    ListedEntity, Member, Ownership, Ownerships, Position, Purger, RecordChunks, ReplayRange, Role,
-    Seq, ShardId, Term,
+    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, EntityId, EventRecord,
+    GroupStatus, Head, Imported, Journal, JournalError, Limits, ListedEntity, Member, Ownership,
+    Ownerships, Position, RecordChunks, ReplayRange, Role, Seq, ShardId, Term,
     follow::{Backlog, Filter, Pages},
 };
 use futures_util::{
@@ -37,33 +36,27 @@ macro_rules! forward {
 }
 
 impl Journal for LeasedGroups {
+    fn inner(&self) -> Option<&dyn Journal> {
+        Some(&*self.storage.journal)
+    }
+
+    // The required methods, and the derived ones that the storage may implement faster.
     forward! {
         fn limits() -> Limits;
         fn shards() -> u16;
         fn claim(shard: ShardId) -> Pending<'static, Term>;
-        fn shortage(shard: ShardId) -> Option<Backpressure>;
         fn submit_with(batch: AppendBatch, ack: Ack, done: AppendDone);
         fn submit_all(batches: Vec<AppendBatch>, done: AtomicAppendCallback);
-        fn stopped() -> BoxFuture<'static, JournalError>;
         fn replay(entity: &EntityId, range: ReplayRange) -> RecordChunks;
         fn head(entity: &EntityId) -> Pending<'static, Head>;
         fn delete_to(entity: &EntityId, to: Seq, epoch: Term) -> Pending<'static, ()>;
-        fn skip_to(entity: &EntityId, to: Seq, epoch: Term) -> Pending<'static, ()>;
         fn import(records: Vec<EventRecord>, epoch: Term) -> Pending<'_, Imported>;
         fn deletions(shard: ShardId) -> Deletions;
         fn entities(shard: ShardId, after: Option<&EntityId>, max: usize)
             -> Pending<'static, Vec<EntityId>>;
         fn tail(shard: ShardId, after: Position) -> RecordChunks;
         fn follow(shard: ShardId, filter: Filter, after: Position) -> Pages;
-        fn end(shard: ShardId) -> Pending<'static, Position>;
         fn backlog(shard: ShardId, filter: Filter, after: Position) -> Pending<'static, Backlog>;
-        fn hold(shard: ShardId) -> Result<Hold, JournalError>;
-        fn changes(shard: ShardId, after: Position, through: Position, max_bytes: usize)
-            -> Pending<'static, Changes>;
-        fn deleted_since(shard: ShardId, since: Position, after: Option<&EntityId>, max: usize)
-            -> Pending<'static, Vec<(EntityId, Seq)>>;
-        fn purger() -> Option<&dyn Purger>;
-        fn stats() -> Option<JournalStats>;
         fn shutdown() -> BoxFuture<'static, ()>;
     }
 
@@ -87,6 +80,11 @@ impl Journal for LeasedGroups {
 
     fn confirm(&self, shard: ShardId, epoch: Term) -> Pending<'static, ()> {
         self.storage.leases.confirm(shard, epoch)
+    }
+
+    fn is_confirmed(&self, _: ShardId, _: Term) -> bool {
+        // Only the leases can confirm an epoch.
+        false
     }
 
     fn has_lease(&self, shard: ShardId) -> bool {
