@@ -8,7 +8,7 @@ use std::{fmt, time::Duration};
 use deadpool_postgres::{Object, Pool, PoolError};
 use duractor::config::backend::BackendSettings;
 use duractor_journal::{JournalError, ShardId};
-use duractor_sinks::postgres::{Postgres, describe};
+use duractor_postgres_connect::{Endpoint, describe};
 use tokio::time::timeout;
 use tokio_postgres::{
     Row,
@@ -104,7 +104,7 @@ pub(crate) fn bound(number: u64) -> i64 {
 }
 
 pub(crate) struct Database {
-    pub(crate) address: Postgres,
+    pub(crate) address: Endpoint,
     /// The quoted name of the schema.
     pub(crate) schema: String,
     /// The pool and the statement timeout for each [`Use`].
@@ -127,7 +127,8 @@ impl Database {
         if !(1..=63).contains(&settings.schema.len()) || !settings.schema.chars().all(is_plain) {
             return Err("journal.schema must be 1 to 63 letters, digits, '-', '_' or '.'".into());
         }
-        let address = Postgres::new(settings.url.expose()).map_err(|it| it.to_string())?.primary();
+        let address =
+            Endpoint::parse(settings.url.expose()).map_err(|it| it.to_string())?.primary();
         let pool = |size| {
             Pool::builder(address.manager()).max_size(size).build().map_err(|it| it.to_string())
         };

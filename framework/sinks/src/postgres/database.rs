@@ -1,19 +1,18 @@
 //! The address of a database, and the options of its sinks.
 
-use std::{env, fmt, time::Duration};
+use std::{fmt, time::Duration};
 
 use deadpool_postgres::Manager;
+use duractor_postgres_connect::{self as connect, Endpoint};
 use tokio_postgres::{Client, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::address;
 use crate::ConfigError;
 
 /// A PostgreSQL database, from which [sinks](Self::sink) are created.
 #[derive(Clone)]
 pub struct Postgres {
-    config: Config,
-    tls: MakeRustlsConnect,
+    endpoint: Endpoint,
     pub(super) timeout: Duration,
     pub(super) connections: usize,
 }
@@ -30,9 +29,11 @@ impl Postgres {
     /// - [`ConfigError::Address`] if the string is malformed or has an unsupported parameter.
     /// - [`ConfigError::Tls`] if a certificate or key is missing or unreadable.
     pub fn new(address: &str) -> Result<Self, ConfigError> {
-        let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
-        let (config, tls) = address::parse(address, variable)?;
-        Ok(Self { config, tls: tls.connector()?, timeout: Duration::from_secs(30), connections: 4 })
+        let endpoint = Endpoint::parse(address).map_err(|error| match error {
+            connect::ConfigError::Address(reason) => ConfigError::address(reason),
+            connect::ConfigError::Tls(reason) => ConfigError::tls(reason),
+        })?;
+        Ok(Self { endpoint, timeout: Duration::from_secs(30), connections: 4 })
     }
 
     /// Sets the time limit of one batch, which the server enforces too. A batch that exceeds it is
@@ -55,7 +56,8 @@ impl Postgres {
     ///
     /// Fails if the server is unreachable or refuses the connection.
     pub async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
-        let (client, connection) = self.config.connect(self.tls.clone()).await?;
+        let (config, tls) = self.endpoint.parts();
+        let (client, connection) = config.connect(tls).await?;
         // The client's calls report a failure of the connection.
         tokio::spawn(connection);
         Ok(client)
@@ -63,22 +65,20 @@ impl Postgres {
 
     /// Connects only to a server that accepts writes, like `target_session_attrs=read-write`.
     #[must_use]
-    pub fn primary(mut self) -> Self {
-        self.config.target_session_attrs(tokio_postgres::config::TargetSessionAttrs::ReadWrite);
-        self
+    pub fn primary(self) -> Self {
+        Self { endpoint: self.endpoint.primary(), ..self }
     }
 
-    /// For `duractor-postgres`, which drives one connection itself.
     #[doc(hidden)]
     #[must_use]
     pub fn parts(&self) -> (&Config, MakeRustlsConnect) {
-        (&self.config, self.tls.clone())
+        self.endpoint.parts()
     }
 
     #[doc(hidden)]
     #[must_use]
     pub fn manager(&self) -> Manager {
-        Manager::new(self.config.clone(), self.tls.clone())
+        self.endpoint.manager()
     }
 }
 

@@ -3,7 +3,6 @@
 use std::{error::Error, io, iter::successors};
 
 use duractor::{BoxError, SinkError};
-use tokio_postgres::error::DbError;
 
 /// The prefixes of the SQLSTATE codes that no event can cause.
 const UNAVAILABLE: [&str; 16] = [
@@ -25,26 +24,10 @@ const UNAVAILABLE: [&str; 16] = [
     "XX",    // internal error
 ];
 
-fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    successors(Some(error), |&error| error.source())
-}
-
 /// Returns an error's message with those of its causes. It omits the server's `DETAIL`, which can
 /// quote a whole row.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
-    if let Some(db) = causes(error).find_map(|cause| cause.downcast_ref::<DbError>()) {
-        return format!("PostgreSQL: {} (SQLSTATE {})", db.message(), db.code().code());
-    }
-    let mut text = error.to_string();
-    for cause in causes(error).skip(1).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    match error.is::<tokio_postgres::Error>() {
-        true => format!("PostgreSQL: {text}"),
-        false => text,
-    }
+    duractor_postgres_connect::describe(error)
 }
 
 /// Converts an error of the sink's own statements.
@@ -54,7 +37,8 @@ pub(super) fn unavailable(error: tokio_postgres::Error) -> SinkError {
 
 /// Converts an error that the batch may have caused.
 pub(super) fn classify(error: &(dyn Error + 'static)) -> SinkError {
-    let client = causes(error).find_map(|cause| cause.downcast_ref::<tokio_postgres::Error>());
+    let mut causes = successors(Some(error), |&error| error.source());
+    let client = causes.find_map(|cause| cause.downcast_ref::<tokio_postgres::Error>());
     let is_unavailable = client.is_some_and(|error| match error.code() {
         Some(state) => UNAVAILABLE.iter().any(|prefix| state.code().starts_with(prefix)),
         None => error.is_closed() || error.source().is_some_and(|cause| cause.is::<io::Error>()),

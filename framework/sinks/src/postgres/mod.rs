@@ -8,14 +8,12 @@
 //!
 //! The page `docs/guides/read-models.md` has an example.
 
-mod address;
 mod database;
 mod error;
 mod handler;
 mod schema;
 mod session;
 mod sink;
-mod tls;
 mod views;
 
 pub use database::Postgres;

@@ -11,8 +11,10 @@ use tokio_postgres::{
 };
 use url::form_urlencoded;
 
-use super::tls::{Mode, TlsOptions};
-use crate::ConfigError;
+use crate::{
+    error::ConfigError,
+    tls::{Mode, TlsOptions},
+};
 
 /// The default of `connect_timeout`, which applies to each host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Parses a connection string. `variable` looks up an environment variable.
-pub(super) fn parse(
+pub(crate) fn parse(
     text: &str,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<(Config, TlsOptions), ConfigError> {

@@ -14,11 +14,11 @@ use rustls::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::ConfigError;
+use crate::error::ConfigError;
 
 /// The value of `sslmode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     Disable,
     Prefer,
     Require,
@@ -27,7 +27,7 @@ pub(super) enum Mode {
 }
 
 impl Mode {
-    pub(super) fn parse(text: &str) -> Result<Self, ConfigError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ConfigError> {
         match text {
             "disable" => Ok(Self::Disable),
             "allow" | "prefer" => Ok(Self::Prefer),
@@ -42,19 +42,19 @@ impl Mode {
 }
 
 /// The TLS parameters of a connection string.
-pub(super) struct TlsOptions {
-    pub(super) mode: Mode,
+pub(crate) struct TlsOptions {
+    pub(crate) mode: Mode,
     /// `sslrootcert`: a file, or `system`.
-    pub(super) root: Option<String>,
-    pub(super) certificate: Option<String>,
-    pub(super) key: Option<String>,
+    pub(crate) root: Option<String>,
+    pub(crate) certificate: Option<String>,
+    pub(crate) key: Option<String>,
     /// The user's home directory, which may have default root certificates.
-    pub(super) home: Option<String>,
+    pub(crate) home: Option<String>,
 }
 
 impl TlsOptions {
     /// Reads the certificates.
-    pub(super) fn connector(&self) -> Result<MakeRustlsConnect, ConfigError> {
+    pub(crate) fn connector(&self) -> Result<MakeRustlsConnect, ConfigError> {
         let provider = Arc::new(crypto::aws_lc_rs::default_provider());
         let verifier = Verifier {
             roots: self.roots()?.map(Roots::new).transpose()?,
