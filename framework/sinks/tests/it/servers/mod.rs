@@ -1,5 +1,5 @@
-//! Tests that need PostgreSQL or Valkey. They are ignored by default. `.ci/run` installs the
-//! servers and runs them, and they fail if a server is missing.
+//! Tests that need PostgreSQL or Valkey. They are ignored by default. `.ci/servers` installs
+//! the servers, and the tests fail if a server is missing.
 
 mod postgres;
 mod postgres_server;

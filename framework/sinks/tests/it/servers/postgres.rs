@@ -119,13 +119,13 @@ impl Backend for Database {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn postgres_meets_the_contract() {
     contract::check(&Database::new(PostgresServer::start().await).await).await;
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn broken_connections_and_pauses_neither_lose_nor_repeat() {
     let server = PostgresServer::start().await;
     let proxy = Proxy::start(server.address).await;
@@ -164,7 +164,7 @@ async fn broken_connections_and_pauses_neither_lose_nor_repeat() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn failed_statements_are_rejected_even_if_ignored() {
     let database = Database::new(PostgresServer::start().await).await;
     // The name also shows that identifiers are quoted.
@@ -223,7 +223,7 @@ fn project(
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn schemas_are_created_once_and_keep_their_grants() {
     let mut database = Database::new(PostgresServer::start().await).await;
     database

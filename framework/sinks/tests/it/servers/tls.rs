@@ -41,7 +41,7 @@ async fn is_encrypted(address: &str) -> Result<bool, String> {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn sslmode_means_what_it_does_in_libpq() {
     let mut server = PostgresServer::start().await;
     let (url, ip, port) = (server.url(), server.address.ip(), server.address.port());
@@ -110,7 +110,7 @@ async fn sslmode_means_what_it_does_in_libpq() {
 }
 
 #[tokio::test]
-#[ignore = "needs Valkey; .ci/run installs it"]
+#[ignore = "needs Valkey; .ci/servers installs it"]
 async fn valkey_verifies_the_server() {
     let (mut server, trusted) = (ValkeyServer::create(), authority("trusted"));
     let ((certificate, key), root) =

@@ -95,13 +95,13 @@ impl Backend for ValkeyServer {
 }
 
 #[tokio::test]
-#[ignore = "needs Valkey; .ci/run installs it"]
+#[ignore = "needs Valkey; .ci/servers installs it"]
 async fn valkey_meets_the_contract() {
     contract::check(&ValkeyServer::start().await).await;
 }
 
 #[tokio::test]
-#[ignore = "needs Valkey; .ci/run installs it"]
+#[ignore = "needs Valkey; .ci/servers installs it"]
 async fn lost_keys_never_give_a_partial_state() {
     let mut server = ValkeyServer::start().await;
     server.valkey = server.valkey.clone().timeout(Duration::from_millis(500));
@@ -180,7 +180,7 @@ impl Handle<Rename> for Profile {
 }
 
 #[tokio::test]
-#[ignore = "needs Valkey; .ci/run installs it"]
+#[ignore = "needs Valkey; .ci/servers installs it"]
 async fn durable_states_are_cached_and_expire() {
     let (server, dir) = (ValkeyServer::start().await, tempfile::tempdir().unwrap());
     let cache = server.valkey.cache::<Profile>("profiles").ttl(Duration::from_secs(3600));

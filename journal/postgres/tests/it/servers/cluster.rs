@@ -124,7 +124,7 @@ async fn count_to(node: &Node, total: i64) {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn data_outlives_all_nodes() {
     let server = PostgresServer::start().await;
     let site = Site::new(server.url());
@@ -156,7 +156,7 @@ async fn data_outlives_all_nodes() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn operators_drain_and_remove_nodes() {
     let server = PostgresServer::start().await;
     let site = Site::new(server.url());
@@ -190,7 +190,7 @@ async fn operators_drain_and_remove_nodes() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_node_that_reaches_only_the_database_gives_its_shards_away() {
     let server = PostgresServer::start().await;
     let site = Site::new(server.url());
@@ -208,7 +208,7 @@ async fn a_node_that_reaches_only_the_database_gives_its_shards_away() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn request_ids_resolve_lost_commits_and_the_node_survives_an_outage() {
     let mut server = PostgresServer::start().await;
     let proxy = Proxy::start_at(server.address, b"marked-request").await;
@@ -241,7 +241,7 @@ async fn request_ids_resolve_lost_commits_and_the_node_survives_an_outage() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_backup_restores_to_the_embedded_journal_without_erased_entities() {
     let (server, dir) = (PostgresServer::start().await, tempfile::tempdir().unwrap());
     let site = Site::new(server.url());

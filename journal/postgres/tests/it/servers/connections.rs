@@ -25,14 +25,14 @@ async fn check_tail(loader: impl Fn() -> Loader) {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn notifications_wake_a_tail_before_its_poll() {
     let server = PostgresServer::start().await;
     check_tail(|| loader(&server.url()).set("journal.poll_ms", "60000")).await;
 }
 
 #[tokio::test]
-#[ignore = "needs PgBouncer; .ci/run installs it"]
+#[ignore = "needs PgBouncer; .ci/servers installs it"]
 async fn works_behind_transaction_pooling() {
     let (server, pooler) = (PostgresServer::start().await, free_addresses(1).unwrap()[0]);
     server.write("users", &format!("\"tester\" \"{PASSWORD}\""));
@@ -57,7 +57,7 @@ async fn works_behind_transaction_pooling() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_role_that_owns_only_the_schema_connects_over_tls() {
     let mut server = PostgresServer::create();
     let issued = rcgen::generate_simple_self_signed([server.address.ip().to_string()]).unwrap();

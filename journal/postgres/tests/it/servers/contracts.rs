@@ -50,7 +50,7 @@ impl Provider for Journals {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn journal() {
     let journals = Journals(PostgresServer::start().await, 0.into());
     for case in cases() {
@@ -74,7 +74,7 @@ impl Subject for Snapshots {
 
 mod snapshots {
     duractor_snapshot::snapshot_store_contract!(
-        #[ignore = "needs PostgreSQL; .ci/run installs it"]
+        #[ignore = "needs PostgreSQL; .ci/servers installs it"]
         super::Snapshots
     );
 }

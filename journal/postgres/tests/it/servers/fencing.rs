@@ -13,7 +13,7 @@ const EXPIRE: &str =
     "UPDATE duractor.nodes SET expires_at = now(); UPDATE duractor.shards SET lease_until = now()";
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn the_database_fences_an_owner_that_believes_in_its_lease() {
     let server = PostgresServer::start().await;
     let old = join(unaware(&server.url()), 1).await;
@@ -35,7 +35,7 @@ async fn the_database_fences_an_owner_that_believes_in_its_lease() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_lease_is_respected_until_it_is_transferred_or_released() {
     let server = PostgresServer::start().await;
     let (two, one) = (join(loader(&server.url()), 2).await, join(loader(&server.url()), 1).await);
@@ -51,7 +51,7 @@ async fn a_lease_is_respected_until_it_is_transferred_or_released() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn an_unknown_outcome_is_final_in_the_next_term() {
     let server = PostgresServer::start().await;
     let proxy = Proxy::start_at(server.address, b"group_commit($1").await;
@@ -74,7 +74,7 @@ async fn an_unknown_outcome_is_final_in_the_next_term() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_lease_ends_on_the_node_while_the_database_hangs() {
     let server = PostgresServer::start().await;
     let storage = join(loader(&server.url()).set("journal.lease_ms", "1500"), 1).await;
@@ -90,7 +90,7 @@ async fn a_lease_ends_on_the_node_while_the_database_hangs() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn one_process_runs_under_a_node_number() {
     let server = PostgresServer::start().await;
     let first = join(unaware(&server.url()), 1).await;
@@ -105,7 +105,7 @@ async fn one_process_runs_under_a_node_number() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_database_that_has_lost_commits_stops_the_node() {
     let server = PostgresServer::start().await;
     let storage = join(unaware(&server.url()), 1).await;
@@ -119,7 +119,7 @@ async fn a_database_that_has_lost_commits_stops_the_node() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_commit_waits_for_the_standby_even_if_the_server_defaults_to_asynchronous() {
     let mut server = PostgresServer::create();
     server.configure("synchronous_commit = off");

@@ -26,7 +26,7 @@ fn rich(epoch: Term) -> AppendBatch {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn version_1_opens() {
     let server = PostgresServer::start().await;
     execute(&server, include_str!("../../golden/schema-1.sql")).await;
@@ -41,7 +41,7 @@ async fn version_1_opens() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn nodes_that_start_together_create_one_cluster() {
     let server = PostgresServer::start().await;
     let with_shards =
@@ -59,7 +59,7 @@ async fn nodes_that_start_together_create_one_cluster() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn damaged_rows_are_never_returned() {
     let server = PostgresServer::start().await;
     let storage = join(loader(&server.url()), 1).await;
@@ -75,7 +75,7 @@ async fn damaged_rows_are_never_returned() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn deleted_events_stay_for_replays_and_backups_until_they_are_compacted() {
     let server = PostgresServer::start().await;
     let storage = join(loader(&server.url()), 1).await;
@@ -100,7 +100,7 @@ async fn deleted_events_stay_for_replays_and_backups_until_they_are_compacted() 
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_hold_separates_earlier_writes_from_later_ones() {
     let server = PostgresServer::start().await;
     let storage = join(loader(&server.url()), 1).await;
@@ -113,7 +113,7 @@ async fn a_hold_separates_earlier_writes_from_later_ones() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/run installs it"]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn an_erased_entity_leaves_no_row_with_its_key() {
     let server = PostgresServer::start().await;
     let storage = join(loader(&server.url()), 1).await;
