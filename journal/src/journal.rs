@@ -259,19 +259,7 @@ pub trait Journal: Send + Sync + 'static {
         &self,
         batches: Vec<AppendBatch>,
     ) -> BoxFuture<'static, Result<Vec<Appended>, JournalError>> {
-        let (tx, rx) = oneshot::channel();
-        self.submit_all(
-            batches,
-            Box::new(move |result| {
-                // The writes stand even if the caller has stopped waiting.
-                let _ = tx.send(result);
-            }),
-        );
-        Box::pin(async move {
-            rx.await.unwrap_or_else(|_| {
-                Err(JournalError::FailedUnderWay { cause: "the journal was dropped".into() })
-            })
-        })
+        outcome_of(|done| self.submit_all(batches, done))
     }
 
     /// Waits until reads on this node see everything that was committed on any node before the
@@ -372,19 +360,7 @@ pub trait Journal: Send + Sync + 'static {
     /// The batch is submitted by the call, not by the first poll, and dropping the future does not
     /// cancel it.
     fn append(&self, batch: AppendBatch) -> BoxFuture<'static, Result<Appended, JournalError>> {
-        let (tx, rx) = oneshot::channel();
-        self.submit(
-            batch,
-            Box::new(move |result| {
-                // The write stands even if the caller has stopped waiting.
-                let _ = tx.send(result);
-            }),
-        );
-        Box::pin(async move {
-            rx.await.unwrap_or_else(|_| {
-                Err(JournalError::FailedUnderWay { cause: "the journal was dropped".into() })
-            })
-        })
+        outcome_of(|done| self.submit(batch, done))
     }
 
     /// Returns an entity's events in order, excluding deleted ones. The stream is empty if the
@@ -644,6 +620,17 @@ pub trait Journal: Send + Sync + 'static {
             Ok(backlog)
         })
     }
+}
+
+/// Calls `submit` immediately, and returns a future for the result that its callback receives.
+fn outcome_of<T: Send + 'static>(
+    submit: impl FnOnce(Box<dyn FnOnce(Result<T, JournalError>) + Send>),
+) -> BoxFuture<'static, Result<T, JournalError>> {
+    let (tx, rx) = oneshot::channel();
+    // The write stands even if the caller has stopped waiting.
+    submit(Box::new(move |result| drop(tx.send(result))));
+    let dropped = |_| Err(JournalError::FailedUnderWay { cause: "the journal was dropped".into() });
+    Box::pin(async move { rx.await.unwrap_or_else(dropped) })
 }
 
 fn unsupported(shard: ShardId, what: &str) -> JournalError {

@@ -133,11 +133,7 @@ impl Drop for MemoryJournal {
 /// Erased and deleted events are dropped when that commits, so nothing is left to purge.
 impl Purger for MemoryJournal {
     fn registered(&self, shard: ShardId) -> BoxFuture<'static, Result<Seq, JournalError>> {
-        let state = self.inner.lock();
-        let checked = state.check_open().and_then(|()| self.inner.check_shard(shard));
-        Box::pin(std::future::ready(
-            checked.map(|()| state.shards[usize::from(shard.0)].registered),
-        ))
+        Box::pin(std::future::ready(self.inner.read(shard, |shard| shard.registered)))
     }
 
     fn purge(&self, _: Vec<(EntityId, Seq)>) -> BoxFuture<'static, Result<u64, JournalError>> {
@@ -218,12 +214,10 @@ impl Journal for MemoryJournal {
     }
 
     fn deletions(&self, shard: ShardId) -> Deletions {
-        let state = self.inner.lock();
-        if let Err(error) = state.check_open().and_then(|()| self.inner.check_shard(shard)) {
-            return stream::iter([Err(error)]).boxed();
+        match self.inner.read(shard, Shard::deletions) {
+            Ok(found) => stream::iter(found).chunks(CHUNK_RECORDS).map(Ok).boxed(),
+            Err(error) => one_error(error),
         }
-        let found = state.shards[usize::from(shard.0)].deletions();
-        stream::iter(found).chunks(CHUNK_RECORDS).map(Ok).boxed()
     }
 
     fn entities(
@@ -232,18 +226,13 @@ impl Journal for MemoryJournal {
         after: Option<&EntityId>,
         max: usize,
     ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
-        let state = self.inner.lock();
-        let checked = state.check_open().and_then(|()| self.inner.check_shard(shard));
-        let found = checked.map(|()| state.shards[usize::from(shard.0)].entities(after, max));
-        Box::pin(async move { found })
+        Box::pin(std::future::ready(self.inner.read(shard, |shard| shard.entities(after, max))))
     }
 
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        let state = self.inner.lock();
-        if let Err(error) = state.check_open().and_then(|()| self.inner.check_shard(shard)) {
+        if let Err(error) = self.inner.read(shard, Shard::end) {
             return one_error(error);
         }
-        drop(state);
         let from = (self.inner.clone(), after);
         stream::unfold(from, move |(inner, after)| async move {
             let chunk = inner.next_records(shard, after).await;
@@ -254,8 +243,8 @@ impl Journal for MemoryJournal {
     }
 
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
-        if let Err(error) = self.inner.end(shard) {
-            return stream::iter([Err(error)]).boxed();
+        if let Err(error) = self.inner.read(shard, Shard::end) {
+            return one_error(error);
         }
         stream::unfold(
             (self.inner.clone(), filter, after),
@@ -269,7 +258,7 @@ impl Journal for MemoryJournal {
     }
 
     fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
-        Box::pin(std::future::ready(self.inner.end(shard)))
+        Box::pin(std::future::ready(self.inner.read(shard, Shard::end)))
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
@@ -290,6 +279,14 @@ impl Inner {
             return Ok(());
         }
         Err(JournalError::UnknownShard { shard, shards: self.shards })
+    }
+
+    /// Applies a function to a shard. Fails if the journal is closed or has no such shard.
+    fn read<T>(&self, shard: ShardId, read: impl FnOnce(&Shard) -> T) -> Result<T, JournalError> {
+        let state = self.lock();
+        state.check_open()?;
+        self.check_shard(shard)?;
+        Ok(read(&state.shards[usize::from(shard.0)]))
     }
 
     fn check_disk_space(&self) -> Result<(), JournalError> {
@@ -445,12 +442,6 @@ impl Inner {
         .await
     }
 
-    fn end(&self, shard: ShardId) -> Result<Position, JournalError> {
-        let state = self.lock();
-        state.check_open().and_then(|()| self.check_shard(shard))?;
-        Ok(state.shards[usize::from(shard.0)].end())
-    }
-
     /// Waits for the next page. Returns `None` once the journal has shut down.
     async fn next_page(&self, shard: ShardId, filter: &Filter, after: Position) -> Option<Page> {
         until(&self.changed, || {
@@ -474,6 +465,8 @@ fn chunks(records: Vec<Arc<EventRecord>>) -> RecordChunks {
     stream::iter(records).map(Arc::unwrap_or_clone).chunks(CHUNK_RECORDS).map(Ok).boxed()
 }
 
-fn one_error(error: JournalError) -> BoxStream<'static, Result<Vec<EventRecord>, JournalError>> {
+fn one_error<T: Send + 'static>(
+    error: JournalError,
+) -> BoxStream<'static, Result<T, JournalError>> {
     stream::iter([Err(error)]).boxed()
 }

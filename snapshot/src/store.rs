@@ -96,36 +96,29 @@ impl RedbSnapshots {
         keyring: Option<Keyring>,
         env: Env,
     ) -> Boxed<'static, Result<Arc<Self>, SnapshotError>> {
-        Boxed::new(Self::open_inner(path, options, keyring, env))
-    }
-
-    async fn open_inner(
-        path: PathBuf,
-        options: SnapshotOptions,
-        keyring: Option<Keyring>,
-        env: Env,
-    ) -> Result<Arc<Self>, SnapshotError> {
-        let place = StoreLocation {
-            disk: env.disk.clone(),
-            path: path.clone(),
-            cache_bytes: options.cache_bytes,
-            on_damage: options.on_damage,
-            verify_on_open: options.verify_on_open,
-            keyring,
-        };
-        let opened = env.offload(move || {
-            let lock = place.lock()?;
-            let file = place.open(false)?;
-            Ok((place, lock, file))
-        });
-        let (place, lock, file) = opened.await.unwrap_or(Err(SnapshotError::Closed))?;
-        let shared = Arc::new(StoreContext::new(file, &options));
-        let cache_bytes = options.cache_bytes as u64;
-        let (queue, calls) = mpsc::unbounded_channel();
-        let worker = Worker::new(shared.clone(), place, options);
-        env.offload.worker("duractor-snapshots", Box::pin(worker.run(calls, lock)));
-        let inner = Arc::new(StoreInner { shared, queue, path, cache_bytes });
-        Ok(Arc::new(Self { inner, env }))
+        Boxed::new(async move {
+            let place = StoreLocation {
+                disk: env.disk.clone(),
+                path: path.clone(),
+                cache_bytes: options.cache_bytes,
+                on_damage: options.on_damage,
+                verify_on_open: options.verify_on_open,
+                keyring,
+            };
+            let opened = env.offload(move || {
+                let lock = place.lock()?;
+                let file = place.open(false)?;
+                Ok((place, lock, file))
+            });
+            let (place, lock, file) = opened.await.unwrap_or(Err(SnapshotError::Closed))?;
+            let shared = Arc::new(StoreContext::new(file, &options));
+            let cache_bytes = options.cache_bytes as u64;
+            let (queue, calls) = mpsc::unbounded_channel();
+            let worker = Worker::new(shared.clone(), place, options);
+            env.offload.worker("duractor-snapshots", Box::pin(worker.run(calls, lock)));
+            let inner = Arc::new(StoreInner { shared, queue, path, cache_bytes });
+            Ok(Arc::new(Self { inner, env }))
+        })
     }
 
     /// Returns each entity that has snapshots once, in unspecified order.

@@ -258,11 +258,11 @@ impl State {
 }
 
 impl Shard {
-    /// Returns each entity that has deleted events, with its deletion point.
     pub(super) fn end(&self) -> Position {
         Position::after_entry(self.index)
     }
 
+    /// Returns each entity that has deleted events, with its deletion point.
     pub(super) fn deletions(&self) -> Vec<(EntityId, Seq)> {
         let all = self.streams.iter().map(|(id, stream)| (id.clone(), stream.head.deleted_to));
         let mut found: Vec<_> = all.filter(|(_, deleted_to)| *deleted_to > Seq::ZERO).collect();

@@ -41,6 +41,9 @@ use crate::{
     wait,
 };
 
+/// The result of an operation that is compiled only in this crate.
+type Pending<'a, T> = wait::Boxed<'a, Result<T, JournalError>>;
+
 /// How long a single node may take to become the leader of all its groups.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -172,27 +175,17 @@ impl LogJournal {
     }
 
     #[inline(never)]
-    fn initialize_boxed(
-        &self,
-        shard: ShardId,
-        voters: BTreeSet<Member>,
-    ) -> wait::Boxed<'_, Result<(), JournalError>> {
-        wait::Boxed::new(self.initialize_inner(shard, voters))
-    }
-
-    async fn initialize_inner(
-        &self,
-        shard: ShardId,
-        voters: BTreeSet<Member>,
-    ) -> Result<(), JournalError> {
-        self.known(shard)?;
-        if self.log.map().get().origin(shard).is_some() {
-            let reason = "the group was created by a split".into();
-            return Err(JournalError::Membership { shard, reason });
-        }
-        self.start(shard);
-        let replica = self.running(shard, Instant::now() + STARTUP_TIMEOUT).await?;
-        members::initialize(&replica, voters).await
+    fn initialize_boxed(&self, shard: ShardId, voters: BTreeSet<Member>) -> Pending<'_, ()> {
+        wait::Boxed::new(async move {
+            self.known(shard)?;
+            if self.log.map().get().origin(shard).is_some() {
+                let reason = "the group was created by a split".into();
+                return Err(JournalError::Membership { shard, reason });
+            }
+            self.start(shard);
+            let replica = self.running(shard, Instant::now() + STARTUP_TIMEOUT).await?;
+            members::initialize(&replica, voters).await
+        })
     }
 
     /// Returns the status of a shard's group as seen from this node.
@@ -250,18 +243,11 @@ impl LogJournal {
         shard: ShardId,
         voters: BTreeSet<Member>,
         learners: BTreeSet<Member>,
-    ) -> wait::Boxed<'_, Result<(), JournalError>> {
-        wait::Boxed::new(self.change_members_inner(shard, voters, learners))
-    }
-
-    async fn change_members_inner(
-        &self,
-        shard: ShardId,
-        voters: BTreeSet<Member>,
-        learners: BTreeSet<Member>,
-    ) -> Result<(), JournalError> {
-        let replica = self.replica(shard)?;
-        members::change(&replica, Change { voters, learners }).await
+    ) -> Pending<'_, ()> {
+        wait::Boxed::new(async move {
+            let replica = self.replica(shard)?;
+            members::change(&replica, Change { voters, learners }).await
+        })
     }
 
     /// Waits until the given replicas have nearly all of a group's log. Must be called on the
@@ -280,21 +266,11 @@ impl LogJournal {
     }
 
     #[inline(never)]
-    fn catch_up_boxed(
-        &self,
-        shard: ShardId,
-        replicas: BTreeSet<Member>,
-    ) -> wait::Boxed<'_, Result<(), JournalError>> {
-        wait::Boxed::new(self.catch_up_inner(shard, replicas))
-    }
-
-    async fn catch_up_inner(
-        &self,
-        shard: ShardId,
-        replicas: BTreeSet<Member>,
-    ) -> Result<(), JournalError> {
-        let replica = self.replica(shard)?;
-        members::caught_up(&replica, &replicas).await
+    fn catch_up_boxed(&self, shard: ShardId, replicas: BTreeSet<Member>) -> Pending<'_, ()> {
+        wait::Boxed::new(async move {
+            let replica = self.replica(shard)?;
+            members::caught_up(&replica, &replicas).await
+        })
     }
 
     /// Transfers a group's leadership to another voter, and returns once that voter leads. Must be
@@ -314,21 +290,11 @@ impl LogJournal {
     }
 
     #[inline(never)]
-    fn transfer_leadership_boxed(
-        &self,
-        shard: ShardId,
-        to: Member,
-    ) -> wait::Boxed<'_, Result<(), JournalError>> {
-        wait::Boxed::new(self.transfer_leadership_inner(shard, to))
-    }
-
-    async fn transfer_leadership_inner(
-        &self,
-        shard: ShardId,
-        to: Member,
-    ) -> Result<(), JournalError> {
-        let replica = self.replica(shard)?;
-        members::transfer(&replica, to).await
+    fn transfer_leadership_boxed(&self, shard: ShardId, to: Member) -> Pending<'_, ()> {
+        wait::Boxed::new(async move {
+            let replica = self.replica(shard)?;
+            members::transfer(&replica, to).await
+        })
     }
 
     /// Makes `me` the only voter of every group on this disk and returns those groups. The log must
@@ -353,24 +319,18 @@ impl LogJournal {
         config: LogConfig,
         env: Env,
         me: Member,
-    ) -> wait::Boxed<'static, Result<Vec<ShardId>, JournalError>> {
-        wait::Boxed::new(Self::force_single_voter_inner(config, env, me))
-    }
-
-    async fn force_single_voter_inner(
-        config: LogConfig,
-        env: Env,
-        me: Member,
-    ) -> Result<Vec<ShardId>, JournalError> {
-        let (log, _) = NodeLog::open(config, env).await?;
-        let forced = async {
-            split::complete_all(&log).await?;
-            let forced = members::force_single_voter(&log, me).await?;
-            split::start_missing(&log, me).await.map(|()| forced)
-        };
-        let forced = forced.await;
-        log.shutdown().await;
-        forced
+    ) -> Pending<'static, Vec<ShardId>> {
+        wait::Boxed::new(async move {
+            let (log, _) = NodeLog::open(config, env).await?;
+            let forced = async {
+                split::complete_all(&log).await?;
+                let forced = members::force_single_voter(&log, me).await?;
+                split::start_missing(&log, me).await.map(|()| forced)
+            };
+            let forced = forced.await;
+            log.shutdown().await;
+            forced
+        })
     }
 
     /// Returns the groups in which, according to this disk, `me` is not a voter, so that their
@@ -389,23 +349,13 @@ impl LogJournal {
     }
 
     #[inline(never)]
-    fn left_boxed(
-        config: LogConfig,
-        env: Env,
-        me: Member,
-    ) -> wait::Boxed<'static, Result<Vec<ShardId>, JournalError>> {
-        wait::Boxed::new(Self::left_inner(config, env, me))
-    }
-
-    async fn left_inner(
-        config: LogConfig,
-        env: Env,
-        me: Member,
-    ) -> Result<Vec<ShardId>, JournalError> {
-        let (log, _) = NodeLog::open(config, env).await?;
-        let left = members::left(&log, me);
-        log.shutdown().await;
-        Ok(left)
+    fn left_boxed(config: LogConfig, env: Env, me: Member) -> Pending<'static, Vec<ShardId>> {
+        wait::Boxed::new(async move {
+            let (log, _) = NodeLog::open(config, env).await?;
+            let left = members::left(&log, me);
+            log.shutdown().await;
+            Ok(left)
+        })
     }
 
     /// Replaces a shard's data on this node with a copy from another replica, for example because
@@ -423,15 +373,13 @@ impl LogJournal {
     }
 
     #[inline(never)]
-    fn repair_boxed(&self, shard: ShardId) -> wait::Boxed<'_, Result<(), JournalError>> {
-        wait::Boxed::new(self.repair_inner(shard))
-    }
-
-    async fn repair_inner(&self, shard: ShardId) -> Result<(), JournalError> {
-        self.log.check_open()?;
-        self.known(shard)?;
-        let repaired = self.repair_worker.repair(shard).await;
-        repaired.map_err(|reason| JournalError::Unavailable { shard, reason })
+    fn repair_boxed(&self, shard: ShardId) -> Pending<'_, ()> {
+        wait::Boxed::new(async move {
+            self.log.check_open()?;
+            self.known(shard)?;
+            let repaired = self.repair_worker.repair(shard).await;
+            repaired.map_err(|reason| JournalError::Unavailable { shard, reason })
+        })
     }
 
     /// Runs compaction immediately: seals the current segment, merges sealed files up to the size

@@ -41,6 +41,16 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl LogJournal {
+    /// Wraps a read so that any damage it finds is repaired from other replicas.
+    fn report_damage<T>(
+        &self,
+        read: impl Future<Output = Result<T, JournalError>> + Send + 'static,
+        shard: ShardId,
+    ) -> BoxFuture<'static, Result<T, JournalError>> {
+        let reporter = self.damage_reporter.clone();
+        Box::pin(async move { read.await.inspect_err(|error| reporter.report(shard, error)) })
+    }
+
     fn submit_batch(
         &self,
         batch: AppendBatch,
@@ -64,10 +74,7 @@ impl LogJournal {
             done: Box::new(move |result| {
                 done(match result {
                     Ok(Outcome::Appended(appended)) => Ok(appended),
-                    Ok(_) => Err(JournalError::OutcomeUnknown {
-                        shard,
-                        reason: "the outcome is not that of an append".into(),
-                    }),
+                    Ok(_) => Err(unexpected_outcome(shard, "an append")),
                     Err(error) => Err(error),
                 });
             }),
@@ -98,10 +105,7 @@ impl Journal for LogJournal {
         Box::pin(async move {
             match claimed.await? {
                 Outcome::Claimed(term) => Ok(term),
-                _ => Err(JournalError::OutcomeUnknown {
-                    shard,
-                    reason: "the outcome is not that of a claim".into(),
-                }),
+                _ => Err(unexpected_outcome(shard, "a claim")),
             }
         })
     }
@@ -169,10 +173,7 @@ impl Journal for LogJournal {
             done: Box::new(move |result| {
                 done(match result {
                     Ok(Outcome::Together(appended)) => Ok(appended),
-                    Ok(_) => Err(JournalError::OutcomeUnknown {
-                        shard,
-                        reason: "the outcome is not that of an append".into(),
-                    }),
+                    Ok(_) => Err(unexpected_outcome(shard, "an append")),
                     Err(error) => Err(error),
                 });
             }),
@@ -274,11 +275,7 @@ impl Journal for LogJournal {
         after: Option<&EntityId>,
         max: usize,
     ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
-        let (found, damage_reporter) =
-            (self.log.entities(shard, after, max), self.damage_reporter.clone());
-        Box::pin(
-            async move { found.await.inspect_err(|error| damage_reporter.report(shard, error)) },
-        )
+        self.report_damage(self.log.entities(shard, after, max), shard)
     }
 
     fn entities_with_last_event<'a>(
@@ -312,11 +309,7 @@ impl Journal for LogJournal {
         filter: Filter,
         after: Position,
     ) -> BoxFuture<'static, Result<Backlog, JournalError>> {
-        let (found, damage_reporter) =
-            (self.log.backlog(shard, filter, after), self.damage_reporter.clone());
-        Box::pin(
-            async move { found.await.inspect_err(|error| damage_reporter.report(shard, error)) },
-        )
+        self.report_damage(self.log.backlog(shard, filter, after), shard)
     }
 
     fn skip_to(
@@ -410,4 +403,8 @@ impl Journal for LogJournal {
             let _ = supervisor.stop_and_wait(None, None).await;
         })
     }
+}
+
+fn unexpected_outcome(shard: ShardId, write: &str) -> JournalError {
+    JournalError::OutcomeUnknown { shard, reason: format!("the outcome is not that of {write}") }
 }
