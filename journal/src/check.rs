@@ -200,26 +200,21 @@ mod tests {
         Limits { max_payload_bytes: 100, max_batch_events: 3, max_batch_bytes: 500 }
     }
 
+    #[track_caller]
+    fn assert_invalid(result: Result<(), JournalError>) {
+        assert!(matches!(result, Err(JournalError::InvalidBatch { .. })), "{result:?}");
+    }
+
     #[test]
     fn event_count_is_limited() {
-        assert!(matches!(
-            check_batch(&batch(vec![]), &limits()),
-            Err(JournalError::InvalidBatch { .. })
-        ));
+        assert_invalid(check_batch(&batch(vec![]), &limits()));
         assert!(check_batch(&batch(vec![event("a", 0); 3]), &limits()).is_ok());
-        assert!(matches!(
-            check_batch(&batch(vec![event("a", 0); 4]), &limits()),
-            Err(JournalError::InvalidBatch { .. })
-        ));
+        assert_invalid(check_batch(&batch(vec![event("a", 0); 4]), &limits()));
         let wide = Limits { max_batch_events: usize::MAX, ..Limits::default() };
         let more = Position::MAX_RECORDS_PER_ENTRY + 1;
-        assert!(matches!(
-            check_batch(&batch(vec![event("a", 0); more]), &wide),
-            Err(JournalError::InvalidBatch { .. })
-        ));
+        assert_invalid(check_batch(&batch(vec![event("a", 0); more]), &wide));
         // The record that links batches takes a position, even for a single batch.
-        let together = check_together(&[batch(vec![event("a", 0); more - 1])], &wide, 1);
-        assert!(matches!(together, Err(JournalError::InvalidBatch { .. })), "{together:?}");
+        assert_invalid(check_together(&[batch(vec![event("a", 0); more - 1])], &wide, 1));
     }
 
     #[test]
@@ -234,15 +229,11 @@ mod tests {
         };
         assert!(with(&longest, &longest, &longest, &longest).is_ok());
         assert!(with("n", "", "", "").is_ok());
-        for result in [
-            with("", "t", "k", "v"),
-            with(&too_long, "t", "k", "v"),
-            with("n", &too_long, "k", "v"),
-            with("n", "t", &too_long, "v"),
-            with("n", "t", "k", &too_long),
-        ] {
-            assert!(matches!(result, Err(JournalError::InvalidBatch { .. })), "{result:?}");
-        }
+        assert_invalid(with("", "t", "k", "v"));
+        assert_invalid(with(&too_long, "t", "k", "v"));
+        assert_invalid(with("n", &too_long, "k", "v"));
+        assert_invalid(with("n", "t", &too_long, "v"));
+        assert_invalid(with("n", "t", "k", &too_long));
     }
 
     #[test]

@@ -449,24 +449,16 @@ mod tests {
     #[test]
     fn kinds_and_keys_are_validated() {
         let long = "x".repeat(256);
-        assert_eq!(EntityId::new("", "k"), Err(InvalidId::Empty { part: "kind" }));
-        assert_eq!(EntityId::new("k", ""), Err(InvalidId::Empty { part: "key" }));
-        assert_eq!(
-            EntityId::new(&long[..65], "k"),
-            Err(InvalidId::TooLong { part: "kind", bytes: 65, limit: 64 })
-        );
-        assert_eq!(
-            EntityId::new("k", &long),
-            Err(InvalidId::TooLong { part: "key", bytes: 256, limit: 255 })
-        );
-        assert_eq!(
-            EntityId::new("a/b", "k"),
-            Err(InvalidId::Character { part: "kind", character: '/' })
-        );
-        assert_eq!(
-            EntityId::new("a", "k\n"),
-            Err(InvalidId::Character { part: "key", character: '\n' })
-        );
+        for (kind, key, error) in [
+            ("", "k", InvalidId::Empty { part: "kind" }),
+            ("k", "", InvalidId::Empty { part: "key" }),
+            (&long[..65], "k", InvalidId::TooLong { part: "kind", bytes: 65, limit: 64 }),
+            ("k", &long, InvalidId::TooLong { part: "key", bytes: 256, limit: 255 }),
+            ("a/b", "k", InvalidId::Character { part: "kind", character: '/' }),
+            ("a", "k\n", InvalidId::Character { part: "key", character: '\n' }),
+        ] {
+            assert_eq!(EntityId::new(kind, key), Err(error));
+        }
         let id = EntityId::new(&long[..64], &long[..255]).expect("the longest id");
         assert_eq!((id.kind().len(), id.key().len()), (64, 255));
         let id = EntityId::new("заказ", "日/本 ").expect("any UTF-8");
@@ -477,21 +469,15 @@ mod tests {
     /// shard. Never change the expected values.
     #[test]
     fn hash_matches_golden_values() {
-        let hash = |kind, key| EntityId::new(kind, key).expect("valid").hash64();
-        let rows: Vec<_> = [("order", "1"), ("order", "2"), ("o", "rder1"), ("заказ", "日本")]
-            .map(|(kind, key)| {
-                (hash(kind, key), EntityId::new(kind, key).expect("valid").shard(12).0)
-            })
-            .to_vec();
-        assert_eq!(
-            rows,
-            [
-                (3_040_282_637_688_808_107, 3),
-                (3_409_356_742_267_859_137, 1),
-                (10_126_447_395_063_012_185, 5),
-                (16_390_625_389_370_530_777, 1),
-            ]
-        );
+        for (kind, key, hash, shard) in [
+            ("order", "1", 3_040_282_637_688_808_107, 3),
+            ("order", "2", 3_409_356_742_267_859_137, 1),
+            ("o", "rder1", 10_126_447_395_063_012_185, 5),
+            ("заказ", "日本", 16_390_625_389_370_530_777, 1),
+        ] {
+            let id = EntityId::new(kind, key).expect("valid");
+            assert_eq!((id.hash64(), id.shard(12).0), (hash, shard), "{id}");
+        }
     }
 
     #[test]

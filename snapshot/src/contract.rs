@@ -73,10 +73,15 @@ async fn save(store: &Arc<dyn SnapshotStore>, snapshots: Vec<Snapshot>) -> Vec<S
     store.save(snapshots, Retention::All).await.expect("save should succeed")
 }
 
-/// Opens a store that holds snapshots of one entity at `seqs`.
-async fn store_with<S: Subject>(seqs: &[u64]) -> (S, Arc<dyn SnapshotStore>, EntityId) {
+async fn empty_store<S: Subject>() -> (S, Arc<dyn SnapshotStore>) {
     let subject = S::new();
     let store = subject.open().await;
+    (subject, store)
+}
+
+/// Opens a store that holds snapshots of one entity at `seqs`.
+async fn store_with<S: Subject>(seqs: &[u64]) -> (S, Arc<dyn SnapshotStore>, EntityId) {
+    let (subject, store) = empty_store::<S>().await;
     let entity = id("1");
     save(&store, seqs.iter().map(|seq| snap(&entity, *seq)).collect()).await;
     (subject, store, entity)
@@ -104,8 +109,7 @@ async fn seqs(store: &Arc<dyn SnapshotStore>, entity: &EntityId) -> Vec<u64> {
 
 /// Loading an unknown entity returns `None`, whether or not the store is empty.
 pub async fn none_for_unknown<S: Subject>() {
-    let subject = S::new();
-    let store = subject.open().await;
+    let (_subject, store) = empty_store::<S>().await;
     assert_eq!(loaded(&store, &id("1"), Criteria::ALL).await, None);
     save(&store, vec![snap(&id("1"), 5)]).await;
     assert_eq!(loaded(&store, &id("2"), Criteria::ALL).await, None);
@@ -219,8 +223,7 @@ pub async fn retention_is_per_entity<S: Subject>() {
 
 /// One save can cover many entities, and returns one result per snapshot, in order.
 pub async fn many_entities_in_one_save<S: Subject>() {
-    let subject = S::new();
-    let store = subject.open().await;
+    let (_subject, store) = empty_store::<S>().await;
     let ids: Vec<_> = (0..500).map(|i| id(&i.to_string())).collect();
     let all = ids.iter().zip(1..).map(|(id, seq)| snap(id, seq)).collect();
     let saved = save(&store, all).await;
@@ -250,8 +253,7 @@ pub async fn an_empty_save<S: Subject>() {
 /// States round-trip at 0 bytes, around the compression and page size thresholds, and at 1 MiB,
 /// whether or not they compress.
 pub async fn states_of_all_sizes<S: Subject>() {
-    let subject = S::new();
-    let store = subject.open().await;
+    let (_subject, store) = empty_store::<S>().await;
     let mut random = 0x9e37_79b9_7f4a_7c15_u64;
     for size in [0, 1, 1023, 1024, 1025, 4096, 70_000, 1 << 20] {
         let noise = std::iter::repeat_with(|| {
@@ -279,8 +281,7 @@ pub async fn a_state_that_is_too_large<S: Subject>() {
 
 /// Every field round-trips, including extreme values.
 pub async fn everything_round_trips<S: Subject>() {
-    let subject = S::new();
-    let store = subject.open().await;
+    let (_subject, store) = empty_store::<S>().await;
     for (seq, timestamp, schema_version) in [(0, 0, 0), (1, u64::MAX, u16::MAX)] {
         let saved = Snapshot {
             timestamp: Timestamp(timestamp),
@@ -296,8 +297,7 @@ pub async fn everything_round_trips<S: Subject>() {
 /// Entities do not see each other's snapshots, even if their kinds and keys are prefixes of each
 /// other or have the maximum length.
 pub async fn entities_that_are_alike<S: Subject>() {
-    let subject = S::new();
-    let store = subject.open().await;
+    let (_subject, store) = empty_store::<S>().await;
     let (kind, key) = ("k".repeat(64), "ключ".repeat(32)[..254].to_owned());
     let names = [
         ("a", "b"),
@@ -330,8 +330,7 @@ pub async fn entities_that_are_alike<S: Subject>() {
 
 /// Sequence numbers at both ends of their range work.
 pub async fn the_greatest_sequence_number<S: Subject>() {
-    let subject = S::new();
-    let store = subject.open().await;
+    let (_subject, store) = empty_store::<S>().await;
     let at = |seq| Snapshot { seq: Seq(seq), ..snap(&id("1"), 0) };
     save(&store, vec![at(u64::MAX), at(0)]).await;
     assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(at(u64::MAX))));
@@ -341,8 +340,7 @@ pub async fn the_greatest_sequence_number<S: Subject>() {
 
 /// Concurrent saves all take effect.
 pub async fn concurrent_saves<S: Subject>() {
-    let subject = S::new();
-    let store = subject.open().await;
+    let (_subject, store) = empty_store::<S>().await;
     let ids: Vec<_> = (0..40).map(|i| id(&i.to_string())).collect();
     let mut in_flight = Vec::new();
     for seq in 1..=10 {

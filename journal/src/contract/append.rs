@@ -6,10 +6,12 @@ use futures_util::future::join_all;
 
 use super::{
     Provider,
-    kit::{Kit, assert_error, entity, expect_rejected, numbered_event, sized_event},
+    kit::{
+        Kit, assert_error, entity, expect_rejected, expect_unwritten, numbered_event, sized_event,
+    },
 };
 use crate::{
-    error::{CommitStatus, JournalError},
+    error::JournalError,
     id::{Position, Seq, ShardId, Term},
     journal::{Head, ReplayRange},
     record::{AppendBatch, NewEvent},
@@ -42,8 +44,7 @@ pub async fn a_batch_is_written_whole_or_not_at_all<P: Provider>(provider: &P) {
     tail.take(2).await;
     let mut batch = kit.numbered(&id, 2, 3);
     batch.events.push(sized_event(kit.journal().limits().max_payload_bytes + 1));
-    let error = expect_rejected(kit.journal().append(batch).await);
-    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+    expect_unwritten(kit.journal().append(batch).await);
     kit.assert_numbered(&id, 1, 2).await;
     kit.assert_drained(&mut tail, kit.shard(&id), "refused").await;
     kit.append(&id, 2, 5).await;
@@ -76,8 +77,7 @@ pub async fn wrong_expected_seq_is_rejected<P: Provider>(provider: &P) {
     let (id, unknown) = (entity("a"), entity("unknown"));
     kit.append(&id, 0, 3).await;
     for (id, wrong, right) in [(&id, 0, 3), (&id, 2, 3), (&id, 4, 3), (&unknown, 1, 0)] {
-        let error = expect_rejected(kit.journal().append(kit.numbered(id, wrong, 2)).await);
-        assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+        let error = expect_unwritten(kit.journal().append(kit.numbered(id, wrong, 2)).await);
         let JournalError::WrongExpectedSeq { entity, expected, actual } = error else {
             panic!("unexpected error: {error:?}");
         };
@@ -191,12 +191,9 @@ pub async fn a_stale_epoch_cannot_append<P: Provider>(provider: &P) {
     let stale_new = kit.numbered(&kit.entities_in_shard(shard, 1)[0], 0, 1);
     let (old, new) = (kit.term(&id), kit.claim(shard).await);
     for batch in [stale_batch, stale_new] {
-        let error = expect_rejected(kit.journal().append(batch).await);
-        assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
-        let JournalError::StaleEpoch { shard: at, stale, current } = error else {
-            panic!("unexpected error: {error:?}");
-        };
-        assert_eq!((at, stale, current), (shard, old, new));
+        let error = expect_unwritten(kit.journal().append(batch).await);
+        assert_error!(error, JournalError::StaleEpoch { shard: at, stale, current }
+            if (at, stale, current) == (shard, old, new));
     }
     kit.assert_numbered(&id, 1, 2).await;
     kit.append(&id, 2, 1).await;

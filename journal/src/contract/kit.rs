@@ -1,12 +1,12 @@
 //! Helpers for writing the cases.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, fmt::Debug, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt};
 
 use super::Provider;
 use crate::{
-    error::JournalError,
+    error::{CommitStatus, JournalError},
     id::{EntityId, Position, Seq, ShardId, Term, Timestamp},
     journal::{Appended, Head, Journal, RecordChunks, ReplayRange},
     record::{AppendBatch, EventRecord, NewEvent},
@@ -109,6 +109,16 @@ impl<'p, P: Provider> Kit<'p, P> {
     pub(super) async fn append(&self, entity: &EntityId, expected: u64, n: u64) -> Appended {
         let result = self.journal().append(self.numbered(entity, expected, n)).await;
         result.unwrap_or_else(|error| panic!("appending {n} events at {expected}: {error}"))
+    }
+
+    /// Appends `rounds` numbered batches of `n` events to each of several new entities, which take
+    /// turns.
+    pub(super) async fn append_rounds(&self, entities: &[EntityId], rounds: u64, n: u64) {
+        for round in 0..rounds {
+            for entity in entities {
+                self.append(entity, round * n, n).await;
+            }
+        }
     }
 
     /// Appends numbered events up to `total`, in large batches.
@@ -258,8 +268,15 @@ pub(super) fn sized_event(bytes: usize) -> NewEvent {
 }
 
 /// Asserts that a call failed and returns its error.
-pub(super) fn expect_rejected<T: std::fmt::Debug>(result: Result<T, JournalError>) -> JournalError {
+pub(super) fn expect_rejected<T: Debug>(result: Result<T, JournalError>) -> JournalError {
     result.expect_err("the call must be rejected")
+}
+
+/// Asserts that a write failed without any effect, and returns its error.
+pub(super) fn expect_unwritten<T: Debug>(result: Result<T, JournalError>) -> JournalError {
+    let error = expect_rejected(result);
+    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+    error
 }
 
 /// Asserts the variant of an error.

@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::{
     Provider,
-    kit::{Kit, assert_error, entity, expect_rejected, sized_event},
+    kit::{Kit, assert_error, entity, expect_unwritten, sized_event},
 };
 use crate::{
     check::batch_bytes,
-    error::{CommitStatus, JournalError},
+    error::JournalError,
     id::{EntityId, Position},
     journal::{Head, ReplayRange},
     record::{AppendBatch, MAX_NAME_BYTES, NewEvent, Request, RequestId},
@@ -17,8 +17,7 @@ use crate::{
 /// Asserts that a batch for a new entity is rejected without side effects, and returns the error.
 async fn assert_rejected<P: Provider>(kit: &Kit<'_, P>, batch: AppendBatch) -> JournalError {
     let id = batch.entity.clone();
-    let error = expect_rejected(kit.journal().append(batch).await);
-    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+    let error = expect_unwritten(kit.journal().append(batch).await);
     assert_eq!(kit.head(&id).await, Head::default(), "{id} has a head after a rejected append");
     assert!(kit.read(&id, ReplayRange::ALL).await.is_empty(), "{id} was written to");
     error

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 
 use super::{
     Provider,
-    kit::{Kit, entity, expect_rejected, sized_event},
+    kit::{Kit, assert_error, entity, expect_rejected, sized_event},
 };
 use crate::{
     error::JournalError,
@@ -95,10 +95,7 @@ pub async fn deleting_everything_keeps_the_head<P: Provider>(provider: &P) {
         kit.maintain().await;
     }
     let error = expect_rejected(kit.journal().append(kit.numbered(&id, 0, 1)).await);
-    assert!(
-        matches!(error, JournalError::WrongExpectedSeq { actual: Seq(5), .. }),
-        "unexpected error: {error:?}"
-    );
+    assert_error!(error, JournalError::WrongExpectedSeq { actual: Seq(5), .. });
     kit.append(&id, 5, 2).await;
     kit.assert_numbered(&id, 6, 7).await;
 }
@@ -151,11 +148,7 @@ pub async fn deleting_beyond_the_end_deletes_what_is_there<P: Provider>(provider
 pub async fn deleting_leaves_other_entities_alone<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.entities_in_shard(ShardId(0), 6);
-    for expected in 0..4 {
-        for id in &ids {
-            kit.append(id, expected, 1).await;
-        }
-    }
+    kit.append_rounds(&ids, 4, 1).await;
     kit.delete(&ids[1], Seq(2)).await;
     kit.delete(&ids[3], Seq::MAX).await;
     kit.maintain().await;
@@ -327,11 +320,7 @@ pub async fn any_key_has_its_own_stream<P: Provider>(provider: &P) {
     .into_iter()
     .map(|(kind, key)| EntityId::new(kind, key).expect("a valid id"))
     .collect();
-    for expected in [0, 2] {
-        for id in &ids {
-            kit.append(id, expected, 2).await;
-        }
-    }
+    kit.append_rounds(&ids, 2, 2).await;
     for _ in 0..2 {
         for id in &ids {
             kit.assert_numbered(id, 1, 4).await;
@@ -359,11 +348,7 @@ pub async fn an_acknowledged_event_is_read_at_once<P: Provider>(provider: &P) {
 pub async fn maintenance_changes_nothing<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.entities_in_shard(ShardId(0), 8);
-    for expected in 0..40 {
-        for id in &ids {
-            kit.append(id, 3 * expected, 3).await;
-        }
-    }
+    kit.append_rounds(&ids, 40, 3).await;
     kit.delete(&ids[0], Seq::MAX).await;
     kit.delete(&ids[1], Seq(61)).await;
     let mut tail = kit.tail(ShardId(0), Position::ZERO);

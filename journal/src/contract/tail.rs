@@ -17,11 +17,7 @@ pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.entities_in_shard(ShardId(0), 4);
     let mut early = kit.tail(ShardId(0), Position::ZERO);
-    for expected in [0, 3] {
-        for id in &ids {
-            kit.append(id, expected, 3).await;
-        }
-    }
+    kit.append_rounds(&ids, 2, 3).await;
     let mut records = early.take(12).await;
     let pending = ids.iter().map(|id| kit.journal().append(kit.numbered(id, 6, 2)));
     for result in join_all(pending.collect::<Vec<_>>()).await {
@@ -42,11 +38,7 @@ pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
 pub async fn tail_starts_after_any_position<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.entities_in_shard(ShardId(1), 2);
-    for expected in [0, 4, 8] {
-        for id in &ids {
-            kit.append(id, expected, 4).await;
-        }
-    }
+    kit.append_rounds(&ids, 3, 4).await;
     let all = kit.tail(ShardId(1), Position::ZERO).take(24).await;
     for _ in 0..2 {
         for n in 0..24 {
@@ -146,11 +138,7 @@ pub async fn a_slow_tail_misses_nothing<P: Provider>(provider: &P) {
 pub async fn tail_misses_only_deleted_events<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;
     let ids = kit.entities_in_shard(ShardId(0), 3);
-    for expected in 0..5 {
-        for id in &ids {
-            kit.append(id, 2 * expected, 2).await;
-        }
-    }
+    kit.append_rounds(&ids, 5, 2).await;
     kit.delete(&ids[0], Seq(5)).await;
     kit.delete(&ids[1], Seq::MAX).await;
     for round in ["before", "after"] {

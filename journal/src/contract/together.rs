@@ -4,10 +4,10 @@ use futures_util::future::join_all;
 
 use super::{
     Provider,
-    kit::{Kit, assert_error, entity, expect_rejected, sized_event},
+    kit::{Kit, assert_error, entity, expect_rejected, expect_unwritten, sized_event},
 };
 use crate::{
-    error::{CommitStatus, JournalError},
+    error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::ReplayRange,
     record::{AppendBatch, MAX_TOGETHER},
@@ -27,8 +27,7 @@ pub async fn batches_go_together_or_not_at_all<P: Provider>(provider: &P) {
             let expected = if n == stale { wrong } else { right[n] };
             kit.numbered(id, expected, 2)
         });
-        let error = expect_rejected(kit.journal().append_all(batches.collect()).await);
-        assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+        let error = expect_unwritten(kit.journal().append_all(batches.collect()).await);
         let JournalError::WrongExpectedSeq { entity, expected, actual: found } = error else {
             panic!("unexpected error: {error:?}");
         };
@@ -132,12 +131,9 @@ pub async fn a_stale_epoch_cannot_append_together<P: Provider>(provider: &P) {
     let stale = kit.numbered(&ids[1], 0, 1);
     let (old, new) = (kit.term(&ids[1]), kit.claim(shard).await);
     let batches = vec![kit.numbered(&ids[0], 1, 1), stale];
-    let error = expect_rejected(kit.journal().append_all(batches).await);
-    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
-    let JournalError::StaleEpoch { shard: at, stale, current } = error else {
-        panic!("unexpected error: {error:?}");
-    };
-    assert_eq!((at, stale, current), (shard, old, new));
+    let error = expect_unwritten(kit.journal().append_all(batches).await);
+    assert_error!(error, JournalError::StaleEpoch { shard: at, stale, current }
+            if (at, stale, current) == (shard, old, new));
     kit.assert_numbered(&ids[0], 1, 1).await;
     assert_eq!(kit.head(&ids[1]).await.last_seq, Seq::ZERO);
     let batches = vec![kit.numbered(&ids[0], 1, 1), kit.numbered(&ids[1], 0, 1)];

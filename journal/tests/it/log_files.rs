@@ -17,7 +17,8 @@ use duractor_journal::{
     env::Entropy,
     probe::Probe,
 };
-use futures_util::StreamExt;
+use futures_util::TryStreamExt;
+use tempfile::TempDir;
 
 const HEADER: usize = 64;
 const FRAME_HEADER: usize = 32;
@@ -170,13 +171,17 @@ async fn claim_all(journal: &LogJournal) {
     }
 }
 
+/// Creates a log in a temporary directory and claims its shards.
+async fn create() -> (TempDir, Arc<LogJournal>) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let journal = open(dir.path()).await;
+    claim_all(&journal).await;
+    (dir, journal)
+}
+
 async fn replay(journal: &LogJournal, key: &str) -> Result<Vec<Vec<u8>>, JournalError> {
-    let mut payloads = Vec::new();
-    let mut chunks = journal.replay(&entity(key), ReplayRange::ALL);
-    while let Some(chunk) = chunks.next().await {
-        payloads.extend(chunk?.into_iter().map(|record| record.event.payload.to_vec()));
-    }
-    Ok(payloads)
+    let records = journal.replay(&entity(key), ReplayRange::ALL).try_concat().await?;
+    Ok(records.iter().map(|record| record.event.payload.to_vec()).collect())
 }
 
 async fn probe(dir: &Path) -> Probe {
@@ -278,9 +283,7 @@ async fn golden_files_open() {
 
 #[tokio::test]
 async fn log_reopens_after_unclean_shutdown() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let journal = open(dir.path()).await;
-    claim_all(&journal).await;
+    let (dir, journal) = create().await;
     append(&journal, "a", 0, b"first").await;
     let copy = tempfile::tempdir().expect("a directory");
     for entry in fs::read_dir(dir.path()).expect("a directory") {
@@ -345,21 +348,21 @@ fn frames(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     found
 }
 
-async fn three_events(dir: &Path) -> Vec<u8> {
-    let journal = open(dir).await;
-    claim_all(&journal).await;
+/// Returns a stopped log with three events, and the bytes of its segment.
+async fn three_events() -> (TempDir, Vec<u8>) {
+    let (dir, journal) = create().await;
     append(&journal, "a", 0, b"first").await;
     append(&journal, "a", 1, b"second").await;
     append(&journal, "a", 2, b"third").await;
     journal.shutdown().await;
-    fs::read(segment(dir, 1)).expect("the segment")
+    let bytes = fs::read(segment(dir.path(), 1)).expect("the segment");
+    (dir, bytes)
 }
 
 /// A crash during a write leaves a partial frame, which was never acknowledged.
 #[tokio::test]
 async fn torn_tail_is_discarded() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let whole = three_events(dir.path()).await;
+    let (dir, whole) = three_events().await;
     // Without the frames written at shutdown, the last event is in the last group commit.
     let batch = |frame: &&std::ops::Range<usize>| whole[frame.start + KIND] == BATCH;
     let last = frames(&whole).iter().rfind(batch).expect("a batch").clone();
@@ -381,8 +384,7 @@ async fn torn_tail_is_discarded() {
 /// acknowledged events.
 #[tokio::test]
 async fn corruption_fails_open_without_truncating() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let whole = three_events(dir.path()).await;
+    let (dir, whole) = three_events().await;
     let frames = frames(&whole);
     for frame in &frames[..frames.len() - 1] {
         for at in [frame.start, frame.start + 5, frame.end - 1] {
@@ -406,9 +408,7 @@ async fn corruption_fails_open_without_truncating() {
 
 #[tokio::test]
 async fn corruption_in_sealed_file_affects_only_its_entity() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let journal = open(dir.path()).await;
-    claim_all(&journal).await;
+    let (dir, journal) = create().await;
     append(&journal, "a", 0, b"first event of a").await;
     append(&journal, "b", 0, b"first event of b").await;
     journal.maintain().await.expect("maintenance");
@@ -465,9 +465,7 @@ async fn scrub_finds_damage_deep_in_a_large_file() {
 
 #[tokio::test]
 async fn missing_file_is_detected() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let journal = open(dir.path()).await;
-    claim_all(&journal).await;
+    let (dir, journal) = create().await;
     append(&journal, "a", 0, b"first").await;
     journal.maintain().await.expect("maintenance");
     append(&journal, "a", 1, b"second").await;
@@ -511,8 +509,7 @@ async fn newer_format_is_rejected() {
 /// identifies the frame, and opening the log fails.
 #[tokio::test]
 async fn frame_from_later_release_is_not_a_torn_tail() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut bytes = three_events(dir.path()).await;
+    let (dir, mut bytes) = three_events().await;
     let last = frames(&bytes).pop().expect("a frame");
     bytes[last.start + KIND] = 99;
     // The file's salt and the frame's offset.
@@ -596,9 +593,7 @@ async fn log_files_are_accessible_only_to_their_owner() {
 
 #[tokio::test]
 async fn deletion_reclaims_disk_space() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let journal = open(dir.path()).await;
-    claim_all(&journal).await;
+    let (dir, journal) = create().await;
     for seq in 0..200 {
         append(&journal, "a", seq, &[7; 500]).await;
     }

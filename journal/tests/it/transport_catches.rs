@@ -22,6 +22,8 @@ use duractor_journal::{
 };
 use futures_util::FutureExt;
 
+use crate::transport_memory::Memory;
+
 /// A violation of the transport contract.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
@@ -45,13 +47,12 @@ enum Bug {
     VersionsDiffer,
 }
 
-struct Nodes(MemoryNetwork, Bug);
+struct Nodes(Memory, Bug);
 
 impl Provider for Nodes {
     async fn start(&self, node: u32) -> Arc<dyn Transport> {
-        let inner = self.0.start(Member::new(node, 1), &self.address(node));
         Arc::new(Broken {
-            inner,
+            inner: self.0.start(node).await,
             bug: self.1,
             held_back: Mutex::default(),
             listened: AtomicBool::new(false),
@@ -60,16 +61,15 @@ impl Provider for Nodes {
     }
 
     async fn stop(&self, node: u32) {
-        self.0.stop(&self.address(node));
+        self.0.stop(node).await;
     }
 
     fn address(&self, node: u32) -> String {
-        format!("node-{node}:1")
+        self.0.address(node)
     }
 
     fn hold(&self, node: u32, held: bool) {
-        let address = self.address(node);
-        if held { self.0.hold(&address) } else { self.0.release(&address) }
+        self.0.hold(node, held);
     }
 }
 
@@ -228,9 +228,9 @@ macro_rules! catches {
         /// A hang counts as caught. The clock is paused, so the timeout takes no real time.
         #[tokio::test(start_paused = true)]
         async fn $test() {
-            let sound = Nodes(MemoryNetwork::new(), Bug::None);
+            let sound = Nodes(Memory(MemoryNetwork::new()), Bug::None);
             guard(stringify!($case), contract::$case(&sound)).await;
-            let broken = Nodes(MemoryNetwork::new(), Bug::$bug);
+            let broken = Nodes(Memory(MemoryNetwork::new()), Bug::$bug);
             let case = guard(stringify!($case), contract::$case(&broken));
             let caught = AssertUnwindSafe(case).catch_unwind().await;
             assert!(caught.is_err(), "{} passes with {:?}", stringify!($case), Bug::$bug);

@@ -7,7 +7,7 @@ use duractor_journal::{
     transport::{contract::Provider, memory::MemoryNetwork},
 };
 
-struct Memory(MemoryNetwork);
+pub(crate) struct Memory(pub(crate) MemoryNetwork);
 
 impl Provider for Memory {
     async fn start(&self, node: u32) -> Arc<dyn Transport> {

@@ -12,7 +12,7 @@ use duractor_snapshot::{
     SnapshotOptions, SnapshotStore,
 };
 
-use crate::support::{Random, id, open, open_with, path, snap};
+use crate::support::{Random, create, disk_with, id, open, open_with, path, snap};
 
 /// Key counts: `KEYS` is small enough to be fast, and `DEEP_KEYS` is large enough for a three-level
 /// tree.
@@ -31,8 +31,7 @@ fn silence_redb_panics() {
 
 /// Returns the bytes of a store that has a few snapshots for each key.
 async fn stored(keys: u64, clean: bool) -> Vec<u8> {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     for round in 1..=5 {
         let batch = (0..keys).map(|k| snap(&k.to_string(), round * 3 + k)).collect();
         store.save(batch, Retention::newest(4)).await.expect("saves");
@@ -109,8 +108,7 @@ async fn damaged_stores(keys: u64, kinds: &[Damage], seeds: std::ops::Range<u64>
         let how = kinds[random.below(kinds.len() as u64) as usize];
         let while_open = random.below(2) == 0;
         let what = format!("seed {seed}, {how:?}, while open: {while_open}");
-        let disk = CrashDisk::default();
-        disk.put(&path(), bytes.clone());
+        let disk = disk_with(bytes.clone());
         if !while_open {
             disk.change(&path(), |bytes| damage(bytes, how, &mut random));
         }
@@ -182,8 +180,7 @@ async fn invalid_file_is_set_aside_and_kept() {
 #[tokio::test]
 async fn damaged_file_is_rejected_if_configured() {
     silence_redb_panics();
-    let disk = CrashDisk::default();
-    disk.put(&path(), vec![0xaa; 1 << 16]);
+    let disk = disk_with(vec![0xaa; 1 << 16]);
     let options = || SnapshotOptions { on_damage: OnDamage::Refuse, ..SnapshotOptions::default() };
     let rejected = open_with(&disk, options()).await.map(drop);
     assert!(matches!(rejected, Err(SnapshotError::Damaged { .. })), "{rejected:?}");
@@ -194,8 +191,7 @@ async fn damaged_file_is_rejected_if_configured() {
 /// A damaged value is skipped, counted, and removed by the next save's retention.
 #[tokio::test]
 async fn damaged_value_falls_back_to_older_snapshot() {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     // These states are non-empty and below the compression threshold.
     for seq in [8, 15] {
         store.save(vec![snap("1", seq)], Retention::All).await.expect("saves");
@@ -224,8 +220,7 @@ async fn damaged_value_falls_back_to_older_snapshot() {
 #[tokio::test]
 async fn valid_snapshots_are_salvaged_from_damaged_file() {
     silence_redb_panics();
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     for seq in [8, 15] {
         let batch = (0..KEYS).map(|k| snap(&k.to_string(), seq)).collect();
         store.save(batch, Retention::All).await.expect("saves");

@@ -8,12 +8,11 @@ use duractor_snapshot::{
     Criteria, RedbSnapshots, Retention, SnapshotError, SnapshotOptions, SnapshotStore,
 };
 
-use crate::support::{self, Random, crashed, id, open, snap};
+use crate::support::{self, Random, crashed, create, id, open, snap};
 
 /// Returns the number of mutating disk operations needed to create a store.
 async fn steps_of_creation() -> u64 {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     let steps = disk.operations();
     drop(store);
     steps
@@ -42,12 +41,10 @@ async fn failed_creation_step_returns_error_and_retry_succeeds() {
     for step in 1..=steps_of_creation().await {
         let disk = CrashDisk::default();
         disk.set_fault(Fault::FailAt(step));
-        match open(&disk).await {
-            Ok(_) => panic!("step {step}: the failure was not reported"),
-            Err(error) => {
-                assert!(matches!(error, SnapshotError::Io { .. }), "step {step}: {error}");
-            }
-        }
+        let Err(error) = open(&disk).await else {
+            panic!("step {step}: the failure was not reported")
+        };
+        assert!(matches!(error, SnapshotError::Io { .. }), "step {step}: {error}");
         let store = open(&disk).await.unwrap_or_else(|e| panic!("step {step}: {e}"));
         store.save(vec![snap("1", 1)], Retention::All).await.expect("saves");
         assert!(!disk.names().iter().any(|name| name.contains("damaged")), "step {step}");
@@ -119,11 +116,18 @@ async fn fill(store: &RedbSnapshots, from: u64) -> (u64, SnapshotError) {
     unreachable!("the loop ends by its assertion")
 }
 
+/// Checks that the store has the snapshots that [`fill`] saved before it failed at `last`.
+async fn check_filled(store: &RedbSnapshots, last: u64, what: &str) {
+    for seq in 1..last {
+        let found = store.load(&id("large"), Criteria::at(Seq(seq))).await;
+        assert!(found.is_ok_and(|s| s.is_some()), "{what}: snapshot {seq} is missing");
+    }
+}
+
 #[tokio::test]
 async fn full_disk_rejects_saves_serves_loads_and_recovers() {
     for extra in (100_000..500_000).step_by(20_011) {
-        let disk = CrashDisk::default();
-        let store = open(&disk).await.expect("opens");
+        let (disk, store) = create().await;
         store.save(vec![snap("1", 5)], Retention::All).await.expect("saves");
         disk.set_fault(Fault::Capacity(disk.allocated() + extra));
         let (last, error) = fill(&store, 1).await;
@@ -132,10 +136,7 @@ async fn full_disk_rejects_saves_serves_loads_and_recovers() {
             let error = store.save(vec![snap("1", 6)], Retention::All).await;
             assert!(matches!(error, Err(SnapshotError::DiskFull { .. })), "{extra}: {error:?}");
             assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 5))));
-            for seq in 1..last {
-                let found = store.load(&id("large"), Criteria::at(Seq(seq))).await;
-                assert!(found.is_ok_and(|s| s.is_some()), "{extra}: snapshot {seq} is missing");
-            }
+            check_filled(&store, last, &format!("{extra}")).await;
         }
         // Free up disk space.
         disk.set_fault(Fault::None);
@@ -143,10 +144,7 @@ async fn full_disk_rejects_saves_serves_loads_and_recovers() {
         assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 7))));
         store.shutdown().await;
         let store = open(&disk).await.expect("opens");
-        for seq in 1..last {
-            let found = store.load(&id("large"), Criteria::at(Seq(seq))).await;
-            assert!(found.is_ok_and(|s| s.is_some()), "{extra}: snapshot {seq} is missing");
-        }
+        check_filled(&store, last, &format!("{extra}")).await;
         assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 7))));
         assert_eq!(store.damaged(), 0);
     }
@@ -156,26 +154,21 @@ async fn full_disk_rejects_saves_serves_loads_and_recovers() {
 async fn crash_on_full_disk_keeps_acknowledged_saves() {
     for seed in 0..60 {
         let mut random = Random(seed);
-        let disk = CrashDisk::default();
-        let store = open(&disk).await.expect("opens");
+        let (disk, store) = create().await;
         store.save(vec![snap("1", 5)], Retention::All).await.expect("saves");
         disk.set_fault(Fault::Capacity(disk.allocated() + random.below(500_000) as usize));
         let (last, _) = fill(&store, 1).await;
         let disk = crashed(&disk, &mut random);
         let store = open(&disk).await.expect("opens");
         assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 5))), "{seed}");
-        for seq in 1..last {
-            let found = store.load(&id("large"), Criteria::at(Seq(seq))).await;
-            assert!(found.is_ok_and(|s| s.is_some()), "seed {seed}: snapshot {seq} is missing");
-        }
+        check_filled(&store, last, &format!("seed {seed}")).await;
     }
 }
 
 #[tokio::test]
 async fn failed_sync_or_write_stops_saves_but_not_loads() {
     for fault in [Fault::FailSyncs, Fault::FailAt(1), Fault::FailAt(2)] {
-        let disk = CrashDisk::default();
-        let store = open(&disk).await.expect("opens");
+        let (disk, store) = create().await;
         store.save(vec![snap("1", 5)], Retention::All).await.expect("saves");
         disk.set_fault(fault);
         let error =
@@ -216,8 +209,7 @@ async fn second_open_fails_with_locked() {
 /// A store that is dropped without a shutdown completes its accepted saves and releases its lock.
 #[tokio::test]
 async fn dropped_store_completes_its_saves() {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     let save = store.save(vec![snap("1", 5)], Retention::All);
     drop(store);
     save.await.expect("saves");
@@ -230,8 +222,7 @@ async fn dropped_store_completes_its_saves() {
 /// An empty store serves loads without reading the disk.
 #[tokio::test]
 async fn empty_store_is_not_read() {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     disk.set_fault(Fault::FailReads);
     assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(None));
     assert_eq!(store.damaged(), 0);
@@ -240,8 +231,7 @@ async fn empty_store_is_not_read() {
 /// Saves that are queued together share a transaction, so they need few syncs.
 #[tokio::test]
 async fn queued_saves_share_a_sync() {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     disk.set_fault(Fault::None);
     store.save(vec![snap("1", 1)], Retention::All).await.expect("saves");
     let one = disk.operations();

@@ -11,7 +11,7 @@
 use duractor_journal::disk::crash::CrashDisk;
 use duractor_snapshot::{Criteria, Retention, SnapshotOptions, SnapshotStore};
 
-use crate::support::{id, open, open_with, path, snap};
+use crate::support::{create, disk_with, id, open, open_with, path, snap};
 
 const CLOSED: &[u8] = include_bytes!("../golden/snapshots-1.redb.lz4");
 const KILLED: &[u8] = include_bytes!("../golden/snapshots-1-killed.redb.lz4");
@@ -21,15 +21,13 @@ const TORN: &[u8] = include_bytes!("../golden/snapshots-1-torn.redb.lz4");
 const CRASHED_SEQS: [u64; 2] = [8, 15];
 const CRASHED_KEYS: u64 = 40;
 
-fn disk_with(golden: &[u8]) -> CrashDisk {
-    let disk = CrashDisk::default();
-    disk.put(&path(), lz4_flex::block::decompress_size_prepended(golden).expect("unpacks"));
-    disk
+fn unpacked(golden: &[u8]) -> CrashDisk {
+    disk_with(lz4_flex::block::decompress_size_prepended(golden).expect("unpacks"))
 }
 
 #[tokio::test]
 async fn format_1_store_opens() {
-    let disk = disk_with(CLOSED);
+    let disk = unpacked(CLOSED);
     let store = open(&disk).await.expect("opens");
     for (key, newest) in [("1", 16), ("2", 12), ("ключ", 6)] {
         let found = store.load(&id(key), Criteria::ALL).await;
@@ -44,7 +42,7 @@ async fn format_1_store_opens() {
 async fn format_1_store_opens_after_crash() {
     for (name, golden) in [("killed", KILLED), ("torn", TORN)] {
         for verify_on_open in [true, false] {
-            let disk = disk_with(golden);
+            let disk = unpacked(golden);
             // The second round opens what the first one wrote.
             for round in 1..=2 {
                 let what = format!("{name}, verify_on_open: {verify_on_open}, round {round}");
@@ -69,7 +67,7 @@ async fn format_1_store_opens_after_crash() {
 /// Salvaging parses redb's pages itself, so it must understand those of earlier releases.
 #[tokio::test]
 async fn format_1_store_is_salvaged() {
-    let disk = disk_with(KILLED);
+    let disk = unpacked(KILLED);
     disk.change(&path(), |bytes| bytes[0] ^= 1);
     let store = open(&disk).await.expect("opens");
     assert_eq!(disk.names(), ["snapshots.redb", "snapshots.redb.damaged-1"]);
@@ -88,8 +86,7 @@ fn write_golden(name: &str, bytes: &[u8]) {
 #[tokio::test]
 #[ignore = "writes the golden file"]
 async fn make_closed() {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     for (key, seq) in [("1", 5), ("1", 16), ("2", 12), ("ключ", 6)] {
         store.save(vec![snap(key, seq)], Retention::All).await.expect("saves");
     }
@@ -101,8 +98,7 @@ async fn make_closed() {
 #[tokio::test]
 #[ignore = "writes the golden files"]
 async fn make_crashed() {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     for seq in CRASHED_SEQS {
         let batch = (0..CRASHED_KEYS).map(|k| snap(&k.to_string(), seq)).collect();
         store.save(batch, Retention::All).await.expect("saves");

@@ -6,7 +6,7 @@ use duractor_snapshot::{
     Criteria, OnDamage, RedbSnapshots, Retention, SnapshotError, SnapshotOptions, SnapshotStore,
 };
 
-use crate::support::{id, open, open_with, path, snap};
+use crate::support::{create, disk_with, id, open, open_with, path, snap};
 
 const KEYS: u64 = 12;
 const PAGE: usize = 4096;
@@ -17,8 +17,7 @@ const UNCHECKED_HEADER: usize = 32;
 /// Returns a store's file after each way of ending its process. The last acknowledged save replaced
 /// every key's snapshot with one at sequence number 3.
 async fn files() -> [(&'static str, Vec<u8>); 3] {
-    let disk = CrashDisk::default();
-    let store = open(&disk).await.expect("opens");
+    let (disk, store) = create().await;
     for seq in 1..=3 {
         let batch = (0..KEYS).map(|k| snap(&k.to_string(), seq)).collect();
         store.save(batch, Retention::newest(1)).await.expect("saves");
@@ -34,8 +33,7 @@ async fn files() -> [(&'static str, Vec<u8>); 3] {
 }
 
 fn flipped(bytes: &[u8], at: usize, bit: usize) -> CrashDisk {
-    let disk = CrashDisk::default();
-    disk.put(&path(), bytes.to_vec());
+    let disk = disk_with(bytes.to_vec());
     disk.change(&path(), |bytes| bytes[at] ^= 1 << bit);
     disk
 }

@@ -444,44 +444,25 @@ impl<F: Deref<Target = dyn DiskFile>> Output for Builder<F> {
 
 #[cfg(test)]
 mod tests {
-    use std::{ops::Range, path::Path};
-
     use super::*;
-    use crate::{
-        disk::{Disk, crash::CrashDisk},
-        log::{
-            format::layout::FileKind,
-            segment::{read_mode::ReadMode, sealed::Sealed},
-        },
+    use crate::log::{
+        segment::{read_mode::ReadMode, sealed::Sealed},
+        tests::sealed_file::{self, empty_batch, entities},
     };
 
     const SHARD: ShardId = ShardId(3);
 
-    /// Returns entities in file order.
-    fn entities(numbers: Range<u64>) -> Vec<EntityId> {
-        let entity = |n: u64| EntityId::new("order", &n.to_string()).expect("valid");
-        let mut entities: Vec<_> = numbers.map(entity).collect();
-        entities.sort_unstable_by_key(|entity| (entity.hash64(), entity.clone()));
-        entities
-    }
-
     /// Builds a file with one batch per entity, indexing at most `max_rows` rows in memory.
     fn build(entities: &[EntityId], max_rows: usize) -> Sealed {
-        let (disk, path) = (CrashDisk::default(), Path::new("/log/file"));
-        let file = disk.create(path).expect("a file");
-        let kind = FileKind::Sealed;
-        let header = FileHeader { kind, first: 1, last: 1, generation: 1, salt: 5, log_id: 6 };
-        let mut builder = Builder { max_rows, ..Builder::new(file.clone(), header) };
-        for (n, entity) in (0..).zip(entities) {
-            // Use each position once, in scrambled order.
-            let (position, term) = (Position::new(1 + n * 7919 % 2000, 0), Term(1));
-            let kind = Kind::Batch;
-            let header = Header { len: 0, flush: 0, kind, shard: SHARD, position, term };
-            builder.batch(header, &[0; HEADER_BYTES], (1, 1)).expect("written");
-            builder.entity(entity, Seq(1), None).expect("written");
-        }
-        builder.finish(&BTreeMap::new()).expect("written");
-        Sealed::open(path.to_owned(), file).expect("a sealed file")
+        sealed_file::build(1, |builder| {
+            builder.max_rows = max_rows;
+            for (n, entity) in (0..).zip(entities) {
+                // Use each position once, in scrambled order.
+                let header = empty_batch(SHARD, 1 + n * 7919 % 2000);
+                builder.batch(header, &[0; HEADER_BYTES], (1, 1)).expect("written");
+                builder.entity(entity, Seq(1), None).expect("written");
+            }
+        })
     }
 
     fn order(sealed: &Sealed) -> Vec<u64> {
@@ -535,21 +516,15 @@ mod tests {
     /// large entity.
     #[test]
     fn index_is_spilled_within_large_entity() {
-        let (disk, path) = (CrashDisk::default(), Path::new("/log/file"));
-        let file = disk.create(path).expect("a file");
-        let kind = FileKind::Sealed;
-        let header = FileHeader { kind, first: 1, last: 1, generation: 1, salt: 5, log_id: 6 };
-        let mut builder = Builder { max_rows: 300, ..Builder::new(file.clone(), header) };
-        for n in 1..=2000 {
-            let (kind, position, term) = (Kind::Batch, Position::new(n, 0), Term(1));
-            let header = Header { len: 0, flush: 0, kind, shard: SHARD, position, term };
-            builder.batch(header, &[0; HEADER_BYTES], (n, n)).expect("written");
-            assert!(builder.places <= 300, "{} batches are in memory", builder.places);
-        }
         let entities = entities(0..1);
-        builder.entity(&entities[0], Seq(2000), None).expect("written");
-        builder.finish(&BTreeMap::new()).expect("written");
-        let sealed = Sealed::open(path.to_owned(), file).expect("a sealed file");
+        let sealed = sealed_file::build(1, |builder| {
+            builder.max_rows = 300;
+            for n in 1..=2000 {
+                builder.batch(empty_batch(SHARD, n), &[0; HEADER_BYTES], (n, n)).expect("written");
+                assert!(builder.places <= 300, "{} batches are in memory", builder.places);
+            }
+            builder.entity(&entities[0], Seq(2000), None).expect("written");
+        });
         assert_eq!(order(&sealed), (1..=2000).collect::<Vec<_>>());
 
         let known = sealed.entity(&entities[0], ReadMode::Blocking).expect("readable");

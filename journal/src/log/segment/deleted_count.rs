@@ -100,46 +100,32 @@ fn estimate(
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, path::Path};
-
     use super::*;
     use crate::{
-        disk::{Disk, crash::CrashDisk},
-        id::{Position, ShardId, Term},
+        id::ShardId,
         log::{
-            format::{
-                frame::{HEADER_BYTES, Header, Kind},
-                layout::{FileHeader, FileKind},
-            },
-            segment::{build::Builder, file_set::Files},
+            format::frame::HEADER_BYTES,
+            segment::file_set::Files,
+            tests::sealed_file::{build, empty_batch, entities},
         },
     };
 
     /// Builds a file with event `seq` of each entity, which also deletes the earlier events of
     /// every third entity.
     fn file(entities: &[EntityId], seq: u64) -> Arc<Sealed> {
-        let path = Path::new("/log/file");
-        let file = CrashDisk::default().create(path).expect("a file");
-        let kind = FileKind::Sealed;
-        let header = FileHeader { kind, first: seq, last: seq, generation: 1, salt: 5, log_id: 6 };
-        let mut builder = Builder::new(file.clone(), header);
-        for (n, entity) in (1..).zip(entities) {
-            let (position, term) = (Position::new(seq * 10_000 + n, 0), Term(1));
-            let kind = Kind::Batch;
-            let header = Header { len: 0, flush: 0, kind, shard: ShardId(0), position, term };
-            builder.batch(header, &[0; HEADER_BYTES], (seq, seq)).expect("written");
-            let deleted_to = (seq > 1 && n % 3 == 0).then_some(Seq(seq - 1));
-            builder.entity(entity, Seq(seq), deleted_to).expect("written");
-        }
-        builder.finish(&BTreeMap::new()).expect("written");
-        Arc::new(Sealed::open(path.to_owned(), file).expect("a sealed file"))
+        Arc::new(build(seq, |builder| {
+            for (n, entity) in (1..).zip(entities) {
+                let header = empty_batch(ShardId(0), seq * 10_000 + n);
+                builder.batch(header, &[0; HEADER_BYTES], (seq, seq)).expect("written");
+                let deleted_to = (seq > 1 && n % 3 == 0).then_some(Seq(seq - 1));
+                builder.entity(entity, Seq(seq), deleted_to).expect("written");
+            }
+        }))
     }
 
     #[test]
     fn sample_estimates_deleted_events() {
-        let entity = |n: u64| EntityId::new("order", &n.to_string()).expect("valid");
-        let mut entities: Vec<_> = (0..3000).map(entity).collect();
-        entities.sort_unstable_by_key(|entity| (entity.hash64(), entity.clone()));
+        let entities = entities(0..3000);
         let all = [file(&entities[..20], 1), file(&entities, 2), file(&entities, 3)];
         let files = Files::new(1);
         files.change(|set| set.sealed = all.to_vec());

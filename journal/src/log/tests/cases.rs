@@ -18,7 +18,7 @@ use super::{
         group_log::GroupLog,
         node_log::{LogRequest, NodeLog},
     },
-    append, config, env,
+    Opened, append, commit, config, env,
     model::{Op, entity, logged},
     open, vote,
 };
@@ -42,19 +42,30 @@ use crate::{
 };
 
 fn batch(expected: u64, size: usize) -> Op {
-    Op::Batch { entity: 0, epoch: 1, expected, events: vec![vec![5; size]], request: None }
+    Op::event(0, expected, vec![5; size])
 }
 
 fn entry(term: u64, index: u64, ops: Vec<Op>) -> Entry {
     logged(0, term, index, ops).entry
 }
 
+/// Opens a log, which closes when dropped, and returns it with the group of shard 0.
+async fn open_group(disk: &CrashDisk, seed: u64) -> (Opened, GroupLog) {
+    let opened = open(disk, seed).await.unwrap();
+    let group = opened.0.group(ShardId(0));
+    (opened, group)
+}
+
+/// Returns the last sequence number of entity `n` of shard 0.
+async fn last_seq(log: &NodeLog, n: usize) -> u64 {
+    log.head(&entity(0, n)).await.unwrap().last_seq.0
+}
+
 /// Applied markers piggyback on other group commits.
 #[tokio::test(start_paused = true)]
 async fn applying_costs_no_fsync() {
     let disk = CrashDisk::default();
-    let (log, _requests) = open(&disk, 1).await.unwrap();
-    let group = log.group(ShardId(0));
+    let (_log, group) = open_group(&disk, 1).await;
     append(&group, vec![entry(1, 0, Vec::new())]).await.unwrap();
     let before = disk.syncs();
     for index in 1..20 {
@@ -70,22 +81,17 @@ async fn applying_costs_no_fsync() {
 #[tokio::test(start_paused = true)]
 async fn applied_position_is_persisted_with_next_commit() {
     let disk = CrashDisk::default();
-    let (log, _requests) = open(&disk, 1).await.unwrap();
-    let group = log.group(ShardId(0));
+    let ((log, _requests), group) = open_group(&disk, 1).await;
     let entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim, batch(0, 9)])];
     append(&group, entries.clone()).await.unwrap();
-    assert_eq!(
-        log.head(&entity(0, 0)).await.unwrap().last_seq.0,
-        0,
-        "a durable entry is not visible until it is applied"
-    );
+    assert_eq!(last_seq(&log, 0).await, 0, "a durable entry is not visible until it is applied");
     group.apply(&entries).await.unwrap();
-    assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 1);
+    assert_eq!(last_seq(&log, 0).await, 1);
     let lost = disk.after_crash(Keep::Nothing);
     let (log, _requests) = open(&lost, 2).await.unwrap();
     let state = log.group(ShardId(0)).state();
     assert_eq!((state.applied, state.last.map(|id| id.index)), (None, Some(1)));
-    assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 0);
+    assert_eq!(last_seq(&log, 0).await, 0);
     assert!(!log.is_fresh());
 
     let disk = lost;
@@ -96,7 +102,7 @@ async fn applied_position_is_persisted_with_next_commit() {
     let (log, _requests) = open(&disk.after_crash(Keep::Nothing), 3).await.unwrap();
     let state = log.group(ShardId(0)).state();
     assert_eq!((state.applied.map(|id| id.index), state.epoch.0), (Some(1), 1));
-    assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 1);
+    assert_eq!(last_seq(&log, 0).await, 1);
 }
 
 /// Counts blocking jobs and runs them inline.
@@ -126,8 +132,7 @@ async fn entries_in_page_cache_are_read_inline() {
     let mut entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim])];
     // More than the log's entry cache holds.
     entries.extend((2..8).map(|index| entry(1, index, vec![batch(index - 2, 1000)])));
-    append(&group, entries.clone()).await.unwrap();
-    group.apply(&entries).await.unwrap();
+    commit(&group, &entries).await;
     disk.cache_all();
     let before = jobs.0.load(Relaxed);
     assert_eq!(group.read(0, 3, usize::MAX).await.unwrap(), entries[..3]);
@@ -166,8 +171,7 @@ async fn commits_tolerate_one_extra_unsealed_segment() {
 #[tokio::test(start_paused = true)]
 async fn full_disk_reserves_space_for_votes() {
     let disk = CrashDisk::default();
-    let (log, _requests) = open(&disk, 1).await.unwrap();
-    let group = log.group(ShardId(0));
+    let ((log, _requests), group) = open_group(&disk, 1).await;
     append(&group, vec![entry(1, 0, Vec::new())]).await.unwrap();
     sleep(Duration::from_millis(10)).await;
     disk.set_free_space(Some(0));
@@ -259,7 +263,7 @@ async fn segment_is_sealed_once_all_groups_release_it() {
     assert_eq!((state.purged, state.applied), (Some(members.id), Some(members.id)));
     let state = log.group(ShardId(0)).state();
     assert_eq!(state.last, Some(entries[59].id));
-    assert_eq!(log.head(&entity(0, 0)).await.unwrap().last_seq.0, 58);
+    assert_eq!(last_seq(&log, 0).await, 58);
 }
 
 /// Cause: a torn tail was zeroed, and the zeros were lost (failed fsync, killed process or power
@@ -268,8 +272,7 @@ async fn segment_is_sealed_once_all_groups_release_it() {
 /// group commit or start a new one.
 #[tokio::test(start_paused = true)]
 async fn leftover_of_torn_tail_does_not_chain() {
-    use crate::disk::Disk;
-    let segment = std::path::Path::new("/log/0000000000000001.log");
+    let segment = Path::new("/log/0000000000000001.log");
     let read = |disk: &CrashDisk| {
         let mut bytes = vec![0; 16 << 10];
         disk.open(segment).unwrap().read_exact_at(0, &mut bytes).unwrap();
@@ -284,8 +287,7 @@ async fn leftover_of_torn_tail_does_not_chain() {
         ends
     };
     let disk = CrashDisk::default();
-    let (log, _requests) = open(&disk, 1).await.unwrap();
-    let group = log.group(ShardId(0));
+    let (_log, group) = open_group(&disk, 1).await;
     append(&group, vec![entry(1, 0, Vec::new())]).await.unwrap();
     let disk = disk.after_crash(Keep::Nothing);
     let (log, _requests) = open(&disk, 2).await.unwrap();
@@ -353,8 +355,7 @@ async fn writing_resumes_in_segment_without_end_frame() {
 #[tokio::test(start_paused = true)]
 async fn superseded_entries_after_a_sealed_gap_are_skipped() {
     let disk = CrashDisk::default();
-    let (log, _requests) = open(&disk, 1).await.unwrap();
-    let group = log.group(ShardId(0));
+    let ((log, _requests), group) = open_group(&disk, 1).await;
     let mut entries = vec![entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim, batch(0, 4500)])];
     entries.extend((2..5).map(|index| entry(1, index, vec![batch(index - 1, 4500)])));
     append(&group, entries.clone()).await.unwrap();
@@ -368,8 +369,7 @@ async fn superseded_entries_after_a_sealed_gap_are_skipped() {
     let waits = log.maintain().await;
     assert!(matches!(waits, Err(JournalError::Unavailable { .. })), "{waits:?}");
     assert_eq!(log.usage().sealed_files, 1);
-    let (log, _requests) = open(&disk.after_crash(Keep::Nothing), 2).await.unwrap();
-    let group = log.group(ShardId(0));
+    let (_log, group) = open_group(&disk.after_crash(Keep::Nothing), 2).await;
     assert_eq!(
         (group.state().purged, group.state().last),
         (Some(entries[2].id), Some(entries[3].id))
@@ -391,10 +391,8 @@ async fn checkpoint(from: &GroupLog, to: &GroupLog) -> Staged {
 
 /// Stages a checkpoint taken at a shard's first entry.
 async fn first_entry(to: &GroupLog) -> Staged {
-    let (log, _requests) = open(&CrashDisk::default(), 9).await.unwrap();
-    let (from, first) = (log.group(ShardId(0)), vec![entry(1, 0, Vec::new())]);
-    append(&from, first.clone()).await.unwrap();
-    from.apply(&first).await.unwrap();
+    let (_log, from) = open_group(&CrashDisk::default(), 9).await;
+    commit(&from, &[entry(1, 0, Vec::new())]).await;
     checkpoint(&from, to).await
 }
 
@@ -441,8 +439,7 @@ async fn checkpoint_waits_for_next_segment_without_blocking_commits() {
 #[tokio::test(start_paused = true)]
 async fn segment_after_checkpoint_is_short() {
     let disk = CrashDisk::default();
-    let (log, _requests) = open(&disk, 1).await.unwrap();
-    let group = log.group(ShardId(0));
+    let (_log, group) = open_group(&disk, 1).await;
     group.install(first_entry(&group).await).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     let bytes = |id| disk.open(&Path::new("/log").join(segment_name(id))).unwrap().len().unwrap();
@@ -463,18 +460,14 @@ async fn segment_after_checkpoint_is_short() {
 #[tokio::test(start_paused = true)]
 async fn checkpoint_keeps_only_entries_that_continue_it() {
     for (term, kept) in [(1, true), (2, false)] {
-        let source = CrashDisk::default();
-        let (log, _requests) = open(&source, 1).await.unwrap();
+        let (_source, from) = open_group(&CrashDisk::default(), 1).await;
         let mut entries: Vec<_> = (0..4).map(|index| entry(1, index, Vec::new())).collect();
         entries[3] = entry(term, 3, Vec::new());
-        let from = log.group(ShardId(0));
-        append(&from, entries.clone()).await.unwrap();
-        from.apply(&entries).await.unwrap();
+        commit(&from, &entries).await;
         let cut = entries[3].id;
 
         let disk = CrashDisk::default();
-        let (log, _requests) = open(&disk, 2).await.unwrap();
-        let group = log.group(ShardId(0));
+        let (_log, group) = open_group(&disk, 2).await;
         let old: Vec<_> = (0..6).map(|index| entry(1, index, Vec::new())).collect();
         append(&group, old.clone()).await.unwrap();
         if !kept {
@@ -496,32 +489,21 @@ async fn checkpoint_keeps_only_entries_that_continue_it() {
 /// in a later segment. Fix: a segment records nothing beyond the files that replaced it.
 #[tokio::test(start_paused = true)]
 async fn partially_applied_entry_survives_replacement_of_corrupted_files() {
-    let of = |entity, expected| Op::Batch {
-        entity,
-        epoch: 1,
-        expected,
-        events: vec![vec![5; 9]],
-        request: None,
-    };
+    let of = |entity, expected| Op::event(entity, expected, vec![5; 9]);
     let first = [entry(1, 0, Vec::new()), entry(1, 1, vec![Op::Claim, of(0, 0), of(1, 0)])];
     let both = entry(1, 2, vec![of(0, 1), of(1, 1)]);
     let cut = first[1].id;
 
-    let (healthy, _requests) = open(&CrashDisk::default(), 1).await.unwrap();
-    let from = healthy.group(ShardId(0));
-    append(&from, first.to_vec()).await.unwrap();
-    from.apply(&first).await.unwrap();
+    let (_healthy, from) = open_group(&CrashDisk::default(), 1).await;
+    commit(&from, &first).await;
 
     let disk = CrashDisk::default();
-    let (log, _requests) = open(&disk, 2).await.unwrap();
-    let group = log.group(ShardId(0));
-    append(&group, first.to_vec()).await.unwrap();
-    group.apply(&first).await.unwrap();
+    let ((log, _requests), group) = open_group(&disk, 2).await;
+    commit(&group, &first).await;
     group.purge(cut);
     log.maintain().await.unwrap();
     log.shutdown().await;
-    let (log, _requests) = open(&disk, 3).await.unwrap();
-    let group = log.group(ShardId(0));
+    let ((log, _requests), group) = open_group(&disk, 3).await;
     log.head(&entity(0, 0)).await.unwrap();
     let current = disk.names().into_iter().filter(|name| name.ends_with(".log")).min().unwrap();
     let sealed = disk.names().into_iter().find(|name| name.ends_with(".sealed")).unwrap();
@@ -544,6 +526,6 @@ async fn partially_applied_entry_survives_replacement_of_corrupted_files() {
 
     let (log, _requests) = open(&disk.after_crash(Keep::Nothing), 4).await.unwrap();
     for n in 0..2 {
-        assert_eq!(log.head(&entity(0, n)).await.unwrap().last_seq.0, 2, "entity {n}");
+        assert_eq!(last_seq(&log, n).await, 2, "entity {n}");
     }
 }

@@ -1,15 +1,13 @@
 //! Tests of the event index: its format, what a query reads, and missing or damaged indexes.
 
-use std::{
-    collections::BTreeMap, fs, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration,
-};
+use std::{fs, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::try_join_all};
 
 use crate::{
     AppendBatch, EntityId, Env, EventRecord, Journal, JournalError, LogConfig, LogJournal,
     NewEvent, Position, Seq, ShardId, Term, Timestamp,
-    disk::{Disk, StdDisk, crash::CrashDisk},
+    disk::{Disk, StdDisk},
     encryption::{Keyring, MasterKey},
     erasure::{self, Erasure},
     follow::{Backlog, Filter},
@@ -17,13 +15,9 @@ use crate::{
         format::{
             codec::encode_batch,
             frame::{Header, Kind, stamp},
-            layout::{FileHeader, FileKind},
         },
         read::follow::Follow,
-        segment::{
-            build::Builder, file_set::Files, footer::index_header, read_mode::ReadMode,
-            sealed::Sealed,
-        },
+        segment::{file_set::Files, footer::index_header, read_mode::ReadMode, sealed::Sealed},
     },
 };
 
@@ -67,25 +61,21 @@ fn rare(count: u64) -> Vec<u64> {
 
 /// Builds a sealed file in which batch `n` is entry `n + 1`.
 fn build(count: u64) -> Sealed {
-    let path = Path::new("/log/file");
-    let file = CrashDisk::default().create(path).unwrap();
-    let header =
-        FileHeader { kind: FileKind::Sealed, first: 1, last: 1, generation: 1, salt: 5, log_id: 6 };
-    let mut builder = Builder::new(file.clone(), header);
     let mut firsts: Vec<_> = (0..ENTITIES).collect();
     firsts.sort_by_key(|n| batch(*n).entity.hash64());
-    for first in firsts {
-        let mut last_seq = 0;
-        for n in (first..count).step_by(ENTITIES as usize) {
-            let (frame, position) = (encode_batch(&batch(n)), Position::new(n + 1, 0));
-            last_seq += 1;
-            let header = Header { position, term: Term(1), ..index_header(Kind::Batch, &frame) };
-            builder.batch(header, &frame, (last_seq, last_seq)).unwrap();
+    super::sealed_file::build(1, |builder| {
+        for first in firsts {
+            let mut last_seq = 0;
+            for n in (first..count).step_by(ENTITIES as usize) {
+                let (frame, position) = (encode_batch(&batch(n)), Position::new(n + 1, 0));
+                last_seq += 1;
+                let header =
+                    Header { position, term: Term(1), ..index_header(Kind::Batch, &frame) };
+                builder.batch(header, &frame, (last_seq, last_seq)).unwrap();
+            }
+            builder.entity(&batch(first).entity, Seq(last_seq), None).unwrap();
         }
-        builder.entity(&batch(first).entity, Seq(last_seq), None).unwrap();
-    }
-    builder.finish(&BTreeMap::new()).unwrap();
-    Sealed::open(path.to_owned(), file).unwrap()
+    })
 }
 
 fn files_of(sealed: Sealed) -> Arc<Files> {

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, future::BoxFuture};
 use tokio::sync::mpsc;
 
 use super::{
-    append, config, env,
+    append, commit, config, env,
     model::{Op, entity, logged},
     vote,
 };
@@ -25,6 +25,7 @@ use crate::{
     id::{Seq, ShardId},
     journal::ReplayRange,
     log::{
+        format::entry::LogId,
         group_log::GroupLog,
         node_log::{LogRequest, NodeLog},
         read::digest::first_range,
@@ -47,10 +48,13 @@ struct Fixture {
 impl Fixture {
     /// Opens a log that merges files up to `merged_bytes`, and writes its first entry and a claim.
     async fn new(merged_bytes: u64) -> Self {
-        let mut fixture = Self::open(CrashDisk::default(), merged_bytes).await;
-        fixture.write(Vec::new()).await;
-        fixture.write(vec![Op::Claim]).await;
-        fixture
+        Self::open(CrashDisk::default(), merged_bytes).await.claimed().await
+    }
+
+    async fn claimed(mut self) -> Self {
+        self.write(Vec::new()).await;
+        self.write(vec![Op::Claim]).await;
+        self
     }
 
     async fn open(disk: CrashDisk, merged_bytes: u64) -> Self {
@@ -65,22 +69,30 @@ impl Fixture {
         Self { disk, log, group, requests }
     }
 
-    async fn write(&mut self, ops: Vec<Op>) {
+    /// Appends and applies an entry without releasing it.
+    async fn commit(&self, ops: Vec<Op>) -> LogId {
         let index = self.group.state().last.map_or(0, |id| id.index + 1);
         let entry = logged(0, 1, index, ops).entry;
-        append(&self.group, vec![entry.clone()]).await.unwrap();
-        self.group.apply(std::slice::from_ref(&entry)).await.unwrap();
-        self.group.purge(entry.id);
+        commit(&self.group, std::slice::from_ref(&entry)).await;
+        entry.id
+    }
+
+    async fn write(&mut self, ops: Vec<Op>) {
+        self.group.purge(self.commit(ops).await);
     }
 
     /// Writes `count` events of 100 bytes, one per entry.
     async fn events(&mut self, of: usize, count: u64) {
         let first = self.log.head(&entity(0, of)).await.unwrap().last_seq.0;
         for expected in first..first + count {
-            let events = vec![vec![5; 100]];
-            self.write(vec![Op::Batch { entity: of, epoch: 1, expected, events, request: None }])
-                .await;
+            self.write(vec![Op::event(of, expected, vec![5; 100])]).await;
         }
+    }
+
+    /// Writes events and runs maintenance, which seals them.
+    async fn sealed_events(&mut self, of: usize, count: u64) {
+        self.events(of, count).await;
+        self.log.maintain().await.unwrap();
     }
 
     async fn delete(&mut self, of: usize, to: u64) {
@@ -109,14 +121,12 @@ impl Fixture {
 async fn deletion_reclaims_space_in_all_files() {
     let mut fixture = Fixture::new(0).await;
     for _ in 0..3 {
-        fixture.events(0, 50).await;
-        fixture.log.maintain().await.unwrap();
+        fixture.sealed_events(0, 50).await;
     }
     let before = fixture.sealed();
     assert_eq!(before.len(), 3, "{before:?}");
     fixture.delete(0, 150).await;
-    fixture.events(0, 1).await;
-    fixture.log.maintain().await.unwrap();
+    fixture.sealed_events(0, 1).await;
     let after = fixture.sealed();
     assert!(before.iter().zip(&after).all(|(before, after)| after * 2 < *before), "{after:?}");
 }
@@ -128,8 +138,7 @@ async fn deletion_reclaims_space_in_all_files() {
 async fn deletion_before_restart_reclaims_space() {
     let mut fixture = Fixture::new(0).await;
     fixture.events(0, 30).await;
-    fixture.events(1, 30).await;
-    fixture.log.maintain().await.unwrap();
+    fixture.sealed_events(1, 30).await;
     let before = fixture.sealed()[0];
     fixture.delete(0, 30).await;
     fixture.log.shutdown().await;
@@ -168,8 +177,7 @@ async fn counting_deleted_events_reads_each_file_once() {
 #[tokio::test(start_paused = true)]
 async fn deletion_lookup_stops_at_newest_deletion() {
     let mut fixture = Fixture::new(0).await;
-    fixture.events(0, 30).await;
-    fixture.log.maintain().await.unwrap();
+    fixture.sealed_events(0, 30).await;
     fixture.events(0, 30).await;
     fixture.delete(0, 1).await;
     fixture.log.maintain().await.unwrap();
@@ -196,8 +204,7 @@ async fn deletion_lookup_stops_at_newest_deletion() {
 async fn old_files_are_not_read_for_new_events() {
     let mut fixture = Fixture::new(0).await;
     for _ in 0..2 {
-        fixture.events(0, 20).await;
-        fixture.log.maintain().await.unwrap();
+        fixture.sealed_events(0, 20).await;
     }
     // Write enough other entities to evict this one's cached head.
     for other in 1..50 {
@@ -205,8 +212,7 @@ async fn old_files_are_not_read_for_new_events() {
     }
     let old = fixture.files().remove(0);
     old.write_at(64, &vec![0xff; old.len().unwrap() as usize - 64]).unwrap();
-    let (expected, events) = (40, vec![vec![5; 100]]);
-    fixture.write(vec![Op::Batch { entity: 0, epoch: 1, expected, events, request: None }]).await;
+    fixture.write(vec![Op::event(0, 40, vec![5; 100])]).await;
     let replay =
         |from| fixture.log.replay(&entity(0, 0), ReplayRange::from(Seq(from))).try_concat();
     let seqs: Vec<_> = replay(21).await.unwrap().iter().map(|record| record.seq.0).collect();
@@ -223,8 +229,7 @@ async fn old_files_are_not_read_for_new_events() {
 #[tokio::test(start_paused = true)]
 async fn listing_deletions_skips_files_without_any() {
     let mut fixture = Fixture::new(0).await;
-    fixture.events(0, 50).await;
-    fixture.log.maintain().await.unwrap();
+    fixture.sealed_events(0, 50).await;
     fixture.disk.make_unreadable(".sealed");
     assert!(fixture.group.deletions().await.next().await.is_none());
 }
@@ -256,8 +261,7 @@ async fn bloom_filter_skips_directory_for_new_entities() {
 #[tokio::test(start_paused = true)]
 async fn corrupted_file_does_not_block_other_merges() {
     let mut fixture = Fixture::new(64 << 10).await;
-    fixture.events(0, 50).await;
-    fixture.log.maintain().await.unwrap();
+    fixture.sealed_events(0, 50).await;
     fixture.files()[0].write_at(150, &[0xff; 4]).unwrap();
     fixture.events(0, 400).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -278,8 +282,7 @@ async fn corrupted_file_does_not_block_other_merges() {
 #[tokio::test(start_paused = true)]
 async fn full_disk_reclaims_deleted_events() {
     let mut fixture = Fixture::new(0).await;
-    fixture.events(0, 60).await;
-    fixture.log.maintain().await.unwrap();
+    fixture.sealed_events(0, 60).await;
     fixture.disk.set_free_space(Some(8 << 10));
     let before = fixture.sealed()[0];
     assert!(before > 9 << 10, "a file of this size should not fit: {before}");
@@ -300,8 +303,7 @@ async fn full_disk_reclaims_deleted_events() {
 #[tokio::test(start_paused = true)]
 async fn rejected_checkpoint_lowers_compaction_threshold() {
     let mut fixture = Fixture::new(0).await;
-    fixture.events(0, 50).await;
-    fixture.log.maintain().await.unwrap();
+    fixture.sealed_events(0, 50).await;
     let before = fixture.sealed()[0];
     fixture.delete(0, 12).await;
     // The vote's group commit carries the marker that covers the deletion.
@@ -321,8 +323,7 @@ async fn rejected_checkpoint_lowers_compaction_threshold() {
 async fn merge_requires_free_disk_space() {
     let mut fixture = Fixture::new(0).await;
     for _ in 0..2 {
-        fixture.events(0, 50).await;
-        fixture.log.maintain().await.unwrap();
+        fixture.sealed_events(0, 50).await;
     }
     fixture.log.shutdown().await;
     let disk = fixture.disk;
@@ -345,9 +346,7 @@ async fn sealing_backs_off_on_full_disk() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, _names) = gate(&disk, env(&disk, 1));
     drop(hold);
-    let mut fixture = Fixture::open_with(disk, env, 0).await;
-    fixture.write(Vec::new()).await;
-    fixture.write(vec![Op::Claim]).await;
+    let mut fixture = Fixture::open_with(disk, env, 0).await.claimed().await;
     // Let the next segment be created, then leave no space for a sealed file.
     tokio::time::sleep(Duration::from_secs(1)).await;
     fixture.disk.set_free_space(Some(8 << 10));
@@ -374,9 +373,7 @@ async fn unapplied_entries_do_not_pin_segments() {
     vote(&other, 5).await.unwrap();
     let mut left = Vec::new();
     for index in 0..6 {
-        let events = vec![vec![7; 500]];
-        let batch = Op::Batch { entity: 0, epoch: 1, expected: index, events, request: None };
-        left.push(logged(1, 1, index, vec![batch]).entry);
+        left.push(logged(1, 1, index, vec![Op::event(0, index, vec![7; 500])]).entry);
         append(&other, left[index as usize..].to_vec()).await.unwrap();
         fixture.events(0, 40).await;
     }
@@ -432,9 +429,7 @@ fn gate(disk: &CrashDisk, env: Env) -> (Env, Paths, threads::Sender<()>, Paths) 
 async fn segments_are_preallocated_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, mut names) = gate(&disk, Env::production());
-    let mut fixture = Fixture::open_with(disk, env, 0).await;
-    fixture.write(Vec::new()).await;
-    fixture.write(vec![Op::Claim]).await;
+    let mut fixture = Fixture::open_with(disk, env, 0).await.claimed().await;
     while begins.try_recv().is_err() {
         fixture.events(0, 1).await;
     }
@@ -456,9 +451,7 @@ async fn segments_are_preallocated_during_rewrites() {
 async fn segments_are_sealed_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, mut names) = gate(&disk, Env::production());
-    let mut fixture = Fixture::open_with(disk, env, 64 << 10).await;
-    fixture.write(Vec::new()).await;
-    fixture.write(vec![Op::Claim]).await;
+    let mut fixture = Fixture::open_with(disk, env, 64 << 10).await.claimed().await;
     fixture.events(0, 100).await;
     assert!(fixture.log.usage().segments > 1, "the test needs something to merge");
     let log = fixture.log.clone();
@@ -490,9 +483,7 @@ async fn segments_are_sealed_during_rewrites() {
 async fn groups_release_entries_during_rewrites() {
     let disk = CrashDisk::default();
     let (env, mut begins, hold, _names) = gate(&disk, Env::production());
-    let mut fixture = Fixture::open_with(disk, env, 64 << 10).await;
-    fixture.write(Vec::new()).await;
-    fixture.write(vec![Op::Claim]).await;
+    let mut fixture = Fixture::open_with(disk, env, 64 << 10).await.claimed().await;
     fixture.events(0, 100).await;
     let log = fixture.log.clone();
     let maintained = tokio::spawn(async move { log.maintain().await });
@@ -502,12 +493,7 @@ async fn groups_release_entries_during_rewrites() {
     // From here on, entries are released only on request.
     while fixture.log.usage().segments < 4 {
         let expected = fixture.log.head(&entity(0, 0)).await.unwrap().last_seq.0;
-        let events = vec![vec![5; 100]];
-        let batch = Op::Batch { entity: 0, epoch: 1, expected, events, request: None };
-        let index = fixture.group.state().last.map_or(0, |id| id.index + 1);
-        let entry = logged(0, 1, index, vec![batch]).entry;
-        append(&fixture.group, vec![entry.clone()]).await.unwrap();
-        fixture.group.apply(std::slice::from_ref(&entry)).await.unwrap();
+        fixture.commit(vec![Op::event(0, expected, vec![5; 100])]).await;
     }
     while fixture.requests.try_recv().is_ok() {}
     // Release requests are sent once per second.

@@ -11,6 +11,7 @@ mod maintenance;
 mod model;
 #[cfg(feature = "planted")]
 mod planted;
+pub(crate) mod sealed_file;
 
 use std::{path::Path, sync::Arc};
 
@@ -95,6 +96,12 @@ async fn append(group: &GroupLog, entries: Vec<Entry>) -> Result<(), JournalErro
     let (done, durable) = oneshot::channel();
     group.append(entries, Box::new(move |result| drop(done.send(result))));
     durable.await.unwrap()
+}
+
+/// Appends entries and applies them.
+async fn commit(group: &GroupLog, entries: &[Entry]) {
+    append(group, entries.to_vec()).await.unwrap();
+    group.apply(entries).await.unwrap();
 }
 
 async fn vote(group: &GroupLog, vote: u64) -> Result<(), JournalError> {

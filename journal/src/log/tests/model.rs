@@ -34,6 +34,13 @@ pub(super) enum Op {
     Together(Vec<Op>),
 }
 
+impl Op {
+    /// Returns a batch of one event in epoch 1.
+    pub(super) fn event(entity: usize, expected: u64, payload: Vec<u8>) -> Self {
+        Self::Batch { entity, epoch: 1, expected, events: vec![payload], request: None }
+    }
+}
+
 /// The outcome of a write, reduced to what the state machine decides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {

@@ -4,9 +4,11 @@ use futures_util::FutureExt;
 use openraft::{
     ChangeMembers, EmptyNode, EntryPayload, Membership, RaftNetworkFactory, RaftNetworkV2,
     alias::SnapshotOf,
-    async_runtime::watch::WatchReceiver,
+    errors::RPCError,
     network::RPCOption,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult, VoteRequest, VoteResponse,
+    },
     storage::RaftLogStorage,
 };
 use tokio::sync::mpsc;
@@ -25,13 +27,14 @@ use crate::{
     raft::{
         checkpoint::{self, CheckpointData},
         checkpoint_receive,
-        lagging::LaggingFollowers,
         lease::Lease,
         log_store::{DamageReporter, Store},
-        network::Network,
+        network::{Link, Network},
+        promise::Promise,
         propose::Proposals,
-        types::{Group, RaftEntry, RaftMembership, SnapshotMeta, encode_vote, to_log_id},
-        votes::Votes,
+        types::{
+            Group, RaftEntry, RaftLogId, RaftMembership, SnapshotMeta, encode_vote, to_log_id,
+        },
         wire::{self, GroupCut, Kind},
     },
 };
@@ -49,7 +52,7 @@ fn membership(configs: &[&[u32]], others: &[u32]) -> RaftMembership {
 /// cluster and the leader.
 async fn in_joint_consensus() -> (Cluster, Arc<LogJournal>) {
     let cluster = Cluster::new(3).await;
-    cluster.nodes[0].initialize(SHARD, [member(1)].into()).await.expect("a new group");
+    cluster.initialize(1).await;
     let owner = cluster.owner().await;
     let raft = owner.replica(SHARD).expect("runs").raft.clone();
     let new = [2, 3].map(|n| (member(n).to_u64(), EmptyNode {}));
@@ -72,9 +75,8 @@ async fn wait_until_replicated(leader: &LogJournal) {
 /// Returns a cluster, its owner, and a member to which the owner can transfer leadership
 /// immediately.
 async fn ready_for_transfer() -> (Cluster, Arc<LogJournal>, Member) {
-    let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
-    let owner = cluster.owner().await;
-    owner.claim(SHARD).await.expect("claims");
+    let cluster = Cluster::on(&Default::default()).await;
+    let (owner, _) = cluster.claim().await;
     wait_until_replicated(&owner).await;
     let leader = owner.group(SHARD).leader.expect("known");
     let next = (1..=3).map(member).find(|one| *one != leader).expect("another");
@@ -99,7 +101,7 @@ async fn retried_change_leaves_joint_consensus() {
     let (cluster, owner) = in_joint_consensus().await;
 
     let voters: BTreeSet<_> = (1..=3).map(member).collect();
-    owner.change_members(SHARD, voters, BTreeSet::new()).await.expect("changed");
+    change(&owner, SHARD, voters, BTreeSet::new()).await;
     assert_eq!(committed_membership(&owner).await, membership(&[&[1, 2, 3]], &[]));
     cluster.end().await;
 }
@@ -163,10 +165,68 @@ impl Transport for SingleFrameTransport {
 
 /// Opens an empty node log, which closes when dropped, and returns it with its group's log.
 async fn open_empty_log() -> (Arc<NodeLog>, GroupLog) {
-    let opened = NodeLog::open(config(Path::new("/log")), env(&CrashDisk::default(), 1)).await;
-    let (node, _) = opened.expect("opens");
+    let node = storage_suite::open_log().await;
     let group = node.group(SHARD);
     (node, group)
+}
+
+/// The network of a leader with an empty log, which is awake and was elected in the ordinary way.
+struct Leader {
+    network: Network,
+    _node: Arc<NodeLog>,
+    _wanted: mpsc::UnboundedReceiver<ShardId>,
+}
+
+impl Leader {
+    async fn new(transport: Arc<dyn Transport>, timeout: Duration) -> Self {
+        let (peers, _wanted) = Peers::new(transport);
+        let (_node, log) = open_empty_log().await;
+        let network = Network {
+            peers,
+            log,
+            shard: SHARD,
+            timeout,
+            lease: Arc::new(Lease::new(member(1).to_u64(), Timing::default())),
+            lagging: Arc::default(),
+            votes: Arc::default(),
+            promise: Arc::new(Promise::new(Timing::default())),
+            sleep: Arc::default(),
+        };
+        Self { network, _node, _wanted }
+    }
+
+    async fn link(&mut self, to: u32) -> Link {
+        self.network.new_client(member(to).to_u64(), &EmptyNode {}).await
+    }
+}
+
+fn first_term(index: u64) -> RaftLogId {
+    to_log_id(LogId { term: 1, index })
+}
+
+fn blank(index: u64) -> RaftEntry {
+    RaftEntry { log_id: first_term(index), payload: EntryPayload::Blank }
+}
+
+/// Returns the request of member 1, which leads in `term`, to append one entry of term 1.
+fn request(term: u64, entry: RaftEntry) -> AppendEntriesRequest<Group> {
+    AppendEntriesRequest {
+        vote: RaftVote::new_committed(term, member(1).to_u64()),
+        prev_log_id: entry.log_id.index.checked_sub(1).map(first_term),
+        entries: vec![entry],
+        leader_commit: None,
+    }
+}
+
+/// Sends requests on one stream, and returns the responses.
+async fn stream(
+    link: &mut Link,
+    requests: impl IntoIterator<Item = AppendEntriesRequest<Group>>,
+) -> Vec<Result<StreamAppendResult<Group>, RPCError<Group>>> {
+    let requests = futures_util::stream::iter(Vec::from_iter(requests));
+    // A link has its own timeout.
+    let responses = link.stream_append(requests, RPCOption::new(Duration::ZERO)).await;
+    responses.expect("a stream").collect().await
 }
 
 /// Cause: the store waited for a vote twice, when it was granted and when its candidate had won.
@@ -177,12 +237,8 @@ async fn committing_a_durable_vote_does_not_wait() {
     let (_node, group) = open_empty_log().await;
     let (damage_tx, _reports) = mpsc::unbounded_channel();
     let lease = Arc::new(Lease::new(7, Timing::default()));
-    let mut store = Store::new(
-        group.clone(),
-        Proposals::new(SHARD, Arc::default()),
-        DamageReporter(damage_tx),
-        lease,
-    );
+    let proposals = Proposals::new(SHARD, Arc::default());
+    let mut store = Store::new(group.clone(), proposals, DamageReporter(damage_tx), lease);
     let won = RaftVote::new_committed;
     // The log writer runs only while this test awaits something.
     assert!(store.save_vote(&won(1, 7)).now_or_never().is_none(), "no vote was granted yet");
@@ -205,33 +261,23 @@ async fn committing_a_durable_vote_does_not_wait() {
 #[tokio::test]
 async fn new_leader_does_not_resend_entries() {
     let cluster = Cluster::of_three().await;
-    let first = cluster.owner().await;
-    let epoch = first.claim(SHARD).await.expect("claims");
-    for expected in 0..300 {
-        first.append(batch(epoch, expected, "x")).await.expect("appended");
-    }
+    let (first, epoch) = cluster.claim().await;
+    append_events(&first, epoch, 300).await;
     let last = first.group(SHARD).last_index.expect("entries");
     for node in &cluster.nodes {
-        while node.group(SHARD).last_index < Some(last) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        poll_every(1, || node.group(SHARD).last_index >= Some(last)).await;
     }
     cluster.net.sent.lock().expect("lock").clear();
     let next = (1..=3).map(member).find(|next| Some(*next) != first.group(SHARD).leader);
-    first
-        .transfer_leadership(SHARD, next.expect("another"))
-        .await
-        .expect("leadership is transferred");
-    while !cluster.nodes.iter().all(|node| node.group(SHARD).applied_index > Some(last)) {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    let sent = std::mem::take(&mut *cluster.net.sent.lock().expect("lock"));
-    let entries = |(_, frame): (Priority, Bytes)| {
-        let (header, body) = wire::parse(frame).expect("well-formed");
+    transfer(&first, next.expect("another")).await;
+    poll_every(1, || cluster.nodes.iter().all(|it| it.group(SHARD).applied_index > Some(last)))
+        .await;
+    let entries = |(_, header, body): (Priority, wire::Header, Bytes)| {
         let request = wire::decode_append(SHARD, &body).filter(|_| header.kind == Kind::Append);
         request.map(|(_, request)| request.entries).unwrap_or_default()
     };
-    let indexes: Vec<_> = sent.into_iter().flat_map(entries).map(|e| e.log_id.index).collect();
+    let indexes: Vec<_> =
+        cluster.net.take_sent().flat_map(entries).map(|e| e.log_id.index).collect();
     assert!(!indexes.is_empty());
     assert!(indexes.iter().all(|index| *index > last), "resent: {indexes:?}");
     cluster.end().await;
@@ -243,17 +289,11 @@ async fn new_leader_does_not_resend_entries() {
 #[tokio::test]
 async fn leadership_transfer_uses_data_lane() {
     let cluster = Cluster::of_three().await;
-    let first = cluster.owner().await;
-    first.claim(SHARD).await.expect("claims");
+    let (first, _) = cluster.claim().await;
     let next = (1..=3).map(member).find(|next| Some(*next) != first.group(SHARD).leader);
     cluster.net.sent.lock().expect("lock").clear();
-    first
-        .transfer_leadership(SHARD, next.expect("another"))
-        .await
-        .expect("leadership is transferred");
-    let sent = std::mem::take(&mut *cluster.net.sent.lock().expect("lock"));
-    let transfer_class = |(class, frame): (Priority, Bytes)| {
-        let (header, body) = wire::parse(frame).expect("well-formed");
+    transfer(&first, next.expect("another")).await;
+    let transfer_class = |(class, header, body): (Priority, wire::Header, Bytes)| {
         let call = if header.kind == Kind::Call { Call::decode(&body) } else { None };
         match call? {
             Call::Transfer { .. } => Some(class),
@@ -261,13 +301,12 @@ async fn leadership_transfer_uses_data_lane() {
             _ => None,
         }
     };
-    let classes: Vec<_> = sent.into_iter().filter_map(transfer_class).collect();
+    let classes: Vec<_> = cluster.net.take_sent().filter_map(transfer_class).collect();
     assert!(!classes.is_empty());
     assert!(classes.iter().all(|class| *class == Priority::Data), "{classes:?}");
 
     *cluster.net.full.lock().expect("lock") = true;
-    let port = TestTransport { me: member(9), net: cluster.net.clone() };
-    let (requester, _wanted) = Peers::new(Arc::new(port));
+    let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)));
     // A transfer between nonexistent members has no effect.
     let transfer = Call::Transfer { from: RaftVote::new(0, 0), to: 0, last: None };
     let response = requester.call(member(1), SHARD, &transfer, Duration::from_secs(10)).await;
@@ -283,14 +322,12 @@ async fn leadership_transfer_uses_data_lane() {
 async fn transferring_leader_sends_unsolicited_vote() {
     let (cluster, owner, next) = ready_for_transfer().await;
     cluster.net.sent.lock().expect("lock").clear();
-    owner.transfer_leadership(SHARD, next).await.expect("leadership is transferred");
-    let sent = std::mem::take(&mut *cluster.net.sent.lock().expect("lock"));
-    let unsolicited = |(_, frame): (Priority, Bytes)| {
-        let (header, body) = wire::parse(frame).expect("well-formed");
+    transfer(&owner, next).await;
+    let unsolicited = |(_, header, body): (Priority, wire::Header, Bytes)| {
         let unsolicited = header.kind == Kind::Response && header.id == wire::UNSOLICITED_ID;
         if unsolicited { Response::decode(&body) } else { None }
     };
-    let votes: Vec<_> = sent.into_iter().filter_map(unsolicited).collect();
+    let votes: Vec<_> = cluster.net.take_sent().filter_map(unsolicited).collect();
     let [Response::Vote(vote)] = votes.as_slice() else { panic!("{votes:?}") };
     assert_eq!((vote.vote_granted, vote.vote.leader_id.voted_for), (true, next.to_u64()));
     cluster.end().await;
@@ -313,19 +350,13 @@ async fn transfer_fails_once_another_member_leads() {
 
 #[tokio::test(start_paused = true)]
 async fn unsolicited_vote_needs_no_request() {
-    let port = Arc::new(TestTransport { me: member(1), net: Arc::default() });
-    let (peers, _wanted) = Peers::new(port);
-    let (_node, log) = open_empty_log().await;
     let (me, timeout) = (member(1).to_u64(), Duration::from_secs(1));
-    let (lease, lagging) = (Arc::new(Lease::new(me, Timing::default())), Arc::default());
-    let votes = Arc::<Votes>::default();
-    let given = votes.clone();
-    let mut network = network(peers, log, timeout, lease, lagging, votes);
-    let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
+    let mut leader = Leader::new(Arc::<Net>::default().transport(member(1)), timeout).await;
+    let mut link = leader.link(2).await;
     let request = VoteRequest::<Group>::new(RaftVote::new(2, me), None);
     let asked = link.vote(request.clone(), RPCOption::new(timeout)).await;
     assert!(asked.is_err(), "the peer is unreachable");
-    given.note(member(2), &VoteResponse::new(request.vote, None, true));
+    leader.network.votes.note(member(2), &VoteResponse::new(request.vote, None, true));
     assert!(link.vote(request, RPCOption::new(timeout)).await.is_ok());
 }
 
@@ -335,31 +366,18 @@ async fn unsolicited_vote_needs_no_request() {
 /// does not wait for a lease.
 #[tokio::test(start_paused = true)]
 async fn new_leader_owns_shard_before_any_append_response() {
-    let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
-    let first = cluster.owner().await;
-    let epoch = first.claim(SHARD).await.expect("claims");
+    let cluster = Cluster::on(&Default::default()).await;
+    let (first, epoch) = cluster.claim().await;
     // Write enough entries that the engine starts its search in the middle.
-    for expected in 0..40 {
-        first.append(batch(epoch, expected, "x")).await.expect("appended");
-    }
+    append_events(&first, epoch, 40).await;
     wait_until_replicated(&first).await;
-    let at = cluster
-        .nodes
-        .iter()
-        .position(|node| Arc::ptr_eq(node, &first))
-        .expect("the owner is one of the nodes");
+    let at = cluster.index_of(&first);
     let next = (at + 1) % 3;
-    let mut owners = cluster.nodes[next].ownerships();
+    let owners = cluster.nodes[next].ownerships();
     *cluster.net.drop_append_responses.lock().expect("lock") = true;
-    first
-        .transfer_leadership(SHARD, member(next as u32 + 1))
-        .await
-        .expect("leadership is transferred");
-    let owned =
-        async { while !matches!(owners.next().await, Some((_, Ownership::Mine { .. }))) {} };
-    tokio::time::timeout(Duration::from_secs(2), owned)
-        .await
-        .expect("the new leader owns the shard");
+    transfer(&first, member(next as u32 + 1)).await;
+    let owned = tokio::time::timeout(Duration::from_secs(2), until_owner(owners));
+    owned.await.expect("the new leader owns the shard");
     *cluster.net.drop_append_responses.lock().expect("lock") = false;
     cluster.end().await;
 }
@@ -372,25 +390,15 @@ async fn new_leader_owns_shard_before_any_append_response() {
 async fn follower_that_lost_writes_is_caught_up_and_reported() {
     let disks = [(); 3].map(|()| CrashDisk::default());
     let mut cluster = Cluster::on(&disks).await;
-    let first = cluster.owner().await;
-    let epoch = first.claim(SHARD).await.expect("claims");
+    let (first, epoch) = cluster.claim().await;
     wait_until_replicated(&first).await;
-    let at = cluster
-        .nodes
-        .iter()
-        .position(|node| Arc::ptr_eq(node, &first))
-        .expect("the owner is one of the nodes");
+    let at = cluster.index_of(&first);
     let (next, forgets) = ((at + 1) % 3, (at + 2) % 3);
     let before = disks[forgets].copy(Keep::Everything);
-    for expected in 0..40 {
-        first.append(batch(epoch, expected, "x")).await.expect("appended");
-    }
+    append_events(&first, epoch, 40).await;
     wait_until_replicated(&first).await;
     // The next leader learns from the follower's vote how much of the log it had.
-    first
-        .transfer_leadership(SHARD, member(next as u32 + 1))
-        .await
-        .expect("leadership is transferred");
+    transfer(&first, member(next as u32 + 1)).await;
     let leader = cluster.nodes[next].clone();
     until(&leader, |group| group.role == Role::Leader).await;
     wait_until_replicated(&leader).await;
@@ -410,9 +418,8 @@ async fn follower_that_lost_writes_is_caught_up_and_reported() {
 /// invalidates the cache.
 #[tokio::test(start_paused = true)]
 async fn cached_lease_is_invalidated_when_leadership_may_change() {
-    let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
+    let cluster = Cluster::on(&Default::default()).await;
+    let (owner, epoch) = cluster.claim().await;
     assert!(!owner.is_confirmed(SHARD, epoch), "no read has cached the lease");
     owner.barrier(SHARD).await.expect("leads");
     assert!(owner.is_confirmed(SHARD, epoch));
@@ -421,7 +428,7 @@ async fn cached_lease_is_invalidated_when_leadership_may_change() {
     let leader = owner.group(SHARD).leader.expect("known");
     let next = (1..=3).map(member).find(|one| *one != leader).expect("another");
     let learners = (1..=3).map(member).filter(|one| ![leader, next].contains(one)).collect();
-    owner.change_members(SHARD, [leader, next].into(), learners).await.expect("changed");
+    change(&owner, SHARD, [leader, next].into(), learners).await;
     assert!(!owner.is_confirmed(SHARD, epoch), "the quorum has changed");
 
     owner.barrier(SHARD).await.expect("leads");
@@ -443,20 +450,10 @@ async fn cached_lease_is_invalidated_when_leadership_may_change() {
 #[tokio::test(start_paused = true)]
 async fn entries_wait_for_link_capacity() {
     let single_frame = Arc::new(SingleFrameTransport::default());
-    let (peers, _wanted) = Peers::new(single_frame.clone());
-    let timeout = Duration::from_millis(600);
-    let lease = Arc::new(Lease::new(member(1).to_u64(), Timing::default()));
-    let (_node, log) = open_empty_log().await;
-    let lagging = Arc::<LaggingFollowers>::default();
-    let mut network = network(peers, log, timeout, lease, lagging.clone(), Arc::default());
-    let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
-    let id = |index| to_log_id(LogId { term: 1, index });
-    let request = move |index| AppendEntriesRequest {
-        vote: RaftVote::new_committed(1, member(1).to_u64()),
-        prev_log_id: (index > 0).then(|| id(index - 1)),
-        entries: vec![RaftEntry { log_id: id(index), payload: EntryPayload::Blank }],
-        leader_commit: None,
-    };
+    let mut leader = Leader::new(single_frame.clone(), Duration::from_millis(600)).await;
+    let mut link = leader.link(2).await;
+    let lagging = &leader.network.lagging;
+    let request = |index| request(1, blank(index));
     // At first, other traffic fills the link.
     *single_frame.full.lock().expect("lock") = true;
     let full = single_frame.full.clone();
@@ -464,24 +461,19 @@ async fn entries_wait_for_link_capacity() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         *full.lock().expect("lock") = false;
     });
-    let requests = futures_util::stream::iter((0..5).map(request));
-    let responses = link.stream_append(requests, RPCOption::new(timeout)).await.expect("a stream");
-    let responses: Vec<_> = responses.map(|response| response.expect("not lost")).collect().await;
-    assert_eq!(responses, (0..5).map(|index| Ok(Some(id(index)))).collect::<Vec<_>>());
+    let responses = stream(&mut link, (0..5).map(request)).await;
+    let responses: Vec<_> = responses.into_iter().map(|it| it.expect("not lost")).collect();
+    assert_eq!(responses, (0..5).map(|index| Ok(Some(first_term(index)))).collect::<Vec<_>>());
     assert_eq!(lagging.reached(|_| true), Some(4));
 
     // A follower that needs entries that the log has released is not waited for.
     lagging.release(3);
-    let requests = futures_util::stream::iter((2..5).map(request));
-    let responses = link.stream_append(requests, RPCOption::new(timeout)).await.expect("a stream");
-    let responses: Vec<_> = responses.collect().await;
+    let responses = stream(&mut link, (2..5).map(request)).await;
     assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 
     // A link that stays full counts as unreachable.
     *single_frame.full.lock().expect("lock") = true;
-    let requests = futures_util::stream::iter([request(0)]);
-    let responses = link.stream_append(requests, RPCOption::new(timeout)).await.expect("a stream");
-    let responses: Vec<_> = responses.collect().await;
+    let responses = stream(&mut link, [request(0)]).await;
     assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 }
 
@@ -490,34 +482,16 @@ async fn entries_wait_for_link_capacity() {
 /// writes. Fix: the timeout includes their transfer time on a slow link.
 #[tokio::test(start_paused = true)]
 async fn timeout_scales_with_entry_size() {
-    let single_frame = Arc::new(SingleFrameTransport {
-        delay: Duration::from_secs(1),
-        ..SingleFrameTransport::default()
-    });
-    let (peers, _wanted) = Peers::new(single_frame);
-    let (_node, log) = open_empty_log().await;
-    let (me, timeout) = (member(1).to_u64(), Duration::from_millis(600));
-    let lease = Arc::new(Lease::new(me, Timing::default()));
-    let (lagging, votes) = (Arc::default(), Arc::default());
-    let mut network = network(peers, log, timeout, lease, lagging, votes);
-    let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
+    let transport = SingleFrameTransport { delay: Duration::from_secs(1), ..Default::default() };
+    let mut leader = Leader::new(Arc::new(transport), Duration::from_millis(600)).await;
+    let mut link = leader.link(2).await;
     for (count, bytes, arrives) in [(2, 8 << 20, true), (1, 8, false)] {
-        let id = |index| to_log_id(LogId { term: 1, index });
         let request = |index: u64| {
             let mut ops = OpsBuilder::new(SHARD);
             ops.push(frame::Kind::Claim, Term(0), 1, &vec![0; frame::HEADER_BYTES + bytes]);
-            let payload = EntryPayload::Normal(ops.take());
-            AppendEntriesRequest {
-                vote: RaftVote::new_committed(1, me),
-                prev_log_id: (index > 0).then(|| id(index - 1)),
-                entries: vec![RaftEntry { log_id: id(index), payload }],
-                leader_commit: None,
-            }
+            request(1, RaftEntry { payload: EntryPayload::Normal(ops.take()), ..blank(index) })
         };
-        let requests: Vec<_> = (0..count).map(request).collect();
-        let requests = futures_util::stream::iter(requests);
-        let sent = link.stream_append(requests, RPCOption::new(timeout)).await;
-        let responses: Vec<_> = sent.expect("a stream").collect().await;
+        let responses = stream(&mut link, (0..count).map(request)).await;
         assert_eq!(responses.iter().all(Result::is_ok), arrives, "{bytes} bytes: {responses:?}");
     }
 }
@@ -527,9 +501,8 @@ async fn timeout_scales_with_entry_size() {
 /// lane.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_get_through_when_data_lane_is_full() {
-    let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
-    let owner = cluster.owner().await;
-    owner.claim(SHARD).await.expect("claims");
+    let cluster = Cluster::on(&Default::default()).await;
+    let (owner, _) = cluster.claim().await;
     wait_until_replicated(&owner).await;
     let replica = owner.replica(SHARD).expect("runs");
     *cluster.net.full.lock().expect("lock") = true;
@@ -546,31 +519,15 @@ async fn heartbeats_get_through_when_data_lane_is_full() {
 /// after it, when another leader might have been elected. Fix: the time is taken before sending.
 #[tokio::test(start_paused = true)]
 async fn lease_is_measured_from_before_probe_is_sent() {
-    let single_frame = Arc::new(SingleFrameTransport {
-        stall: Duration::from_secs(1),
-        ..SingleFrameTransport::default()
-    });
-    let (peers, _wanted) = Peers::new(single_frame);
-    let (_node, log) = open_empty_log().await;
-    let first = LogId { term: 1, index: 0 };
-    log.append(vec![Entry { id: first, body: Body::Blank }], Box::new(|_| {}));
-    let (me, timeout) = (member(1).to_u64(), Duration::from_secs(10));
-    let lease = Arc::new(Lease::new(me, Timing::default()));
-    let (leader_lease, lagging, votes) = (lease.clone(), Arc::default(), Arc::default());
-    let mut network = network(peers, log, timeout, lease, lagging, votes);
-    let mut link = network.new_client(member(2).to_u64(), &EmptyNode {}).await;
-    let request = AppendEntriesRequest {
-        vote: RaftVote::new_committed(2, me),
-        prev_log_id: None,
-        entries: vec![RaftEntry { log_id: to_log_id(first), payload: EntryPayload::Blank }],
-        leader_commit: None,
-    };
+    let transport = SingleFrameTransport { stall: Duration::from_secs(1), ..Default::default() };
+    let mut leader = Leader::new(Arc::new(transport), Duration::from_secs(10)).await;
+    let first = Entry { id: LogId { term: 1, index: 0 }, body: Body::Blank };
+    leader.network.log.append(vec![first], Box::new(|_| {}));
+    let mut link = leader.link(2).await;
     let began = tokio::time::Instant::now();
-    let requests = futures_util::stream::iter([request]);
-    let responses = link.stream_append(requests, RPCOption::new(timeout)).await.expect("a stream");
-    let responses: Vec<_> = responses.collect().await;
+    let responses = stream(&mut link, [request(2, blank(0))]).await;
     assert!(matches!(responses.as_slice(), [Ok(Ok(Some(_)))]), "{responses:?}");
-    assert_eq!(leader_lease.seen_by_quorum(2, &membership(&[&[1, 2]], &[])), Some(began));
+    assert_eq!(leader.network.lease.seen_by_quorum(2, &membership(&[&[1, 2]], &[])), Some(began));
 }
 
 /// Cause: a checkpoint replaced the whole log, including later entries that the replica had already
@@ -582,15 +539,9 @@ async fn lease_is_measured_from_before_probe_is_sent() {
 #[tokio::test]
 async fn checkpoint_keeps_later_entries() {
     let cluster = Cluster::new(2).await;
-    let leader = member(9);
-    let (peers, _wanted) =
-        Peers::new(Arc::new(TestTransport { me: leader, net: cluster.net.clone() }));
     let timeout = Duration::from_secs(1);
-    let lease = Arc::new(Lease::new(member(1).to_u64(), Timing::default()));
-    let (_node, log) = open_empty_log().await;
-    let behind = Arc::<LaggingFollowers>::default();
-    let mut network = network(peers.clone(), log, timeout, lease, behind.clone(), Arc::default());
-    let vote = RaftVote::new_committed(5, leader.to_u64());
+    let mut leader = Leader::new(cluster.net.transport(member(9)), timeout).await;
+    let vote = RaftVote::new_committed(5, member(9).to_u64());
     let id = |index| LogId { term: 5, index };
     let entries = |from: u64| -> Vec<RaftEntry> {
         let payload = |index| match index {
@@ -602,7 +553,7 @@ async fn checkpoint_keeps_later_entries() {
     };
     // One replica applies the entries, and the other only stores them.
     for (to, applied) in [(1, None), (2, Some(3))] {
-        let mut link = network.new_client(member(to).to_u64(), &EmptyNode {}).await;
+        let mut link = leader.link(to).await;
         loop {
             let request = AppendEntriesRequest {
                 vote,
@@ -618,15 +569,13 @@ async fn checkpoint_keeps_later_entries() {
         }
     }
     let [follower, ahead] = [0, 1].map(|n| cluster.nodes[n].replica(SHARD).expect("runs"));
-    while ahead.log.state().applied != Some(id(3)) {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    poll_every(1, || ahead.log.state().applied == Some(id(3))).await;
     let content = CheckpointData::now(&ahead.log);
     let (last_log_id, last_membership) = content.meta().expect("well-formed");
     let meta = SnapshotMeta { last_log_id, last_membership };
     let snapshot = SnapshotOf::<Group, CheckpointData> { meta, snapshot: content };
-    let sent = checkpoint::send((&peers, &behind), member(1), SHARD, vote, snapshot).await;
-    sent.expect("installed");
+    let Network { peers, lagging, .. } = &leader.network;
+    checkpoint::send((peers, lagging), member(1), SHARD, vote, snapshot).await.expect("installed");
 
     let state = follower.log.state();
     assert_eq!(state.last, Some(id(5)));
@@ -638,30 +587,21 @@ async fn checkpoint_keeps_later_entries() {
 /// Starts a leader with a checkpoint rate limit and large events that its log has released, and a
 /// second node to receive a checkpoint. Also returns the leader's last index.
 async fn with_rate_limit(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<LogJournal>, u64) {
-    let mut cluster = Cluster { net: Arc::default(), nodes: Vec::new(), _dirs: Vec::new() };
+    let mut cluster = Cluster::default();
     for n in [1, 2] {
-        let port = TestTransport { me: member(n), net: cluster.net.clone() };
-        let mut config = config(Path::new("/log"));
-        config.copy_bytes_per_s = copy_bytes_per_s;
+        let config = LogConfig { copy_bytes_per_s, ..config(Path::new("/log")) };
         let env = env(&CrashDisk::default(), u64::from(n));
-        let replication = Replication::new(Arc::new(port));
-        let journal = LogJournal::open_replicated(config, env, replication).await;
-        cluster.nodes.push(journal.expect("opens"));
+        cluster.nodes.push(open(&cluster.net, n, config, env).await);
     }
-    cluster.nodes[0].initialize(SHARD, [member(1)].into()).await.expect("a new group");
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
+    cluster.initialize(1).await;
+    let (owner, epoch) = cluster.claim().await;
     for n in 0..events {
-        let mut batch = batch(epoch, n, "");
-        batch.events = vec![NewEvent::new("placed", 1, vec![7; 500_000])];
-        owner.append(batch).await.expect("appended");
+        owner.append(large_batch(epoch, n, 500_000)).await.expect("appended");
     }
     let replica = owner.replica(SHARD).expect("runs");
     let last = owner.group(SHARD).applied_index.expect("entries");
     replica.purge(last, last).await;
-    while replica.raft.metrics().borrow_watched().purged.is_none() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    poll_every(1, || purged(&replica).is_some()).await;
     (cluster, owner, last)
 }
 
@@ -672,10 +612,7 @@ async fn with_rate_limit(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<Lo
 async fn checkpoint_transfer_is_rate_limited() {
     let (cluster, owner, last) = with_rate_limit(1_000_000, 8).await;
     let began = tokio::time::Instant::now();
-    owner
-        .change_members(SHARD, [member(1)].into(), [member(2)].into())
-        .await
-        .expect("the learner is added");
+    change(&owner, SHARD, [member(1)].into(), [member(2)].into()).await;
     let copied = |group: &GroupStatus| group.copied.get(&member(2)).copied();
     until(&owner, |group| copied(group) > Some(1_000_000)).await;
     until(&cluster.nodes[1], |group| group.applied_index >= Some(last)).await;
@@ -693,10 +630,7 @@ async fn checkpoint_transfer_is_rate_limited() {
 async fn checkpoint_survives_long_delay_between_chunks() {
     // Each chunk takes 71 seconds.
     let (cluster, owner, last) = with_rate_limit(7_000, 2).await;
-    owner
-        .change_members(SHARD, [member(1)].into(), [member(2)].into())
-        .await
-        .expect("the learner is added");
+    change(&owner, SHARD, [member(1)].into(), [member(2)].into()).await;
     let arrives = until(&cluster.nodes[1], |group| group.applied_index >= Some(last));
     tokio::time::timeout(Duration::from_secs(300), arrives).await.expect("the checkpoint arrives");
     until(&owner, |group| group.copied.is_empty()).await;
@@ -711,27 +645,20 @@ async fn checkpoint_survives_long_delay_between_chunks() {
 #[tokio::test]
 async fn log_is_retained_for_lagging_members_up_to_a_limit() {
     let cluster = Cluster::of_three().await;
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
-    for expected in 0..20 {
-        owner.append(batch(epoch, expected, "x")).await.expect("appended");
-    }
+    let (owner, epoch) = cluster.claim().await;
+    append_events(&owner, epoch, 20).await;
     let replica = owner.replica(SHARD).expect("runs");
     let last = owner.group(SHARD).applied_index.expect("entries");
     until(&owner, |group| group.replicated.values().all(|at| *at == Some(last))).await;
-    let purged = async |upto: u64| {
-        while replica.raft.metrics().borrow_watched().purged.map(|id| id.index) != Some(upto) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
+
     // Simulate a slow follower.
     let slow = |node: &&Arc<LogJournal>| !Arc::ptr_eq(node, &owner);
     let slow = cluster.nodes.iter().find(slow).expect("one").replica(SHARD).expect("runs").me();
     replica.lagging.matched(slow.to_u64(), last - 9);
     replica.purge(last, 0).await;
-    purged(last - 9).await;
+    poll_every(1, || purged(&replica) == Some(last - 9)).await;
     replica.purge(last, last - 4).await;
-    purged(last - 4).await;
+    poll_every(1, || purged(&replica) == Some(last - 4)).await;
     let has = |at| replica.lagging.matched(slow.to_u64(), at);
     assert!(!has(last - 5) && has(last - 4));
     cluster.end().await;
@@ -744,11 +671,19 @@ async fn log_is_retained_for_lagging_members_up_to_a_limit() {
 async fn leader_completes_abandoned_voter_change() {
     let (cluster, owner) = in_joint_consensus().await;
     assert!(owner.group(SHARD).changing);
-    while owner.group(SHARD).changing {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until(&owner, |group| !group.changing).await;
     assert_eq!(committed_membership(&owner).await, membership(&[&[1, 2, 3]], &[]));
     cluster.end().await;
+}
+
+/// Offers a checkpoint from member 9, cut `ahead` entries after the replica's last one.
+async fn begin_checkpoint(node: &LogJournal, shard: ShardId, ahead: u64) -> Response {
+    let replica = node.replica(shard).expect("runs");
+    let LogId { term, index } = replica.log.state().last.expect("entries");
+    let at = LogId { term, index: index + ahead };
+    let cut = GroupCut { at, epoch: Term(1), members: None, map: None };
+    let vote = RaftVote::new_committed(9, member(9).to_u64());
+    checkpoint_receive::begin(&replica, member(9), vote, cut).await
 }
 
 /// Cause: a checkpoint whose sender had died stayed open, even if the replica had since caught up
@@ -759,13 +694,7 @@ async fn partial_checkpoint_is_removed() {
     let disk = CrashDisk::default();
     let node = LogJournal::open(config(Path::new("/log")), env(&disk, 1)).await.expect("opens");
     let replica = node.replica(SHARD).expect("runs");
-    let vote = RaftVote::new_committed(9, member(9).to_u64());
-    let begin = async |more: u64| {
-        let LogId { term, index } = replica.log.state().last.expect("entries");
-        let at = LogId { term, index: index + more };
-        let cut = GroupCut { at, epoch: Term(1), members: None, map: None };
-        checkpoint_receive::begin(&replica, member(9), vote, cut).await
-    };
+    let begin = |ahead| begin_checkpoint(&node, SHARD, ahead);
     let received = || {
         let names = disk.list(Path::new("/log")).expect("a readable directory");
         names.iter().filter(|name| name.starts_with("checkpoint-")).count()
@@ -802,18 +731,7 @@ async fn abandoned_checkpoint_does_not_block_others() {
     let node = LogJournal::open(config, env(&disk, 1)).await.expect("opens");
     // Less than one segment per shard.
     disk.set_free_space(Some(3 << 19));
-    let begin = async |shard: u16| {
-        let replica = node.replica(ShardId(shard)).expect("runs");
-        let LogId { term, index } = replica.log.state().last.expect("entries");
-        let cut = GroupCut {
-            at: LogId { term, index: index + 1000 },
-            epoch: Term(1),
-            members: None,
-            map: None,
-        };
-        let vote = RaftVote::new_committed(9, member(9).to_u64());
-        checkpoint_receive::begin(&replica, member(9), vote, cut).await
-    };
+    let begin = |shard| begin_checkpoint(&node, ShardId(shard), 1000);
     assert!(matches!(begin(0).await, Response::Cursor(_)));
     assert!(matches!(begin(1).await, Response::Rejected(_)));
     assert!(matches!(begin(0).await, Response::Cursor(_)), "the first checkpoint continues");
@@ -835,8 +753,7 @@ async fn unproposed_writes_cause_backpressure() {
     assert!(node.shortage(SHARD).is_none());
     let mut in_flight = Vec::new();
     for expected in 0..20 {
-        let events = vec![NewEvent::new("placed", 1, vec![7_u8; 64 << 10])];
-        in_flight.push(node.append(AppendBatch { events, ..batch(epoch, expected, "") }));
+        in_flight.push(node.append(large_batch(epoch, expected, 64 << 10)));
     }
     let short = node.shortage(SHARD).expect("the queue is full");
     assert!(matches!(short.error, JournalError::Busy { .. }), "{short:?}");
@@ -862,23 +779,6 @@ async fn forced_recovery_resets_shard_with_only_a_vote() {
     log.shutdown().await;
     let kept = LogJournal::force_single_voter(config(), env(&disk, 2), member(1)).await;
     assert_eq!(kept.expect("forced"), []);
-    LogJournal::open(config(), env(&disk, 3))
-        .await
-        .expect("the node becomes leader")
-        .shutdown()
-        .await;
-}
-
-/// Returns the network of a leader that is awake and was elected in the ordinary way.
-fn network(
-    peers: Arc<Peers>,
-    log: crate::log::group_log::GroupLog,
-    timeout: Duration,
-    lease: Arc<Lease>,
-    lagging: Arc<crate::raft::lagging::LaggingFollowers>,
-    votes: Arc<crate::raft::votes::Votes>,
-) -> Network {
-    let promise = Arc::new(crate::raft::promise::Promise::new(Timing::default()));
-    let sleep = Arc::default();
-    Network { peers, log, shard: SHARD, timeout, lease, lagging, votes, promise, sleep }
+    let node = LogJournal::open(config(), env(&disk, 3)).await.expect("the node becomes leader");
+    node.shutdown().await;
 }

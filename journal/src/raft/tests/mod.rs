@@ -24,12 +24,13 @@ use super::{
     GroupStatus, Replication, Role, Timing,
     journal::LogJournal,
     peers::Peers,
+    replica::Replica,
     types::RaftVote,
     wire::{self, Call, Kind, Response},
 };
 use crate::{
     Ack, AppendBatch, EntityId, Env, Journal, JournalError, LogConfig, NewEvent, Ownership,
-    ReplayRange, Seq, ShardId, Term, Timestamp,
+    Ownerships, ReplayRange, Seq, ShardId, Term, Timestamp,
     disk::crash::CrashDisk,
     log::tests::env,
     transport::{
@@ -50,6 +51,21 @@ struct Net {
     drop_append_responses: Mutex<bool>,
     /// Whether sessions use the first protocol version.
     v1: Mutex<bool>,
+}
+
+impl Net {
+    fn transport(self: &Arc<Self>, me: Member) -> Arc<TestTransport> {
+        Arc::new(TestTransport { me, net: self.clone() })
+    }
+
+    /// Removes and returns the frames that were sent so far.
+    fn take_sent(&self) -> impl Iterator<Item = (Priority, wire::Header, Bytes)> + use<> {
+        let sent = std::mem::take(&mut *self.sent.lock().expect("lock"));
+        sent.into_iter().map(|(class, frame)| {
+            let (header, body) = wire::parse(frame).expect("well-formed");
+            (class, header, body)
+        })
+    }
 }
 
 struct TestTransport {
@@ -119,6 +135,7 @@ impl Transport for TestTransport {
     }
 }
 
+#[derive(Default)]
 struct Cluster {
     net: Arc<Net>,
     nodes: Vec<Arc<LogJournal>>,
@@ -140,14 +157,10 @@ fn config(dir: &Path) -> LogConfig {
 
 impl Cluster {
     async fn new(nodes: u32) -> Self {
-        let net = Arc::new(Net::default());
-        let mut cluster = Self { net: net.clone(), nodes: Vec::new(), _dirs: Vec::new() };
+        let mut cluster = Self::default();
         for n in 1..=nodes {
             let dir = tempfile::tempdir().expect("a temporary directory");
-            let transport = Arc::new(TestTransport { me: member(n), net: net.clone() });
-            let (config, replication) = (config(dir.path()), Replication::new(transport));
-            let journal = LogJournal::open_replicated(config, Env::production(), replication).await;
-            cluster.nodes.push(journal.expect("opens"));
+            cluster.nodes.push(open(&cluster.net, n, config(dir.path()), Env::production()).await);
             cluster._dirs.push(dir);
         }
         cluster
@@ -155,20 +168,17 @@ impl Cluster {
 
     async fn of_three() -> Self {
         let cluster = Self::new(3).await;
-        let voters = (1..=3).map(member).collect();
-        cluster.nodes[0].initialize(SHARD, voters).await.expect("a new group");
+        cluster.initialize(3).await;
         cluster
     }
 
     /// Starts three nodes on simulated disks.
     async fn on(disks: &[CrashDisk; 3]) -> Self {
-        let mut cluster = Self { net: Arc::default(), nodes: Vec::new(), _dirs: Vec::new() };
+        let mut cluster = Self::default();
         for (n, disk) in (1..).zip(disks) {
-            let node = cluster.open(n, disk, u64::from(n)).await;
-            cluster.nodes.push(node);
+            cluster.nodes.push(cluster.open(n, disk, u64::from(n)).await);
         }
-        let voters = (1..=3).map(member).collect();
-        cluster.nodes[0].initialize(SHARD, voters).await.expect("a new group");
+        cluster.initialize(3).await;
         cluster
     }
 
@@ -179,18 +189,30 @@ impl Cluster {
     /// Waits until the shard has an owner and returns it.
     async fn owner(&self) -> Arc<LogJournal> {
         let waits = self.nodes.iter().map(|node| {
-            let node = node.clone();
             Box::pin(async move {
-                let mut owners = node.ownerships();
-                while let Some((_, ownership)) = owners.next().await {
-                    if matches!(ownership, Ownership::Mine { .. }) {
-                        return node;
-                    }
-                }
-                std::future::pending().await
+                until_owner(node.ownerships()).await;
+                node.clone()
             })
         });
         futures_util::future::select_all(waits).await.0
+    }
+
+    /// Creates the group with the first `count` nodes as voters, and returns those.
+    async fn initialize(&self, count: u32) -> BTreeSet<Member> {
+        let voters: BTreeSet<_> = (1..=count).map(member).collect();
+        self.nodes[0].initialize(SHARD, voters.clone()).await.expect("a new group");
+        voters
+    }
+
+    /// Waits until the shard has an owner, and claims the shard there.
+    async fn claim(&self) -> (Arc<LogJournal>, Term) {
+        let owner = self.owner().await;
+        let epoch = owner.claim(SHARD).await.expect("claims");
+        (owner, epoch)
+    }
+
+    fn index_of(&self, node: &Arc<LogJournal>) -> usize {
+        self.nodes.iter().position(|it| Arc::ptr_eq(it, node)).expect("one of the nodes")
     }
 
     async fn end(self) {
@@ -202,9 +224,8 @@ impl Cluster {
 
 /// Opens a node with its own log.
 async fn open(net: &Arc<Net>, n: u32, config: LogConfig, env: Env) -> Arc<LogJournal> {
-    let transport = TestTransport { me: member(n), net: net.clone() };
-    let opened = LogJournal::open_replicated(config, env, Replication::new(Arc::new(transport)));
-    opened.await.expect("opens")
+    let replication = Replication::new(net.transport(member(n)));
+    LogJournal::open_replicated(config, env, replication).await.expect("opens")
 }
 
 /// Claims a shard as soon as the node leads it.
@@ -228,10 +249,59 @@ fn batch(epoch: Term, expected: u64, payload: &'static str) -> AppendBatch {
     }
 }
 
+/// Returns a batch with one event of `bytes` bytes.
+fn large_batch(epoch: Term, expected: u64, bytes: usize) -> AppendBatch {
+    let events = vec![NewEvent::new("placed", 1, vec![7; bytes])];
+    AppendBatch { events, ..batch(epoch, expected, "") }
+}
+
+/// Appends the entity's first `count` events, one at a time.
+async fn append_events(node: &LogJournal, epoch: Term, count: u64) {
+    for expected in 0..count {
+        node.append(batch(epoch, expected, "x")).await.expect("appended");
+    }
+}
+
+async fn transfer(node: &LogJournal, to: Member) {
+    node.transfer_leadership(SHARD, to).await.expect("leadership is transferred");
+}
+
+type Members = BTreeSet<Member>;
+
+async fn change(node: &LogJournal, shard: ShardId, voters: Members, learners: Members) {
+    node.change_members(shard, voters, learners).await.expect("the membership is changed");
+}
+
+/// Checks a condition every `ms` milliseconds until it holds.
+async fn poll_every(ms: u64, condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+}
+
 async fn until(node: &LogJournal, condition: impl Fn(&GroupStatus) -> bool) {
-    while !condition(&node.group(SHARD)) {
+    poll_every(5, || condition(&node.group(SHARD))).await;
+}
+
+async fn until_owner(mut changes: Ownerships) {
+    while let Some((_, ownership)) = changes.next().await {
+        if matches!(ownership, Ownership::Mine { .. }) {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Waits until a barrier succeeds.
+async fn until_readable(node: &LogJournal) {
+    while node.barrier(SHARD).await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// Returns the index up to which a replica's engine has purged its log.
+fn purged(replica: &Replica) -> Option<u64> {
+    replica.raft.metrics().borrow_watched().purged.map(|id| id.index)
 }
 
 /// Runs all tasks that can make progress without time advancing.
@@ -251,8 +321,7 @@ async fn payloads(node: &LogJournal) -> Vec<Bytes> {
 #[tokio::test]
 async fn appends_are_readable_on_all_replicas_after_barrier() {
     let cluster = Cluster::of_three().await;
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
+    let (owner, epoch) = cluster.claim().await;
     // A leader-only acknowledgement does not imply a commit, but the later appends commit it.
     for (expected, ack) in (0..).zip([Ack::Leader, Ack::Quorum, Ack::All]) {
         let (tx, rx) = tokio::sync::oneshot::channel();
@@ -276,8 +345,7 @@ async fn appends_are_readable_on_all_replicas_after_barrier() {
 #[tokio::test]
 async fn early_notice_and_wait_for_all_voters_are_separate_from_the_commit() {
     let cluster = Cluster::of_three().await;
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
+    let (owner, epoch) = cluster.claim().await;
     let leader = owner.group(SHARD).leader.expect("known");
     let follower = (1..=3).map(member).find(|it| *it != leader).expect("one");
     cluster.net.cut.lock().expect("lock").insert(follower);
@@ -302,8 +370,7 @@ async fn early_notice_and_wait_for_all_voters_are_separate_from_the_commit() {
 #[tokio::test]
 async fn partitioned_leader_is_replaced_and_fenced() {
     let cluster = Cluster::of_three().await;
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
+    let (owner, epoch) = cluster.claim().await;
     owner.append(batch(epoch, 0, "a")).await.expect("appended");
     let old = owner.group(SHARD).leader.expect("known");
     cluster.net.cut.lock().expect("lock").insert(old);
@@ -319,17 +386,14 @@ async fn partitioned_leader_is_replaced_and_fenced() {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
-    let mut owners = next.ownerships();
-    while !matches!(owners.next().await, Some((_, Ownership::Mine { .. }))) {}
+    until_owner(next.ownerships()).await;
     let newer = next.claim(SHARD).await.expect("claims");
     assert!(newer > epoch);
     next.append(batch(newer, 1, "b")).await.expect("appended");
     assert!(owner.barrier(SHARD).await.is_err(), "a leader without a quorum must not serve reads");
     cluster.net.cut.lock().expect("lock").clear();
     for node in &cluster.nodes {
-        while node.barrier(SHARD).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        until_readable(node).await;
         assert_eq!(payloads(node).await, ["a", "b"]);
     }
     let stale = next.append(batch(epoch, 2, "stale")).await;
@@ -340,24 +404,22 @@ async fn partitioned_leader_is_replaced_and_fenced() {
 #[tokio::test]
 async fn leadership_transfer_and_membership_change() {
     let cluster = Cluster::new(4).await;
-    cluster.nodes[0].initialize(SHARD, [member(1)].into()).await.expect("a new group");
+    cluster.initialize(1).await;
     let twice = cluster.nodes[0].initialize(SHARD, [member(1)].into()).await;
     assert!(matches!(twice, Err(JournalError::Membership { .. })), "{twice:?}");
-    let first = cluster.owner().await;
-    let epoch = first.claim(SHARD).await.expect("claims");
+    let (first, epoch) = cluster.claim().await;
     first.append(batch(epoch, 0, "a")).await.expect("appended");
     let voters: BTreeSet<_> = (1..=3).map(member).collect();
-    first.change_members(SHARD, voters.clone(), [member(4)].into()).await.expect("changed");
+    change(&first, SHARD, voters.clone(), [member(4)].into()).await;
     assert_eq!(first.group(SHARD).voters, voters);
     assert_eq!(first.group(SHARD).learners, [member(4)].into());
-    first.transfer_leadership(SHARD, member(2)).await.expect("leadership is transferred");
+    transfer(&first, member(2)).await;
     let second = cluster.nodes[1].clone();
-    let mut owners = second.ownerships();
-    while !matches!(owners.next().await, Some((_, Ownership::Mine { .. }))) {}
+    until_owner(second.ownerships()).await;
     let epoch = second.claim(SHARD).await.expect("claims");
     second.append(batch(epoch, 1, "b")).await.expect("appended");
     let voters: BTreeSet<_> = (2..=4).map(member).collect();
-    second.change_members(SHARD, voters.clone(), BTreeSet::new()).await.expect("changed");
+    change(&second, SHARD, voters.clone(), BTreeSet::new()).await;
     assert_eq!(second.group(SHARD).voters, voters);
     cluster.nodes[3].barrier(SHARD).await.expect("a voter");
     assert_eq!(payloads(&cluster.nodes[3]).await, ["a", "b"]);
@@ -372,21 +434,18 @@ async fn leadership_transfer_and_membership_change() {
 #[tokio::test]
 async fn restarted_replica_honors_leader_lease() {
     let mut cluster = Cluster::of_three().await;
-    let owner = cluster.owner().await;
-    owner.claim(SHARD).await.expect("claims");
+    let (owner, _) = cluster.claim().await;
     let index = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
     let me = member(index as u32 + 1);
     cluster.nodes[index].shutdown().await;
 
-    let mut replication =
-        Replication::new(Arc::new(TestTransport { me, net: cluster.net.clone() }));
+    let mut replication = Replication::new(cluster.net.transport(me));
     replication.timing = Timing { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 2_000 };
     let config = config(cluster._dirs[index].path());
     let again = LogJournal::open_replicated(config, Env::production(), replication).await;
     cluster.nodes[index] = again.expect("opens");
 
-    let (requester, _wanted) =
-        Peers::new(Arc::new(TestTransport { me: member(9), net: cluster.net.clone() }));
+    let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)));
     let vote = RaftVote::new(99, 9);
     let ask = Call::PreVote(openraft::raft::VoteRequest::new(vote, None));
     let mut rejected = 0;
@@ -410,8 +469,7 @@ async fn restarted_replica_honors_leader_lease() {
 #[tokio::test]
 async fn follower_that_cannot_apply_entry_is_repaired() {
     let mut cluster = Cluster::of_three().await;
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
+    let (owner, epoch) = cluster.claim().await;
     owner.append(batch(epoch, 0, "a")).await.expect("appended");
     let index = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
     let follower = cluster.nodes[index].clone();
@@ -434,15 +492,10 @@ async fn follower_that_cannot_apply_entry_is_repaired() {
     bytes[named] ^= 1;
     std::fs::write(&sealed, bytes).expect("written");
 
-    let transport =
-        Arc::new(TestTransport { me: member(index as u32 + 1), net: cluster.net.clone() });
-    let config = config(dir);
-    let again = LogJournal::open_replicated(config, Env::production(), Replication::new(transport));
-    cluster.nodes[index] = again.await.expect("opens");
+    cluster.nodes[index] =
+        open(&cluster.net, index as u32 + 1, config(dir), Env::production()).await;
     owner.append(batch(epoch, 1, "b")).await.expect("appended");
-    while cluster.nodes[index].barrier(SHARD).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until_readable(&cluster.nodes[index]).await;
     assert_eq!(payloads(&cluster.nodes[index]).await, ["a", "b"]);
     cluster.nodes[index].verify().await.expect("no damage remains");
     cluster.end().await;
@@ -455,8 +508,7 @@ async fn follower_that_cannot_apply_entry_is_repaired() {
 async fn follower_with_read_errors_is_repaired() {
     let disks = [(); 3].map(|()| CrashDisk::default());
     let mut cluster = Cluster::on(&disks).await;
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
+    let (owner, epoch) = cluster.claim().await;
     owner.append(batch(epoch, 0, "a")).await.expect("appended");
     let index = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
     let follower = cluster.nodes[index].clone();
@@ -469,9 +521,7 @@ async fn follower_with_read_errors_is_repaired() {
 
     owner.append(batch(epoch, 1, "b")).await.expect("appended");
     until(&cluster.nodes[index], |group| group.problem.is_some()).await;
-    while cluster.nodes[index].barrier(SHARD).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until_readable(&cluster.nodes[index]).await;
     assert_eq!(cluster.nodes[index].group(SHARD).problem, None);
     assert_eq!(payloads(&cluster.nodes[index]).await, ["a", "b"]);
     cluster.nodes[index].verify().await.expect("no damage remains");
@@ -485,22 +535,14 @@ async fn follower_with_read_errors_is_repaired() {
 async fn node_with_full_disk_shuts_down() {
     let disks = [(); 3].map(|()| CrashDisk::default());
     let cluster = Cluster::on(&disks).await;
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
-    let at = cluster
-        .nodes
-        .iter()
-        .position(|node| Arc::ptr_eq(node, &owner))
-        .expect("the owner is one of the nodes");
+    let (owner, epoch) = cluster.claim().await;
+    let at = cluster.index_of(&owner);
     let (full, other) = ((at + 1) % 3, (at + 2) % 3);
     disks[full].set_free_space(Some(0));
     for n in 0..8 {
-        let mut batch = batch(epoch, n, "");
-        batch.events = vec![NewEvent::new("placed", 1, vec![7; 500_000])];
-        owner.append(batch).await.expect("the other nodes form a quorum");
+        owner.append(large_batch(epoch, n, 500_000)).await.expect("the other nodes form a quorum");
     }
-    let to = member(other as u32 + 1);
-    owner.transfer_leadership(SHARD, to).await.expect("leadership is transferred");
+    transfer(&owner, member(other as u32 + 1)).await;
     until(&cluster.nodes[other], |group| group.role == Role::Leader).await;
     let down = cluster.nodes[full].shutdown();
     tokio::time::timeout(Duration::from_secs(60), down).await.expect("shutdown completes");
@@ -526,24 +568,21 @@ async fn node_with_space_for_one_extra_shard_catches_up() {
     for shard in (0..SHARDS).map(ShardId) {
         leader.initialize(shard, alone.clone()).await.expect("a new group");
         let epoch = claimed(&leader, shard).await;
-        let joined = leader.change_members(shard, alone.clone(), [member(2)].into());
-        joined.await.expect("the learner is added");
+        change(&leader, shard, alone.clone(), [member(2)].into()).await;
         let mut ids = (0..1000).map(|n| EntityId::new("order", &n.to_string()).expect("valid"));
         entities.push((ids.find(|id| id.shard(SHARDS) == shard).expect("one"), epoch));
     }
     let write = async |expected: u64| {
         for (entity, epoch) in &entities {
-            let mut batch = batch(*epoch, expected, "");
-            batch.entity = entity.clone();
-            batch.events = vec![NewEvent::new("placed", 1, vec![7; 5_000])];
+            let batch =
+                AppendBatch { entity: entity.clone(), ..large_batch(*epoch, expected, 5_000) };
             leader.append(batch).await.expect("appended");
         }
     };
     let has_all = async |node: &Arc<LogJournal>| {
         for shard in (0..SHARDS).map(ShardId) {
-            while node.group(shard).applied_index < leader.group(shard).last_index {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+            poll_every(5, || node.group(shard).applied_index >= leader.group(shard).last_index)
+                .await;
         }
     };
     for expected in 0..100 {
@@ -554,24 +593,20 @@ async fn node_with_space_for_one_extra_shard_catches_up() {
     away.shutdown().await;
 
     for shard in (0..SHARDS).map(ShardId) {
-        let left = leader.change_members(shard, alone.clone(), BTreeSet::new());
-        left.await.expect("the learner is removed");
+        change(&leader, shard, alone.clone(), BTreeSet::new()).await;
     }
     write(100).await;
     for shard in (0..SHARDS).map(ShardId) {
         let replica = leader.replica(shard).expect("runs");
         let last = leader.group(shard).applied_index.expect("entries");
         replica.purge(last, last).await;
-        while replica.raft.metrics().borrow_watched().purged.map(|id| id.index) < Some(last) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        poll_every(1, || purged(&replica) >= Some(last)).await;
     }
     // One shard takes half of this space.
     disks[1].set_free_space(Some(1_000_000));
     let back = start(2, 9).await;
     for shard in (0..SHARDS).map(ShardId) {
-        let joined = leader.change_members(shard, alone.clone(), [member(2)].into());
-        joined.await.expect("the learner is added again");
+        change(&leader, shard, alone.clone(), [member(2)].into()).await;
     }
     let caught_up = tokio::time::timeout(Duration::from_secs(300), has_all(&back));
     caught_up.await.expect("all shards catch up");
@@ -597,23 +632,19 @@ async fn stopped_replica_does_not_pin_segments() {
     let write = async |shard: ShardId, count: u64| {
         leader.initialize(shard, alone.clone()).await.expect("a new group");
         let epoch = claimed(&leader, shard).await;
-        let joined = leader.change_members(shard, alone.clone(), [member(2)].into());
-        joined.await.expect("the learner is added");
+        change(&leader, shard, alone.clone(), [member(2)].into()).await;
         let mut ids = (0..).map(|n: u32| EntityId::new("order", &n.to_string()).expect("valid"));
         let entity = ids.find(|id| id.shard(2) == shard).expect("one");
         for expected in 0..count {
-            let mut batch = batch(epoch, expected, "");
+            let mut batch = large_batch(epoch, expected, 50_000);
             batch.entity = entity.clone();
-            batch.events = vec![NewEvent::new("placed", 1, vec![7; 50_000])];
             leader.append(batch).await.expect("appended");
         }
     };
     write(ShardId(0), 200).await;
     let repairing = other.clone();
     let repair = tokio::spawn(async move { repairing.repair(ShardId(0)).await });
-    while other.replica(ShardId(0)).is_ok() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    poll_every(5, || other.replica(ShardId(0)).is_err()).await;
     write(ShardId(1), 40).await;
     // Unapplied entries are rewritten after 10 seconds.
     tokio::time::sleep(Duration::from_secs(15)).await;
@@ -637,9 +668,8 @@ async fn stopped_replica_does_not_pin_segments() {
 /// ticks are disabled while a replica follows a leader.
 #[tokio::test(start_paused = true)]
 async fn follower_is_woken_only_by_its_leader() {
-    let cluster = Cluster::on(&[(); 3].map(|()| CrashDisk::default())).await;
-    let owner = cluster.owner().await;
-    owner.claim(SHARD).await.expect("claims");
+    let cluster = Cluster::on(&Default::default()).await;
+    let (owner, _) = cluster.claim().await;
     let follower = cluster.nodes.iter().find(|node| !Arc::ptr_eq(node, &owner)).expect("one");
     follower.barrier(SHARD).await.expect("reaches the leader");
     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -679,31 +709,20 @@ async fn leader_without_quorum_reports_no_leader() {
 #[tokio::test]
 async fn partitioned_replica_detects_its_removal() {
     let cluster = Cluster::new(4).await;
-    let voters: BTreeSet<_> = (1..=3).map(member).collect();
-    cluster.nodes[0].initialize(SHARD, voters.clone()).await.expect("a new group");
-    let owner = cluster.owner().await;
-    owner.claim(SHARD).await.expect("claims");
-    owner
-        .change_members(SHARD, voters.clone(), [member(4)].into())
-        .await
-        .expect("the learner is added");
+    let voters = cluster.initialize(3).await;
+    let (owner, _) = cluster.claim().await;
+    change(&owner, SHARD, voters.clone(), [member(4)].into()).await;
     let other = &cluster.nodes[3];
     until(other, |status| status.role == Role::Learner).await;
     cluster.net.cut.lock().expect("lock").insert(member(4));
-    owner
-        .change_members(SHARD, voters.clone(), BTreeSet::new())
-        .await
-        .expect("the learner is removed");
+    change(&owner, SHARD, voters.clone(), BTreeSet::new()).await;
     cluster.net.cut.lock().expect("lock").clear();
     until(other, |status| (status.role, status.leader) == (Role::Outside, None)).await;
     // The ownership update follows the status by up to one heartbeat.
     let mut owners = other.ownerships();
     while !matches!(owners.next().await, Some((_, Ownership::Other { leader: None }))) {}
 
-    owner
-        .change_members(SHARD, voters, [member(4)].into())
-        .await
-        .expect("the learner is added again");
+    change(&owner, SHARD, voters, [member(4)].into()).await;
     until(other, |status| status.role == Role::Learner && status.leader.is_some()).await;
     cluster.end().await;
 }
@@ -713,18 +732,14 @@ async fn partitioned_replica_detects_its_removal() {
 #[tokio::test]
 async fn stale_membership_response_is_ignored() {
     let cluster = Cluster::new(4).await;
-    let voters: BTreeSet<_> = (1..=3).map(member).collect();
-    cluster.nodes[0].initialize(SHARD, voters.clone()).await.expect("a new group");
+    let voters = cluster.initialize(3).await;
     let (owner, newcomer) = (cluster.owner().await, &cluster.nodes[3]);
     owner.claim(SHARD).await.expect("claims");
     let leader = owner.group(SHARD).leader.expect("known");
     let stale = (1..=3).map(member).find(|other| *other != leader).expect("one");
     let cut = |members: BTreeSet<Member>| *cluster.net.cut.lock().expect("lock") = members;
     cut([stale].into());
-    owner
-        .change_members(SHARD, voters.clone(), [member(4)].into())
-        .await
-        .expect("the learner is added");
+    change(&owner, SHARD, voters.clone(), [member(4)].into()).await;
     until(newcomer, |status| status.role == Role::Learner).await;
     cut(voters.into_iter().filter(|voter| *voter != stale).collect());
     until(newcomer, |status| status.leader.is_none()).await;

@@ -95,8 +95,7 @@ impl Nodes {
 
     async fn try_start(&mut self, n: u32) -> Result<(), JournalError> {
         self.net.cut.lock().expect("lock").remove(&member(n));
-        let transport = TestTransport { me: member(n), net: self.net.clone() };
-        let mut replication = Replication::new(Arc::new(transport));
+        let mut replication = Replication::new(self.net.transport(member(n)));
         replication.recovery_wait = self.recovery_wait;
         let env = env(&self.disks[&n], n.into());
         let node = LogJournal::open_replicated(config(Path::new("/log")), env, replication).await?;
@@ -211,11 +210,10 @@ async fn group_with_torn_tails_everywhere_recovers_unattended() {
             nodes.start(n).await;
         }
         nodes.expect(&["a", "b"]).await;
-        let is_new = |(_, frame): &(Priority, Bytes)| {
-            let (header, body) = wire::parse(frame.clone()).expect("well-formed");
+        let is_new = |(_, header, body): (_, wire::Header, Bytes)| {
             header.kind == Kind::Call && matches!(Call::decode(&body), Some(Call::LogEnd))
         };
-        assert_eq!(nodes.net.sent.lock().expect("lock").iter().any(is_new), !v1);
+        assert_eq!(nodes.net.take_sent().any(is_new), !v1);
     }
 }
 
@@ -288,8 +286,7 @@ async fn lost_vote_is_not_given_again() {
     flip(&nodes.disks[&1], last_frame(&nodes.disks[&1], frame::Kind::Vote).end - 2);
     nodes.start(1).await;
 
-    let (outsider, _wanted) =
-        Peers::new(Arc::new(TestTransport { me: member(9), net: nodes.net.clone() }));
+    let (outsider, _wanted) = Peers::new(nodes.net.transport(member(9)));
     let is_granted = async || {
         let response = outsider.call(member(1), SHARD, &Call::Vote(request(3)), LONG).await;
         let Ok(Response::Vote(response)) = response else { panic!("{response:?}") };
@@ -333,9 +330,7 @@ async fn every_flip_in_the_tail_is_reported_flagged_or_harmless() {
     let journal = LogJournal::open(config.clone(), env(&disk, 1)).await.expect("opens");
     let shard = batch(Term(0), 0, "").entity.shard(2);
     let epoch = claimed(&journal, shard).await;
-    for expected in 0..2 {
-        journal.append(batch(epoch, expected, "x")).await.expect("appended");
-    }
+    append_events(&journal, epoch, 2).await;
     let unmarked = disk.copy(Keep::Nothing);
     sleep(Duration::from_secs(1)).await;
     let (marked, syncs) = (disk.copy(Keep::Nothing), disk.syncs());

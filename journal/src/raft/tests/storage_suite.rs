@@ -34,9 +34,10 @@ use crate::{
             to_log_id,
         },
     },
+    transport::NoPeers,
 };
 
-async fn open_log() -> Arc<NodeLog> {
+pub(super) async fn open_log() -> Arc<NodeLog> {
     let opened = NodeLog::open(config(Path::new("/log")), env(&CrashDisk::default(), 1)).await;
     opened.expect("opens").0
 }
@@ -174,16 +175,8 @@ impl StoreBuilder<Group, SuiteStore, SuiteMachine, Logs> for Machines {
         let (entries, log) = (logs[0].group(SHARD), logs[1].group(SHARD));
         self.0.lock().expect("lock").push(log.clone());
         let applier = log.take_over().await;
-        let machine = Machine::new(
-            log.clone(),
-            applier,
-            Arc::default(),
-            damage_reporter(),
-            crate::raft::peers::Peers::new(Arc::new(crate::transport::NoPeers(
-                crate::Member::new(1, 1),
-            )))
-            .0,
-        );
+        let (peers, _) = Peers::new(Arc::new(NoPeers(member(1))));
+        let machine = Machine::new(log.clone(), applier, Arc::default(), damage_reporter(), peers);
         let machine = SuiteMachine { machine, log, all: self.clone() };
         Ok((logs, SuiteStore(store(&entries), entries), machine))
     }

@@ -29,14 +29,13 @@ impl Clock for SuspendedClock {
 #[tokio::test(start_paused = true)]
 async fn suspended_leader_needs_a_quorum_to_read() {
     let clock = Arc::new(SuspendedClock::default());
-    let mut cluster = Cluster::new(0).await;
+    let mut cluster = Cluster::default();
     for n in 1..=3 {
         let env = Env { clock: clock.clone(), ..env(&CrashDisk::default(), u64::from(n)) };
         cluster.nodes.push(open(&cluster.net, n, config(Path::new("/log")), env).await);
     }
-    cluster.nodes[0].initialize(SHARD, (1..=3).map(member).collect()).await.expect("a new group");
-    let owner = cluster.owner().await;
-    let epoch = owner.claim(SHARD).await.expect("claims");
+    cluster.initialize(3).await;
+    let (owner, epoch) = cluster.claim().await;
     owner.barrier(SHARD).await.expect("leads");
     assert!(owner.is_confirmed(SHARD, epoch));
 

@@ -51,6 +51,20 @@ pub(crate) async fn open(disk: &CrashDisk) -> Result<Arc<RedbSnapshots>, Snapsho
     open_with(disk, SnapshotOptions { cache_bytes: 1 << 20, ..SnapshotOptions::default() }).await
 }
 
+/// Returns a new disk and an empty store on it.
+pub(crate) async fn create() -> (CrashDisk, Arc<RedbSnapshots>) {
+    let disk = CrashDisk::default();
+    let store = open(&disk).await.expect("opens");
+    (disk, store)
+}
+
+/// Returns a disk whose store file has these bytes.
+pub(crate) fn disk_with(bytes: Vec<u8>) -> CrashDisk {
+    let disk = CrashDisk::default();
+    disk.put(&path(), bytes);
+    disk
+}
+
 pub(crate) async fn open_with(
     disk: &CrashDisk,
     options: SnapshotOptions,

@@ -3,7 +3,7 @@
 use duractor_journal::{CommitStatus, JournalError, Member};
 
 use super::{
-    PostgresServer, SHARD, batch, claim, count, eventually, execute, join, loader, open,
+    PostgresServer, SHARD, batch, claim, count, eventually, execute, join, loader, one_node, open,
     proxy::{Fault, Proxy},
     seqs, unaware,
 };
@@ -15,8 +15,7 @@ const EXPIRE: &str =
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn the_database_fences_an_owner_that_believes_in_its_lease() {
-    let server = PostgresServer::start().await;
-    let old = join(unaware(&server.url()), 1).await;
+    let (server, old) = one_node(unaware).await;
     let epoch = claim(&old).await;
     old.journal.append(batch(epoch, 0)).await.unwrap();
     old.leases.confirm(SHARD, epoch).await.unwrap();
@@ -92,8 +91,7 @@ async fn a_lease_ends_on_the_node_while_the_database_hangs() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn one_process_runs_under_a_node_number() {
-    let server = PostgresServer::start().await;
-    let first = join(unaware(&server.url()), 1).await;
+    let (server, first) = one_node(unaware).await;
     let second = open(loader(&server.url()).set("journal.lease_ms", "1000")).await.unwrap();
     let error = second.leases.join(Member::new(1, 1), String::new()).await.unwrap_err();
     assert!(error.to_string().contains("node.number 1 is in use"), "{error}");
@@ -107,8 +105,7 @@ async fn one_process_runs_under_a_node_number() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_database_that_has_lost_commits_stops_the_node() {
-    let server = PostgresServer::start().await;
-    let storage = join(unaware(&server.url()), 1).await;
+    let (server, storage) = one_node(unaware).await;
     let epoch = claim(&storage).await;
     storage.journal.append(batch(epoch, 0)).await.unwrap();
     execute(&server, "DELETE FROM duractor.events; UPDATE duractor.shards SET last_index = 1")

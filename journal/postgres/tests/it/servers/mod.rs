@@ -54,6 +54,13 @@ async fn join(loader: Loader, node: u32) -> SharedStorage {
     storage
 }
 
+/// Starts a server and joins it as node 1, with the settings that `settings` gives for its URL.
+async fn one_node(settings: impl FnOnce(&str) -> Loader) -> (PostgresServer, SharedStorage) {
+    let server = PostgresServer::start().await;
+    let storage = join(settings(&server.url()), 1).await;
+    (server, storage)
+}
+
 async fn claim(storage: &SharedStorage) -> Term {
     eventually("the shard is claimed", async || storage.journal.claim(SHARD).await.ok()).await
 }

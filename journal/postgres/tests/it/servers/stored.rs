@@ -9,7 +9,7 @@ use duractor_snapshot::{Criteria, Retention, Snapshot};
 use futures_util::{TryStreamExt, future::try_join_all};
 
 use super::{
-    PostgresServer, SHARD, batch, claim, count, entity, execute, join, loader, open, seqs,
+    PostgresServer, SHARD, batch, claim, count, entity, execute, join, loader, one_node, open, seqs,
 };
 
 fn snapshot(seq: u64) -> Snapshot {
@@ -61,8 +61,7 @@ async fn nodes_that_start_together_create_one_cluster() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn damaged_rows_are_never_returned() {
-    let server = PostgresServer::start().await;
-    let storage = join(loader(&server.url()), 1).await;
+    let (server, storage) = one_node(loader).await;
     storage.journal.append(rich(claim(&storage).await)).await.unwrap();
     for damage in ["UPDATE duractor.events SET payload = 'x'", "DELETE FROM duractor.events"] {
         execute(&server, &format!("{damage} WHERE seq = 2")).await;
@@ -77,8 +76,7 @@ async fn damaged_rows_are_never_returned() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn deleted_events_stay_for_replays_and_backups_until_they_are_compacted() {
-    let server = PostgresServer::start().await;
-    let storage = join(loader(&server.url()), 1).await;
+    let (server, storage) = one_node(loader).await;
     let (journal, epoch) = (&storage.journal, claim(&storage).await);
     let appended =
         try_join_all((0..6000).map(|after| journal.append(batch(epoch, after)))).await.unwrap();
@@ -102,8 +100,7 @@ async fn deleted_events_stay_for_replays_and_backups_until_they_are_compacted() 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_hold_separates_earlier_writes_from_later_ones() {
-    let server = PostgresServer::start().await;
-    let storage = join(loader(&server.url()), 1).await;
+    let (_server, storage) = one_node(loader).await;
     let (journal, epoch) = (&storage.journal, claim(&storage).await);
     let (earlier, hold) = (journal.append(batch(epoch, 0)), journal.hold(SHARD).unwrap());
     let (later, earlier) = (journal.append(batch(epoch, 1)), earlier.await.unwrap());
@@ -115,8 +112,7 @@ async fn a_hold_separates_earlier_writes_from_later_ones() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn an_erased_entity_leaves_no_row_with_its_key() {
-    let server = PostgresServer::start().await;
-    let storage = join(loader(&server.url()), 1).await;
+    let (server, storage) = one_node(loader).await;
     let (journal, epoch) = (&storage.journal, claim(&storage).await);
     journal.append(rich(epoch)).await.unwrap();
     journal.delete_to(&entity(), Seq(1), epoch).await.unwrap();
