@@ -1,5 +1,5 @@
-//! Tests that need PostgreSQL or PgBouncer. They are ignored by default. `.ci/run` installs the
-//! servers and runs them, and they fail if a server is missing.
+//! Tests that need PostgreSQL or PgBouncer. They are ignored by default. `.ci/servers` installs
+//! the servers, and the tests fail if a server is missing.
 
 mod cluster;
 mod connections;
@@ -52,6 +52,13 @@ async fn join(loader: Loader, node: u32) -> SharedStorage {
     let storage = open(loader).await.unwrap();
     storage.leases.join(Member::new(node, 1), String::new()).await.unwrap();
     storage
+}
+
+/// Starts a server and joins it as node 1, with the settings that `settings` gives for its URL.
+async fn one_node(settings: impl FnOnce(&str) -> Loader) -> (PostgresServer, SharedStorage) {
+    let server = PostgresServer::start().await;
+    let storage = join(settings(&server.url()), 1).await;
+    (server, storage)
 }
 
 async fn claim(storage: &SharedStorage) -> Term {
