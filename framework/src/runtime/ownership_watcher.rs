@@ -282,13 +282,16 @@ async fn send_claim(shared: &NodeContext, shard: ShardId) -> Result<Term, Journa
 async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
     let Some(hold) = shared.shard(shard).map(|shard| &shard.hold) else { return };
     let mut pause = RETRY_MIN;
-    #[cfg(feature = "planted")]
-    planted_early(hold, term);
+    if planted!(HostedEarly) && term.0 > 0 {
+        hold.end_overlap(term);
+        hold.claimed(term, term);
+    }
     loop {
         match send_claim(shared, shard).await {
             Ok(epoch) => {
-                #[cfg(feature = "planted")]
-                planted_correct_epoch(hold, term, epoch);
+                if planted!(HostedEarly) && term != epoch {
+                    let _ = hold.fenced(term);
+                }
                 let overlap = shared.journal.overlap(shard);
                 if overlap.is_zero() {
                     hold.end_overlap(epoch);
@@ -314,24 +317,6 @@ async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
         }
         sleep(pause).await;
         pause = (pause * 2).min(RETRY_MAX);
-    }
-}
-
-/// Planted bug: runs entities before the claim, under the epoch that the claim will most likely
-/// return.
-#[cfg(feature = "planted")]
-fn planted_early(hold: &ShardOwnership, term: Term) {
-    if planted!(HostedEarly) && term.0 > 0 {
-        hold.end_overlap(term);
-        hold.claimed(term, term);
-    }
-}
-
-/// Corrects the planted bug's epoch if the claim returned a different one.
-#[cfg(feature = "planted")]
-fn planted_correct_epoch(hold: &ShardOwnership, term: Term, epoch: Term) {
-    if planted!(HostedEarly) && term != epoch {
-        let _ = hold.fenced(term);
     }
 }
 

@@ -488,7 +488,7 @@ impl StateMachine {
         Some(Undecided { tx, number: held.number, timeout })
     }
 
-    #[cfg(feature = "planted")]
+    /// Drops the prepared transaction, for a planted bug.
     pub(crate) fn forget_prepared(&mut self) {
         self.meta.forget_held();
     }

@@ -192,7 +192,7 @@ impl SystemState {
         self.parts.as_ref()?.prepared.held()
     }
 
-    #[cfg(feature = "planted")]
+    /// Drops the preparation, for a planted bug.
     pub(crate) fn forget_held(&mut self) {
         if let Some(number) = self.held().map(|held| held.number)
             && let Some(parts) = &mut self.parts

@@ -90,12 +90,10 @@ async fn run(shared: &Arc<NodeContext>, wakeups: &Wakeups, of: &ShardWakeups, is
     {
         let (mut book, now) = (of.book(), shared.millis(Instant::now()));
         for (id, entry) in entries {
-            #[cfg(feature = "planted")]
-            let entry = apply_planted_bugs(entry);
-            if let Some(due) = entry.due {
+            if let Some(due) = entry.due.filter(|_| !planted!(ReminderLost)) {
                 book.enter(&id, due);
             }
-            if entry.remembered {
+            if entry.remembered && !planted!(RememberedForgotten) {
                 book.recheck(&id, now);
             }
         }
@@ -112,16 +110,6 @@ async fn run(shared: &Arc<NodeContext>, wakeups: &Wakeups, of: &ShardWakeups, is
     }
     let hand_over = super::moved::hand_over(shared, &of.wakeup_index, moved);
     futures_util::future::join(wake(shared, wakeups, of, steps), hand_over).await;
-}
-
-/// Applies this module's planted bugs.
-#[cfg(feature = "planted")]
-fn apply_planted_bugs(mut entry: super::entity::Entry) -> super::entity::Entry {
-    if planted!(ReminderLost) {
-        entry.due = None;
-    }
-    entry.remembered &= !planted!(RememberedForgotten);
-    entry
 }
 
 /// Reads the index's entries and the latest time at which it was recently written, without loading

@@ -138,7 +138,7 @@ pub(crate) struct LeaseTable {
     queues: BTreeMap<EntityId, Vec<Waiter>>,
     /// When each entity next sweeps for dead sessions.
     sweeps: BTreeMap<EntityId, Instant>,
-    #[cfg(feature = "planted")]
+    /// The number of grants, which only a planted bug counts.
     pub(crate) given: u64,
     /// The number of calls to `holds`.
     #[cfg(test)]
@@ -154,7 +154,6 @@ impl LeaseTable {
             prune_at: PRUNE_MIN,
             queues: BTreeMap::new(),
             sweeps: BTreeMap::new(),
-            #[cfg(feature = "planted")]
             given: 0,
             #[cfg(test)]
             asked: std::cell::Cell::default(),

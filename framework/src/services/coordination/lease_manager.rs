@@ -16,7 +16,7 @@ use crate::{runtime::node_context::NodeContext, runtime::wakeups::depth_prefix};
 pub(crate) struct LeaseManager {
     shared: OnceLock<Weak<NodeContext>>,
     shards: Mutex<BTreeMap<ShardId, LeaseTable>>,
-    #[cfg(feature = "planted")]
+    /// The first reading of [`wall_clock`](Self::wall_clock).
     wall: OnceLock<u64>,
 }
 
@@ -27,11 +27,8 @@ impl LeaseManager {
         let _ = self.shared.set(Arc::downgrade(shared));
     }
 
-    #[cfg(feature = "planted")]
-    fn planted_now(&self, shared: &NodeContext) -> Instant {
-        if !planted!(LeaseByWallClock) {
-            return Instant::now();
-        }
+    /// Returns an instant that follows the wall clock, for a planted bug.
+    fn wall_clock(&self, shared: &NodeContext) -> Instant {
         let wall = shared.env.clock.now().0;
         let first = *self.wall.get_or_init(|| wall);
         // The offset prevents a clock that was set back by an hour from yielding a time before the
@@ -62,10 +59,8 @@ impl LeaseManager {
         // next epoch's table and discard its leases.
         let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
         let epoch = shared.token_epoch(hold.epoch()?);
-        #[cfg(not(feature = "planted"))]
-        let now = Instant::now();
-        #[cfg(feature = "planted")]
-        let now = self.planted_now(&shared);
+        let now =
+            if planted!(LeaseByWallClock) { self.wall_clock(&shared) } else { Instant::now() };
         // Unknown leases count from this instant, regardless of which request comes first and when.
         let since = if planted!(LeaseByWallClock) { now } else { hold.since(now) };
         let table = shards.entry(shard).or_insert_with(|| LeaseTable::new(epoch, since));

@@ -325,9 +325,11 @@ fn decide(
         if acquire.of != table.size() {
             events.push(Changed::Sized { permits: acquire.of });
         }
-        let token = token_offset(lease_table.epoch) + cx.revision().0 + events.len() as u64 + 1;
-        #[cfg(feature = "planted")]
-        let token = planted_token(lease_table, token);
+        let mut token = token_offset(lease_table.epoch) + cx.revision().0 + events.len() as u64 + 1;
+        if planted!(TokenInMemory) {
+            lease_table.given += 1;
+            token = lease_table.given;
+        }
         events.push(granted(acquire, cx, token));
         return Decision::Grant(events, token);
     }
@@ -360,15 +362,6 @@ fn wait(
     let after =
         if has_dead { Duration::ZERO } else { after.clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL) };
     Decision::Wait(lease_table.schedule_sweep(now, entity, after).then_some(after))
-}
-
-#[cfg(feature = "planted")]
-fn planted_token(lease_table: &mut LeaseTable, token: u64) -> u64 {
-    if !planted!(TokenInMemory) {
-        return token;
-    }
-    lease_table.given += 1;
-    lease_table.given
 }
 
 fn granted(acquire: &Acquire, cx: &Context, token: u64) -> Changed {

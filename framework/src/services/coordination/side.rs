@@ -200,11 +200,6 @@ impl SessionLease {
         RenewalContents { era: self.era, begins: self.until.is_none(), wanted }
     }
 
-    #[cfg(feature = "planted")]
-    pub(crate) fn waits_for(&self, number: u64) -> bool {
-        self.tickets.get(&number).is_some_and(|wanted| wanted.since_ms.is_some())
-    }
-
     /// Returns the waits of all waiting tickets.
     pub(crate) fn waits(&self) -> impl Iterator<Item = Wait> {
         self.tickets.iter().filter_map(|(number, wanted)| {

@@ -65,11 +65,10 @@ impl TicketGuard {
         side.is_some_and(|side| side.mark_held(self.session.now(), era, number))
     }
 
-    #[cfg(feature = "planted")]
-    fn is_forgotten(&self) -> bool {
+    fn is_waiting(&self) -> bool {
         let state = self.session.lock();
-        let waits = state.sides.get(&self.shard).is_some_and(|s| s.waits_for(self.ticket.number));
-        waits && planted!(AcquireNotUndone)
+        let side = state.sides.get(&self.shard);
+        side.is_some_and(|side| side.waits().any(|wait| wait.ticket == self.ticket.number))
     }
 
     /// Discards the ticket without a release, because its entity no longer has anything to release.
@@ -130,8 +129,7 @@ impl TicketGuard {
 
 impl Drop for TicketGuard {
     fn drop(&mut self) {
-        #[cfg(feature = "planted")]
-        if self.is_forgotten() {
+        if planted!(AcquireNotUndone) && self.is_waiting() {
             return;
         }
         let (release, give_back) = (self.release(), self.give_back.clone());

@@ -195,10 +195,7 @@ impl Leader {
                     retryable @ (LeaderError::NotLeader { .. }
                     | LeaderError::Unreachable { effect: CommitStatus::None, .. }),
                 ) => last = retryable,
-                #[cfg(feature = "planted")]
-                Err(error) if planted!(LeaderAskedAgain) => {
-                    last = error;
-                }
+                Err(error) if planted!(LeaderAskedAgain) => last = error,
                 Err(error) => return Err(error),
             }
             sleep(RETRY_DELAY).await;

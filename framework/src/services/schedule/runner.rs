@@ -238,22 +238,17 @@ impl ScheduleRunner {
     }
 
     async fn advance(&self, step: Step) -> Result<Record, BoxError> {
-        #[cfg(feature = "planted")]
-        let step = self.inject_planted_bug(step).await?;
+        let step = match step {
+            Step::Begin(_) if planted!(ScheduleUnrecorded) => {
+                Step::Set(self.calendar.expression().to_owned(), Timestamp(0))
+            }
+            Step::Done(at) if planted!(ScheduleUnrecorded) => {
+                self.send_step(Step::Begin(at)).await?;
+                step
+            }
+            step => step,
+        };
         self.send_step(step).await
-    }
-
-    /// Planted bug: records an occurrence's start only together with its end.
-    #[cfg(feature = "planted")]
-    async fn inject_planted_bug(&self, step: Step) -> Result<Step, BoxError> {
-        if !planted!(ScheduleUnrecorded) {
-            return Ok(step);
-        }
-        if let Step::Done(at) = step {
-            self.send_step(Step::Begin(at)).await?;
-        }
-        let nothing = Step::Set(self.calendar.expression().to_owned(), Timestamp(0));
-        Ok(if matches!(step, Step::Begin(_)) { nothing } else { step })
     }
 
     async fn send_step(&self, step: Step) -> Result<Record, BoxError> {
