@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Seq, Timestamp};
+use duractor_journal::{EntityId, NewEvent, Seq, Timestamp};
 use futures_util::future::BoxFuture;
 use tokio::{sync::oneshot, time::Instant};
 
@@ -21,103 +21,68 @@ use crate::{
     runtime::mailbox::EntityRegistry,
 };
 
-/// Reads the state with a closure that is queued like a command.
-///
-/// The closure runs after earlier commands, and the result waits for the commit of the events that
-/// it saw. This starts an entity that is not in memory, but does not reset the idle time of one
-/// that is.
-pub(crate) async fn inspect<E: EventSourced, T: Send + 'static>(
-    kind: &Arc<EntityRegistry>,
-    id: &EntityId,
-    read: impl FnOnce(&E::State, Seq) -> T + Send + 'static,
-) -> Result<T, AskError> {
-    let (tell, receiver) = oneshot::channel();
-    let read = Some(move |state: &dyn DynState, seq| read(state.typed::<E>(), seq));
-    kind.offer(id, Box::new(InspectState { read, seen: None, options: Options::default(), tell }))?;
-    receiver.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
+/// A command of the framework that waits in an entity's mailbox. Its reply is never stored.
+pub(crate) trait SystemCommand: Send + 'static {
+    type Reply: Send;
+
+    const NAME: &'static str;
+    /// See [`Envelope::is_use`].
+    const IS_USE: bool = true;
+    /// See [`Envelope::is_wake`].
+    const IS_WAKE: bool = false;
+    /// See [`Envelope::is_accepted_work`]. It always holds for a command with an origin.
+    const IS_ACCEPTED_WORK: bool = Self::IS_WAKE;
+
+    /// See [`Envelope::inspect`].
+    fn inspect(&mut self, _: &SystemState) {}
+
+    /// See [`Envelope::take_remote_event`].
+    fn take_remote_event(&mut self) -> Option<NewEvent> {
+        None
+    }
+
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
+        ErasedEffect::default()
+    }
+
+    /// Returns the reply to a command that was not rejected, or `None` if it was never handled.
+    fn reply(self) -> Option<Self::Reply>;
 }
 
-/// Reads the entity's system state, like [`inspect`].
-pub(crate) async fn inspect_system_state<T: Send + 'static>(
-    kind: &Arc<EntityRegistry>,
-    id: &EntityId,
-    read: impl FnOnce(&SystemState) -> T + Send + 'static,
-) -> Result<T, AskError> {
-    let (tell, receiver) = oneshot::channel();
-    let inspect =
-        InspectSystemState { read: Some(read), seen: None, options: Options::default(), tell };
-    kind.offer(id, Box::new(inspect))?;
-    receiver.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
-}
+type ReplySender<C> = oneshot::Sender<Result<<C as SystemCommand>::Reply, AskError>>;
 
-/// Builds a command that loads the entity so that it checks for pending work.
-pub(crate) fn wake(tell: Completion) -> BoxEnvelope {
-    Box::new(NoOpCommand { wake: true, options: Options::default(), error: None, tell })
-}
-
-/// Builds a command that only records that the work identified by `origin` is complete.
-pub(crate) fn note(origin: Origin, tell: Completion) -> BoxEnvelope {
-    let options = Options { origin: Some(Box::new(origin)), ..Options::default() };
-    Box::new(NoOpCommand { wake: false, options, error: None, tell })
-}
-
-/// Queues a command that retries an abandoned delivery. The future waits for its commit.
-pub(crate) fn retry_delivery(
-    kind: &Arc<EntityRegistry>,
-    id: &EntityId,
-    (number, force): (u64, bool),
-    deadline: Option<Instant>,
-) -> BoxFuture<'static, Result<Retry, AskError>> {
-    let ((tell, receiver), now) = (oneshot::channel(), kind.shared.env.clock.now());
-    let options = Options { deadline, ..Options::default() };
-    let retry =
-        RetryDelivery { number, force, now, events: Vec::new(), result: None, options, tell };
-    let (offered, entity) = (kind.offer(id, Box::new(retry)).map_err(AskError::from), id.clone());
-    Box::pin(async move {
-        offered?;
-        receiver.await.unwrap_or(Err(AskError::Lost { entity }))
-    })
-}
-
-/// Deletes the entity. Returns `false` if it did not exist.
-pub(crate) async fn delete(
-    kind: &Arc<EntityRegistry>,
-    id: &EntityId,
-    deadline: Option<Instant>,
-) -> Result<bool, AskError> {
-    let (tell, receiver) = oneshot::channel();
-    let options = Options { deadline, ..Options::default() };
-    kind.offer(id, Box::new(Delete { marked: Seq::ZERO, result: None, options, tell }))?;
-    receiver.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
-}
-
-pub(crate) fn not_stored(name: &'static str) -> CodecError {
-    let reason = "a system command has no reply to store".to_owned();
-    CodecError::Encode { name: name.to_owned(), reason }
-}
-
-pub(crate) fn tell<T>(
-    to: oneshot::Sender<Result<T, AskError>>,
-    outcome: Result<T, AskError>,
-) -> Sent {
-    let sent = Sent::of(&outcome);
-    to.send(outcome).map_or(Sent::DeadLettered, |()| sent)
-}
-
-struct InspectState<F, T> {
-    read: Option<F>,
-    seen: Option<Result<T, AskError>>,
+/// Wraps a command. Without `tell`, its reply is discarded.
+pub(crate) fn envelope<C: SystemCommand>(
+    command: C,
     options: Options,
-    tell: oneshot::Sender<Result<T, AskError>>,
+    tell: Option<ReplySender<C>>,
+) -> BoxEnvelope {
+    Box::new(SystemEnvelope { command, options, error: None, tell })
 }
 
-impl<F, T> Envelope for InspectState<F, T>
-where
-    F: FnOnce(&dyn DynState, Seq) -> T + Send,
-    T: Send,
-{
+/// Queues a command at once, and returns a future that waits for its reply.
+pub(crate) fn offer<C: SystemCommand>(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    command: C,
+    deadline: Option<Instant>,
+) -> Result<impl Future<Output = Result<C::Reply, AskError>> + use<C>, AskError> {
+    let (tell, receiver) = oneshot::channel();
+    kind.offer(id, envelope(command, Options { deadline, ..Options::default() }, Some(tell)))?;
+    let entity = id.clone();
+    Ok(async move { receiver.await.unwrap_or(Err(AskError::Lost { entity })) })
+}
+
+struct SystemEnvelope<C: SystemCommand> {
+    command: C,
+    options: Options,
+    error: Option<AskError>,
+    tell: Option<ReplySender<C>>,
+}
+
+impl<C: SystemCommand> Envelope for SystemEnvelope<C> {
     fn name(&self) -> &'static str {
-        "(look)"
+        C::NAME
     }
 
     fn options(&self) -> &Options {
@@ -125,121 +90,39 @@ where
     }
 
     fn is_use(&self) -> bool {
-        false
+        C::IS_USE
+    }
+
+    fn is_wake(&self) -> bool {
+        C::IS_WAKE
+    }
+
+    fn is_accepted_work(&self) -> bool {
+        C::IS_ACCEPTED_WORK || self.options.origin.is_some()
+    }
+
+    fn inspect(&mut self, meta: &SystemState) {
+        self.command.inspect(meta);
+    }
+
+    fn take_remote_event(&mut self) -> Option<NewEvent> {
+        self.command.take_remote_event()
     }
 
     fn handle(
         &mut self,
-        _: &dyn DynEntity,
+        entity: &dyn DynEntity,
         state: &dyn DynState,
         context: &Context,
     ) -> ErasedEffect {
-        self.seen = self.read.take().map(|read| Ok(read(state, context.revision())));
-        ErasedEffect::default()
+        self.command.handle(entity, state, context)
     }
 
     fn settle(&mut self, _: &dyn DynState) {}
 
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
-        Err(not_stored("(look)"))
-    }
-
-    fn recall(&mut self, _: &[u8]) {}
-
-    fn repeat(&mut self, _: Option<Bytes>) {}
-
-    fn reject(&mut self, error: AskError) {
-        self.seen = Some(Err(error));
-    }
-
-    fn send(self: Box<Self>) -> Option<Sent> {
-        Some(tell(self.tell, self.seen?))
-    }
-}
-
-struct InspectSystemState<F, T> {
-    read: Option<F>,
-    seen: Option<Result<T, AskError>>,
-    options: Options,
-    tell: oneshot::Sender<Result<T, AskError>>,
-}
-
-impl<F, T> Envelope for InspectSystemState<F, T>
-where
-    F: FnOnce(&SystemState) -> T + Send,
-    T: Send,
-{
-    fn name(&self) -> &'static str {
-        "(look at meta)"
-    }
-
-    fn options(&self) -> &Options {
-        &self.options
-    }
-
-    fn is_use(&self) -> bool {
-        false
-    }
-
-    fn inspect(&mut self, meta: &SystemState) {
-        self.seen = self.read.take().map(|read| Ok(read(meta)));
-    }
-
-    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
-        ErasedEffect::default()
-    }
-
-    fn settle(&mut self, _: &dyn DynState) {}
-
-    fn encode_reply(&self) -> Result<Bytes, CodecError> {
-        Err(not_stored("(look at meta)"))
-    }
-
-    fn recall(&mut self, _: &[u8]) {}
-
-    fn repeat(&mut self, _: Option<Bytes>) {}
-
-    fn reject(&mut self, error: AskError) {
-        self.seen = Some(Err(error));
-    }
-
-    fn send(self: Box<Self>) -> Option<Sent> {
-        Some(tell(self.tell, self.seen?))
-    }
-}
-
-struct NoOpCommand {
-    wake: bool,
-    options: Options,
-    error: Option<AskError>,
-    tell: Completion,
-}
-
-impl Envelope for NoOpCommand {
-    fn name(&self) -> &'static str {
-        if self.wake { "(wake)" } else { "(note)" }
-    }
-
-    fn options(&self) -> &Options {
-        &self.options
-    }
-
-    fn is_use(&self) -> bool {
-        !self.wake
-    }
-
-    fn is_wake(&self) -> bool {
-        self.wake
-    }
-
-    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
-        ErasedEffect::default()
-    }
-
-    fn settle(&mut self, _: &dyn DynState) {}
-
-    fn encode_reply(&self) -> Result<Bytes, CodecError> {
-        Err(not_stored("(note)"))
+        let reason = "a system command has no reply to store".to_owned();
+        Err(CodecError::Encode { name: C::NAME.to_owned(), reason })
     }
 
     fn recall(&mut self, _: &[u8]) {}
@@ -251,9 +134,129 @@ impl Envelope for NoOpCommand {
     }
 
     fn send(self: Box<Self>) -> Option<Sent> {
-        let result = self.error.map_or(Ok(()), Err);
-        Some(tell(self.tell, result))
+        let result = match self.error {
+            Some(error) => Err(error),
+            None => Ok(self.command.reply()?),
+        };
+        let sent = Sent::of(&result);
+        let is_abandoned = self.tell.is_some_and(|tell| tell.send(result).is_err());
+        Some(if is_abandoned { Sent::DeadLettered } else { sent })
     }
+}
+
+/// Reads the state with a closure that is queued like a command.
+///
+/// The closure runs after earlier commands, and the result waits for the commit of the events that
+/// it saw. This starts an entity that is not in memory, but does not reset the idle time of one
+/// that is.
+pub(crate) async fn inspect<E: EventSourced, T: Send + 'static>(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    read: impl FnOnce(&E::State, Seq) -> T + Send + 'static,
+) -> Result<T, AskError> {
+    let read = Box::new(move |state: &dyn DynState, seq| read(state.typed::<E>(), seq));
+    offer(kind, id, InspectState { read: Some(read), seen: None }, None)?.await
+}
+
+type ReadState<T> = Box<dyn FnOnce(&dyn DynState, Seq) -> T + Send>;
+
+struct InspectState<T> {
+    read: Option<ReadState<T>>,
+    seen: Option<T>,
+}
+
+impl<T: Send + 'static> SystemCommand for InspectState<T> {
+    type Reply = T;
+    const NAME: &'static str = "(look)";
+    const IS_USE: bool = false;
+
+    fn handle(&mut self, _: &dyn DynEntity, state: &dyn DynState, cx: &Context) -> ErasedEffect {
+        self.seen = self.read.take().map(|read| read(state, cx.revision()));
+        ErasedEffect::default()
+    }
+
+    fn reply(self) -> Option<T> {
+        self.seen
+    }
+}
+
+/// Reads the entity's system state, like [`inspect`].
+pub(crate) async fn inspect_system_state<T: Send + 'static>(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    read: impl FnOnce(&SystemState) -> T + Send + 'static,
+) -> Result<T, AskError> {
+    offer(kind, id, InspectSystemState { read: Some(read), seen: None }, None)?.await
+}
+
+struct InspectSystemState<F, T> {
+    read: Option<F>,
+    seen: Option<T>,
+}
+
+impl<F, T> SystemCommand for InspectSystemState<F, T>
+where
+    F: FnOnce(&SystemState) -> T + Send + 'static,
+    T: Send + 'static,
+{
+    type Reply = T;
+    const NAME: &'static str = "(look at meta)";
+    const IS_USE: bool = false;
+
+    fn inspect(&mut self, meta: &SystemState) {
+        self.seen = self.read.take().map(|read| read(meta));
+    }
+
+    fn reply(self) -> Option<T> {
+        self.seen
+    }
+}
+
+/// Builds a command that loads the entity so that it checks for pending work.
+pub(crate) fn wake(tell: Completion) -> BoxEnvelope {
+    envelope(Wake, Options::default(), Some(tell))
+}
+
+struct Wake;
+
+impl SystemCommand for Wake {
+    type Reply = ();
+    const NAME: &'static str = "(wake)";
+    const IS_USE: bool = false;
+    const IS_WAKE: bool = true;
+
+    fn reply(self) -> Option<()> {
+        Some(())
+    }
+}
+
+/// Builds a command that only records that the work identified by `origin` is complete.
+pub(crate) fn note(origin: Origin, tell: Completion) -> BoxEnvelope {
+    envelope(Note, Options { origin: Some(Box::new(origin)), ..Options::default() }, Some(tell))
+}
+
+struct Note;
+
+impl SystemCommand for Note {
+    type Reply = ();
+    const NAME: &'static str = "(note)";
+
+    fn reply(self) -> Option<()> {
+        Some(())
+    }
+}
+
+/// Queues a command that retries an abandoned delivery. The future waits for its commit.
+pub(crate) fn retry_delivery(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    (number, force): (u64, bool),
+    deadline: Option<Instant>,
+) -> BoxFuture<'static, Result<Retry, AskError>> {
+    let now = kind.shared.env.clock.now();
+    let retry = RetryDelivery { number, force, now, events: Vec::new(), result: None };
+    let offered = offer(kind, id, retry, deadline);
+    Box::pin(async move { offered?.await })
 }
 
 struct RetryDelivery {
@@ -261,23 +264,17 @@ struct RetryDelivery {
     force: bool,
     now: Timestamp,
     events: Vec<Reserved>,
-    result: Option<Result<Retry, AskError>>,
-    options: Options,
-    tell: oneshot::Sender<Result<Retry, AskError>>,
+    result: Option<Retry>,
 }
 
-impl Envelope for RetryDelivery {
-    fn name(&self) -> &'static str {
-        "(retry)"
-    }
-
-    fn options(&self) -> &Options {
-        &self.options
-    }
+impl SystemCommand for RetryDelivery {
+    type Reply = Retry;
+    const NAME: &'static str = "(retry)";
 
     fn inspect(&mut self, meta: &SystemState) {
         let (retry, events) = meta.retry(self.number, self.force, self.now);
-        (self.result, self.events) = (Some(Ok(retry)), events);
+        self.result = Some(retry);
+        self.events = events;
     }
 
     fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
@@ -285,66 +282,40 @@ impl Envelope for RetryDelivery {
         ErasedEffect { requests, ..ErasedEffect::default() }
     }
 
-    fn settle(&mut self, _: &dyn DynState) {}
-
-    fn encode_reply(&self) -> Result<Bytes, CodecError> {
-        Err(not_stored("(retry)"))
+    fn reply(self) -> Option<Retry> {
+        self.result
     }
+}
 
-    fn recall(&mut self, _: &[u8]) {}
-
-    fn repeat(&mut self, _: Option<Bytes>) {}
-
-    fn reject(&mut self, error: AskError) {
-        self.result = Some(Err(error));
-    }
-
-    fn send(self: Box<Self>) -> Option<Sent> {
-        Some(tell(self.tell, self.result?))
-    }
+/// Deletes the entity. Returns `false` if it did not exist.
+pub(crate) async fn delete(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    deadline: Option<Instant>,
+) -> Result<bool, AskError> {
+    offer(kind, id, Delete { marked: Seq::ZERO, existed: None }, deadline)?.await
 }
 
 struct Delete {
     /// The last revision at which the entity did not exist.
     marked: Seq,
-    result: Option<Result<bool, AskError>>,
-    options: Options,
-    tell: oneshot::Sender<Result<bool, AskError>>,
+    existed: Option<bool>,
 }
 
-impl Envelope for Delete {
-    fn name(&self) -> &'static str {
-        "(delete)"
-    }
-
-    fn options(&self) -> &Options {
-        &self.options
-    }
+impl SystemCommand for Delete {
+    type Reply = bool;
+    const NAME: &'static str = "(delete)";
 
     fn inspect(&mut self, meta: &SystemState) {
         self.marked = meta.last_deletion().map_or(Seq::ZERO, |deletion| deletion.marked);
     }
 
     fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, context: &Context) -> ErasedEffect {
-        self.result = Some(Ok(context.revision() > self.marked));
+        self.existed = Some(context.revision() > self.marked);
         ErasedEffect { delete: true, ..ErasedEffect::default() }
     }
 
-    fn settle(&mut self, _: &dyn DynState) {}
-
-    fn encode_reply(&self) -> Result<Bytes, CodecError> {
-        Err(not_stored("(delete)"))
-    }
-
-    fn recall(&mut self, _: &[u8]) {}
-
-    fn repeat(&mut self, _: Option<Bytes>) {}
-
-    fn reject(&mut self, error: AskError) {
-        self.result = Some(Err(error));
-    }
-
-    fn send(self: Box<Self>) -> Option<Sent> {
-        Some(tell(self.tell, self.result?))
+    fn reply(self) -> Option<bool> {
+        self.existed
     }
 }

@@ -3,20 +3,20 @@
 //! Events are deleted from the oldest onwards, so that state also keeps the system events after it.
 //! Once there are many of those, the entity writes its state again.
 
-use bytes::Bytes;
 use duractor_journal::{JournalError, ReplayRange, Seq};
 use futures_util::TryStreamExt;
 
 use crate::{
-    codec::CodecError,
     entity::{
         context::Context,
         erased::{DynEntity, DynState},
-        erased_effect::{Envelope, ErasedEffect, Options, Sent},
-        error::AskError,
+        erased_effect::{ErasedEffect, Options},
         system_state::{SystemState, deletion::is_deletion, is_reserved},
     },
-    runtime::{mailbox::Mailbox, system_commands::not_stored},
+    runtime::{
+        mailbox::Mailbox,
+        system_commands::{SystemCommand, envelope},
+    },
 };
 
 /// The number of system events that a state may keep from being deleted.
@@ -38,8 +38,8 @@ pub(super) async fn spare(mailbox: &Mailbox, to: Seq) -> Option<Seq> {
         if is_deleted {
             return Some(to);
         }
-        let restate = Restate { marked: Seq::ZERO, result: Ok(()), options: Options::default() };
-        let _ = mailbox.kind.offer(&mailbox.id, Box::new(restate));
+        let restate = envelope(Restate { marked: Seq::ZERO }, Options::default(), None);
+        let _ = mailbox.kind.offer(&mailbox.id, restate);
     }
     Some(to.min(Seq(seq.0 - 1))).filter(|to| *to > deleted_to)
 }
@@ -73,22 +73,12 @@ async fn newest(
 struct Restate {
     /// The last revision at which the entity did not exist.
     marked: Seq,
-    result: Result<(), AskError>,
-    options: Options,
 }
 
-impl Envelope for Restate {
-    fn name(&self) -> &'static str {
-        "(restate)"
-    }
-
-    fn options(&self) -> &Options {
-        &self.options
-    }
-
-    fn is_use(&self) -> bool {
-        false
-    }
+impl SystemCommand for Restate {
+    type Reply = ();
+    const NAME: &'static str = "(restate)";
+    const IS_USE: bool = false;
 
     fn inspect(&mut self, meta: &SystemState) {
         self.marked = meta.last_deletion().map_or(Seq::ZERO, |deletion| deletion.marked);
@@ -108,21 +98,7 @@ impl Envelope for Restate {
         ErasedEffect { events: events.unwrap_or_default(), ..ErasedEffect::default() }
     }
 
-    fn settle(&mut self, _: &dyn DynState) {}
-
-    fn encode_reply(&self) -> Result<Bytes, CodecError> {
-        Err(not_stored(self.name()))
-    }
-
-    fn recall(&mut self, _: &[u8]) {}
-
-    fn repeat(&mut self, _: Option<Bytes>) {}
-
-    fn reject(&mut self, error: AskError) {
-        self.result = Err(error);
-    }
-
-    fn send(self: Box<Self>) -> Option<Sent> {
-        Some(Sent::of(&self.result))
+    fn reply(self) -> Option<()> {
+        Some(())
     }
 }

@@ -4,40 +4,28 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use tokio::sync::oneshot;
-
 use super::work::{Backoff, RETRY_MIN};
 use crate::{
-    codec::CodecError,
     entity::{
         context::Context,
         erased::{DynEntity, DynState},
-        erased_effect::{Completion, Envelope, ErasedEffect, Options, Sent},
-        error::AskError,
+        erased_effect::ErasedEffect,
         system_state::{Reserved, SystemRequest, SystemState},
     },
     runtime::{
         mailbox::{Mailbox, WorkOutcome},
         node_context::NodeContext,
-        system_commands::{not_stored, tell},
+        system_commands::{SystemCommand, offer},
     },
 };
-
-const NAME: &str = "(realign)";
 
 /// Moves one of the entity's repeating reminders that is ahead of the clock, retrying until that is
 /// committed.
 pub(super) async fn realign(mailbox: Arc<Mailbox>) -> WorkOutcome {
     let mut backoff = Backoff(RETRY_MIN);
     loop {
-        let (done, result) = oneshot::channel();
-        let (shared, options) = (mailbox.kind.shared.clone(), Options::default());
-        let command = Realign { shared, event: None, options, error: None, done };
-        let result = match mailbox.kind.offer(&mailbox.id, Box::new(command)) {
-            Ok(()) => result.await.unwrap_or(Err(AskError::ShuttingDown)),
-            Err(rejected) => Err(rejected.into()),
-        };
+        let command = Realign { shared: mailbox.kind.shared.clone(), event: None };
+        let result = async { offer(&mailbox.kind, &mailbox.id, command, None)?.await }.await;
         let Err(error) = result else { return WorkOutcome::Ended };
         if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
@@ -52,23 +40,12 @@ pub(super) async fn realign(mailbox: Arc<Mailbox>) -> WorkOutcome {
 struct Realign {
     shared: Arc<NodeContext>,
     event: Option<Reserved>,
-    options: Options,
-    error: Option<AskError>,
-    done: Completion,
 }
 
-impl Envelope for Realign {
-    fn name(&self) -> &'static str {
-        NAME
-    }
-
-    fn options(&self) -> &Options {
-        &self.options
-    }
-
-    fn is_use(&self) -> bool {
-        false
-    }
+impl SystemCommand for Realign {
+    type Reply = ();
+    const NAME: &'static str = "(realign)";
+    const IS_USE: bool = false;
 
     fn inspect(&mut self, meta: &SystemState) {
         let clock = &*self.shared.env.clock;
@@ -86,21 +63,7 @@ impl Envelope for Realign {
         ErasedEffect { requests, ..ErasedEffect::default() }
     }
 
-    fn settle(&mut self, _: &dyn DynState) {}
-
-    fn encode_reply(&self) -> Result<Bytes, CodecError> {
-        Err(not_stored(NAME))
-    }
-
-    fn recall(&mut self, _: &[u8]) {}
-
-    fn repeat(&mut self, _: Option<Bytes>) {}
-
-    fn reject(&mut self, error: AskError) {
-        self.error = Some(error);
-    }
-
-    fn send(self: Box<Self>) -> Option<Sent> {
-        Some(tell(self.done, self.error.map_or(Ok(()), Err)))
+    fn reply(self) -> Option<()> {
+        Some(())
     }
 }

@@ -1,19 +1,11 @@
 //! Passing the events of other sites to multi-site entities.
 
-use bytes::Bytes;
 use duractor_journal::{EventRecord, NewEvent};
-use tokio::sync::oneshot;
 
 use super::runtime::{Pending, SiteRuntime};
 use crate::{
-    codec::CodecError,
-    entity::{
-        context::Context,
-        erased::{DynEntity, DynState},
-        erased_effect::{Completion, Envelope, ErasedEffect, Options, Sent},
-        error::AskError,
-    },
-    runtime::system_commands::{not_stored, tell},
+    entity::error::AskError,
+    runtime::system_commands::{SystemCommand, offer},
 };
 
 /// The number of events that wait in mailboxes at a time.
@@ -31,16 +23,13 @@ impl SiteRuntime {
                     let kind = kind.filter(|it| it.settings().multi_site).ok_or_else(|| {
                         AskError::UnknownCommand {
                             kind: entity.kind().into(),
-                            command: NAME.into(),
+                            command: Merge::NAME.into(),
                         }
                     })?;
-                    let ((done, merged), event) = (oneshot::channel(), Some(event.clone()));
-                    let merge = Merge { event, result: Ok(()), options: Options::default(), done };
-                    kind.offer(entity, Box::new(merge))?;
-                    merging.push((entity, merged));
+                    merging.push(offer(&kind, entity, Merge(Some(event.clone())), None)?);
                 }
-                for (entity, merged) in merging {
-                    match merged.await.map_err(|_| AskError::Lost { entity: entity.clone() })? {
+                for merged in merging {
+                    match merged.await {
                         Err(AskError::Erased { .. }) => {}
                         merged => merged?,
                     }
@@ -51,52 +40,19 @@ impl SiteRuntime {
     }
 }
 
-const NAME: &str = "(multi-site event)";
-
 /// A system command that carries another site's event.
-struct Merge {
-    event: Option<NewEvent>,
-    result: Result<(), AskError>,
-    options: Options,
-    done: Completion,
-}
+struct Merge(Option<NewEvent>);
 
-impl Envelope for Merge {
-    fn name(&self) -> &'static str {
-        NAME
-    }
-
-    fn options(&self) -> &Options {
-        &self.options
-    }
-
-    fn is_accepted_work(&self) -> bool {
-        true
-    }
+impl SystemCommand for Merge {
+    type Reply = ();
+    const NAME: &'static str = "(multi-site event)";
+    const IS_ACCEPTED_WORK: bool = true;
 
     fn take_remote_event(&mut self) -> Option<NewEvent> {
-        self.event.take()
+        self.0.take()
     }
 
-    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
-        ErasedEffect::default()
-    }
-
-    fn settle(&mut self, _: &dyn DynState) {}
-
-    fn encode_reply(&self) -> Result<Bytes, CodecError> {
-        Err(not_stored(NAME))
-    }
-
-    fn recall(&mut self, _: &[u8]) {}
-
-    fn repeat(&mut self, _: Option<Bytes>) {}
-
-    fn reject(&mut self, error: AskError) {
-        self.result = Err(error);
-    }
-
-    fn send(self: Box<Self>) -> Option<Sent> {
-        Some(tell(self.done, self.result))
+    fn reply(self) -> Option<()> {
+        Some(())
     }
 }
