@@ -1,9 +1,10 @@
 //! The node builder.
 
 mod join;
+mod settings;
 mod tasks;
 
-use std::{any::TypeId, collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, mem::take, path::PathBuf, sync::Arc, time::Duration};
 
 use duractor_journal::{
     Env, Journal, Member, ShardId, Transport,
@@ -16,7 +17,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use self::join::{ClusterSetup, wait_ready};
 use super::{
     Node,
-    assemble::{Entry, Registered, Registration, assemble, check, stores},
+    assemble::{assemble, stores},
     storage::Storage,
 };
 use crate::{
@@ -24,33 +25,15 @@ use crate::{
         Cluster,
         restoring::{Restorer, restore_if_empty},
     },
-    codec::event::Event,
-    config::{Config, ErasureSection, ProjectionsSection, SiteSection, TenantsSection},
-    entity::{
-        erased::{BoxEntity, erase},
-        event_sourced::EventSourced,
-        system_state::is_reserved,
-        trace::Tracer,
-        txn_coordinator::Coordinator,
-    },
-    runtime::site_role,
+    config::{Config, TenantsSection},
+    entity::{event_sourced::EventSourced, system_state::is_reserved, trace::Tracer},
     runtime::{
         error::NodeError,
-        mailbox::EntityRegistry,
+        kind::{self, Kind},
         node_context::NodeContext,
-        supervisor::{RootMessage, actor_error},
+        service::{Declarations, Services, Startup},
     },
-    services::{
-        coordination::{
-            Barriers, LeaseManager, Leases, Locks, Permits, Semaphores, SessionOptions,
-        },
-        leader::{Forward, Handlers, Leader, Setup},
-        lineage::Lineages,
-        projection::{self, Cursors, Plan, ProjectionControls, Queues, Retention},
-        schedule::Schedules,
-        schemas::startup::{Recorder, Release},
-        singleton::SingletonSpec,
-    },
+    services,
     sharding::{
         router::Router,
         snapshot_replication::{SnapshotReplicator, Voters},
@@ -76,18 +59,10 @@ impl Node {
             max_open: 1 << 18,
             shutdown_timeout: Duration::from_secs(30),
             quiet: false,
-            kinds: Vec::new(),
-            singletons: Vec::new(),
-            projections: Vec::new(),
-            projection_settings: None,
-            erasure: None,
+            declared: Declarations::default(),
+            services: services::all(),
             tenants: None,
-            site: None,
-            session: SessionOptions::default(),
-            handlers: Vec::new(),
-            forward: None,
             tracer: None,
-            release: Release::default(),
         }
     }
 }
@@ -113,21 +88,12 @@ pub struct NodeBuilder {
     shutdown_timeout: Duration,
     /// Whether background work is disabled, for a node that only inspects entities.
     quiet: bool,
-    kinds: Vec<Entry>,
-    singletons: Vec<Result<SingletonSpec, NodeError>>,
-    projections: Vec<Plan>,
-    projection_settings: Option<ProjectionsSection>,
-    erasure: Option<ErasureSection>,
+    declared: Declarations,
+    /// The services, which hold their own settings.
+    pub(crate) services: Services,
     tenants: Option<TenantsSection>,
-    site: Option<SiteSection>,
-    session: SessionOptions,
-    handlers: Vec<AddHandler>,
-    forward: Option<Arc<dyn Forward>>,
-    release: Release,
     tracer: Option<Arc<dyn Tracer>>,
 }
-
-type AddHandler = Box<dyn FnOnce(&mut Handlers) -> Result<(), NodeError> + Send + Sync>;
 
 impl NodeBuilder {
     /// Registers a kind of entity.
@@ -139,57 +105,9 @@ impl NodeBuilder {
         Self { quiet: true, ..self }
     }
 
-    pub(crate) fn register_arc<E: EventSourced>(self, entity: Arc<E>) -> Self {
-        let is_state = <E::Event as Event>::is_whole_state();
-        self.register_erased(erase(entity), (TypeId::of::<E>(), is_state), check::<E>)
-    }
-
-    fn register_erased(
-        mut self,
-        entity: BoxEntity,
-        (id, is_state): (TypeId, bool),
-        check: fn() -> Result<(), NodeError>,
-    ) -> Self {
-        let kind = entity.kind();
-        if !is_reserved(kind) {
-            self.release.shapes.extend(entity.shapes());
-        }
-        let retention = match entity.settings().delete_events {
-            false => Retention::KeepsEvents,
-            true if is_state => Retention::KeepsState,
-            true => Retention::DeletesEvents,
-        };
-        let multi_site = entity.settings().multi_site;
-        let loses_history = retention != Retention::KeepsEvents && !entity.last_write_wins();
-        let register: Registration = Box::new(move |shared| {
-            let kind = EntityRegistry::new(entity, shared.clone());
-            let idle_timeout = kind.settings().idle_timeout;
-            Registered { typed: kind.clone(), any: kind, idle_timeout }
-        });
-        self.kinds.push(Entry { kind, id, retention, multi_site, loses_history, check, register });
+    pub(crate) fn register_arc<E: EventSourced>(mut self, entity: Arc<E>) -> Self {
+        self.declared.add_kind(Kind::new(entity));
         self
-    }
-
-    /// Starts the node although a type's shape differs incompatibly from the recorded one.
-    /// `fingerprint` is the number in the [error](crate::SchemaConflict), and covers only that shape
-    /// of that type.
-    ///
-    /// Stored data is then read with the new shape, **unchecked**. Use this only if both shapes mean
-    /// the same, or if no data was ever written with the recorded one. You can remove the call once
-    /// a node has started with it.
-    pub fn accept_shape(mut self, fingerprint: u64) -> Self {
-        self.release.accepted.insert(fingerprint);
-        self
-    }
-
-    /// Sets the transport that forwards calls to the leader. Defaults to the cluster's links.
-    pub fn leader_forward(self, forward: Arc<dyn Forward>) -> Self {
-        Self { forward: Some(forward), ..self }
-    }
-
-    /// Sets the options of the node's own session, which its locks, semaphores and barriers use.
-    pub fn session(self, session: SessionOptions) -> Self {
-        Self { session, ..self }
     }
 
     /// Connects commands to the application's traces. See [`Tracer`].
@@ -218,21 +136,9 @@ impl NodeBuilder {
     /// to a standalone node. A cluster node takes them from its cluster's configuration.
     pub fn storage(mut self, config: &Config) -> Self {
         self.storage.configure(config);
-        self.site.get_or_insert_with(|| config.site.clone());
         self.tenants.get_or_insert_with(|| config.tenants.clone());
-        self.erasure(config.erasure.clone()).projection_settings(config.projections.clone())
-    }
-
-    /// Sets the node's place among its [sites](crate::site). Defaults to the `site.*` keys of the
-    /// configuration.
-    pub fn site(self, settings: SiteSection) -> Self {
-        Self { site: Some(settings), ..self }
-    }
-
-    /// Sets the deadline and the pace of [erasure](crate::erasure). Defaults to the `erasure.*` keys
-    /// of the cluster's configuration, or to their defaults.
-    pub fn erasure(self, settings: ErasureSection) -> Self {
-        Self { erasure: Some(settings), ..self }
+        self.services.0.iter_mut().for_each(|service| service.configure(config));
+        self
     }
 
     /// Sets the rate limits of [tenants](crate::Tenant). Defaults to the `tenants.*` keys of the
@@ -365,37 +271,30 @@ impl NodeBuilder {
     /// body of an `async fn` is compiled again in every crate that awaits it.
     #[inline(never)]
     fn boxed_start(self) -> BoxFuture<'static, Result<Node, NodeError>> {
-        let has_backup_url = self.config().is_some_and(|config| !config.backup.url.is_empty());
-        let expect_backup = move |node: &Node| {
-            if has_backup_url {
-                node.expect_backup();
-            }
-        };
-        self.run().map(move |started| started.inspect(expect_backup)).boxed()
+        self.run().boxed()
     }
 
     async fn run(mut self) -> Result<Node, NodeError> {
-        let reserved = self.kinds.iter().find(|entry| is_reserved(entry.kind));
-        if let Some(Entry { kind, .. }) = reserved {
+        if let Some(kind) = self.declared.kinds.iter().map(Kind::name).find(|it| is_reserved(it)) {
             return Err(NodeError::ReservedKind { kind });
         }
-        let lease_manager = Arc::new(LeaseManager::default());
-        self = self.with_system_kinds(&lease_manager);
+        self.services.0.iter().for_each(|service| service.declare(&mut self.declared));
         // Validate before anything is written.
         self.check_storage()?;
-        let registered = self.check()?;
+        kind::check_all(&self.declared.kinds)?;
+        self.services.0.iter_mut().try_for_each(|service| service.check(&self.declared))?;
         let Some(mut cluster_setup) = self.cluster_setup.take() else {
             if self.journal.is_none() {
                 let restored = restore_if_empty(&self.dir, &self.env, self.restorer.as_deref());
                 self.shards = restored.await?.unwrap_or(self.shards);
             }
-            return self.listen().begin(&lease_manager, registered).await;
+            return self.listen().begin().await;
         };
         cluster_setup.inherit_keys(&self.storage.encryption);
         let cluster = cluster_setup.join(self.env.clone(), self.restorer.take()).await?;
         let builder = self.cluster(&cluster).listen();
         let started = match wait_ready(&cluster).await {
-            Ok(()) => builder.begin(&lease_manager, registered).await,
+            Ok(()) => builder.begin().await,
             Err(error) => Err(error.into()),
         };
         if started.is_err() {
@@ -411,57 +310,14 @@ impl NodeBuilder {
         if let (None, Some((transport, _)), Some(journal)) =
             (&self.router, &self.replicas, &self.journal)
         {
-            self.router = Some(Router::start(transport.clone(), journal.shard_map(), &self.env));
+            let clients = self.declared.client_commands.clone();
+            self.router =
+                Some(Router::start(transport.clone(), journal.shard_map(), clients, &self.env));
         }
         self
     }
 
-    /// Registers the system kinds that every node has.
-    fn with_system_kinds(self, lease_manager: &Arc<LeaseManager>) -> Self {
-        self.register(Leases::new(lease_manager.clone()))
-            .register(Permits::<Locks>::new(lease_manager.clone()))
-            .register(Permits::<Semaphores>::new(lease_manager.clone()))
-            .register(Barriers::new(lease_manager.clone()))
-            .register(Coordinator)
-            .register(Schedules)
-            .register(Lineages)
-            .register(Cursors)
-            .register(ProjectionControls)
-            .register(Queues)
-    }
-
-    /// Validates the registrations, and returns the singletons and the leader handlers.
-    fn check(&mut self) -> Result<(Vec<SingletonSpec>, Handlers), NodeError> {
-        let mut names: Vec<_> = self.kinds.iter().map(|entry| entry.kind).collect();
-        names.sort_unstable();
-        if let Some(duplicate) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(NodeError::DuplicateKind { kind: duplicate[0] });
-        }
-        self.kinds.iter().try_for_each(|entry| (entry.check)())?;
-        if let Some(entry) = self.kinds.iter().find(|it| it.multi_site && it.loses_history) {
-            return Err(NodeError::MultiSiteDeletesEvents { kind: entry.kind });
-        }
-        let kinds = self.retentions();
-        self.projections.iter().try_for_each(|plan| plan.check(&self.projections, &kinds))?;
-        let singletons = self.singletons.iter().cloned().collect::<Result<Vec<_>, _>>()?;
-        let mut names: Vec<_> = singletons.iter().map(|plan| plan.name().to_owned()).collect();
-        names.extend(self.projections.iter().map(Plan::worker_name));
-        names.sort_unstable();
-        if let Some(duplicate) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(NodeError::DuplicateSingleton { name: duplicate[0].clone() });
-        }
-
-        let mut handlers = Handlers::default();
-        std::mem::take(&mut self.handlers).into_iter().try_for_each(|add| add(&mut handlers))?;
-        Ok((singletons, handlers))
-    }
-
-    async fn begin(
-        mut self,
-        lease_manager: &LeaseManager,
-        (singletons, handlers): (Vec<SingletonSpec>, Handlers),
-    ) -> Result<Node, NodeError> {
-        let retentions = self.retentions();
+    async fn begin(mut self) -> Result<Node, NodeError> {
         let keyring = self.storage.keyring(self.cluster.as_ref(), &self.env).await?;
         let log = self.storage.log(&self.dir, self.shards, keyring.clone());
         let database = self.cluster.as_ref().and_then(Cluster::shared_storage);
@@ -474,7 +330,9 @@ impl NodeBuilder {
             // Every node reads the same snapshots.
             Some(_) if database.is_some() => ((None, self.router), None),
             Some((transport, voters)) => {
-                let start = || Router::start(transport.clone(), journal.shard_map(), &self.env);
+                let clients = take(&mut self.declared.client_commands);
+                let start =
+                    || Router::start(transport.clone(), journal.shard_map(), clients, &self.env);
                 let router = self.router.unwrap_or_else(start);
                 let (replicas, task) = SnapshotReplicator::start(
                     transport,
@@ -486,12 +344,13 @@ impl NodeBuilder {
                 ((Some(replicas), Some(router)), Some(task))
             }
         };
-        let env = self.env.clone();
+        let admission = self.declared.admission.take().expect("a service declares the admission");
         let shared = NodeContext::new(
             self.env,
             journal.clone(),
             snapshots.clone(),
             remote,
+            (take(&mut self.declared.states), admission),
             self.recoveries,
             self.max_open,
         );
@@ -501,52 +360,20 @@ impl NodeBuilder {
         if let Some(tracer) = self.tracer {
             shared.tracer.get_or_init(|| tracer);
         }
-        let settings = self
-            .projection_settings
-            .or_else(|| Some(self.cluster.as_ref()?.config().projections.clone()));
-        let readers = self.projections.iter().map(|plan| plan.reader.clone()).collect();
-        shared.observed.readers.set_up(settings.unwrap_or_default(), readers);
-        lease_manager.attach(&shared);
         let configured = self.cluster.as_ref().map(|cluster| &cluster.config().tenants);
         if let Some(limits) = self.tenants.as_ref().or(configured) {
             shared.tenant_limiter.configure(limits);
         }
-        let erasure =
-            self.erasure.or_else(|| Some(self.cluster.as_ref()?.config().erasure.clone()));
-        shared.observed.erasure.set_up(erasure.unwrap_or_default());
-        let site = self.site.or_else(|| Some(self.cluster.as_ref()?.config().site.clone()));
-        shared.site.set_up(site.unwrap_or_default());
-        let multi_site = self.kinds.iter().filter(|it| it.multi_site).map(|it| it.kind);
-        shared.multi_site_kinds.get_or_init(|| multi_site.collect());
-        let (cluster, forward) = (self.cluster.clone(), self.forward);
-        let leader = Leader::new(&shared, Setup { cluster, transport, handlers, forward }, &env);
-        let own = (self.shutdown_timeout, self.session, leader);
-        let is_alone = match &self.cluster {
-            Some(cluster) => cluster.state().present().keys().eq([&cluster.me()]),
-            None => shared.router.is_none(),
+        let startup = Startup {
+            shared,
+            cluster: self.cluster,
+            transport,
+            dir: self.dir,
+            quiet: self.quiet,
+            shapes: take(&mut self.declared.shapes),
+            tasks: listening.into_iter().collect(),
         };
-        let started = async {
-            let mut recorder = Recorder::check(&shared, self.release, is_alone).await?;
-            if !self.quiet {
-                recorder.record_locally(is_alone).await?;
-            }
-            // This is set only here.
-            let _ = shared.shapes.set(recorder.catalog().clone());
-            // A node with a router may lack the replica, and reads the role again at each claim.
-            if let (Err(error), None) = (site_role::refresh(&shared).await, &shared.router) {
-                return Err(error.into());
-            }
-            let following = super::lineage::follow(&shared, self.cluster.clone()).await;
-            let tasks = listening.into_iter().chain(following).collect();
-            let node = assemble(shared, self.kinds, own, (self.cluster, tasks), self.quiet).await?;
-            let node = if self.quiet { node } else { node.record_shapes(recorder).await? };
-            let plans = (self.projections, &retentions);
-            for task in projection::start(&node.shared, node.cluster.as_ref(), plans, &self.dir)? {
-                node.root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
-            }
-            node.run_singletons(singletons)
-        };
-        let started = started.await;
+        let started = assemble(startup, self.declared, self.services, self.shutdown_timeout).await;
         if started.is_err() {
             // Release the data directory, so that the start can be retried.
             journal.shutdown().await;

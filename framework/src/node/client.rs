@@ -17,8 +17,9 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use duractor_journal::{
-    Ack, EntityId, Env, Member, RequestId, Seq, ShardId, SharedShardMap, Tenant, wait::Boxed,
+    Ack, EntityId, Env, Member, RequestId, Seq, SharedShardMap, Tenant, wait::Boxed,
 };
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
@@ -32,15 +33,13 @@ use crate::{
         event_sourced::EventSourced, metadata::Metadata, trace::Tracer,
     },
     net::link::Certificates,
-    runtime::{
-        entity_ref::{generate_request_id, send_in_background},
-        stores::Stores,
-    },
+    runtime::entity_ref::{generate_request_id, send_in_background},
     services::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
         schemas::client::ClientShapes,
+        store::{backend::ShapeCheck, totals::Stores},
     },
-    sharding::router::{Outgoing, Route, Router},
+    sharding::router::{ClientCommands, Outgoing, Route, Router, decode_remote_reply},
     support::task::deadline,
 };
 
@@ -163,7 +162,8 @@ impl Client {
         let env = parts.env.clone();
         let (connection, map) = ClientConnection::begin(parts).await?;
         let shards = map.count();
-        let router = Router::start(connection.transport(), map.clone(), &env);
+        let router =
+            Router::start(connection.transport(), map.clone(), ClientCommands::default(), &env);
         let (closed, stores) = (AtomicBool::new(false), Arc::default());
         let shapes = ClientShapes::new(router.clone(), map.initial());
         // If this fails, the first command tries again.
@@ -229,17 +229,10 @@ impl Client {
     ) -> Result<Vec<String>, AskError> {
         let ask = |address: EntityId, question: Keys| -> BoxFuture<'_, _> {
             Box::pin(async move {
-                let (payload, options) =
-                    (&question.encode().map_err(AskError::Codec)?, &Options::default());
-                let (command, version) = (Keys::NAME, Keys::VERSION);
-                let outgoing = Outgoing { entity: &address, command, version, payload, options };
-                self.inner.ask::<Keys>(&outgoing, None, (true, deadline(REQUEST_TIMEOUT))).await
+                self.inner.request(&address, question, deadline(REQUEST_TIMEOUT)).await
             })
         };
-        duractor_journal::wait::Boxed::new(
-            Search::begin(tenant, kind, after, max, &self.inner.map)?.run(&ask),
-        )
-        .await
+        Boxed::new(Search::begin(tenant, kind, after, max, &self.inner.map)?.run(&ask)).await
     }
 
     /// Returns the members and their addresses, as last reported by a member.
@@ -410,46 +403,54 @@ impl<E: Handle<C>, C: Command> IntoFuture for ClientAsk<E, C> {
             check_known::<E, C>()?;
             let payload = command.encode().map_err(AskError::Codec)?;
             let ClientRef { inner, id, .. } = entity;
-            let outgoing = Outgoing {
-                entity: &id,
-                command: C::NAME,
-                version: C::VERSION,
-                payload: &payload,
-                options: &options,
-            };
-            inner.ask::<C>(&outgoing, Some(E::KIND), (options.request_id.is_some(), deadline)).await
+            let outgoing = Outgoing::of::<C>(&id, &payload, &options);
+            let shape = Some((E::KIND, CommandLayout::of::<C>()));
+            let tries = (options.request_id.is_some(), deadline);
+            decode_remote_reply::<C>(inner.send(&outgoing, shape, tries).await?)
         })
     }
 }
 
 impl Inner {
-    async fn ask<C: Command>(
+    /// Sends one of the framework's own commands, which is safe to repeat.
+    async fn request<C: Command>(
         &self,
-        outgoing: &Outgoing<'_>,
-        checked_kind: Option<&'static str>,
-        (repeatable, deadline): (bool, Instant),
+        to: &EntityId,
+        command: C,
+        until: Instant,
     ) -> Result<C::Reply, AskError> {
-        let closed = || self.closed.load(Relaxed).then_some(AskError::ShuttingDown);
-        if let Some(error) = closed() {
-            return Err(error);
-        }
-        let shard: ShardId = self.map.of(outgoing.entity);
-        let mut way = Route::new(Some(self.router.clone()), shard, repeatable, deadline);
-        loop {
-            let checked = match checked_kind {
-                Some(kind) => {
-                    self.shapes.check((kind, shard), &CommandLayout::of::<C>(), deadline).await
+        let payload = command.encode().map_err(AskError::Codec)?;
+        let options = Options::default();
+        let outgoing = Outgoing::of::<C>(to, &payload, &options);
+        decode_remote_reply::<C>(self.send(&outgoing, None, (true, until)).await?)
+    }
+
+    /// Sends an encoded command, after checking its shape. Returns the responding node and its
+    /// reply.
+    #[inline(never)]
+    fn send<'a>(
+        &'a self,
+        outgoing: &'a Outgoing<'a>,
+        shape: ShapeCheck,
+        (repeatable, until): (bool, Instant),
+    ) -> BoxFuture<'a, Result<(Member, Bytes), AskError>> {
+        Box::pin(async move {
+            let closed = || self.closed.load(Relaxed).then_some(AskError::ShuttingDown);
+            closed().map_or(Ok(()), Err)?;
+            let shard = self.map.of(outgoing.entity);
+            let mut way = Route::new(Some(self.router.clone()), shard, repeatable, until);
+            loop {
+                let attempt = async {
+                    if let Some((kind, layout)) = &shape {
+                        self.shapes.check((*kind, shard), layout, until).await?;
+                    }
+                    way.try_remote(outgoing, None).await
+                };
+                match attempt.await {
+                    Ok(reply) => return Ok(reply),
+                    Err(error) => way.failed(error, closed).await?,
                 }
-                None => Ok(()),
-            };
-            let result = match checked {
-                Ok(()) => way.ask::<C>(outgoing, None).await,
-                Err(error) => Err(error),
-            };
-            match result {
-                Ok(reply) => return Ok(reply),
-                Err(error) => way.failed(error, closed).await?,
             }
-        }
+        })
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     entity::error::AskError,
     runtime::mailbox::EntityRegistry,
     services::{
-        erasure::{EraseError, ErasureStatus, caller, tenant},
+        erasure::{EraseError, ErasureStatus, caller, state::ErasureState, tenant},
         erasure_notice as notice,
         inspect::Listed,
     },
@@ -104,7 +104,7 @@ impl Node {
     /// Returns the number of overdue erasures in the shards that this node owns. It does no I/O.
     #[must_use]
     pub fn local_overdue_erasures(&self) -> u64 {
-        self.shared.observed.erasure.overdue.load(Relaxed)
+        self.shared.state::<ErasureState>().overdue.load(Relaxed)
     }
 
     /// Returns whether a kind is registered on this node with

@@ -3,7 +3,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | this module | the running [`Node`] |
-//! | `assemble` | opening the stores and starting the actors |
+//! | `assemble` | opening the stores, and starting the actors and the services |
 //! | `builder` | [`NodeBuilder`] and its options, including singletons and similar tasks, and joining a cluster |
 //! | `events` | the stream of cluster events |
 //! | `lineage` | the lineage of the node's data, and resuming paused work |
@@ -18,7 +18,6 @@ mod lineage;
 mod parts;
 mod projections;
 mod query;
-mod split;
 mod storage;
 mod store;
 pub(crate) mod tenant;
@@ -36,25 +35,24 @@ use crate::{
     runtime::{
         command_counters::CommandStats,
         entity_ref::{EntityRef, find_kind},
-        error::NodeError,
         metrics::{
             Metrics,
             series::{Series, Traffic},
         },
-        node_context::NodeContext,
-        ownership_watcher::AllKinds,
-        supervisor::{Root, RootMessage, actor_error},
+        node_context::{AllKinds, NodeContext},
+        service::Services,
+        supervisor::Root,
     },
     services::{
         coordination::{
-            Barrier, CoordinationError, Lock, Semaphore, Session, SessionOptions, Sessions,
+            Barrier, CoordinationError, CoordinationService, Lock, Semaphore, Session,
+            SessionOptions,
         },
         inspect::Inspector,
-        leader::Leader,
+        leader::{Leader, LeaderService},
         query::keys::Search,
         schedule::{ResetSchedule, Schedules},
-        schemas::{StoredSchemas, startup::Recorder},
-        singleton::{SingletonSpec, supervise_all},
+        schemas::StoredSchemas,
         transaction::Transaction,
     },
     sharding::singleton_tracker::Ending,
@@ -90,12 +88,9 @@ pub struct Node {
     /// Whether the node started the cluster, and therefore shuts it down.
     owns_cluster: bool,
     shutdown_timeout: Duration,
-    sessions: Arc<Sessions>,
-    session: SessionOptions,
-    leader: Leader,
+    services: Arc<Services>,
     lifecycle: Arc<parts::Lifecycle>,
     events: Arc<events::EventSource>,
-    erasures: std::sync::Weak<crate::services::erasure::service::Erasures>,
 }
 
 impl Node {
@@ -186,13 +181,14 @@ impl Node {
     /// [`NodeBuilder::session`] sets its lease duration and label.
     #[must_use]
     pub fn session(&self) -> &Session {
-        self.sessions.own(&self.shared, &self.kinds, &self.session)
+        let CoordinationService { sessions, options, .. } = self.services.get();
+        sessions.own(&self.shared, &self.kinds, options)
     }
 
     /// Opens an additional session, which has its own lease and ends independently.
     #[must_use]
     pub fn open_session(&self, options: SessionOptions) -> Session {
-        self.sessions.open(&self.shared, &self.kinds, options)
+        self.services.get::<CoordinationService>().sessions.open(&self.shared, &self.kinds, options)
     }
 
     /// Returns the named lock for the node's own session.
@@ -236,7 +232,7 @@ impl Node {
     /// work.
     #[must_use]
     pub fn leader(&self) -> &Leader {
-        &self.leader
+        self.services.get::<LeaderService>().leader()
     }
 
     /// Starts building a transaction, which executes commands on several entities atomically. See
@@ -338,8 +334,8 @@ impl Node {
 
     async fn shutdown_inner(&self) {
         self.lifecycle.begin_stop();
-        if let Some(backup) = self.shared.backup.get().and_then(|hooks| hooks.upgrade()) {
-            backup.before_shutdown().await;
+        for service in &self.services.0 {
+            service.begin_shutdown(&self.shared).await;
         }
         let started = Instant::now();
         let finish = self.shutdown_timeout / 2;
@@ -356,7 +352,9 @@ impl Node {
         }
         let left = self.shutdown_timeout.saturating_sub(started.elapsed().min(finish));
         if is_open {
-            self.sessions.settle().await;
+            for service in &self.services.0 {
+                service.stop().await;
+            }
         }
         if self.shared.close() {
             tracing::info!("the node is shutting down");
@@ -390,27 +388,6 @@ impl Node {
         let shards = (0..self.shared.journal.shards()).map(ShardId);
         let shards = shards.filter_map(|shard| self.shared.shard(shard));
         shards.map(|shard| shard.runs.end(within)).collect()
-    }
-
-    /// Finishes recording this release's shapes. Stops the node if they turn out to conflict.
-    async fn record_shapes(self, recorder: Recorder) -> Result<Self, NodeError> {
-        match recorder.finish().await {
-            Ok(task) => self.root.cast(RootMessage::Keep(task)).map_err(actor_error)?,
-            Err(error) => {
-                self.kill().await;
-                return Err(error);
-            }
-        }
-        Ok(self)
-    }
-
-    fn run_singletons(self, plans: Vec<SingletonSpec>) -> Result<Self, NodeError> {
-        for plan in plans {
-            for task in supervise_all(&self.shared, &plan)? {
-                self.root.cast(RootMessage::Keep(task)).map_err(actor_error)?;
-            }
-        }
-        Ok(self)
     }
 
     /// Stops the node immediately without finishing anything, as if the process had died. Intended

@@ -12,6 +12,7 @@ use crate::{
     entity::error::AskError,
     runtime::backup_hooks::BackupHooks,
     runtime::encryption::EncryptionStatus,
+    services::backup::Archiver,
     sharding::snapshot_replication::Fetched,
     support::task::until,
 };
@@ -105,25 +106,11 @@ impl Node {
     /// Connects the node to its archiver. Only the first call has an effect.
     #[doc(hidden)]
     pub fn attach_backup(&self, hooks: Weak<dyn BackupHooks>) {
-        self.shared.backup.get_or_init(|| hooks);
+        self.shared.state::<Archiver>().get_or_init(|| hooks);
     }
 
     pub(crate) fn mute_metrics(&self) {
         self.metrics.muted.get_or_init(|| ());
-    }
-
-    /// Logs an error unless an archiver is attached soon.
-    pub(super) fn expect_backup(&self) {
-        let shared = Arc::downgrade(&self.shared);
-        tokio::spawn(async move {
-            tokio::time::sleep(std::time::Duration::from_secs(10)).await;
-            if shared.upgrade().is_some_and(|shared| shared.backup.get().is_none()) {
-                tracing::error!(
-                    "backup.url is set, but this program takes no backups; start the node with \
-                     `start_with_admin`, or use the duractor-backup crate"
-                );
-            }
-        });
     }
 
     /// Returns the node's encryption keys, and how many of its files need each of them.

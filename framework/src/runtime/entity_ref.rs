@@ -670,13 +670,7 @@ impl Routed {
             let sent = offer::<E, C>(&self.kind, &self.id, command, self.options.clone());
             return self.here::<C>(sent).await;
         }
-        let outgoing = Outgoing {
-            entity: &self.id,
-            command: C::NAME,
-            version: C::VERSION,
-            payload: &self.payload,
-            options: &self.options,
-        };
+        let outgoing = Outgoing::of::<C>(&self.id, &self.payload, &self.options);
         self.way.ask::<C>(&outgoing, self.kind.known_leader(self.way.shard())).await
     }
 }

@@ -19,7 +19,10 @@ use tokio::{
 
 use crate::{
     cluster::HandoffHooks,
-    runtime::node_context::{DynRegistry, NodeContext, OwnershipMessage, Shard},
+    runtime::{
+        node_context::{NodeContext, OwnershipMessage, Shard},
+        split::SplitRules,
+    },
     sharding::{router::MAX_PRELOAD, singleton_tracker::Ending},
 };
 
@@ -29,15 +32,14 @@ const LEADER_REPORT_DELAY: Duration = Duration::from_millis(20);
 /// The cluster's view of a node's entities.
 pub(crate) struct Entities {
     shared: Weak<NodeContext>,
-    kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
+    split: SplitRules,
     /// The number of handoffs so far.
     handoffs: AtomicU64,
 }
 
 impl Entities {
-    pub(crate) fn new(shared: &Arc<NodeContext>, kinds: &Arc<Vec<Arc<dyn DynRegistry>>>) -> Self {
-        let (shared, kinds) = (Arc::downgrade(shared), Arc::downgrade(kinds));
-        Self { shared, kinds, handoffs: AtomicU64::new(0) }
+    pub(crate) fn new(shared: &Arc<NodeContext>, split: SplitRules) -> Self {
+        Self { shared: Arc::downgrade(shared), split, handoffs: AtomicU64::new(0) }
     }
 
     /// Returns the node's context, unless the node is shutting down.
@@ -47,7 +49,7 @@ impl Entities {
 
     /// Asks the next owner to preload the most-used entities, so that they start quickly there.
     async fn preload(&self, shared: &NodeContext, shard: ShardId, to: Member) {
-        let (Some(router), Some(kinds)) = (&shared.router, self.kinds.upgrade()) else { return };
+        let (Some(router), Some(kinds)) = (&shared.router, shared.all_kinds()) else { return };
         let millis = shared.millis(Instant::now());
         let hottest = kinds.iter().map(|kind| kind.hottest(shard, millis, MAX_PRELOAD));
         let mut hottest: Vec<_> = hottest.flatten().collect();
@@ -120,7 +122,7 @@ impl HandoffHooks for Entities {
     }
 
     fn check_split(&self, shard: ShardId) -> BoxFuture<'static, Result<Vec<EntityId>, String>> {
-        let checked = self.shared().and_then(|shared| Some(shared.split_check.get()?(shard)));
+        let checked = self.shared().map(|shared| self.split.clone().check(shared, shard));
         Box::pin(async move { checked.ok_or("the node is starting or shutting down")?.await })
     }
 

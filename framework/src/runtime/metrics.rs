@@ -3,8 +3,8 @@
 //! Commands only update atomic counters. The series are computed from those on request, and
 //! periodically for the application's `metrics` recorder.
 
-mod collect;
-mod names;
+pub(crate) mod collect;
+pub(crate) mod names;
 pub(crate) mod recorder;
 pub(crate) mod series;
 
@@ -14,11 +14,14 @@ use std::{
     sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
-use self::series::{Series, Traffic};
+use self::{
+    collect::Collector,
+    series::{Series, Traffic},
+};
 use crate::{
     cluster::Cluster,
     entity::erased_effect::panic_text,
-    runtime::{node_context::NodeContext, ownership_watcher::AllKinds},
+    runtime::node_context::{AllKinds, NodeContext},
 };
 
 /// The source of a node's metrics.
@@ -26,6 +29,7 @@ pub(crate) struct Metrics {
     shared: Arc<NodeContext>,
     kinds: AllKinds,
     cluster: Option<Cluster>,
+    services: Vec<Collector>,
     /// The gauges that were last published to the recorder.
     published: Mutex<BTreeSet<metrics::Key>>,
     /// Set once nothing is to be published any more.
@@ -33,12 +37,24 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new(shared: Arc<NodeContext>, kinds: AllKinds, cluster: Option<Cluster>) -> Self {
-        Self { shared, kinds, cluster, published: Mutex::default(), muted: OnceLock::new() }
+    pub(crate) fn new(
+        shared: Arc<NodeContext>,
+        kinds: AllKinds,
+        cluster: Option<Cluster>,
+        services: Vec<Collector>,
+    ) -> Self {
+        Self {
+            shared,
+            kinds,
+            cluster,
+            services,
+            published: Mutex::default(),
+            muted: OnceLock::new(),
+        }
     }
 
     pub(crate) fn series(&self) -> Vec<Series> {
-        collect::all(&self.shared, &self.kinds, self.cluster.as_ref())
+        collect::all(&self.shared, &self.kinds, self.cluster.as_ref(), &self.services)
     }
 
     pub(crate) fn traffic(&self) -> Traffic {

@@ -2,7 +2,7 @@
 //!
 //! A command waits in a `mailbox` until the entity's `actor` handles it. Each shard's `supervisor`
 //! spawns and passivates these actors, and the `ownership_watcher` stops them when the node loses
-//! the shard.
+//! the shard. Features plug in as a `service`, and no module of this layer imports one.
 
 pub(crate) mod actor;
 pub(crate) mod all_voters;
@@ -12,15 +12,15 @@ pub(crate) mod command_counters;
 pub(crate) mod dispatch;
 pub(crate) mod encryption;
 pub(crate) mod entity_ref;
-pub(crate) mod erasure_state;
 pub(crate) mod error;
 pub(crate) mod handoff;
 pub(crate) mod history;
 pub(crate) mod idle_tracker;
+pub(crate) mod inbound;
+pub(crate) mod kind;
 pub(crate) mod lineage_watch;
 pub(crate) mod mailbox;
 pub(crate) mod metrics;
-pub(crate) mod moved_shards;
 pub(crate) mod node_context;
 pub(crate) mod observed;
 pub(crate) mod ownership_watcher;
@@ -29,9 +29,8 @@ pub(crate) mod readers;
 pub(crate) mod registry;
 pub(crate) mod remote_inspect;
 pub(crate) mod replica_cache;
-pub(crate) mod site_role;
-pub(crate) mod site_watch;
-pub(crate) mod stores;
+pub(crate) mod service;
+pub(crate) mod split;
 pub(crate) mod supervisor;
 pub(crate) mod system_commands;
 pub(crate) mod tenant_limiter;

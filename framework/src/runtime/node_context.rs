@@ -1,6 +1,9 @@
 //! The context shared by all entities of a node: its journal, snapshot store, limits and status.
 
+mod admission;
+
 use std::{
+    any::Any,
     future::poll_fn,
     sync::{
         Arc, OnceLock, Weak,
@@ -23,6 +26,7 @@ use tokio::{
     time::Instant,
 };
 
+pub(crate) use self::admission::Admission;
 use crate::{
     cluster::model::lineage::Lineage,
     cluster::{
@@ -42,9 +46,9 @@ use crate::{
         txn::RawStep,
     },
     runtime::{
-        backup_hooks::BackupHooks, clock_watch::ClockWatch, command_counters::CommandCounters,
-        lineage_watch::LineageWatch, observed::Observed, quarantine_log::QuarantineLog,
-        readers::Reader, site_watch::SiteWatch, tenant_limiter::TenantLimiter, watchdog::Watchdog,
+        clock_watch::ClockWatch, command_counters::CommandCounters, lineage_watch::LineageWatch,
+        observed::Observed, quarantine_log::QuarantineLog, tenant_limiter::TenantLimiter,
+        watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -197,22 +201,19 @@ pub(crate) struct Shard {
     pub(crate) actor: ActorRef<ShardMessage>,
     pub(crate) hold: ShardOwnership,
     pub(crate) runs: Arc<SingletonTracker>,
-    /// Held while an import writes to the shard.
-    pub(crate) importing: tokio::sync::Mutex<()>,
-    /// The version of the site's record that the latest claim has read.
-    pub(crate) role_version: AtomicU64,
 }
 
 impl Shard {
     pub(crate) fn new(shard: ShardId, actor: ActorRef<ShardMessage>) -> Self {
-        let (runs, importing, role_version) = Default::default();
-        Self { actor, hold: ShardOwnership::new(shard), runs, importing, role_version }
+        Self { actor, hold: ShardOwnership::new(shard), runs: Arc::default() }
     }
 }
 
-/// Returns the entities that must stay in a shard when it is split, or why it cannot be split now.
-pub(crate) type SplitCheck =
-    Box<dyn Fn(ShardId) -> BoxFuture<'static, Result<Vec<EntityId>, String>> + Send + Sync>;
+/// The registries of all kinds.
+pub(crate) type AllKinds = Arc<Vec<Arc<dyn DynRegistry>>>;
+
+/// The states of a node's services, one of each type.
+pub(crate) type States = Vec<Box<dyn Any + Send + Sync>>;
 
 /// A message to the node's ownership watcher.
 pub(crate) enum OwnershipMessage {
@@ -288,18 +289,18 @@ pub(crate) struct NodeContext {
     pub(crate) observed: Observed,
     /// The lineage of the writer epochs. See also [`current_lineage`](Self::current_lineage).
     pub(crate) lineage: LineageWatch,
-    pub(crate) site: SiteWatch,
-    pub(crate) multi_site_kinds: OnceLock<Vec<&'static str>>,
+    pub(crate) admission: Arc<dyn Admission>,
+    states: States,
     /// The load on each shard.
     pub(crate) load: Arc<Load>,
     /// The origin for millisecond timestamps, which keeps them small.
     pub(crate) start: Instant,
     pub(crate) clock_watch: ClockWatch,
     pub(crate) shards: OnceLock<PerShard<Shard>>,
-    pub(crate) split_check: OnceLock<SplitCheck>,
     /// The channel to the ownership watcher.
     pub(crate) watcher: OnceLock<mpsc::UnboundedSender<OwnershipMessage>>,
     pub(crate) kinds: OnceLock<Weak<Kinds>>,
+    pub(crate) all_kinds: OnceLock<Weak<Vec<Arc<dyn DynRegistry>>>>,
     /// The shapes that were recorded when the node started, including its own.
     pub(crate) shapes: OnceLock<Catalog>,
     /// The receiver of encoded commands.
@@ -312,7 +313,6 @@ pub(crate) struct NodeContext {
     pub(crate) mixed_versions: AtomicBool,
     /// The highest level that every member supports.
     pub(crate) level: AtomicU16,
-    pub(crate) backup: OnceLock<Weak<dyn BackupHooks>>,
     pub(crate) tracer: OnceLock<Arc<dyn Tracer>>,
     /// Set if the node's data is encrypted.
     pub(crate) keyring: OnceLock<duractor_journal::encryption::Keyring>,
@@ -337,6 +337,7 @@ impl NodeContext {
         journal: Arc<dyn Journal>,
         snapshots: Arc<dyn SnapshotStore>,
         (replicator, router): (Option<Arc<SnapshotReplicator>>, Option<Arc<Router>>),
+        (states, admission): (States, Arc<dyn Admission>),
         recoveries: usize,
         max_open: u64,
     ) -> Arc<Self> {
@@ -347,7 +348,6 @@ impl NodeContext {
         Arc::new(Self {
             load,
             map,
-            split_check: OnceLock::new(),
             env,
             runtime: Handle::current(),
             journal,
@@ -364,20 +364,20 @@ impl NodeContext {
             watchdog: Watchdog::new(),
             observed: Observed::default(),
             lineage: LineageWatch::default(),
-            site: SiteWatch::default(),
-            multi_site_kinds: OnceLock::new(),
+            admission,
+            states,
             start: Instant::now(),
             clock_watch,
             shards: OnceLock::new(),
             watcher: OnceLock::new(),
             kinds: OnceLock::new(),
+            all_kinds: OnceLock::new(),
             shapes: OnceLock::new(),
             host: OnceLock::new(),
             wakeups: OnceLock::new(),
             handoff_hooks: OnceLock::new(),
             mixed_versions: AtomicBool::new(false),
             level: AtomicU16::new(LEVEL),
-            backup: OnceLock::new(),
             tracer: OnceLock::new(),
             keyring: OnceLock::new(),
             quarantine_log: QuarantineLog::default(),
@@ -389,6 +389,16 @@ impl NodeContext {
             closed: Notify::new(),
             failing: Notify::new(),
         })
+    }
+
+    /// Returns the state that a service has declared. This is a short search without a lock.
+    pub(crate) fn state<T: Any>(&self) -> &T {
+        self.states.iter().find_map(|it| it.downcast_ref()).expect("a service declares this state")
+    }
+
+    /// Returns the registries of all kinds, or `None` before the node starts and once it is gone.
+    pub(crate) fn all_kinds(&self) -> Option<AllKinds> {
+        self.all_kinds.get()?.upgrade()
     }
 
     /// Returns a shard, or `None` before the node has started.
@@ -426,23 +436,14 @@ impl NodeContext {
         })))
     }
 
-    /// Returns the projection and the shard of each worker that should run on this node.
-    pub(crate) fn projection_workers(&self) -> Vec<(&Reader, ShardId)> {
-        let owns = |shard| self.shard(shard).is_some_and(|it| it.hold.epoch().is_some());
-        let readers = self.observed.readers.all().iter();
-        let all = readers.flat_map(|it| (0..self.journal.shards()).map(move |n| (it, ShardId(n))));
-        all.filter(|(reader, shard)| reader.is_local || self.site.is_primary() && owns(*shard))
-            .collect()
-    }
-
-    /// Returns the lineage, which the promotion of a standby changes while the node runs.
+    /// Returns the lineage, which a change of the role changes while the node runs.
     pub(crate) fn current_lineage(&self) -> Lineage {
-        self.site.lineage(self.lineage.state().lineage).0
+        self.admission.lineage(self.lineage.state().lineage).0
     }
 
     /// Returns the number that stands for a writer epoch in fencing tokens.
     pub(crate) fn token_epoch(&self, epoch: Term) -> Term {
-        Term(epoch.0 + self.site.lineage(self.lineage.state().lineage).1)
+        Term(epoch.0 + self.admission.lineage(self.lineage.state().lineage).1)
     }
 
     /// Returns the milliseconds since the node started.

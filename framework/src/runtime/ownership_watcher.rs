@@ -12,7 +12,7 @@ use tokio::{
 
 use crate::{
     entity::error::{AskError, has_stopped},
-    runtime::node_context::{DynRegistry, NodeContext, OwnershipMessage},
+    runtime::node_context::{AllKinds, NodeContext, OwnershipMessage},
     sharding::ownership::ShardOwnership,
     support::task::AbortOnDrop,
 };
@@ -29,9 +29,6 @@ const OUTCOME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a shard handoff waits for work in progress.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The registries of all entity kinds on a node.
-pub(crate) type AllKinds = Arc<Vec<Arc<dyn DynRegistry>>>;
 
 /// The task that drives the state transitions of each shard's [`ShardOwnership`].
 pub(crate) struct OwnershipWatcher {
@@ -275,7 +272,7 @@ async fn send_claim(shared: &NodeContext, shard: ShardId) -> Result<Term, Journa
         shard.hold.begin_claim(shared.env.clock.suspended());
     }
     let epoch = shared.journal.claim(shard).await?;
-    super::site_role::after_claim(shared, shard).await?;
+    shared.admission.after_claim(shared, shard).await?;
     Ok(epoch)
 }
 

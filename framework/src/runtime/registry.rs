@@ -238,10 +238,7 @@ impl DynRegistry for EntityRegistry {
             return reply.send(Err(AskError::UnknownCommand { kind, command }));
         };
         let Some(envelope) = door(RawCommand { version, payload, options, reply }) else { return };
-        if let Err(RejectedCommand { error, mut envelope }) = self.offer(&entity, envelope) {
-            envelope.reject(error);
-            envelope.send();
-        }
+        self.offer(&entity, envelope).unwrap_or_else(RejectedCommand::reply);
     }
 
     fn hottest(&self, shard: ShardId, now: u64, n: usize) -> Vec<(u64, EntityId)> {
@@ -259,10 +256,7 @@ impl DynRegistry for EntityRegistry {
     }
 
     fn wake(self: Arc<Self>, id: &EntityId, tell: Completion) {
-        if let Err(RejectedCommand { error, mut envelope }) = self.offer(id, wake(tell)) {
-            envelope.reject(error);
-            envelope.send();
-        }
+        self.offer(id, wake(tell)).unwrap_or_else(RejectedCommand::reply);
     }
 
     fn follow_ups(
@@ -297,10 +291,7 @@ impl DynRegistry for EntityRegistry {
             },
         };
         let stepping = StepEnvelope::boxed(step, name, options, Some(reply));
-        if let Err(RejectedCommand { error, mut envelope }) = self.offer(&entity, stepping) {
-            envelope.reject(error);
-            envelope.send();
-        }
+        self.offer(&entity, stepping).unwrap_or_else(RejectedCommand::reply);
     }
 
     fn sweep(&self, now: u64) {

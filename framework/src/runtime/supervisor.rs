@@ -176,6 +176,11 @@ pub(crate) async fn start_root(
     Ok(root)
 }
 
+/// Keeps a task running for as long as the root actor lives.
+pub(crate) fn keep(root: &Root, task: AbortOnDrop) -> Result<(), NodeError> {
+    root.cast(RootMessage::Keep(task)).map_err(actor_error)
+}
+
 /// Starts a shard's actor, supervised by the root actor.
 pub(crate) async fn start_shard(root: &Root) -> Result<ActorRef<ShardMessage>, NodeError> {
     let spawned = Actor::spawn_linked(None, ShardActor, (), root.get_cell()).await;
@@ -186,6 +191,6 @@ fn spawn_error(error: ractor::SpawnErr) -> NodeError {
     actor_error(duractor_journal::spawn::spawn_failure(&error))
 }
 
-pub(crate) fn actor_error(error: impl std::fmt::Display) -> NodeError {
+fn actor_error(error: impl std::fmt::Display) -> NodeError {
     NodeError::Actor { reason: error.to_string() }
 }

@@ -22,6 +22,7 @@ use std::{
 
 use duractor_journal::{EntityId, InvalidId, Position, ShardId, Tenant, Term, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -37,13 +38,17 @@ use crate::{
         entity_ref::EntityRef,
         error::NodeError,
         node_context::{NodeContext, OwnershipGuard, Shard},
-        observed::SingletonRuns,
+        service::{Declarations, Service, Starting, Startup},
+        supervisor::{Root, keep},
     },
     sharding::{
         ownership::ShardOwnership,
         singleton_tracker::{Running, SingletonTracker},
     },
-    support::{listing::Listed, task::AbortOnDrop},
+    support::{
+        listing::{Listed, Listing},
+        task::AbortOnDrop,
+    },
 };
 
 /// The initial delay before a singleton that ended is restarted. It doubles up to `RESTART_MAX`,
@@ -60,6 +65,56 @@ const KIND: &str = "singleton";
 const WORKER: &str = "worker";
 
 type Run = dyn Fn(Singleton) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync;
+
+#[derive(Default)]
+pub(crate) struct SingletonService {
+    /// The application's singletons, schedules and workers.
+    pub(crate) specs: Vec<Result<SingletonSpec, NodeError>>,
+}
+
+impl Service for SingletonService {
+    fn declare(&self, node: &mut Declarations) {
+        node.state(AllSingletons::default());
+        node.singleton_names.extend(self.specs.iter().flatten().map(|it| it.name().to_owned()));
+    }
+
+    fn check(&mut self, declared: &Declarations) -> Result<(), NodeError> {
+        if let Some(error) = self.specs.iter().find_map(|spec| spec.as_ref().err()) {
+            return Err(error.clone());
+        }
+        let mut names = declared.singleton_names.clone();
+        names.sort_unstable();
+        match names.windows(2).find(|pair| pair[0] == pair[1]) {
+            Some(duplicate) => Err(NodeError::DuplicateSingleton { name: duplicate[0].clone() }),
+            None => Ok(()),
+        }
+    }
+
+    fn start<'a>(&'a mut self, node: &'a Startup, root: &'a Root) -> Starting<'a> {
+        Box::pin(async move {
+            for spec in std::mem::take(&mut self.specs) {
+                for task in supervise_all(&node.shared, &spec?)? {
+                    keep(root, task)?;
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+/// All registered singletons by name, wherever they run.
+pub(crate) type AllSingletons = Arc<Listing<Arc<str>, SingletonRuns>>;
+
+/// A singleton's runs on one node. Exchanged between releases as JSON.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct SingletonRuns {
+    pub(crate) shard: ShardId,
+    /// The cron expression, if the singleton runs a schedule.
+    pub(crate) schedule: Option<String>,
+    /// When the current run started.
+    pub(crate) since: Option<Timestamp>,
+    pub(crate) failures: u64,
+}
 
 /// A registered singleton. See [`NodeBuilder::singleton`](crate::NodeBuilder::singleton).
 #[derive(Clone)]
@@ -388,7 +443,7 @@ pub(crate) fn supervise_all(
     let schedule = if let Place::Schedule(it) = &plan.place { Some(it.clone()) } else { None };
     let start = move |name: Arc<str>, index, shard| {
         let runs = SingletonRuns { shard, schedule: schedule.clone(), since: None, failures: 0 };
-        let listed = node.observed.singletons.add(name.clone(), runs);
+        let listed = node.state::<AllSingletons>().add(name.clone(), runs);
         let singleton = Singleton::local(&node, name, index, shard);
         AbortOnDrop::new(&tokio::spawn(supervise(node.clone(), singleton, run.clone(), listed)))
     };
@@ -469,7 +524,7 @@ async fn begin(
 ) -> (Term, Running) {
     loop {
         let epoch =
-            hold.until(|| hold.exclusive_epoch().filter(|_| shared.site.is_primary())).await;
+            hold.until(|| hold.exclusive_epoch().filter(|_| shared.admission.is_active())).await;
         shared.lineage.known(epoch).await;
         let running = runs.begin().await;
         // The shard may have been lost meanwhile.

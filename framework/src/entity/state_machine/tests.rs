@@ -130,7 +130,11 @@ impl Harness {
     }
 
     fn add(&mut self, by: u8) -> (PendingBatch, ReplyReceiver) {
-        let (Decision::Submit(draft), reply) = self.command(Add(by), Options::default()) else {
+        self.add_with(by, Options::default())
+    }
+
+    fn add_with(&mut self, by: u8, options: Options) -> (PendingBatch, ReplyReceiver) {
+        let (Decision::Submit(draft), reply) = self.command(Add(by), options) else {
             panic!("expected a batch")
         };
         (draft, reply)
@@ -255,9 +259,7 @@ fn duplicate_of_failed_in_flight_request_has_unknown_outcome() {
     let mut harness = Harness::new();
     let options =
         || Options { request_id: Some(RequestId::new("r").unwrap()), ..Options::default() };
-    let (Decision::Submit(draft), mut first) = harness.command(Add(1), options()) else {
-        panic!("expected a batch")
-    };
+    let (draft, mut first) = harness.add_with(1, options());
     assert!(draft.request.is_some_and(|request| request.id.as_str() == "r"));
     let (Decision::Held, mut repeat) = harness.command(Add(1), options()) else {
         panic!("expected a duplicate")
@@ -318,15 +320,11 @@ fn oversized_delivery_reply_is_not_stored() {
         wants_reply: true,
     };
     let options = |number| Options { origin: Some(Box::new(origin(number))), ..Options::default() };
-    let (Decision::Submit(draft), _) = harness.command(Add(1), options(1)) else {
-        panic!("expected a batch")
-    };
+    let (draft, _) = harness.add_with(1, options(1));
     let judge = |harness: &Harness, number| harness.core.meta.classify(&origin(number));
     assert!(matches!(judge(&harness, 1), DedupResult::Repeat(Some(_))));
     harness.rules.limits.max_payload_bytes = draft.events[1].payload.len() - 1;
-    let (Decision::Submit(draft), mut reply) = harness.command(Add(1), options(2)) else {
-        panic!("expected a batch despite the oversized reply")
-    };
+    let (draft, mut reply) = harness.add_with(1, options(2));
     assert_eq!((draft.expected, draft.last), (Seq(2), Seq(4)));
     assert_eq!(judge(&harness, 2), DedupResult::Repeat(None));
     harness.core.resolve(Seq(2), Ok(()));

@@ -1,7 +1,7 @@
 //! Builder methods that register singletons, schedules, workers, projections and leader-only
 //! handlers.
 
-use std::{collections::BTreeMap, future::Future};
+use std::future::Future;
 
 use super::NodeBuilder;
 use crate::{
@@ -10,10 +10,10 @@ use crate::{
     entity::erased_effect::BoxError,
     services::schemas::LEADER_KIND,
     services::{
-        leader::Leadership,
-        projection::{Plan, Projection, ProjectionSpec, Retention, Sink},
+        leader::{LeaderService, Leadership},
+        projection::{Plan, Projection, ProjectionService, ProjectionSpec, Sink},
         schedule::{self, Occurrence, Schedule},
-        singleton::{Singleton, SingletonSpec},
+        singleton::{Singleton, SingletonService, SingletonSpec},
     },
 };
 
@@ -64,7 +64,7 @@ impl NodeBuilder {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.singletons.push(SingletonSpec::new(name, run));
+        self.services.get_mut::<SingletonService>().specs.push(SingletonSpec::new(name, run));
         self
     }
 
@@ -118,7 +118,11 @@ impl NodeBuilder {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.singletons.push(schedule::plan(name, schedule.into(), run));
+        self.services.get_mut::<SingletonService>().specs.push(schedule::plan(
+            name,
+            schedule.into(),
+            run,
+        ));
         self
     }
 
@@ -158,7 +162,10 @@ impl NodeBuilder {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.singletons.extend(SingletonSpec::workers(name, count, run));
+        self.services
+            .get_mut::<SingletonService>()
+            .specs
+            .extend(SingletonSpec::workers(name, count, run));
         self
     }
 
@@ -174,7 +181,7 @@ impl NodeBuilder {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.singletons.push(SingletonSpec::each(name, run));
+        self.services.get_mut::<SingletonService>().specs.push(SingletonSpec::each(name, run));
         self
     }
 
@@ -182,25 +189,21 @@ impl NodeBuilder {
     /// shard's events. Register it on every node. A new projection starts with the first stored
     /// event.
     pub fn projection<P: Projection>(mut self, projection: P) -> Self {
-        self.projections.push(Plan::of(projection));
+        self.services.get_mut::<ProjectionService>().plans.push(Plan::of(projection));
         self
     }
 
     /// Registers one version of a projection into a [`Sink`]. Register it on every node. A new
     /// projection or version starts with the first stored event.
     pub fn project<V: Send + 'static, S: Sink<V>>(mut self, spec: ProjectionSpec<V, S>) -> Self {
-        self.projections.push(Plan::new(spec));
+        self.services.get_mut::<ProjectionService>().plans.push(Plan::new(spec));
         self
     }
 
     /// Sets the settings of projections. Defaults to those of the cluster's configuration.
-    pub fn projection_settings(self, settings: ProjectionsSection) -> Self {
-        Self { projection_settings: Some(settings), ..self }
-    }
-
-    /// Returns how each registered kind treats its old events.
-    pub(super) fn retentions(&self) -> BTreeMap<&'static str, Retention> {
-        self.kinds.iter().map(|entry| (entry.kind, entry.retention)).collect()
+    pub fn projection_settings(mut self, settings: ProjectionsSection) -> Self {
+        self.services.get_mut::<ProjectionService>().settings = Some(settings);
+        self
     }
 
     /// Registers a handler that only the cluster leader runs. Any node can call it with
@@ -240,8 +243,8 @@ impl NodeBuilder {
         C: crate::Command,
         F: Future<Output = C::Reply> + Send + 'static,
     {
-        self.release.shapes.extend(CommandLayout::of::<C>().declare(LEADER_KIND));
-        self.handlers.push(Box::new(move |handlers| handlers.add(handler)));
+        self.declared.shapes.extend(CommandLayout::of::<C>().declare(LEADER_KIND));
+        self.services.get_mut::<LeaderService>().add(handler);
         self
     }
 }

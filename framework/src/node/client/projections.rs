@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::{Client, ClientAsk, Inner};
 use crate::{
     codec::{command::Command, json::Json},
-    entity::{effect::Handle, erased_effect::Options, error::AskError},
+    entity::{effect::Handle, error::AskError},
     runtime::wakeups::shard_address,
     services::projection::{
         ConsistencyToken, ProjectionError,
@@ -16,7 +16,6 @@ use crate::{
         token::{Owners, token_of, wait_for},
         wire::{AskProjection, Request, Response},
     },
-    sharding::router::Outgoing,
     support::task::deadline,
 };
 
@@ -67,14 +66,9 @@ impl Owners for Inner {
         request: Request,
     ) -> BoxFuture<'a, Result<Response, AskError>> {
         Box::pin(async move {
-            let (entity, options) =
-                (&shard_address(&Tenant::DEFAULT, shard, map)?, &Options::default());
-            let payload =
-                &AskProjection { request: Json(request) }.encode().map_err(AskError::Codec)?;
-            let (command, version) = (AskProjection::NAME, AskProjection::VERSION);
-            let outgoing = Outgoing { entity, command, version, payload, options };
-            let tries = (true, deadline(REQUEST_TIMEOUT));
-            Ok(Inner::ask::<AskProjection>(self, &outgoing, None, tries).await?.0)
+            let address = shard_address(&Tenant::DEFAULT, shard, map)?;
+            let ask = AskProjection { request: Json(request) };
+            Ok(self.request(&address, ask, deadline(REQUEST_TIMEOUT)).await?.0)
         })
     }
 }

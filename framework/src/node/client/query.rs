@@ -16,8 +16,8 @@ use crate::{
         json::Json,
     },
     entity::{
-        erased_effect::Options, error::AskError, event_sourced::EventSourced, metadata::Metadata,
-        shapes, system_state::is_reserved,
+        error::AskError, event_sourced::EventSourced, metadata::Metadata, shapes,
+        system_state::is_reserved,
     },
     runtime::{
         actor::past::AsOf,
@@ -31,7 +31,6 @@ use crate::{
         source::{Remote, Source},
         wire::{ClientRead, Reply, Request},
     },
-    sharding::router::Outgoing,
     support::task::deadline,
 };
 
@@ -136,12 +135,8 @@ impl Remote for Reads {
     ) -> BoxFuture<'a, Result<Reply, AskError>> {
         Box::pin(async move {
             let has_records = !matches!(request, Request::End | Request::State { .. });
-            let payload =
-                &ClientRead { request: Json(request) }.encode().map_err(AskError::Codec)?;
-            let (command, version) = (ClientRead::NAME, ClientRead::VERSION);
-            let options = &Options::default();
-            let outgoing = Outgoing { entity, command, version, payload, options };
-            let reply = self.inner.ask::<ClientRead>(&outgoing, None, (true, until)).await?;
+            let reply =
+                self.inner.request(entity, ClientRead { request: Json(request) }, until).await?;
             if has_records {
                 let shard = self.map().of(entity);
                 self.inner.shapes.check_reads(&self.shapes, shard, deadline(ASK_TIMEOUT)).await?;

@@ -16,7 +16,7 @@ use crate::{
     },
     runtime::entity_ref::Stale,
     services::site::stale_read::StaleRead,
-    sharding::router::Outgoing,
+    sharding::router::{Outgoing, decode_remote_reply},
     support::task::deadline,
 };
 
@@ -47,9 +47,9 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
             let (until, shard) = (deadline(limit), at.map.of(entity));
             at.shapes.check((E::KIND, shard), &CommandLayout::of::<C>(), until).await?;
             let options = &Options { deadline: Some(until), ..options.clone() };
-            let (command, version) = (StaleRead::NAME, StaleRead::VERSION);
-            let outgoing = Outgoing { entity, command, version, payload: &payload, options };
-            let (revision, reply) = at.ask::<StaleRead>(&outgoing, None, (true, until)).await?;
+            let outgoing = Outgoing::of::<StaleRead>(entity, &payload, options);
+            let reply = at.send(&outgoing, None, (true, until)).await?;
+            let (revision, reply) = decode_remote_reply::<StaleRead>(reply)?;
             let reply = decode_reply::<C>(&reply).map_err(AskError::Codec)?;
             Ok::<_, AskError>(Stale { reply, revision: Seq(revision) })
         };

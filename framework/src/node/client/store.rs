@@ -1,6 +1,6 @@
 //! A client's stores.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, Env, Tenant};
@@ -9,16 +9,16 @@ use futures_util::future::BoxFuture;
 use super::{Client, query};
 use crate::{
     entity::{erased_effect::Options, error::AskError, system_state::Call},
-    runtime::stores::Stores,
     services::{
         query::source::Source,
         store::{
             Storable, Store,
             backend::{Backend, Target},
+            totals::Stores,
         },
         transaction::{TransactionError, TransactionReplies, remote::Plan},
     },
-    sharding::router::{Outgoing, Route},
+    sharding::router::Outgoing,
     support::task::deadline,
 };
 
@@ -66,24 +66,9 @@ impl Backend for ClientBackend {
             options.metadata.join_current_trace(&**tracer);
         }
         Box::pin(async move {
-            let closed = || inner.closed.load(Relaxed).then_some(AskError::ShuttingDown);
-            closed().map_or(Ok(()), Err)?;
             let outgoing =
                 Outgoing { entity, command, version: *version, payload, options: &options };
-            let shard = inner.map.of(entity);
-            let mut way = Route::new(Some(inner.router.clone()), shard, true, until);
-            loop {
-                let attempt = async {
-                    if let Some((kind, layout)) = &target.shape {
-                        inner.shapes.check((*kind, shard), layout, until).await?;
-                    }
-                    way.try_remote(&outgoing, None).await
-                };
-                match attempt.await {
-                    Ok((_, reply)) => return Ok(reply),
-                    Err(error) => way.failed(error, closed).await?,
-                }
-            }
+            Ok(inner.send(&outgoing, target.shape, (true, until)).await?.1)
         })
     }
 

@@ -37,7 +37,7 @@ pub(super) async fn begin(mailbox: &Mailbox) -> Result<OwnershipEpoch, Halt> {
                 // The lineage is part of this site's id in version vectors.
                 mailbox.kind.shared.lineage.known(started.epoch).await;
             }
-            return mailbox.check_site(true).map(|()| started).map_err(Halt::Refuse);
+            return mailbox.check_role(true).map(|()| started).map_err(Halt::Refuse);
         }
     }
 }

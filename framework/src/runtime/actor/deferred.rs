@@ -7,11 +7,7 @@ use duractor_snapshot::{Criteria, Saved};
 use futures_util::{StreamExt, stream};
 
 use super::post_commit::delete_events;
-use crate::runtime::{
-    mailbox::{EntityRegistry, Mailbox},
-    node_context::NodeContext,
-    readers::Deferred,
-};
+use crate::runtime::{mailbox::Mailbox, node_context::NodeContext, readers::Deferred};
 
 /// How long a deletion stays deferred at least. A busy entity's next snapshot completes it sooner.
 const MIN_AGE: Duration = Duration::from_secs(5);
@@ -42,7 +38,7 @@ pub(crate) async fn delete_deferred(shared: &NodeContext) {
 
 async fn delete(shared: &NodeContext, entity: EntityId, to: Seq) -> Option<()> {
     // The mailbox is not added to the directory, so this does not start the entity.
-    let mailbox = Mailbox::new(&entity, &EntityRegistry::named(shared, entity.kind())?);
+    let mailbox = Mailbox::new(&entity, &shared.registry(entity.kind())?);
     let epoch = mailbox.hold()?.epoch()?;
     let Some(replicator) = &shared.replicator else {
         delete_events(&mailbox, to, epoch).await;

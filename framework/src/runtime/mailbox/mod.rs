@@ -47,7 +47,6 @@ use crate::{
         system_state::{Origin, WorkItem, is_reserved},
         txn::Settled,
     },
-    runtime::site_watch::is_shared,
     runtime::{
         idle_tracker::{IdleTracker, Usage, Used},
         node_context::{NodeContext, ShardMessage},
@@ -126,6 +125,14 @@ pub(crate) enum Work {
 pub(crate) struct RejectedCommand {
     pub(crate) error: AskError,
     pub(crate) envelope: BoxEnvelope,
+}
+
+impl RejectedCommand {
+    /// Sends the error to the command's caller.
+    pub(crate) fn reply(mut self) {
+        self.envelope.reject(self.error);
+        self.envelope.send();
+    }
 }
 
 impl From<RejectedCommand> for AskError {
@@ -208,20 +215,13 @@ enum Phase {
 }
 
 impl EntityRegistry {
-    /// Returns the registry of the kind with this name.
-    pub(crate) fn named(shared: &NodeContext, kind: &str) -> Option<Arc<Self>> {
-        let kinds = shared.kinds.get()?.upgrade()?;
-        let mut all = kinds.values().filter_map(|it| it.clone().downcast::<Self>().ok());
-        all.find(|registry| registry.rules.entity.kind() == kind)
-    }
-
     pub(crate) fn new(entity: BoxEntity, shared: Arc<NodeContext>) -> Arc<Self> {
         let mut rules = Rules::new(entity, shared.limits);
         rules.backlogs = shared.backlogs.clone();
         let node = shared.clone();
         rules.check_deletion = Box::new(move || node.check_level(DELETION_LEVEL));
         let node = shared.clone();
-        rules.replica = Box::new(move || node.site.replica(node.lineage.state().lineage));
+        rules.replica = Box::new(move || node.admission.replica(node.lineage.state().lineage));
         if let Some(shapes) = shared.shapes.get() {
             rules.generations = shapes.state_generations(rules.entity.kind());
         }
@@ -305,7 +305,7 @@ impl Mailbox {
         // Check under the lock, so that a shutdown or shard loss either sees this command or has
         // already happened.
         let taken = shared.check_open().and_then(|()| self.check_owned());
-        let taken = taken.and_then(|()| self.check_site(envelope.is_accepted_work()));
+        let taken = taken.and_then(|()| self.check_role(envelope.is_accepted_work()));
         if let Err(error) = taken.and_then(|()| self.admit(&mut inner, &envelope)) {
             if matches!(inner.phase, Phase::Vacant) {
                 // The mailbox was created only for this command, so a rejection must not leave it
@@ -360,26 +360,11 @@ impl Mailbox {
         self.hold().map_or(Err(AskError::ShuttingDown), ShardOwnership::check)
     }
 
-    /// Checks that the entity may run in this site's role. With `retry`, the error makes the sender
-    /// retry, because the role may be changing.
-    pub(crate) fn check_site(&self, retry: bool) -> Result<(), AskError> {
-        let (site, shard) = (&self.kind.shared.site, self.shard());
-        if site.is_primary() || !is_shared(self.id.kind()) {
-            return Ok(());
-        }
-        if self.kind.settings().multi_site {
-            let reason = || "this standby has not reached its source yet".to_owned();
-            return site
-                .record()
-                .map(drop)
-                .ok_or_else(|| AskError::Unavailable { shard, reason: reason() });
-        }
-        site.check(shard).map_err(|error| match error {
-            AskError::Standby { .. } if retry => {
-                AskError::Unavailable { shard, reason: error.to_string() }
-            }
-            error => error,
-        })
+    /// Checks that the entity may run in the cluster's role. With `retry`, the error makes the
+    /// sender retry, because the role may be changing.
+    pub(crate) fn check_role(&self, retry: bool) -> Result<(), AskError> {
+        let admission = &self.kind.shared.admission;
+        admission.check_entity(self.id.kind(), self.kind.settings(), self.shard(), retry)
     }
 
     /// Applies the mailbox limit and the node's limit to a command.

@@ -9,12 +9,11 @@ use super::{
     series::{Series, Traffic, Value},
 };
 use crate::{
-    cluster::model::site::SiteRole,
     cluster::{Cluster, ClusterStatus},
     net::link::{LinkTraffic, TrafficPeer},
     runtime::{
-        encryption::EncryptionStatus, node_context::NodeContext, ownership_watcher::AllKinds,
-        readers::Report,
+        encryption::EncryptionStatus,
+        node_context::{AllKinds, NodeContext},
     },
 };
 
@@ -25,23 +24,26 @@ const ROLES: [(Role, &str); 4] = [
     (Role::Learner, "learner"),
 ];
 
+/// A function that adds a service's series.
+pub(crate) type Collector = fn(&mut Collected, &NodeContext);
+
 /// A list of series, and the labels that the next ones get.
 #[derive(Default)]
-struct Collected {
+pub(crate) struct Collected {
     series: Vec<Series>,
     labels: Vec<(&'static str, String)>,
 }
 
 impl Collected {
-    fn add(&mut self, (name, help): Name, value: Value) {
+    pub(crate) fn add(&mut self, (name, help): Name, value: Value) {
         self.series.push(Series { name, help, labels: self.labels.clone(), value });
     }
 
-    fn counter(&mut self, name: Name, value: u64) {
+    pub(crate) fn counter(&mut self, name: Name, value: u64) {
         self.add(name, Value::Counter(value));
     }
 
-    fn gauge(&mut self, name: Name, value: impl Into<u64>) {
+    pub(crate) fn gauge(&mut self, name: Name, value: impl Into<u64>) {
         self.add(name, Value::Gauge(value.into() as f64));
     }
 
@@ -50,7 +52,12 @@ impl Collected {
     }
 
     /// Gives one more label to the series that `add` adds.
-    fn with(&mut self, label: &'static str, value: impl ToString, add: impl FnOnce(&mut Self)) {
+    pub(crate) fn with(
+        &mut self,
+        label: &'static str,
+        value: impl ToString,
+        add: impl FnOnce(&mut Self),
+    ) {
         self.labels.push((label, value.to_string()));
         add(self);
         self.labels.pop();
@@ -74,6 +81,7 @@ pub(super) fn all(
     shared: &NodeContext,
     kinds: &AllKinds,
     cluster: Option<&Cluster>,
+    services: &[Collector],
 ) -> Vec<Series> {
     let mut out = Collected::default();
     out.labels.extend(shared.router.as_ref().map(|router| ("node", router.me().to_string())));
@@ -82,26 +90,10 @@ pub(super) fn all(
     for (tenant, count) in shared.tenant_limiter.rejections() {
         out.with("tenant", tenant, |out| out.counter(names::TENANT_RATE_LIMITED, count));
     }
-    out.counter(names::EXPORTED, shared.observed.exported.load(Relaxed));
-    out.counter(names::IMPORTED, shared.observed.imported.load(Relaxed));
-    out.counter(names::QUERY_YIELDED, shared.observed.query_yielded.load(Relaxed));
-    out.counter(names::QUERY_SENT, shared.observed.query_sent.load(Relaxed));
     out.gauge(names::QUARANTINED, shared.observed.quarantined.count() as u64);
     out.counter(names::QUARANTINES, shared.observed.quarantines.load(Relaxed));
     out.counter(names::ABANDONED, shared.observed.abandoned.load(Relaxed));
-    projections(&mut out, shared);
-    out.gauge(names::ERASURES_PENDING, shared.observed.erasure.pending.load(Relaxed));
-    out.gauge(names::ERASURES_OVERDUE, shared.observed.erasure.overdue.load(Relaxed));
-    out.counter(names::PURGES, shared.observed.erasure.purges.load(Relaxed));
     out.counter(names::DELETIONS, shared.observed.deletions.load(Relaxed));
-    out.counter(names::RECLAIMED, shared.observed.reclaimed.load(Relaxed));
-    let stores = &shared.observed.stores;
-    out.counter(names::CACHE_HITS, stores.hits.load(Relaxed));
-    out.counter(names::CACHE_MISSES, stores.misses.load(Relaxed));
-    out.counter(names::CACHE_INVALIDATIONS, stores.invalidations.load(Relaxed));
-    out.counter(names::CACHE_EVICTIONS, stores.evictions.load(Relaxed));
-    out.gauge(names::CACHE_ENTRIES, stores.entries.load(Relaxed));
-    out.gauge(names::CACHE_BYTES, stores.bytes.load(Relaxed));
     out.gauge(names::NODE_FAILED, shared.has_failed());
     let lineage = shared.lineage.state();
     out.gauge(names::LINEAGE, shared.current_lineage().number());
@@ -118,21 +110,7 @@ pub(super) fn all(
     if let Some(status) = shared.journal.scrub_status() {
         scrub(&mut out, &status);
     }
-    if let Some(site) = shared.site.hooks.get().and_then(|hooks| hooks.upgrade()) {
-        let (lag, problems) = site.readings();
-        out.gauge(names::SITE_PRIMARY, shared.site.is_primary());
-        out.gauge(names::SITE_FENCED, shared.site.role() == SiteRole::Fenced);
-        out.add(names::SITE_LAG, Value::Gauge(lag.as_secs_f64()));
-        out.gauge(names::SITE_PROBLEMS, problems);
-    }
-    let backup = shared.backup.get().filter(|_| shared.site.is_primary());
-    if let Some(backup) = backup.and_then(|hooks| hooks.upgrade()) {
-        let readings = backup.readings();
-        out.add(names::BACKUP_AGE, Value::Gauge(readings.age.as_secs_f64()));
-        out.gauge(names::BACKUP_FULL_AGE, readings.full_age.as_secs());
-        out.gauge(names::BACKUP_PROBLEMS, readings.problems);
-        out.counter(names::BACKUP_UPLOADED, readings.uploaded_bytes);
-    }
+    services.iter().for_each(|collect| collect(&mut out, shared));
     out.series.sort_by_key(|series| series.name);
     out.series
 }
@@ -159,37 +137,6 @@ fn entities(out: &mut Collected, shared: &NodeContext, kinds: &AllKinds) {
     out.histogram(names::RECOVERY_DURATION, shared.counters.recoveries.read());
     for kind in kinds.iter() {
         out.with("kind", kind.name(), |out| out.gauge(names::ACTIVE, kind.active() as u64));
-    }
-}
-
-fn projections(out: &mut Collected, shared: &NodeContext) {
-    let (readers, workers) = (&shared.observed.readers, shared.projection_workers());
-    let (controls, now) = (readers.controls().unwrap_or_default(), shared.env.clock.now());
-    for reader in readers.all() {
-        let own = || workers.iter().filter(|it| std::ptr::eq(it.0, reader)).map(|it| it.1);
-        let current = |figure: &dyn Fn(&Report) -> u64| -> Vec<u64> {
-            own().map(|shard| readers.read(reader, shard, figure)).collect()
-        };
-        let sum = |figure: &dyn Fn(&Report) -> u64| current(figure).iter().sum::<u64>();
-        // Counters include the shards that have moved away.
-        let total = |figure: fn(&Report) -> u64| -> u64 {
-            (0..shared.journal.shards()).map(|n| readers.read(reader, ShardId(n), figure)).sum()
-        };
-        let ages = current(&|it| it.lag.oldest.map_or(0, |at| now.0.saturating_sub(at.0)));
-        let lag = ages.into_iter().max().unwrap_or(0) as f64 / 1000.0;
-        out.with("projection", reader.name, |out| {
-            out.with("version", reader.version, |out| {
-                out.add(names::PROJECTION_LAG, Value::Gauge(lag));
-                out.gauge(names::PROJECTION_LAG_EVENTS, sum(&|it| it.lag.events));
-                out.counter(names::PROJECTION_APPLIED, total(|it| it.applied));
-                out.counter(names::PROJECTION_FAILURES, total(|it| it.failures));
-                out.gauge(names::PROJECTION_FAILING, sum(&|it| it.error.is_some().into()));
-                out.gauge(names::PROJECTION_PARKED, sum(&|it| it.parked));
-                let paused = controls.switches(reader.name, reader.version).paused;
-                out.gauge(names::PROJECTION_PAUSED, paused);
-                out.gauge(names::PROJECTION_ACTIVE, readers.active(reader.name) == reader.version);
-            });
-        });
     }
 }
 

@@ -1,11 +1,11 @@
 //! The names and descriptions of the metrics. `docs/reference/metrics.md` lists the same names.
 
 /// A metric's name and description.
-pub(super) type Name = (&'static str, &'static str);
+pub(crate) type Name = (&'static str, &'static str);
 
 macro_rules! names {
     ($($id:ident = $name:literal: $help:literal;)*) => {
-        $(pub(super) const $id: Name = ($name, $help);)*
+        $(pub(crate) const $id: Name = ($name, $help);)*
     };
 }
 

@@ -42,7 +42,7 @@ pub(crate) use self::{
         wakeup_index_of,
     },
     forget::forget_erased,
-    moved::{AdoptWakeups, adopt_wakeups},
+    moved::adopt_wakeups,
     task::{empty_index_epoch, run_wakeups},
 };
 use self::{
@@ -126,11 +126,7 @@ impl Wakeups {
             done(reply_result.map(drop))
         });
         let envelope = remote::<WakeupIndex, C>(command, Options::default(), reply);
-        if let Err(RejectedCommand { error, mut envelope }) = kind.offer(&of.wakeup_index, envelope)
-        {
-            envelope.reject(error);
-            envelope.send();
-        }
+        kind.offer(&of.wakeup_index, envelope).unwrap_or_else(RejectedCommand::reply);
     }
 }
 

@@ -5,15 +5,14 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{EntityId, ShardId, Tenant};
-use futures_util::future::{FutureExt, try_join_all};
+use futures_util::future::try_join_all;
 use tokio::{sync::oneshot, time::sleep};
 
 use super::entity::{Entries, Entry, Leave, shard_address};
 use crate::{
-    AskError, Command, encode_reply,
+    AskError, Command,
     runtime::{dispatch, node_context::NodeContext},
-    sharding::router::InboundCommand,
-    support::task::{deadline, spawn},
+    support::task::deadline,
 };
 
 const ENTRIES_PER_REQUEST: usize = 512;
@@ -59,25 +58,23 @@ async fn send(
 }
 
 /// Handles an [`AdoptWakeups`] for a shard that this node owns.
-pub(crate) fn adopt_wakeups(shared: Arc<NodeContext>, inbound: InboundCommand) {
-    let InboundCommand { entity, version, payload, reply, .. } = inbound;
-    let adopt = async move {
-        let entries = AdoptWakeups::decode(version, &payload).map_err(AskError::Codec)?.entries;
-        let (shard, wakeups) =
-            (shared.map.of(&entity), shared.wakeups.get().ok_or(AskError::ShuttingDown)?);
-        let mut entered = Vec::new();
-        for (entity, Entry { due, remembered }) in &entries {
-            let (done, result) = oneshot::channel();
-            wakeups.enter(entity, shard, *due, *remembered, Box::new(|it| drop(done.send(it))));
-            entered.push(result);
-        }
-        for result in entered {
-            result.await.unwrap_or(Err(AskError::ShuttingDown))?;
-        }
-        for (entity, _) in entries.iter().filter(|(_, entry)| entry.remembered) {
-            wakeups.recheck(entity, shard, Duration::ZERO);
-        }
-        encode_reply::<AdoptWakeups>(&()).map_err(AskError::Codec)
-    };
-    spawn(async move { reply.send(adopt.await) }.boxed());
+pub(crate) async fn adopt_wakeups(
+    shared: &NodeContext,
+    shard: ShardId,
+    AdoptWakeups { entries }: AdoptWakeups,
+) -> Result<(), AskError> {
+    let wakeups = shared.wakeups.get().ok_or(AskError::ShuttingDown)?;
+    let mut entered = Vec::new();
+    for (entity, Entry { due, remembered }) in &entries {
+        let (done, result) = oneshot::channel();
+        wakeups.enter(entity, shard, *due, *remembered, Box::new(|it| drop(done.send(it))));
+        entered.push(result);
+    }
+    for result in entered {
+        result.await.unwrap_or(Err(AskError::ShuttingDown))?;
+    }
+    for (entity, _) in entries.iter().filter(|(_, entry)| entry.remembered) {
+        wakeups.recheck(entity, shard, Duration::ZERO);
+    }
+    Ok(())
 }

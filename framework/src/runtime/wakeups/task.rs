@@ -36,7 +36,7 @@ pub(crate) async fn empty_index_epoch(
     wakeups: &Wakeups,
     shard: ShardId,
 ) -> Option<Term> {
-    let epoch = shared.shard(shard)?.hold.epoch().filter(|_| shared.site.is_primary())?;
+    let epoch = shared.shard(shard)?.hold.epoch().filter(|_| shared.admission.is_active())?;
     let head = shared.journal.head(&wakeups.of(shard)?.wakeup_index).await.ok()?;
     (head.last_seq == Seq::ZERO).then_some(epoch)
 }
@@ -55,7 +55,7 @@ pub(crate) async fn run_wakeups(
         let epoch = tokio::select! {
             biased;
             () = shared.closing() => return,
-            epoch = hold.until(|| hold.epoch().filter(|_| shared.site.is_primary())) => epoch,
+            epoch = hold.until(|| hold.epoch().filter(|_| shared.admission.is_active())) => epoch,
         };
         let _guard = OwnershipGuard::enter(&shared, shard);
         tokio::select! {

@@ -62,8 +62,36 @@ pub use permits::MAX_PERMITS;
 pub use semaphore::Semaphore;
 pub use session::Session;
 
-pub(crate) use barrier::Barriers;
-pub(crate) use lease_manager::LeaseManager;
-pub(crate) use leases::Leases;
 pub(crate) use permits::{Holding, Inspect, Locks, Permits, Semaphores};
-pub(crate) use sessions::Sessions;
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use self::{barrier::Barriers, lease_manager::LeaseManager, leases::Leases, sessions::Sessions};
+use crate::runtime::service::{Declarations, Service, Startup};
+
+#[derive(Default)]
+pub(crate) struct CoordinationService {
+    /// The options of the node's own session.
+    pub(crate) options: SessionOptions,
+    pub(crate) sessions: Sessions,
+    leases: Arc<LeaseManager>,
+}
+
+impl Service for CoordinationService {
+    fn declare(&self, node: &mut Declarations) {
+        node.kind(Leases::new(self.leases.clone()));
+        node.kind(Permits::<Locks>::new(self.leases.clone()));
+        node.kind(Permits::<Semaphores>::new(self.leases.clone()));
+        node.kind(Barriers::new(self.leases.clone()));
+    }
+
+    fn attach(&mut self, node: &Startup) {
+        self.leases.attach(&node.shared);
+    }
+
+    fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.sessions.settle())
+    }
+}

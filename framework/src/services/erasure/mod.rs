@@ -9,7 +9,8 @@
 // |---|---|
 // | `model`, `wire` | the public types, and the messages between nodes |
 // | `register` | the events of a shard's register, and their sum in memory |
-// | `service` | a node's state |
+// | `state` | a node's settings and counters |
+// | `service` | a node's copy of the registers |
 // | `request`, `caller` | committing an erasure on the owner, and asking for it |
 // | `copied` | repeating the erasures of another site |
 // | `tenant` | erasing all entities of a tenant |
@@ -24,11 +25,88 @@ mod owner;
 mod purge;
 mod references;
 mod register;
-pub(crate) mod request;
+mod request;
 pub(crate) mod service;
-pub(crate) mod task;
+pub(crate) mod state;
+mod task;
 pub(crate) mod tenant;
 pub(crate) mod wire;
 
 pub use duractor_journal::erasure::{Erasure, is_erased, record, record_all};
 pub use model::{EraseError, ErasureStage, ErasureStatus, PendingNode, TenantErasure};
+
+use std::sync::{Arc, OnceLock, Weak, atomic::Ordering::Relaxed};
+
+use duractor_journal::ShardId;
+use futures_util::future::BoxFuture;
+
+use self::{service::Erasures, state::ErasureState};
+use crate::{
+    config::{Config, ErasureSection},
+    runtime::{
+        inbound::RateLimit,
+        metrics::{collect::Collected, names},
+        node_context::NodeContext,
+        service::{Declarations, Service, Starting, Startup},
+        supervisor::{Root, keep},
+    },
+    sharding::router::ClientAccess,
+};
+
+#[derive(Default)]
+pub(crate) struct ErasureService {
+    pub(crate) settings: Option<ErasureSection>,
+    /// Held until the task owns it.
+    erasures: Option<Arc<Erasures>>,
+}
+
+impl Service for ErasureService {
+    fn level() -> u16 {
+        4
+    }
+
+    fn configure(&mut self, config: &Config) {
+        self.settings = Some(config.erasure.clone());
+    }
+
+    fn declare(&self, node: &mut Declarations) {
+        node.state(ErasureState::default());
+        node.state(OnceLock::<Weak<Erasures>>::new());
+        node.command(ClientAccess::Denied, RateLimit::Counted, request::inbound);
+        node.metrics.push(metrics);
+        node.split.guards.push(check_split);
+    }
+
+    fn attach(&mut self, node: &Startup) {
+        let settings = self.settings.take().or_else(|| Some(node.config()?.erasure.clone()));
+        node.shared.state::<ErasureState>().set_up(settings.unwrap_or_default());
+        self.erasures = Some(Erasures::new(&node.shared, node.cluster.clone()));
+    }
+
+    fn start<'a>(&'a mut self, node: &'a Startup, root: &'a Root) -> Starting<'a> {
+        Box::pin(async move {
+            match self.erasures.take() {
+                Some(erasures) if !node.quiet => keep(root, task::start(erasures)),
+                _ => Ok(()),
+            }
+        })
+    }
+}
+
+fn metrics(out: &mut Collected, shared: &NodeContext) {
+    let state = shared.state::<ErasureState>();
+    out.gauge(names::ERASURES_PENDING, shared.observed.pending_erasures.load(Relaxed));
+    out.gauge(names::ERASURES_OVERDUE, state.overdue.load(Relaxed));
+    out.counter(names::PURGES, state.purges.load(Relaxed));
+}
+
+/// Prevents the split of a shard with an incomplete erasure, whose stages are recorded there.
+fn check_split(shared: &NodeContext, shard: ShardId) -> BoxFuture<'_, Result<(), String>> {
+    Box::pin(async move {
+        let erasures = Erasures::of(shared).ok_or("the node is shutting down")?;
+        match erasures.incomplete(shard).await.map_err(|error| error.to_string())? {
+            0 => Ok(()),
+            count => Err(format!("it has incomplete erasures ({count})")),
+        }
+    })
+}

@@ -15,6 +15,7 @@ use super::{
     purge, references,
     register::{self, HAS_NOTICE, IS_NOTICE, NO_TRANSACTIONS, Open, Step},
     service::{Digests, Erasures},
+    state::ErasureState,
     wire::{Progress, Request, Response},
 };
 use crate::{entity::error::AskError, services::erasure_notice as notice};
@@ -100,12 +101,11 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     // The request evicts the entity too, unless it failed without knowing its outcome.
     let erased = digests(&unprepared);
     let evict = |entity: &_| erased.contains(entity);
-    if unprepared.is_empty()
-        || service.kinds.iter().filter(|it| it.evict_erased(&evict)).count() > 0
-    {
+    let kinds = service.shared.all_kinds().ok_or(AskError::ShuttingDown)?;
+    if unprepared.is_empty() || kinds.iter().filter(|it| it.evict_erased(&evict)).count() > 0 {
         return Ok(ready);
     }
-    let (state, now) = (&service.shared.observed.erasure, service.shared.env.clock.now());
+    let (state, now) = (service.shared.state::<ErasureState>(), service.shared.env.clock.now());
     let patience = Duration::from_millis(state.settings().deadline_ms / 2);
     for open in unprepared {
         let mut behind = service.shared.observed.readers.behind(&open.kind, shard, open.position);

@@ -14,6 +14,7 @@ use duractor_snapshot::{Criteria, Retention, Snapshot};
 
 use super::{
     service::{Digests, Erasures},
+    state::ErasureState,
     wire::{Progress, Purged},
 };
 use crate::entity::{erased_effect::BoxError, error::AskError};
@@ -126,7 +127,7 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
     let mut state = service.state();
     state.purged.extend(reached);
     state.vacated.extend(vacant);
-    shared.observed.erasure.purges.fetch_add(1, Relaxed);
+    shared.state::<ErasureState>().purges.fetch_add(1, Relaxed);
     tracing::info!(files, "purged erased data from this node's log and snapshots");
     Ok(())
 }

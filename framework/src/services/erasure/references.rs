@@ -50,7 +50,7 @@ pub(super) async fn clean_wakeup_index(
         return Ok(());
     }
     let (kind, erased) =
-        (service.registry(index.kind()).ok_or(AskError::ShuttingDown)?, erased.clone());
+        (service.shared.registry(index.kind()).ok_or(AskError::ShuttingDown)?, erased.clone());
     forget_erased(&kind, &index, move |entity| erased.contains(entity)).await?;
     trim(service, &kind, &index).await
 }
@@ -62,7 +62,7 @@ pub(super) async fn redact_coordinators(
     erased: &Digests,
     mut after: Option<EntityId>,
 ) -> Result<Response, AskError> {
-    let kind = service.registry(COORDINATOR).ok_or(AskError::ShuttingDown)?;
+    let kind = service.shared.registry(COORDINATOR).ok_or(AskError::ShuttingDown)?;
     let until = deadline(SCAN_TIME);
     let next = 'scan: loop {
         let page = service.shared.journal.entities(shard, after.as_ref(), PAGE).await;

@@ -3,35 +3,28 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{AppendBatch, EntityId, Head, Seq, ShardId, Tenant, erasure::Erasure};
-use futures_util::FutureExt;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
-    references,
+    ErasureService, references,
     register::{self, HAS_NOTICE, NO_TRANSACTIONS, Register},
     service::{COMMIT_TIMEOUT, Digests, Erasures},
     wire::{AskErasure, Request, Response, Swept},
 };
 use crate::{
-    codec::{
-        command::{Command, encode_reply},
-        json::Json,
-    },
+    codec::{command::Command, json::Json},
     entity::{
         error::AskError,
         system_state::{SystemState, is_reserved},
     },
-    runtime::{mailbox::EntityRegistry, system_commands::inspect_system_state},
+    runtime::{mailbox::EntityRegistry, service::Inbound, system_commands::inspect_system_state},
     services::erasure_notice as notice,
-    sharding::router::InboundCommand,
-    support::task::{deadline, spawn},
+    support::task::deadline,
 };
 
-/// The cluster level that erasure needs.
-const LEVEL: u16 = 4;
 /// How long a request waits for an entity's transaction and deliveries, and how often it checks.
 const PATIENCE: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,14 +33,13 @@ const SWEEP_ENTITIES: usize = 4096;
 const SWEEP_TIME: Duration = Duration::from_secs(2);
 
 /// Handles a request for a shard that this node owns.
-pub(crate) fn inbound(service: Arc<Erasures>, inbound: InboundCommand) {
-    let InboundCommand { entity, version, payload, reply, .. } = inbound;
-    let answer = async move {
-        let request = AskErasure::decode(version, &payload).map_err(AskError::Codec)?.request.0;
-        let response = answer(&service, service.shared.map.of(&entity), request);
-        encode_reply::<AskErasure>(&Json(response.await?)).map_err(AskError::Codec)
-    };
-    spawn(async move { reply.send(answer.await) }.boxed());
+pub(super) async fn inbound(inbound: Inbound<AskErasure>) -> Result<Json<Response>, AskError> {
+    let Inbound { shared, entity, shard, command, .. } = inbound;
+    let service = Erasures::of(&shared).ok_or_else(|| AskError::UnknownCommand {
+        kind: entity.kind().to_owned(),
+        command: AskErasure::NAME.to_owned(),
+    })?;
+    answer(&service, shard, command.request.0).await.map(Json)
 }
 
 async fn answer(
@@ -133,7 +125,7 @@ fn unsupported(service: &Erasures, entity: &EntityId) -> Option<String> {
     } else if shared.router.is_some() && service.cluster.is_none() {
         Some("the node has replicas, but no cluster that lists them".to_owned())
     } else {
-        shared.check_level(LEVEL).err().map(|error| error.to_string())
+        shared.check_supported::<ErasureService>().err().map(|error| error.to_string())
     }
 }
 
@@ -146,7 +138,7 @@ async fn erase(
     if let Some(reason) = unsupported(service, entity) {
         return Ok(Response::Unsupported(reason));
     }
-    service.shared.site.check(shard)?;
+    service.shared.admission.check_active(shard)?;
     let erasure = Erasure::of(entity, service.map());
     match service.shared.journal.head(entity).await.map_err(AskError::journal)? {
         Head { last_seq: Seq::ZERO, .. } => return Ok(Response::NotFound),
@@ -161,7 +153,8 @@ async fn erase(
         }
     }
     // Later commands must not be served from memory.
-    if let Some(mailbox) = service.registry(entity.kind()).and_then(|kind| kind.find(entity)) {
+    if let Some(mailbox) = service.shared.registry(entity.kind()).and_then(|kind| kind.find(entity))
+    {
         mailbox.erased();
     }
     status(service, erasure).await
@@ -175,7 +168,7 @@ async fn commit_when_free(
     force: bool,
 ) -> Result<Option<Response>, AskError> {
     let (entity, until) = (target.1, deadline(PATIENCE));
-    let Some(kind) = service.registry(entity.kind()) else {
+    let Some(kind) = service.shared.registry(entity.kind()) else {
         return commit(service, target, None, force).await;
     };
     loop {
@@ -219,7 +212,7 @@ async fn commit(
     }
     let unknown = batches(service, &register, (shard, entity), 0)?;
     // The role is checked after the epoch was read, because it may have changed with it.
-    service.shared.site.check(shard)?;
+    service.shared.admission.check_active(shard)?;
     let appended = match kind {
         None => journal.append_all(unknown),
         Some(kind) => {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 
@@ -17,21 +17,17 @@ use tokio::{sync::Notify, time::timeout};
 use super::{
     model::{ErasureStage, ErasureStatus, PendingNode},
     register::{Register, Round},
+    state::ErasureState,
     wire::Purged,
 };
-use crate::{
-    cluster::Cluster,
-    entity::error::AskError,
-    runtime::{mailbox::EntityRegistry, node_context::NodeContext, ownership_watcher::AllKinds},
-};
+use crate::{cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext};
 
 /// The time limit for committing to a register.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node's erasure service.
+/// A node's copy of the registers, and what it knows about the purges.
 pub(crate) struct Erasures {
     pub(super) shared: Arc<NodeContext>,
-    pub(super) kinds: AllKinds,
     pub(super) cluster: Option<Cluster>,
     /// By shard. A writer holds the lock until its events are committed.
     registers: PerShard<tokio::sync::Mutex<Register>>,
@@ -58,21 +54,22 @@ pub(super) struct State {
 }
 
 impl Erasures {
-    pub(crate) fn new(
-        shared: &Arc<NodeContext>,
-        kinds: &AllKinds,
-        cluster: Option<Cluster>,
-    ) -> Arc<Self> {
-        let registers = PerShard::default();
-        let (shared, kinds) = (shared.clone(), kinds.clone());
-        Arc::new(Self {
-            shared,
-            kinds,
+    /// Creates the value that [`of`](Self::of) returns for as long as it lives.
+    pub(super) fn new(shared: &Arc<NodeContext>, cluster: Option<Cluster>) -> Arc<Self> {
+        let erasures = Arc::new(Self {
+            shared: shared.clone(),
             cluster,
-            registers,
+            registers: PerShard::default(),
             state: Mutex::default(),
             changed: Notify::new(),
-        })
+        });
+        shared.state::<OnceLock<Weak<Self>>>().get_or_init(|| Arc::downgrade(&erasures));
+        erasures
+    }
+
+    /// Returns a node's erasures, or `None` if its task does not run.
+    pub(crate) fn of(shared: &NodeContext) -> Option<Arc<Self>> {
+        shared.state::<OnceLock<Weak<Self>>>().get()?.upgrade()
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -90,11 +87,6 @@ impl Erasures {
 
     pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
         (0..self.shared.journal.shards()).map(ShardId)
-    }
-
-    /// Returns the registry of a kind, if this node has registered it.
-    pub(super) fn registry(&self, kind: &str) -> Option<Arc<EntityRegistry>> {
-        EntityRegistry::named(&self.shared, kind)
     }
 
     /// Returns the epoch under which this node owns a shard.
@@ -196,7 +188,8 @@ impl Erasures {
 
     /// Returns the time by which an erasure must be complete.
     pub(super) fn deadline(&self, requested: Timestamp) -> Timestamp {
-        requested.plus(Duration::from_millis(self.shared.observed.erasure.settings().deadline_ms))
+        requested
+            .plus(Duration::from_millis(self.shared.state::<ErasureState>().settings().deadline_ms))
     }
 
     /// Returns the status of an erasure in a shard that this node owns.

@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{owner, purge, service::Erasures, wire::Progress};
+use super::{owner, purge, service::Erasures, state::ErasureState, wire::Progress};
 use crate::support::task::{AbortOnDrop, spawn};
 
 /// How often the node looks for work, without and with incomplete erasures.
@@ -98,8 +98,8 @@ async fn watch(service: &Erasures, [to_prepare, to_purge, to_complete]: [&Notify
             pending += register.open.len() as u64;
             overdue += register.open.iter().take_while(|open| is_overdue(open.at)).count() as u64;
         }
-        let state = &service.shared.observed.erasure;
-        state.pending.store(pending, Relaxed);
+        let state = service.shared.state::<ErasureState>();
+        service.shared.observed.pending_erasures.store(pending, Relaxed);
         if state.overdue.swap(overdue, Relaxed) == 0 && overdue > 0 {
             tracing::error!(overdue, "erasures are overdue");
         }
@@ -127,13 +127,13 @@ async fn keep_purging(service: &Erasures, wanted: &Notify) {
         }
         let busy = if error.is_some() { IDLE_INTERVAL } else { began.elapsed() * PAUSE_FACTOR };
         service.state().purge_error = error;
-        let interval = service.shared.observed.erasure.settings().interval_ms;
+        let interval = service.shared.state::<ErasureState>().settings().interval_ms;
         pause(service, busy.max(Duration::from_millis(interval))).await;
     }
 }
 
 /// Lets further erasures gather, for no more than an eighth of the deadline.
 async fn pause(service: &Erasures, wanted: Duration) {
-    let deadline_ms = service.shared.observed.erasure.settings().deadline_ms;
+    let deadline_ms = service.shared.state::<ErasureState>().settings().deadline_ms;
     sleep(wanted.min(Duration::from_millis(deadline_ms / 8))).await;
 }

@@ -11,6 +11,7 @@ use duractor_journal::{EntityId, ShardId, Tenant, Timestamp, id::check_kind};
 use futures_util::{StreamExt, stream, stream::BoxStream};
 
 use super::{
+    Transfers,
     input::MAX_LINE_BYTES,
     line::{Exported, FORMAT, Marker, to_hex},
     read::WHOLE,
@@ -20,7 +21,7 @@ use crate::{
     codec::CodecError,
     entity::{error::AskError, system_state::is_reserved},
     runtime::node_context::{NodeContext, TENANT_LEVEL},
-    services::{inspect::registry, schemas::StoredSchemas},
+    services::schemas::StoredSchemas,
 };
 
 /// How long a shard has to reply, which includes time for an election.
@@ -92,7 +93,7 @@ pub(crate) async fn export(
     let mut pieces = VecDeque::new();
     for kind in &filter.kinds {
         check_kind(kind)?;
-        let is_known = registry(&shared, kind).is_some() || schemas.kinds().contains(&&**kind);
+        let is_known = shared.registry(kind).is_some() || schemas.kinds().contains(&&**kind);
         if is_reserved(kind) || !is_known {
             let (kind, command) = (kind.clone(), "(export)".to_owned());
             return Err(AskError::UnknownCommand { kind, command });
@@ -153,7 +154,7 @@ impl Exporter {
         let ready = self.take_ready();
         let count: u64 = ready.iter().map(|(_, items)| items.len() as u64).sum();
         self.lines = Some(lines + count);
-        self.shared.observed.exported.fetch_add(count, Relaxed);
+        self.shared.state::<Transfers>().exported.fetch_add(count, Relaxed);
         let schemas = self.schemas.clone();
         let text = self.shared.env.offload(move || {
             let mut text = Vec::new();

@@ -21,11 +21,14 @@ mod sort;
 mod wire;
 mod write;
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use duractor_journal::shard_map::PerShard;
+use tokio::sync::Mutex;
+
 pub(crate) use self::{
     batch::import_batch,
     exporter::{export, export_records},
-    owner::inbound,
-    wire::Transfer,
     write::install,
 };
 pub use self::{
@@ -35,3 +38,36 @@ pub use self::{
     line::Marker,
     report::{BadLine, ImportError, ImportReport},
 };
+use crate::{
+    runtime::{
+        inbound::RateLimit,
+        metrics::names,
+        service::{Declarations, Service},
+    },
+    sharding::router::ClientAccess,
+};
+
+/// A node's state of exports and imports.
+#[derive(Default)]
+struct Transfers {
+    /// The number of events and snapshots in the exports that this node served.
+    exported: AtomicU64,
+    /// The number of events that imports wrote to this node's shards.
+    imported: AtomicU64,
+    /// Held while an import writes to the shard.
+    importing: PerShard<Mutex<()>>,
+}
+
+pub(super) struct ExportService;
+
+impl Service for ExportService {
+    fn declare(&self, node: &mut Declarations) {
+        node.command(ClientAccess::Denied, RateLimit::Counted, owner::inbound);
+        node.state(Transfers::default());
+        node.metrics.push(|out, shared| {
+            let transfers = shared.state::<Transfers>();
+            out.counter(names::EXPORTED, transfers.exported.load(Relaxed));
+            out.counter(names::IMPORTED, transfers.imported.load(Relaxed));
+        });
+    }
+}

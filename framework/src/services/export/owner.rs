@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duractor_journal::ShardId;
-use futures_util::FutureExt;
 
 use super::{
     plan, read,
@@ -12,11 +11,8 @@ use super::{
     write,
 };
 use crate::{
-    codec::command::{Command, encode_reply},
     entity::error::AskError,
-    runtime::node_context::NodeContext,
-    sharding::router::InboundCommand,
-    support::task::spawn,
+    runtime::{node_context::NodeContext, service::Inbound},
 };
 
 /// The bytes of one entity's events after which a read ends.
@@ -24,14 +20,8 @@ const READ_BYTES: usize = 2 << 20;
 
 /// Handles a query for a shard that this node owns. It runs to its end even if the caller has
 /// stopped waiting, because entities must stay suspended while a write is in flight.
-pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
-    let InboundCommand { entity, version, payload, reply, .. } = inbound;
-    let answer = async move {
-        let query = decode(&Transfer::decode(version, &payload).map_err(AskError::Codec)?.query)?;
-        let answer = answer(&shared, shared.map.of(&entity), query).await?;
-        encode_reply::<Transfer>(&answer).map_err(AskError::Codec)
-    };
-    spawn(async move { reply.send(answer.await) }.boxed());
+pub(super) async fn inbound(inbound: Inbound<Transfer>) -> Result<Bytes, AskError> {
+    answer(&inbound.shared, inbound.shard, decode(&inbound.command.query)?).await
 }
 
 async fn answer(

@@ -21,7 +21,7 @@ use crate::{
         system_state::{Reserved, is_reserved},
     },
     runtime::{actor::detached, mailbox::EntityRegistry, node_context::NodeContext},
-    services::{inspect::registry, schemas::StoredSchemas},
+    services::schemas::StoredSchemas,
 };
 
 /// What the lines of a batch are prepared with.
@@ -63,11 +63,11 @@ impl Preparer {
             return Err(format!("the kind {name:?} belongs to Duractor, and cannot be imported"));
         }
         if self.kind.as_ref().is_none_or(|kind| kind.rules.entity.kind() != name) {
-            self.kind = registry(&self.shared, name);
+            self.kind = self.shared.registry(name);
         }
         self.kind.clone().ok_or_else(|| {
             let mut known = self.schemas.kinds();
-            known.retain(|kind| registry(&self.shared, kind).is_some());
+            known.retain(|kind| self.shared.registry(kind).is_some());
             format!("unknown kind {name:?}; this node has registered {known:?}")
         })
     }

@@ -8,7 +8,7 @@ use super::wire::{Filter, Item, Piece};
 use crate::{
     entity::{error::AskError, system_state::is_reserved},
     runtime::{actor::detached, node_context::NodeContext},
-    services::inspect::{newest_snapshot, registry},
+    services::inspect::newest_snapshot,
 };
 
 /// The number of entities that one scan lists.
@@ -117,7 +117,7 @@ async fn covering_snapshot(
     entity: &EntityId,
     deleted_to: Seq,
 ) -> Result<Snapshot, AskError> {
-    let kind = registry(shared, entity.kind());
+    let kind = shared.registry(entity.kind());
     let is_usable =
         |it: &Snapshot| kind.as_ref().is_none_or(|kind| detached::check(kind, it).is_ok());
     let exact = shared.snapshots.load(entity, Criteria::at(deleted_to)).await.ok().flatten();

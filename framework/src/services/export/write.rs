@@ -8,9 +8,13 @@ use std::{
 use duractor_journal::{EntityId, JournalError, Seq, ShardId, Term, erasure::is_erased};
 use duractor_snapshot::{Retention, Saved, Snapshot};
 use futures_util::{FutureExt, StreamExt, future::join_all, stream};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{Mutex, oneshot},
+    time::timeout,
+};
 
 use super::{
+    Transfers,
     plan::{self, Plan},
     report::ImportReport,
     wire::Stream,
@@ -21,7 +25,7 @@ use crate::{
         mailbox::Suspension,
         node_context::{NodeContext, OwnershipGuard},
     },
-    services::inspect::{registry, system_state},
+    services::inspect::system_state,
 };
 
 /// How long an entity has to finish the commands in flight.
@@ -55,12 +59,14 @@ pub(super) async fn write(
     streams: Vec<Stream>,
 ) -> Result<ImportReport, AskError> {
     let owned = shared.shard(shard).ok_or(AskError::ShuttingDown)?;
+    let transfers = shared.state::<Transfers>();
+    let importing = transfers.importing.get_or_grow(shard, || shard.0 + 1, |_| Mutex::default());
     // Two imports could each suspend an entity that the other waits for.
-    let _turn = owned.importing.lock().await;
+    let _turn = importing.ok_or(AskError::ShuttingDown)?.lock().await;
     let epoch = owned.hold.epoch().ok_or(AskError::NotOwner { shard, leader: None })?;
-    shared.site.check(shard)?;
+    shared.admission.check_active(shard)?;
     for Stream { entity, .. } in &streams {
-        if registry(shared, entity.kind()).is_some_and(|kind| kind.settings().multi_site) {
+        if shared.registry(entity.kind()).is_some_and(|kind| kind.settings().multi_site) {
             return Err(AskError::MultiSite { entity: entity.clone(), what: "be imported" });
         }
     }
@@ -88,7 +94,7 @@ pub(super) async fn write(
     if !records.is_empty() {
         shared.journal.import(records, epoch).await.map_err(|it| failed(shared, shard, it))?;
     }
-    shared.observed.imported.fetch_add(report.events, Relaxed);
+    transfers.imported.fetch_add(report.events, Relaxed);
     Ok(report)
 }
 
@@ -99,7 +105,7 @@ async fn suspend(
     Stream { entity, entries, .. }: &Stream,
 ) -> Result<Option<Suspension>, AskError> {
     // Nothing runs an entity whose kind is not registered here.
-    let Some(kind) = registry(shared, entity.kind()) else { return Ok(None) };
+    let Some(kind) = shared.registry(entity.kind()) else { return Ok(None) };
     if kind.find(entity).is_some() {
         let head = shared.journal.head(entity).await.map_err(AskError::journal)?;
         if entries.last().is_none_or(|last| last.item.seq <= head.last_seq) {

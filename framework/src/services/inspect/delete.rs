@@ -9,7 +9,7 @@ use duractor_journal::{AppendBatch, EntityId, NewEvent, ShardId};
 use tokio::time::Instant;
 
 use super::{
-    stored::{self, registry},
+    stored,
     wire::{InspectShard, Query},
 };
 use crate::{
@@ -67,7 +67,7 @@ pub(super) async fn execute(
     entity: &EntityId,
     until: Option<Instant>,
 ) -> Result<bool, AskError> {
-    let Some(kind) = registry(shared, entity.kind()).filter(|_| !is_reserved(entity.kind())) else {
+    let Some(kind) = shared.registry(entity.kind()).filter(|_| !is_reserved(entity.kind())) else {
         let (kind, command) = (entity.kind().to_owned(), "delete".to_owned());
         return Err(AskError::UnknownCommand { kind, command });
     };
@@ -94,7 +94,7 @@ async fn append_deletion(
     shared.check_level(DELETION_LEVEL)?;
     let epoch = shared.shard(shard).and_then(|it| it.hold.epoch());
     let epoch = epoch.ok_or(AskError::NotOwner { shard, leader: None })?;
-    shared.site.check(shard)?;
+    shared.admission.check_active(shard)?;
     let expected_seq = shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq;
     let system_state = stored::system_state(shared, entity).await.unwrap_or_default();
     if let Some(held) = system_state.held() {

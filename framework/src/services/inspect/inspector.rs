@@ -23,7 +23,9 @@ use crate::{
         system_state::{is_reserved, retry::Retry},
     },
     runtime::{
-        dispatch, node_context::NodeContext, ownership_watcher::AllKinds, remote_inspect,
+        dispatch,
+        node_context::{AllKinds, NodeContext},
+        remote_inspect,
         wakeups::shard_address,
     },
     services::{query::keys::Search, schemas::StoredSchemas},

@@ -16,7 +16,7 @@ mod stored;
 mod tenants;
 mod wire;
 
-pub(crate) use self::stored::{registry, snapshot as newest_snapshot, system_state};
+pub(crate) use self::stored::{snapshot as newest_snapshot, system_state};
 pub use self::{
     cursor::{Cursor, InvalidCursor},
     inspector::Inspector,
@@ -28,7 +28,6 @@ pub use self::{
     redaction::redact,
     search::{FoundEvent, Search, SearchPage},
 };
-pub(crate) use self::{owner::inbound, wire::InspectShard};
 pub use crate::{
     entity::system_state::retry::{Retry, RetryRisk},
     services::{
@@ -36,3 +35,19 @@ pub use crate::{
         schemas::{ShapeOf, StoredShape},
     },
 };
+
+use crate::{
+    runtime::{
+        inbound::RateLimit,
+        service::{Declarations, Service},
+    },
+    sharding::router::ClientAccess,
+};
+
+pub(super) struct InspectService;
+
+impl Service for InspectService {
+    fn declare(&self, node: &mut Declarations) {
+        node.command(ClientAccess::Denied, RateLimit::Counted, owner::inbound);
+    }
+}

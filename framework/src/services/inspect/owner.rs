@@ -1,11 +1,9 @@
 //! Answering a query on the owner of its shard.
 
-use std::sync::Arc;
-
 use duractor_journal::{
     CommitStatus, EntityId, Member, ReplayRange, Seq, ShardId, Timestamp, erasure::is_erased,
 };
-use futures_util::{FutureExt, StreamExt, future::join_all};
+use futures_util::{StreamExt, future::join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -15,11 +13,10 @@ use super::{
     },
     redaction::redact,
     scan::{self, Visit},
-    stored::{self, registry},
+    stored,
     wire::{InspectShard, Query, Reply},
 };
 use crate::{
-    codec::command::{Command, encode_reply},
     entity::{
         error::AskError,
         event_sourced::EventSourced,
@@ -27,13 +24,15 @@ use crate::{
         system_state::{is_reserved, retry::Retry},
         txn_coordinator::coordinator,
     },
-    runtime::{actor::detached, node_context::NodeContext, system_commands::retry_delivery},
+    runtime::{
+        actor::detached, node_context::NodeContext, service::Inbound,
+        system_commands::retry_delivery,
+    },
     services::{
         coordination::{Holding, Inspect, Locks, Permits, Semaphores},
         schedule::{Schedules, occurrences},
+        singleton::AllSingletons,
     },
-    sharding::router::InboundCommand,
-    support::task::spawn,
 };
 
 /// The most pending deliveries, and the most reminders, that are listed for an entity.
@@ -44,22 +43,14 @@ pub(super) const SEMAPHORE: &str = <Permits<Semaphores> as EventSourced>::KIND;
 const LOCK: &str = <Permits<Locks> as EventSourced>::KIND;
 
 /// Handles a query for a shard that this node owns.
-pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
-    let InboundCommand { entity, version, payload, options, reply, .. } = inbound;
-    let answer = async move {
-        let query = InspectShard::decode(version, &payload).map_err(AskError::Codec)?.query.0;
-        let (shard, until) = (shared.map.of(&entity), options.deadline);
-        shared.confirm(shard).await?;
-        let answer = answer(&shared, shard, query, until);
-        let answer = match until {
-            Some(until) => {
-                timeout_at(until, answer).await.unwrap_or(Err(AskError::Timeout { entity }))
-            }
-            None => answer.await,
-        };
-        encode_reply::<InspectShard>(&answer?).map_err(AskError::Codec)
-    };
-    spawn(async move { reply.send(answer.await) }.boxed());
+pub(super) async fn inbound(inbound: Inbound<InspectShard>) -> Result<Reply, AskError> {
+    let Inbound { shared, entity, shard, options, command } = inbound;
+    shared.confirm(shard).await?;
+    let answer = answer(&shared, shard, command.query.0, options.deadline);
+    match options.deadline {
+        Some(until) => timeout_at(until, answer).await.unwrap_or(Err(AskError::Timeout { entity })),
+        None => answer.await,
+    }
 }
 
 /// Answers a query from this node's replica and memory.
@@ -159,7 +150,7 @@ async fn describe(
             transaction: state.held().map(|held| held.id.clone()),
         }
     });
-    let kind = registry(shared, entity.kind());
+    let kind = shared.registry(entity.kind());
     Ok(Some(EntityInfo {
         shard,
         owner: me(shared),
@@ -193,7 +184,7 @@ async fn retry(
         return Ok(None);
     }
     let unavailable = |reason| AskError::Unavailable { shard, reason };
-    let Some(kind) = registry(shared, entity.kind()) else {
+    let Some(kind) = shared.registry(entity.kind()) else {
         let (kind, command) = (entity.kind().to_owned(), InspectShard::NAME.to_owned());
         return Err(AskError::UnknownCommand { kind, command });
     };
@@ -243,7 +234,7 @@ fn cause(error: &AskError) -> String {
 
 fn holding(shared: &NodeContext, entity: EntityId) -> Visit<'_, (EntityId, Holding)> {
     Box::pin(async move {
-        let Some(kind) = registry(shared, entity.kind()) else { return Ok(Vec::new()) };
+        let Some(kind) = shared.registry(entity.kind()) else { return Ok(Vec::new()) };
         let holding = detached::read(&kind, &entity, Inspect {}).await.map_err(|it| cause(&it))?;
         let is_used = !holding.holders.is_empty() || holding.waiting > 0;
         Ok(if is_used { vec![(0, (entity, holding))] } else { Vec::new() })
@@ -256,7 +247,7 @@ pub(super) fn singletons(
     shard: ShardId,
     owner: Option<Member>,
 ) -> Vec<SingletonInfo> {
-    shared.observed.singletons.select(|name, runs| {
+    shared.state::<AllSingletons>().select(|name, runs| {
         let (since, failures) = (runs.since, runs.failures);
         let info = || SingletonInfo { name: name.to_string(), shard, owner, since, failures };
         (runs.shard == shard).then(info)
@@ -264,8 +255,8 @@ pub(super) fn singletons(
 }
 
 async fn schedules(shared: &NodeContext, shard: ShardId) -> Result<Vec<ScheduleInfo>, AskError> {
-    let kind = registry(shared, Schedules::KIND).ok_or(AskError::ShuttingDown)?;
-    let registered = shared.observed.singletons.select(|name, runs| {
+    let kind = shared.registry(Schedules::KIND).ok_or(AskError::ShuttingDown)?;
+    let registered = shared.state::<AllSingletons>().select(|name, runs| {
         Some((name.to_string(), runs.schedule.clone().filter(|_| runs.shard == shard)?))
     });
     let mut all = Vec::new();

@@ -33,11 +33,6 @@ const PAGE_BYTES: usize = 1 << 20;
 /// The size of the largest encoded state that is shown.
 const MAX_STATE_BYTES: usize = 8 << 20;
 
-/// Returns the registry of a kind, if this node has registered it.
-pub(crate) fn registry(shared: &NodeContext, kind: &str) -> Option<Arc<EntityRegistry>> {
-    shared.registry(kind)
-}
-
 /// Returns whether the entity is deleted, given its newest event.
 pub(super) async fn is_deleted(shared: &NodeContext, entity: &EntityId, last: Seq) -> bool {
     let range = ReplayRange { from: last, to: last, max: 1 };
@@ -113,7 +108,7 @@ pub(super) async fn state(shared: &NodeContext, entity: &EntityId) -> Result<Rep
     if shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq == Seq::ZERO {
         return Reply::of(&None::<StoredState>);
     }
-    let (found, mut error) = match registry(shared, entity.kind()) {
+    let (found, mut error) = match shared.registry(entity.kind()) {
         None => (None, Some(format!("the kind {:?} is not registered", entity.kind()))),
         Some(kind) => {
             let (core, error) = match detached::recover(&kind, entity).await? {

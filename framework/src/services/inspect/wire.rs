@@ -123,7 +123,8 @@ mod tests {
     use crate::{
         codec::command::encode_reply,
         entity::system_state::is_reserved,
-        sharding::router::{KEYS_COMMAND, SCHEMAS_COMMAND},
+        runtime::service::{Declarations, Service},
+        services::inspect::InspectService,
     };
 
     /// Nodes of different releases exchange these bytes, so they must never change.
@@ -164,6 +165,8 @@ mod tests {
     #[test]
     fn command_is_not_among_those_that_clients_may_send() {
         let name = InspectShard::NAME;
-        assert!(is_reserved(name) && ![KEYS_COMMAND, SCHEMAS_COMMAND].contains(&name));
+        let mut declared = Declarations::default();
+        InspectService.declare(&mut declared);
+        assert!(is_reserved(name) && !declared.client_commands.allows("order", name));
     }
 }

@@ -27,7 +27,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{CommitStatus, Env, Member, ShardId, Term, Transport};
+use duractor_journal::{CommitStatus, Member, ShardId, Term};
 use futures_util::{
     Stream, StreamExt,
     future::BoxFuture,
@@ -35,18 +35,24 @@ use futures_util::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
-use self::forward::{Host, Links};
+use self::{
+    forward::{Host, Links},
+    handlers::Handlers,
+};
 use crate::{
     cluster::Cluster,
     codec::command::{Command, decode_reply},
-    runtime::node_context::{NodeContext, OwnershipGuard},
+    runtime::{
+        error::NodeError,
+        node_context::{NodeContext, OwnershipGuard},
+        service::{Declarations, Service, Startup},
+    },
     sharding::ownership::ShardOwnership,
     support::task::deadline,
 };
 
 pub use error::{LeaderError, LeaderInfo};
 pub use forward::Forward;
-pub(crate) use handlers::Handlers;
 pub use handlers::{LeaderCall, Leadership};
 
 /// The shard whose owner is the cluster leader.
@@ -74,24 +80,44 @@ struct Inner {
     me: Weak<Inner>,
 }
 
-/// The leader settings from the node's builder.
-pub(crate) struct Setup {
-    pub(crate) cluster: Option<Cluster>,
-    pub(crate) transport: Option<Arc<dyn Transport>>,
-    pub(crate) handlers: Handlers,
+#[derive(Default)]
+pub(crate) struct LeaderService {
     pub(crate) forward: Option<Arc<dyn Forward>>,
+    handlers: Handlers,
+    /// The first error from adding a handler.
+    error: Option<NodeError>,
+    leader: Option<Leader>,
 }
 
-impl Leader {
-    pub(crate) fn new(shared: &Arc<NodeContext>, setup: Setup, env: &Env) -> Self {
-        let Setup { cluster, transport, handlers, forward } = setup;
-        let links = transport.map(|transport| Links::start(transport, env));
+impl LeaderService {
+    pub(crate) fn add<C, F>(&mut self, handler: impl Fn(Leadership, C) -> F + Send + Sync + 'static)
+    where
+        C: Command,
+        F: Future<Output = C::Reply> + Send + 'static,
+    {
+        if let Err(error) = self.handlers.add(handler) {
+            self.error.get_or_insert(error);
+        }
+    }
+
+    pub(crate) fn leader(&self) -> &Leader {
+        self.leader.as_ref().expect("the node has started")
+    }
+}
+
+impl Service for LeaderService {
+    fn check(&mut self, _: &Declarations) -> Result<(), NodeError> {
+        self.error.take().map_or(Ok(()), Err)
+    }
+
+    fn attach(&mut self, node: &Startup) {
+        let links = node.transport.clone().map(|it| Links::start(it, &node.shared.env));
         let by_links = links.clone().map(|links| links as Arc<dyn Forward>);
         let inner = Arc::new_cyclic(|me: &Weak<Inner>| Inner {
-            shared: shared.clone(),
-            cluster,
-            handlers,
-            forward: forward.or(by_links),
+            shared: node.shared.clone(),
+            cluster: node.cluster.clone(),
+            handlers: std::mem::take(&mut self.handlers),
+            forward: self.forward.take().or(by_links),
             _links: links.clone(),
             me: me.clone(),
         });
@@ -99,9 +125,11 @@ impl Leader {
             let host: Arc<dyn Host> = inner.clone();
             links.host(Arc::downgrade(&host));
         }
-        Self { inner }
+        self.leader = Some(Leader { inner });
     }
+}
 
+impl Leader {
     /// Returns whether this node is currently the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
@@ -252,7 +280,7 @@ impl Inner {
 
     fn token(&self) -> Option<Term> {
         self.shared.check_open().ok()?;
-        self.hold()?.exclusive_epoch().filter(|_| self.shared.site.is_primary())
+        self.hold()?.exclusive_epoch().filter(|_| self.shared.admission.is_active())
     }
 
     fn me(&self) -> Member {
@@ -260,7 +288,7 @@ impl Inner {
     }
 
     fn current(&self) -> Option<LeaderInfo> {
-        let hold = self.hold().filter(|_| self.shared.site.is_primary())?;
+        let hold = self.hold().filter(|_| self.shared.admission.is_active())?;
         // The router's last known owner may be long outdated, so only nodes without a replica of
         // the shard use it.
         let elsewhere = || {

@@ -263,16 +263,9 @@ mod tests {
             unreachable(CommitStatus::Unknown),
         ] {
             let received = Rejection::from(error.clone()).leader_error(leader);
-            assert_eq!(
-                received.commit_status(),
-                error.commit_status(),
-                "{error:?} became {received:?}"
-            );
-            assert_eq!(
-                received.is_transient(),
-                error.is_transient(),
-                "{error:?} became {received:?}"
-            );
+            let case = format!("{error:?} became {received:?}");
+            assert_eq!(received.commit_status(), error.commit_status(), "{case}");
+            assert_eq!(received.is_transient(), error.is_transient(), "{case}");
         }
     }
 }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use duractor_journal::EntityId;
 
+use super::ProjectionService;
 use crate::{
     Command, Event,
     entity::{
@@ -22,8 +23,6 @@ use crate::{
     support::task::deadline,
 };
 
-/// The cluster level that controls and dead-letter queues need.
-pub(super) const LEVEL: u16 = 5;
 /// The timeout for a command to one of the projections' own entities.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -141,7 +140,7 @@ pub(super) async fn control(
 ) -> Result<Controls, AskError> {
     let is_read = orders.is_empty();
     if !is_read {
-        shared.check_level(LEVEL)?;
+        shared.check_supported::<ProjectionService>()?;
     }
     let id = EntityId::new(ProjectionControls::KIND, "all")?;
     let tries = (true, deadline(COMMAND_TIMEOUT));

@@ -6,7 +6,8 @@ use duractor_journal::{EntityId, EventRecord, NodeId, Position, Seq, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    controls::{LEVEL, Order, control},
+    ProjectionService,
+    controls::{Order, control},
     cursor::{Names, own_node},
     delivery::{KEY_PLACEHOLDER, read_parked},
     error::ProjectionError,
@@ -285,7 +286,7 @@ impl Projections {
         if found.is_empty() {
             return Err(ProjectionError::Unknown { name: name.to_owned(), version });
         }
-        self.shared.check_level(LEVEL)?;
+        self.shared.check_supported::<ProjectionService>()?;
         let controls = control(&self.shared, Vec::new()).await?;
         // Another node may still use an older version of a local sink.
         found.retain(|it| version.is_some() || it.is_local || !readers.is_retired(it));

@@ -12,6 +12,7 @@
 //! | `worker`, `session`, `delivery` | a worker's loop, its positions, and its handling of failures |
 //! | `takeover` | switching to a new version |
 //! | `missed` | the warning about events that were deleted before they were projected |
+//! | `metrics` | the node's series |
 //! | `wire`, `owner`, `monitor` | requests between nodes |
 //! | `handle`, `status`, `token`, `error` | operating and awaiting projections |
 
@@ -22,6 +23,7 @@ mod delivery;
 mod error;
 mod handle;
 mod legacy;
+mod metrics;
 mod missed;
 mod monitor;
 pub(crate) mod owner;
@@ -46,8 +48,66 @@ pub use spec::{FailurePolicy, ProjectionSpec};
 pub use status::{DeadLetter, ProjectionPhase, ProjectionStatus, WorkerStatus};
 pub use token::{ConsistencyToken, InvalidToken};
 
-pub(crate) use controls::ProjectionControls;
 pub(crate) use cursor::Cursors;
-pub(crate) use parked::Queues;
 pub(crate) use plan::Plan;
-pub(crate) use start::{Retention, start};
+
+use std::{collections::BTreeMap, mem::take};
+
+use crate::{
+    config::{Config, ProjectionsSection},
+    runtime::{
+        error::NodeError,
+        inbound::RateLimit,
+        kind::Retention,
+        service::{Declarations, Service, Starting, Startup},
+        supervisor::{Root, keep},
+    },
+    sharding::router::ClientAccess,
+};
+
+#[derive(Default)]
+pub(crate) struct ProjectionService {
+    pub(crate) plans: Vec<Plan>,
+    pub(crate) settings: Option<ProjectionsSection>,
+    /// How each registered kind treats its old events.
+    kinds: BTreeMap<&'static str, Retention>,
+}
+
+impl Service for ProjectionService {
+    /// Controls and dead-letter queues need this level. Workers run at any level.
+    fn level() -> u16 {
+        5
+    }
+
+    fn configure(&mut self, config: &Config) {
+        self.settings = Some(config.projections.clone());
+    }
+
+    fn declare(&self, node: &mut Declarations) {
+        node.kind(Cursors);
+        node.kind(controls::ProjectionControls);
+        node.kind(parked::Queues);
+        node.singleton_names.extend(self.plans.iter().map(Plan::worker_name));
+        node.command(ClientAccess::AllEntities, RateLimit::Counted, owner::inbound);
+        node.metrics.push(metrics::collect);
+    }
+
+    fn check(&mut self, declared: &Declarations) -> Result<(), NodeError> {
+        self.kinds = declared.kinds.iter().map(|kind| (kind.name(), kind.retention())).collect();
+        self.plans.iter().try_for_each(|plan| plan.check(&self.plans, &self.kinds))
+    }
+
+    fn attach(&mut self, node: &Startup) {
+        let settings = self.settings.take().or_else(|| Some(node.config()?.projections.clone()));
+        let readers = self.plans.iter().map(|plan| plan.reader.clone()).collect();
+        node.shared.observed.readers.set_up(settings.unwrap_or_default(), readers);
+    }
+
+    fn start<'a>(&'a mut self, node: &'a Startup, root: &'a Root) -> Starting<'a> {
+        Box::pin(async move {
+            let plans = (take(&mut self.plans), &self.kinds);
+            let tasks = start::start(&node.shared, node.cluster.as_ref(), plans, &node.dir)?;
+            tasks.into_iter().try_for_each(|task| keep(root, task))
+        })
+    }
+}

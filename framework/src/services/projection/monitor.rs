@@ -16,7 +16,11 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
-    runtime::{actor::deferred::delete_deferred, node_context::NodeContext, readers::Report},
+    runtime::{
+        actor::deferred::delete_deferred,
+        node_context::NodeContext,
+        readers::{Reader, Report},
+    },
 };
 
 /// How often a node measures the lag for its metrics, and reads the controls in case it missed a
@@ -125,7 +129,7 @@ pub(super) async fn run(
             // A node that has just started may not know the members yet. A state that has this
             // node also has every member that joined before it.
             let knows_members = cluster.state().present().contains_key(&cluster.me());
-            let is_needed = holds_deletions || shared.observed.erasure.pending.load(Relaxed) > 0;
+            let is_needed = holds_deletions || shared.observed.pending_erasures.load(Relaxed) > 0;
             if knows_members && is_needed {
                 let answers = gather(shared, Some(cluster), Gather::default()).await.into_iter();
                 let others = answers.filter(|(member, _)| *member != cluster.me());
@@ -140,5 +144,16 @@ pub(super) async fn run(
         () = refresh => {}
         () = delete => {}
         () = follow_peers => {}
+    }
+}
+
+impl NodeContext {
+    /// Returns the projection and the shard of each worker that should run on this node.
+    pub(super) fn projection_workers(&self) -> Vec<(&Reader, ShardId)> {
+        let owns = |shard| self.shard(shard).is_some_and(|it| it.hold.epoch().is_some());
+        let readers = self.observed.readers.all().iter();
+        let all = readers.flat_map(|it| (0..self.journal.shards()).map(move |n| (it, ShardId(n))));
+        all.filter(|(reader, shard)| reader.is_local || self.admission.is_active() && owns(*shard))
+            .collect()
     }
 }

@@ -3,25 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{Position, ShardId, ShardMap, Tenant, follow::Backlog};
-use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::wire::{AskProjection, Request, Response};
 use crate::{
     cluster::model::lineage::Lineage,
-    codec::{
-        command::{Command, encode_reply},
-        json::Json,
-    },
+    codec::json::Json,
     entity::error::AskError,
     runtime::{
         dispatch,
         node_context::NodeContext,
         readers::{Reader, Readers},
+        service::Inbound,
         wakeups::shard_address,
     },
-    sharding::router::InboundCommand,
-    support::task::{deadline, spawn, until},
+    support::task::{deadline, until},
 };
 
 /// The timeout for a request.
@@ -95,14 +91,8 @@ pub(super) async fn backlog(
 }
 
 /// Handles a request for a shard that this node owns.
-pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
-    let InboundCommand { entity, version, payload, reply, .. } = inbound;
-    let answer = async move {
-        let request = AskProjection::decode(version, &payload).map_err(AskError::Codec)?.request.0;
-        let response = answer(&shared, shared.map.of(&entity), request).await?;
-        encode_reply::<AskProjection>(&Json(response)).map_err(AskError::Codec)
-    };
-    spawn(async move { reply.send(answer.await) }.boxed());
+pub(super) async fn inbound(inbound: Inbound<AskProjection>) -> Result<Json<Response>, AskError> {
+    answer(&inbound.shared, inbound.shard, inbound.command.request.0).await.map(Json)
 }
 
 async fn answer(

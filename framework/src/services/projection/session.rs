@@ -10,8 +10,9 @@ use duractor_journal::{EntityId, InvalidId, Position, ShardId, ShardMap};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
+    ProjectionService,
     api::Resume,
-    controls::{COMMAND_TIMEOUT, LEVEL},
+    controls::COMMAND_TIMEOUT,
     cursor::{Names, own_node, reach},
     parked::{Claim, Queue, Queues, Record, Step, fingerprint},
     plan::{Item, Plan, RawBatch},
@@ -140,7 +141,8 @@ impl<'a> Session<'a> {
 
     /// Returns whether failing events may be parked. Older releases would ignore the queue.
     pub(super) fn may_park(&self) -> bool {
-        self.plan.on_failure != FailurePolicy::Retry && self.shared.check_level(LEVEL).is_ok()
+        self.plan.on_failure != FailurePolicy::Retry
+            && self.shared.check_supported::<ProjectionService>().is_ok()
     }
 
     /// Reads the dead-letter queue, and records the outcome of an interrupted redelivery.

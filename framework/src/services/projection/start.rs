@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
-    runtime::{error::NodeError, node_context::NodeContext},
+    runtime::{error::NodeError, kind::Retention, node_context::NodeContext},
     services::singleton::{
         BusyGuard, RESTART_MAX, RESTART_MIN, Singleton, SingletonSpec, supervise_all,
     },
@@ -29,15 +29,6 @@ use crate::{
 
 /// The longest name of a [`ProjectionSpec`](super::ProjectionSpec), in bytes.
 const MAX_NAME_BYTES: usize = 128;
-
-/// How a registered kind treats its old events.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Retention {
-    KeepsEvents,
-    DeletesEvents,
-    /// It deletes events, but the newest one has the whole state.
-    KeepsState,
-}
 
 impl Plan {
     /// Returns the name of the workers, which must be unique among singletons.

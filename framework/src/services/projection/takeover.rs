@@ -10,7 +10,8 @@ use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
 use super::{
-    controls::{LEVEL, Order, control},
+    ProjectionService,
+    controls::{Order, control},
     monitor::gather,
     owner,
     plan::Plan,
@@ -57,7 +58,7 @@ pub(super) async fn due(
     let mut announced = None;
     let mut ends: Option<Vec<Position>> = None;
     loop {
-        if !needs_record || shared.check_level(LEVEL).is_ok() {
+        if !needs_record || shared.check_supported::<ProjectionService>().is_ok() {
             if is_immediate || planted!(TakeoverTooEarly) {
                 return;
             }

@@ -83,12 +83,11 @@ impl NodeQuery for Gather {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sharding::router::PROJECTION_COMMAND;
 
     /// Other releases rely on this text. Never change the expected values.
     #[test]
     fn messages_match_golden_text() {
-        assert_eq!(AskProjection::NAME, PROJECTION_COMMAND);
+        assert_eq!(AskProjection::NAME, "duractor.projection");
         let wait = Request::Wait { name: "p".into(), position: Position::from_u64(3), entity: 4 };
         let text =
             serde_json::to_string(&(wait, Request::End, Response::Behind(None), Gather::default()));

@@ -128,7 +128,7 @@ impl Run<'_> {
             self.team.handled.grow(map.count(), |_| Mutex::default());
             if plan.reader.is_local {
                 let (_, mut lineage) = owner::end(shared, shard).await?;
-                if shared.site.is_enabled() {
+                if shared.admission.can_change() {
                     // A promotion changes no position, so a local read model continues.
                     shared.lineage.current().await;
                     lineage = shared.lineage.state().lineage;

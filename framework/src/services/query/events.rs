@@ -14,6 +14,7 @@ use std::{
 use futures_util::Stream;
 
 use super::{
+    QueryCounters,
     change::Change,
     cursor::{EventCursor, Place},
     error::QueryError,
@@ -147,7 +148,7 @@ impl<V> Stream for Events<V> {
                     merge.step(change.position)
                 }
                 if let Some(shared) = merge.source().node() {
-                    shared.observed.query_yielded.fetch_add(1, Relaxed);
+                    shared.state::<QueryCounters>().yielded.fetch_add(1, Relaxed);
                 }
                 return Poll::Ready(Some(Ok(change)));
             }

@@ -5,20 +5,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use duractor_journal::{EntityId, ListedEntity, ShardId, SharedShardMap, Tenant, wait::Boxed};
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Command,
-    codec::command::encode_reply,
     entity::{
         error::AskError,
         system_state::{deletion::is_marker, is_reserved},
     },
-    runtime::{dispatch, node_context::NodeContext, wakeups::shard_address},
-    sharding::router::InboundCommand,
+    runtime::{dispatch, node_context::NodeContext, service::Inbound, wakeups::shard_address},
     support::task::deadline,
 };
 
@@ -144,22 +141,8 @@ impl Found {
 }
 
 /// Handles a request for a shard that this node owns.
-pub(crate) fn arrived(shared: Arc<NodeContext>, arrived: InboundCommand) {
-    tokio::spawn(async move {
-        let InboundCommand { entity, version, payload, reply, .. } = arrived;
-        let shard = shared.map.of(&entity);
-        reply.send(execute(&shared, &Tenant::of(&entity), shard, version, &payload).await);
-    });
-}
-
-async fn execute(
-    shared: &NodeContext,
-    tenant: &Tenant,
-    shard: ShardId,
-    version: u16,
-    payload: &[u8],
-) -> Result<Bytes, AskError> {
-    let Keys { kind, after, max } = Keys::decode(version, payload).map_err(AskError::Codec)?;
+pub(super) async fn inbound(inbound: Inbound<Keys>) -> Result<Found, AskError> {
+    let Inbound { shared, entity, shard, command: Keys { kind, after, max }, .. } = inbound;
     // Clients can send this request, and must not see the framework's own entities.
     if is_reserved(&kind) {
         return Err(AskError::UnknownCommand { kind, command: Keys::NAME.to_owned() });
@@ -167,14 +150,13 @@ async fn execute(
     shared.confirm(shard).await?;
     let entities =
         shared.journal.entities_with_last_event(shard, &kind, after.as_ref(), SCAN_LIMIT).await;
-    let found = Found::among(entities.map_err(AskError::Journal)?, tenant, &kind, max);
-    encode_reply::<Keys>(&found).map_err(AskError::Codec)
+    Ok(Found::among(entities.map_err(AskError::Journal)?, &Tenant::of(&entity), &kind, max))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::golden_command;
+    use crate::{encode_reply, golden_command};
 
     fn id(kind: &str, key: &str) -> EntityId {
         EntityId::new(kind, key).expect("valid")

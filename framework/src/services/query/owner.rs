@@ -15,7 +15,7 @@ use futures_util::{FutureExt, TryStreamExt};
 use tokio::time::timeout_at;
 
 use super::{
-    states,
+    QueryCounters, states,
     wire::{Body, ClientRead, End, NodeRead, Reply, Request, StateImage, size},
 };
 use crate::{
@@ -40,11 +40,6 @@ pub(super) const LONG_POLL: Duration = Duration::from_secs(2);
 const GATHER: Duration = Duration::from_millis(50);
 /// The size at which a page is not extended further.
 const PAGE_BYTES: usize = 256 << 10;
-
-/// Returns whether `command` names a query.
-pub(crate) fn is_query(command: &str) -> bool {
-    command == NodeRead::NAME || command == ClientRead::NAME
-}
 
 /// Handles a query for a shard that this node owns.
 pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
@@ -86,7 +81,7 @@ async fn answer(
     }
     shared.lineage.known(hold.settled_epoch().await?.epoch).await;
     let send = |page: Page| {
-        shared.observed.query_sent.fetch_add(page.records.len() as u64, Relaxed);
+        shared.state::<QueryCounters>().sent.fetch_add(page.records.len() as u64, Relaxed);
         Body::from(page)
     };
     let body = match request {

@@ -151,13 +151,12 @@ impl Body {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sharding::router::QUERY_COMMAND;
 
     /// Other releases rely on these bytes. Never change the expected values.
     #[test]
     fn wire_format_is_stable() {
-        assert_eq!((NodeRead::NAME, ClientRead::NAME), ("duractor.query", QUERY_COMMAND));
-        assert_eq!(QUERY_COMMAND, "duractor.client-query");
+        assert_eq!(NodeRead::NAME, "duractor.query");
+        assert_eq!(ClientRead::NAME, "duractor.client-query");
         let requests = concat!(
             r#"["end",{"page":{"filter":{"kinds":["k"]},"after":1}},"#,
             r#"{"states":{"filter":{},"after":2}},{"superseded":{"filter":{},"end":3}},"#,

@@ -27,3 +27,14 @@ pub use runner::Occurrence;
 pub(crate) use progress::occurrences;
 pub(crate) use record::{ResetSchedule, Schedules};
 pub(crate) use runner::plan;
+
+use crate::runtime::service::{Declarations, Service};
+
+/// The service of the records. The tasks run as singletons.
+pub(super) struct ScheduleService;
+
+impl Service for ScheduleService {
+    fn declare(&self, node: &mut Declarations) {
+        node.kind(Schedules);
+    }
+}

@@ -7,15 +7,72 @@
 pub(crate) mod client;
 pub(crate) mod copied;
 mod file;
-pub(crate) mod startup;
+mod startup;
 pub(crate) mod store;
 mod stored;
 mod usage;
 
+use std::{collections::BTreeSet, mem::take};
+
+use self::startup::{Recorder, Release};
 pub use self::{
     file::{SchemaFile, SchemaFileError},
     stored::{ShapeOf, StoredSchemas, StoredShape},
 };
+use crate::{
+    codec::command::Command,
+    runtime::{
+        service::{Declarations, Service, Starting, Startup},
+        supervisor::{Root, keep},
+    },
+    sharding::router::ClientAccess,
+};
 
 /// The name that stands in for an entity kind in the shapes of leader handlers.
 pub(crate) const LEADER_KIND: &str = "duractor.leader";
+
+#[derive(Default)]
+pub(crate) struct SchemaService {
+    /// The fingerprints of the shapes that the application declared to be equivalent.
+    pub(crate) accepted: BTreeSet<u64>,
+    /// Set while the node starts, if it records its shapes.
+    recorder: Option<Recorder>,
+}
+
+impl Service for SchemaService {
+    fn declare(&self, node: &mut Declarations) {
+        // Any node with a replica answers a read, so the handler makes its own checks.
+        node.handlers.kinds.push((store::KIND, Box::new(store::inbound)));
+        node.client_commands.set(store::Read::NAME, ClientAccess::AllEntities);
+        node.split.pinned.push(|shard, map| match shard {
+            store::SHARD => Ok(vec![store::entity(map.initial())?]),
+            _ => Ok(Vec::new()),
+        });
+    }
+
+    fn prepare<'a>(&'a mut self, node: &'a mut Startup) -> Starting<'a> {
+        Box::pin(async move {
+            let is_alone = match &node.cluster {
+                Some(cluster) => cluster.state().present().keys().eq([&cluster.me()]),
+                None => node.shared.router.is_none(),
+            };
+            let release =
+                Release { shapes: take(&mut node.shapes), accepted: take(&mut self.accepted) };
+            let mut recorder = Recorder::check(&node.shared, release, is_alone).await?;
+            if !node.quiet {
+                recorder.record_locally(is_alone).await?;
+            }
+            // This is set only here.
+            let _ = node.shared.shapes.set(recorder.catalog().clone());
+            self.recorder = Some(recorder).filter(|_| !node.quiet);
+            Ok(())
+        })
+    }
+
+    fn start<'a>(&'a mut self, _: &'a Startup, root: &'a Root) -> Starting<'a> {
+        Box::pin(async move {
+            let Some(recorder) = self.recorder.take() else { return Ok(()) };
+            keep(root, recorder.finish().await?)
+        })
+    }
+}

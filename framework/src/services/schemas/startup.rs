@@ -33,7 +33,6 @@ const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// The shapes of the running release.
-#[derive(Default)]
 pub(crate) struct Release {
     pub(crate) shapes: Vec<Declared>,
     /// The fingerprints of the shapes that the application declared to be equivalent.

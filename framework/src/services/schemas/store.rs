@@ -158,7 +158,6 @@ mod tests {
             catalog::{Key, Subject},
         },
         golden_command,
-        sharding::router::SCHEMAS_COMMAND,
     };
 
     #[test]
@@ -188,7 +187,7 @@ mod tests {
 
         let append = Append { after: 3, events: vec![Bytes::from_static(b"a")] };
         golden_command(&[(&append, 1, "duractor.schemas.append:03010161")]);
-        assert_eq!(Read::NAME, SCHEMAS_COMMAND);
+        assert_eq!(Read::NAME, "duractor.schemas.read");
         assert_eq!(entity(12).unwrap().shard(12), SHARD);
     }
 }

@@ -13,7 +13,10 @@ use duractor_snapshot::Snapshot;
 use futures_util::{FutureExt, future::try_join};
 use serde::{Deserialize, Serialize};
 
-use super::runtime::{Pending, SiteRuntime};
+use super::{
+    runtime::{Pending, SiteRuntime},
+    watch::is_shared,
+};
 use crate::{
     entity::{
         error::AskError,
@@ -24,7 +27,6 @@ use crate::{
     runtime::{
         actor::{detached, unread},
         mailbox::Mailbox,
-        site_watch::is_shared,
         wakeups::{WakeupChange, WakeupChanges, change_wakeups, is_address},
     },
     services::{erasure::copied::CopiedErasure, erasure_notice as notice, export},
@@ -79,7 +81,7 @@ impl SiteRuntime {
     /// Returns the kinds that accept commands at every site.
     #[must_use]
     pub fn multi_site_kinds(&self) -> &[&'static str] {
-        self.shared.multi_site_kinds.get().map_or(&[], Vec::as_slice)
+        self.shared.site().multi_site_kinds.get().map_or(&[], Vec::as_slice)
     }
 
     /// Returns whether standbys have an exact copy of an entity.

@@ -15,22 +15,23 @@ use futures_util::{
 };
 use tokio::time::{sleep, timeout};
 
+use super::{
+    role::{self, SiteStream},
+    watch::SiteHooks,
+};
 use crate::{
     Command,
     cluster::model::site::SiteRecord,
-    codec::command::encode_reply,
     config::SiteSection,
     entity::error::AskError,
     runtime::{
         dispatch,
         node_context::{CLAIM_TIMEOUT, NodeContext, not_claimed},
-        site_role::{self, SiteStream},
-        site_watch::SiteHooks,
+        service::Inbound,
         wakeups::shard_address,
     },
     services::{erasure::service::Erasures, export, schemas},
-    sharding::router::InboundCommand,
-    support::task::{deadline, spawn},
+    support::task::deadline,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -48,44 +49,35 @@ pub(crate) struct AskSite {
 
 /// Handles a request for a shard that this node owns. It runs to its end even if the caller has
 /// stopped waiting.
-pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
-    let InboundCommand { entity, version, payload, reply, .. } = inbound;
-    let answer = async move {
-        let shard = shared.map.of(&entity);
-        let answer = match AskSite::decode(version, &payload).map_err(AskError::Codec)?.body {
-            None => {
-                let epoch = timeout(CLAIM_TIMEOUT, role_in_effect(&shared, shard)).await;
-                (epoch.map_err(|_| not_claimed(shard))??.0, Bytes::new())
-            }
-            Some(body) => {
-                let hooks = shared.site.hooks.get().and_then(Weak::upgrade).ok_or_else(|| {
-                    let reason = "its owner is starting, or has no site.name".to_owned();
-                    AskError::Unavailable { shard, reason }
-                })?;
-                shared.confirm(shard).await?;
-                (0, hooks.answer(shard, body).await?)
-            }
-        };
-        encode_reply::<AskSite>(&answer).map_err(AskError::Codec)
+pub(super) async fn inbound(inbound: Inbound<AskSite>) -> Result<(u64, Bytes), AskError> {
+    let Inbound { shared, shard, command, .. } = inbound;
+    let Some(body) = command.body else {
+        let epoch = timeout(CLAIM_TIMEOUT, role_in_effect(&shared, shard)).await;
+        return Ok((epoch.map_err(|_| not_claimed(shard))??.0, Bytes::new()));
     };
-    spawn(async move { reply.send(answer.await) }.boxed());
+    let hooks = shared.site().hooks.get().and_then(Weak::upgrade).ok_or_else(|| {
+        let reason = "its owner is starting, or has no site.name".to_owned();
+        AskError::Unavailable { shard, reason }
+    })?;
+    shared.confirm(shard).await?;
+    Ok((0, hooks.answer(shard, body).await?))
 }
 
 /// Waits until this node owns a shard under the current role, and no other node can run its
 /// singletons. Returns the epoch.
 async fn role_in_effect(shared: &NodeContext, shard: ShardId) -> Result<Term, AskError> {
     let owned = shared.shard(shard).ok_or(AskError::ShuttingDown)?;
-    site_role::read(shared).await.map_err(AskError::journal)?;
-    let version = site_role::version_in_effect(shared);
+    role::read(shared).await.map_err(AskError::journal)?;
+    let version = role::version_in_effect(shared);
     loop {
         owned.hold.settled_epoch().await?;
-        if owned.role_version.load(SeqCst) >= version
+        if shared.site().claimed_version(shard).load(SeqCst) >= version
             && let Some(epoch) = owned.hold.exclusive_epoch()
         {
             return shared.confirm(shard).await.map(|()| epoch);
         }
         sleep(POLL_INTERVAL).await;
-        site_role::refresh(shared).await.map_err(AskError::journal)?;
+        role::refresh(shared).await.map_err(AskError::journal)?;
     }
 }
 
@@ -93,25 +85,24 @@ async fn role_in_effect(shared: &NodeContext, shard: ShardId) -> Result<Term, As
 #[derive(Clone)]
 pub struct SiteRuntime {
     pub(crate) shared: Arc<NodeContext>,
-    pub(crate) erasures: Weak<Erasures>,
 }
 
 impl SiteRuntime {
     /// Sets the receiver of [`ask`](Self::ask). Only the first call has an effect.
     pub fn attach(&self, hooks: Weak<dyn SiteHooks>) {
-        self.shared.site.hooks.get_or_init(|| hooks);
+        self.shared.site().hooks.get_or_init(|| hooks);
     }
 
     /// Returns the node's settings.
     #[must_use]
     pub fn settings(&self) -> &SiteSection {
-        self.shared.site.settings()
+        self.shared.site().settings()
     }
 
     /// Returns the newest record that the node has read, with its sequence number.
     #[must_use]
     pub fn record(&self) -> Option<(Seq, Arc<SiteRecord>)> {
-        self.shared.site.record()
+        self.shared.site().record()
     }
 
     /// Returns the number of the lineage to which the writer epochs and the positions belong.
@@ -153,7 +144,7 @@ impl SiteRuntime {
     /// Reads the record from the node's replica.
     #[must_use]
     pub fn refresh(&self) -> Pending<'_, ()> {
-        Box::pin(async { site_role::refresh(&self.shared).await.map_err(AskError::journal) })
+        Box::pin(async { role::refresh(&self.shared).await.map_err(AskError::journal) })
     }
 
     /// Waits until the current role is in effect in every shard. Returns the highest writer epoch.
@@ -217,7 +208,7 @@ impl SiteRuntime {
     }
 
     pub(super) fn erasures(&self) -> Result<Arc<Erasures>, AskError> {
-        self.erasures.upgrade().ok_or(AskError::ShuttingDown)
+        Erasures::of(&self.shared).ok_or(AskError::ShuttingDown)
     }
 
     /// Returns the cluster's recorded shapes.

@@ -1,23 +1,17 @@
 //! A client's stale read, which a shard's owner answers from its replica in any role.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::{
     Command,
-    codec::command::encode_reply,
     entity::{
         command_set::{RawCommand, door},
         envelope::RemoteReply,
         error::AskError,
         system_state::{Call, is_reserved},
     },
-    runtime::{mailbox::Mailbox, node_context::NodeContext, replica_cache::ReplicaRead},
-    sharding::router::InboundCommand,
-    support::task::spawn,
+    runtime::{mailbox::Mailbox, replica_cache::ReplicaRead, service::Inbound},
 };
 
 /// Replies with the entity's revision and the command's encoded reply.
@@ -27,23 +21,19 @@ pub(crate) struct StaleRead {
     pub(crate) call: Call,
 }
 
-pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
-    let InboundCommand { entity, version, payload, options, reply, .. } = inbound;
-    let answer = async move {
-        let Call { command, version, payload } =
-            StaleRead::decode(version, &payload).map_err(AskError::Codec)?.call;
-        let kind = shared.registry(entity.kind()).filter(|_| !is_reserved(&command));
-        let found = kind.and_then(|kind| Some((door(&*kind.rules.entity, &command)?, kind)));
-        let (decode, kind) =
-            found.ok_or(AskError::UnknownCommand { kind: entity.kind().into(), command })?;
-        let (sender, replied) = oneshot::channel();
-        let reply = RemoteReply::new(entity.clone(), move |reply| drop(sender.send(reply)));
-        let revision = match decode(RawCommand { version, payload, options, reply }) {
-            Some(envelope) => Mailbox::new(&entity, &kind).inspect(envelope).await.0,
-            None => 0,
-        };
-        let reply = replied.await.map_err(|_| AskError::Lost { entity })??;
-        encode_reply::<StaleRead>(&(revision, reply)).map_err(AskError::Codec)
+pub(super) async fn inbound(inbound: Inbound<StaleRead>) -> Result<(u64, Bytes), AskError> {
+    let Inbound { shared, entity, options, command, .. } = inbound;
+    let Call { command, version, payload } = command.call;
+    let kind = shared.registry(entity.kind()).filter(|_| !is_reserved(&command));
+    let found = kind.and_then(|kind| Some((door(&*kind.rules.entity, &command)?, kind)));
+    let (decode, kind) =
+        found.ok_or(AskError::UnknownCommand { kind: entity.kind().into(), command })?;
+    let (sender, replied) = oneshot::channel();
+    let reply = RemoteReply::new(entity.clone(), move |reply| drop(sender.send(reply)));
+    let revision = match decode(RawCommand { version, payload, options, reply }) {
+        Some(envelope) => Mailbox::new(&entity, &kind).inspect(envelope).await.0,
+        None => 0,
     };
-    spawn(async move { reply.send(answer.await) }.boxed());
+    let reply = replied.await.map_err(|_| AskError::Lost { entity })??;
+    Ok((revision, reply))
 }

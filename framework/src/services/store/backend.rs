@@ -12,7 +12,8 @@ use crate::{
         declare::CommandLayout,
     },
     entity::{erased_effect::Options, error::AskError, system_state::Call},
-    runtime::{dispatch, node_context::NodeContext, stores::Stores},
+    runtime::{dispatch, node_context::NodeContext},
+    services::store::totals::Stores,
     services::{
         query::{keys::Search, source::Source},
         transaction::{TransactionError, TransactionReplies, remote::Plan},
@@ -91,7 +92,7 @@ impl Backend for NodeBackend {
     }
 
     fn shared(&self) -> &Arc<Stores> {
-        &self.0.observed.stores
+        self.0.state()
     }
 
     fn source(&self) -> Source {

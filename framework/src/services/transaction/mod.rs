@@ -12,7 +12,7 @@
 
 mod error;
 pub(crate) mod remote;
-pub(crate) mod single_shard;
+mod single_shard;
 mod two_phase;
 
 use std::{marker::PhantomData, sync::Arc, time::Duration};
@@ -34,8 +34,15 @@ use crate::{
     },
     entity::{
         command_set::check_known, effect::Handle, error::AskError, metadata::Metadata, txn::Part,
+        txn_coordinator::Coordinator,
     },
-    runtime::{entity_ref::EntityRef, node_context::NodeContext},
+    runtime::{
+        entity_ref::EntityRef,
+        inbound::RateLimit,
+        node_context::NodeContext,
+        service::{Declarations, Service},
+    },
+    sharding::router::ClientAccess,
     support::task::deadline,
 };
 
@@ -473,6 +480,22 @@ pub(crate) fn check_owner(tenant: &Tenant, entity: &EntityId) -> Result<(), Tran
     }
     let reason = format!("{entity} does not belong to the tenant {tenant}");
     Err(TransactionError::Invalid { reason })
+}
+
+pub(super) struct TransactionService;
+
+impl Service for TransactionService {
+    fn declare(&self, node: &mut Declarations) {
+        node.kind(Coordinator);
+        // The transaction admits its own commands.
+        node.raw_command(
+            remote::Transact::NAME,
+            ClientAccess::ApplicationEntities,
+            RateLimit::Exempt,
+            Box::new(remote::inbound),
+        );
+        node.command(ClientAccess::Denied, RateLimit::Counted, single_shard::execute);
+    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,6 @@ use crate::{
     },
     net::framing::Rejection,
     runtime::node_context::NodeContext,
-    services::inspect::registry,
     sharding::router::{InboundCommand, Outgoing, Route, Router},
     support::task::{deadline, spawn},
 };
@@ -92,7 +91,7 @@ impl Plan {
                 (entity.clone(), AskError::UnknownCommand { kind, command })
             });
         let all_deduplicate = parts.iter().all(|part| {
-            registry(&shared, part.entity.kind()).is_some_and(|it| it.settings().dedup_count > 0)
+            shared.registry(part.entity.kind()).is_some_and(|it| it.settings().dedup_count > 0)
         });
         let transaction = Transaction {
             parts,
@@ -129,8 +128,7 @@ impl Plan {
         let error = loop {
             request.timeout_ms = until.saturating_duration_since(Instant::now()).as_millis() as u64;
             let payload = &request.encode().map_err(|error| failed(AskError::Codec(error)))?;
-            let (command, version) = (Transact::NAME, Transact::VERSION);
-            let outgoing = Outgoing { entity, command, version, payload, options };
+            let outgoing = Outgoing::of::<Transact>(entity, payload, options);
             match way.try_remote(&outgoing, None).await {
                 Ok((node, reply)) => match request.outcome(&reply, node, &router.map().get()) {
                     Err(error) if way.unknown() => return Err(error.after_unknown(shard)),

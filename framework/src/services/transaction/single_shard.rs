@@ -3,10 +3,7 @@
 //! The shard's owner has each entity evaluate its command, appends all proposed writes as one entry
 //! of the shard's log, and reports the outcome to the entities.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Weak},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use duractor_journal::{AppendBatch, CommitStatus, JournalError, RequestId, ShardId};
@@ -23,7 +20,7 @@ use super::{
 use crate::{
     codec::{
         CodecError,
-        command::{Command, decode_reply, encode_reply},
+        command::{Command, decode_reply},
     },
     entity::{
         envelope::RemoteReply,
@@ -34,9 +31,9 @@ use crate::{
     },
     runtime::{
         dispatch,
-        node_context::{CLAIM_TIMEOUT, DynRegistry, NodeContext, Shard, not_claimed},
+        node_context::{CLAIM_TIMEOUT, NodeContext, Shard, not_claimed},
+        service::Inbound,
     },
-    sharding::router::InboundCommand,
 };
 
 /// Sends a transaction to the shard's owner. `tries` holds whether retries are idempotent, and the
@@ -109,25 +106,6 @@ async fn ask_at(
     Err(if unknown { error.after_unknown(shard) } else { error })
 }
 
-/// Executes a transaction that arrived at the shard's owner.
-pub(crate) fn inbound(
-    shared: Arc<NodeContext>,
-    kinds: Weak<Vec<Arc<dyn DynRegistry>>>,
-    inbound: InboundCommand,
-) {
-    let InboundCommand { entity, version, payload, options, reply, .. } = inbound;
-    let command = match DoTogether::decode(version, &payload) {
-        Ok(command) => command,
-        Err(error) => return reply.send(Err(AskError::Codec(error))),
-    };
-    tokio::spawn(async move {
-        let shard = shared.map.of(&entity);
-        let done = execute(&shared, shard, &kinds, command, &options).await;
-        let encode = |done| encode_reply::<DoTogether>(&done).map_err(AskError::Codec);
-        reply.send(done.and_then(encode));
-    });
-}
-
 /// An entity's response to its command.
 enum Vote {
     Ready(Ready, oneshot::Receiver<Result<Bytes, AskError>>),
@@ -137,13 +115,9 @@ enum Vote {
     Failed(AskError),
 }
 
-async fn execute(
-    shared: &Arc<NodeContext>,
-    shard: ShardId,
-    kinds: &Weak<Vec<Arc<dyn DynRegistry>>>,
-    command: DoTogether,
-    options: &Options,
-) -> Result<Together, AskError> {
+/// Executes a transaction that arrived at the shard's owner.
+pub(super) async fn execute(inbound: Inbound<DoTogether>) -> Result<Together, AskError> {
+    let Inbound { ref shared, shard, options, command, .. } = inbound;
     let DoTogether { parts, request_id } = command;
     let request_id = request_id.as_deref().map(RequestId::new).transpose();
     let request_id = request_id.map_err(|error| invalid(&error))?;
@@ -159,9 +133,9 @@ async fn execute(
     let options = Options { request_id, deadline: Some(until), metadata, ..Options::default() };
     let is_here = |part: &Part| shared.map.of(&part.entity) == shard;
     if !parts.iter().all(is_here) {
-        return recall(shared, kinds, (shard, &parts), (&options, until)).await;
+        return recall(shared, (shard, &parts), (&options, until)).await;
     }
-    let asked: Vec<_> = parts.iter().map(|part| consider(kinds, part, &options)).collect();
+    let asked: Vec<_> = parts.iter().map(|part| consider(shared, part, &options)).collect();
     let mut voted = Vec::with_capacity(asked.len());
     for (asked, part) in asked.into_iter().zip(&parts) {
         let response = tokio::select! {
@@ -178,7 +152,6 @@ async fn execute(
 /// shard remembers it. Otherwise it conflicts, and the caller chooses its method again.
 async fn recall(
     shared: &Arc<NodeContext>,
-    kinds: &Weak<Vec<Arc<dyn DynRegistry>>>,
     (shard, parts): (ShardId, &[Part]),
     (options, until): (&Options, Instant),
 ) -> Result<Together, AskError> {
@@ -187,7 +160,7 @@ async fn recall(
         if shared.map.of(&part.entity) != shard {
             continue;
         }
-        match await_vote(consider(kinds, part, options), part, until).await {
+        match await_vote(consider(shared, part, options), part, until).await {
             Vote::Repeat(remembered) => (*reply, has_committed) = (remembered, true),
             Vote::Ready(ready, _) => ready.settle.settle(Settled::Aborted),
             Vote::Failed(error) if !checked_duplicate(&error) => return Err(without_effect(error)),
@@ -208,17 +181,13 @@ fn invalid(error: &dyn std::fmt::Display) -> AskError {
 type PendingVote = (oneshot::Receiver<Ready>, oneshot::Receiver<Result<Bytes, AskError>>);
 
 /// Asks a local entity to evaluate its command.
-fn consider(
-    kinds: &Weak<Vec<Arc<dyn DynRegistry>>>,
-    part: &Part,
-    options: &Options,
-) -> PendingVote {
+fn consider(shared: &NodeContext, part: &Part, options: &Options) -> PendingVote {
     let ((ready, readies), (tell, reply_result)) = (oneshot::channel(), oneshot::channel());
     let reply = RemoteReply::new(part.entity.clone(), move |reply_result| {
         // The caller may have stopped waiting.
         let _ = tell.send(reply_result);
     });
-    let Some(kinds) = kinds.upgrade() else {
+    let Some(kinds) = shared.all_kinds() else {
         reply.send(Err(AskError::ShuttingDown));
         return (readies, reply_result);
     };

@@ -233,11 +233,7 @@ mod tests {
     #[tokio::test]
     async fn large_reply_does_not_delay_heartbeats() {
         let link = LimitedLink::new(usize::MAX);
-        let router = Router::start(
-            link.clone(),
-            duractor_journal::SharedShardMap::new(1),
-            &Env::production(),
-        );
+        let router = Router::for_test(link.clone());
         let until = Instant::now() + Duration::from_secs(60);
         for (id, bytes) in [(1, 0), (2, BULK_THRESHOLD + 1)] {
             router.reply((PEER, id, until), Ok(Bytes::from(vec![0; bytes])));
@@ -251,11 +247,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_command_does_not_delay_heartbeats() {
         let link = LimitedLink::new(usize::MAX);
-        let router = Router::start(
-            link.clone(),
-            duractor_journal::SharedShardMap::new(1),
-            &Env::production(),
-        );
+        let router = Router::for_test(link.clone());
         let entity = EntityId::new("file", "1").unwrap();
         for (bytes, reported) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
             let payload = Bytes::from(vec![0; bytes]);
@@ -273,11 +265,7 @@ mod tests {
     #[tokio::test]
     async fn large_command_on_full_link_is_retryable() {
         let link = LimitedLink::new(BULK_THRESHOLD);
-        let router = Router::start(
-            link.clone(),
-            duractor_journal::SharedShardMap::new(1),
-            &Env::production(),
-        );
+        let router = Router::for_test(link.clone());
         let entity = EntityId::new("file", "1").unwrap();
         let (payload, options) = (Bytes::from(vec![0; BULK_THRESHOLD]), Options::default());
         let (entity, payload, options) = (&entity, &payload, &options);
@@ -294,11 +282,7 @@ mod tests {
     #[tokio::test]
     async fn deferred_replies_are_bounded() {
         let link = LimitedLink::new(BULK_THRESHOLD);
-        let router = Router::start(
-            link.clone(),
-            duractor_journal::SharedShardMap::new(1),
-            &Env::production(),
-        );
+        let router = Router::for_test(link.clone());
         let until = Instant::now() + Duration::from_secs(60);
         for id in 1..=3 {
             router.reply((PEER, id, until), Ok(Bytes::from(vec![0; MAX_BYTES / 2])));

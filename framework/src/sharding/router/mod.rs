@@ -13,6 +13,7 @@
 //! [`RetryState`] decides whether to retry. It ensures that an error never claims that nothing
 //! happened if an earlier attempt may have taken effect.
 
+mod client_access;
 mod deferred_replies;
 mod relay;
 mod retry;
@@ -42,24 +43,22 @@ use duractor_journal::{
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout, timeout_at};
 
+pub(crate) use self::{
+    client_access::{ClientAccess, ClientCommands},
+    deferred_replies::{DeferredReplies, class_of},
+    route::{Route, decode_remote_reply},
+};
 use self::{
     deferred_replies::RETRY_INTERVAL,
     relay::{Relay, mark, unmark},
     retry::{Next, RetryState},
-    wire::{Ask, ErrorDetail, Frame, STALE_READ_COMMAND, Sender, TRANSACT_COMMAND},
-};
-pub(crate) use self::{
-    deferred_replies::{DeferredReplies, class_of},
-    route::Route,
-    wire::{KEYS_COMMAND, PROJECTION_COMMAND, QUERY_COMMAND, SCHEMAS_COMMAND},
+    wire::{Ask, ErrorDetail, Frame, Sender},
 };
 use crate::{
+    codec::command::Command,
     entity::{
-        envelope::RemoteReply,
-        erased_effect::Options,
-        error::AskError,
-        metadata::Metadata,
-        system_state::{Origin, is_reserved},
+        envelope::RemoteReply, erased_effect::Options, error::AskError, metadata::Metadata,
+        system_state::Origin,
     },
     net::{framing::Rejection, link::is_client, pending_requests::PendingRequests},
     support::task::deadline,
@@ -103,10 +102,22 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) options: &'a Options,
 }
 
+impl<'a> Outgoing<'a> {
+    /// Describes a command of type `C`, which `payload` encodes.
+    pub(crate) fn of<C: Command>(
+        entity: &'a EntityId,
+        payload: &'a Bytes,
+        options: &'a Options,
+    ) -> Self {
+        Self { entity, command: C::NAME, version: C::VERSION, payload, options }
+    }
+}
+
 /// Routes commands to entities on other nodes, and accepts commands for local ones.
 pub(crate) struct Router {
     transport: Arc<dyn Transport>,
     map: SharedShardMap,
+    client_commands: ClientCommands,
     host: OnceLock<Arc<dyn Host>>,
     pending: PendingRequests<Result<Bytes, Rejection>>,
     late: Arc<DeferredReplies>,
@@ -134,12 +145,14 @@ impl Router {
     pub(crate) fn start(
         transport: Arc<dyn Transport>,
         map: SharedShardMap,
+        client_commands: ClientCommands,
         env: &Env,
     ) -> Arc<Self> {
         let router = Arc::new(Self {
             late: DeferredReplies::new(transport.clone(), Channel::Entities),
             transport,
             map,
+            client_commands,
             replicas: Mutex::default(),
             host: OnceLock::new(),
             pending: PendingRequests::new(env.entropy.next_u64()),
@@ -357,17 +370,7 @@ impl Router {
         };
         let until = deadline(Duration::from_millis(ask.timeout_ms));
         let back = (from, ask.id, until);
-        // Clients must not send system commands, because the entities behind locks and transactions
-        // trust them. They may only query, list entity keys and read the recorded shapes.
-        // The same rule applies to the commands inside a transaction or a stale read.
-        let is_system = is_reserved(entity.kind())
-            || (is_reserved(&ask.command)
-                && ![TRANSACT_COMMAND, STALE_READ_COMMAND].contains(&&*ask.command));
-        if is_client(from)
-            && is_system
-            && ![KEYS_COMMAND, PROJECTION_COMMAND, QUERY_COMMAND, SCHEMAS_COMMAND]
-                .contains(&&*ask.command)
-        {
+        if is_client(from) && !self.client_commands.allows(entity.kind(), &ask.command) {
             let (kind, command) = (entity.kind().to_owned(), ask.command);
             return self.reply(back, Err(AskError::UnknownCommand { kind, command }));
         }
@@ -517,6 +520,14 @@ mod tests {
     use super::*;
     use crate::net::mock_transport::{ME, MockTransport, PEER, Wire};
 
+    impl Router {
+        /// Starts a router for one shard.
+        pub(crate) fn for_test(transport: Arc<dyn Transport>) -> Arc<Self> {
+            let map = SharedShardMap::new(1);
+            Self::start(transport, map, ClientCommands::default(), &Env::production())
+        }
+    }
+
     /// A transport that accepts no frames and panics if its peers are listed.
     struct RejectingTransport;
 
@@ -532,11 +543,7 @@ mod tests {
 
     #[test]
     fn known_leader_is_targeted_without_listing_links() {
-        let router = Router::start(
-            Wire::new(RejectingTransport),
-            duractor_journal::SharedShardMap::new(1),
-            &Env::production(),
-        );
+        let router = Router::for_test(Wire::new(RejectingTransport));
         let mut tried = TriedNodes::default();
         assert_eq!(router.target(ShardId(0), [None, Some(PEER)], &mut tried), Some(PEER));
         router.learn(ShardId(0), Some(PEER));
@@ -548,20 +555,11 @@ mod tests {
     /// rejected immediately.
     #[tokio::test]
     async fn oversized_command_is_not_retried() {
-        let router = Router::start(
-            Wire::new(RejectingTransport),
-            duractor_journal::SharedShardMap::new(1),
-            &Env::production(),
-        );
+        let router = Router::for_test(Wire::new(RejectingTransport));
         let entity = EntityId::new("order", "1").expect("valid");
-        let (payload, options) = (Bytes::from(vec![0; 99]), Options::default());
-        let outgoing = Outgoing {
-            entity: &entity,
-            command: "Add",
-            version: 1,
-            payload: &payload,
-            options: &options,
-        };
+        let payload = &Bytes::from(vec![0; 99]);
+        let options = &Options::default();
+        let outgoing = Outgoing { entity: &entity, command: "Add", version: 1, payload, options };
         let until = Instant::now() + Duration::from_secs(60);
         let error = router.ask(PEER, &outgoing, false, until).await.expect_err("too large");
         assert!(matches!(error, AskError::Remote { effect: CommitStatus::None, .. }), "{error}");
@@ -587,11 +585,7 @@ mod tests {
     async fn metadata_is_sent_only_to_peers_that_understand_it() {
         for (version, kind) in [(ProtocolVersion::V1, 1), (ProtocolVersion::V2, 6)] {
             let link = Wire::new(Recording(version, Default::default()));
-            let router = Router::start(
-                link.clone(),
-                duractor_journal::SharedShardMap::new(1),
-                &Env::production(),
-            );
+            let router = Router::for_test(link.clone());
             let metadata = Metadata::new().with("k", "v").expect("valid");
             let (payload, options) = (&Bytes::new(), &Options { metadata, ..Options::default() });
             let entity = &EntityId::new("order", "1").expect("valid");
@@ -612,11 +606,7 @@ mod tests {
         ];
         for (version, ack, kinds) in cases {
             let link = Wire::new(Recording(version, Default::default()));
-            let router = Router::start(
-                link.clone(),
-                duractor_journal::SharedShardMap::new(1),
-                &Env::production(),
-            );
+            let router = Router::for_test(link.clone());
             let (payload, options) = (&Bytes::new(), &Options { ack, ..Options::default() });
             let entity = &EntityId::new("order", "1").expect("valid");
             let outgoing = Outgoing { entity, command: "Add", version: 1, payload, options };
@@ -631,11 +621,7 @@ mod tests {
     /// them exhausted memory while a shard had no leader. Fix: they are counted and limited.
     #[test]
     fn fire_and_forget_commands_are_bounded() {
-        let router = Router::start(
-            Arc::new(NoPeers(ME)),
-            duractor_journal::SharedShardMap::new(1),
-            &Env::production(),
-        );
+        let router = Router::for_test(Arc::new(NoPeers(ME)));
         let mut open: Vec<_> =
             (0..MAX_WAITING).map(|_| router.unattended().expect("room")).collect();
         assert!(matches!(router.unattended(), Err(AskError::NodeBusy { .. })));

@@ -90,10 +90,7 @@ mod tests {
         time::Duration,
     };
 
-    use duractor_journal::{
-        Env,
-        transport::{Event, Priority, Receiver, SendError},
-    };
+    use duractor_journal::transport::{Event, Priority, Receiver, SendError};
 
     use super::*;
     use crate::{
@@ -133,11 +130,7 @@ mod tests {
     #[tokio::test]
     async fn older_release_rejects_relay_request() {
         let older = Wire::new(Older::default());
-        let router = Router::start(
-            older.clone(),
-            duractor_journal::SharedShardMap::new(1),
-            &Env::production(),
-        );
+        let router = Router::for_test(older.clone());
         let entity = EntityId::new("order", "1").expect("valid");
         let (payload, options) = (Bytes::new(), Options::default());
         let (entity, payload, options) = (&entity, &payload, &options);

@@ -128,13 +128,7 @@ impl Route {
         outgoing: &Outgoing<'_>,
         believed: Option<Member>,
     ) -> Result<C::Reply, AskError> {
-        let (node, reply) = self.try_remote(outgoing, believed).await?;
-        decode_reply::<C>(&reply).map_err(|error| AskError::Remote {
-            node,
-            error: error.to_string(),
-            effect: CommitStatus::Unknown,
-            may_pass: false,
-        })
+        decode_remote_reply::<C>(self.try_remote(outgoing, believed).await?)
     }
 
     /// Handles a failed attempt. Returns `Ok` when the next attempt is due, or the final error for
@@ -173,4 +167,16 @@ impl Route {
         }
         Ok(after)
     }
+}
+
+/// Decodes the reply that a node has sent.
+pub(crate) fn decode_remote_reply<C: Command>(
+    (node, reply): (Member, Bytes),
+) -> Result<C::Reply, AskError> {
+    decode_reply::<C>(&reply).map_err(|error| AskError::Remote {
+        node,
+        error: error.to_string(),
+        effect: CommitStatus::Unknown,
+        may_pass: false,
+    })
 }

@@ -18,18 +18,6 @@ use crate::{
     net::framing::{Rejection, open, pack, short, unpack},
 };
 
-/// The only framework commands that clients may send: queries, listing keys, and reading recorded
-/// shapes.
-pub(crate) const QUERY_COMMAND: &str = "duractor.client-query";
-pub(crate) const KEYS_COMMAND: &str = "duractor.keys";
-/// The name of the request for a projection's progress, which clients may send too.
-pub(crate) const PROJECTION_COMMAND: &str = "duractor.projection";
-pub(crate) const SCHEMAS_COMMAND: &str = "duractor.schemas.read";
-/// The command that carries a client's transaction.
-pub(super) const TRANSACT_COMMAND: &str = "duractor.transact";
-/// The command that carries a client's stale read.
-pub(super) const STALE_READ_COMMAND: &str = "duractor.stale-read";
-
 const VERSION: u8 = 1;
 /// The kind of a frame that has a command's metadata, followed by the command's own kind and
 /// fields. Needs protocol version 2.
@@ -375,6 +363,12 @@ mod tests {
         }
     }
 
+    /// Returns an error as the caller on another node receives it.
+    fn transmitted(error: &AskError) -> AskError {
+        let entity = EntityId::new("order", "17").unwrap();
+        Rejection::from(error).ask_error(Member::new(2, 1), &entity, "Pay", &12.into())
+    }
+
     #[test]
     fn acknowledgement_mode_precedes_the_frame() {
         let metadata = Metadata::new().with("k", "v").unwrap();
@@ -517,18 +511,10 @@ mod tests {
             AskError::Aborted { cause: reason(), effect: CommitStatus::None },
         ];
         for error in errors {
-            let received =
-                Rejection::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
-            assert_eq!(
-                received.commit_status(),
-                error.commit_status(),
-                "{error:?} became {received:?}"
-            );
-            assert_eq!(
-                received.is_transient(),
-                error.is_transient(),
-                "{error:?} became {received:?}"
-            );
+            let received = transmitted(&error);
+            let case = format!("{error:?} became {received:?}");
+            assert_eq!(received.commit_status(), error.commit_status(), "{case}");
+            assert_eq!(received.is_transient(), error.is_transient(), "{case}");
             // The same must hold if a third node relays the error.
             let further =
                 Rejection::from(&received).ask_error(Member::new(3, 1), &entity, "Pay", &12.into());
@@ -548,8 +534,7 @@ mod tests {
         let entity = EntityId::new("order", "17").unwrap();
         let limit =
             AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 };
-        let received =
-            Rejection::from(&limit).ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
+        let received = transmitted(&limit);
         assert!(matches!(received, AskError::LimitReached { limit: 4, .. }), "{received:?}");
         assert_eq!(received.to_string(), limit.to_string());
     }
@@ -566,8 +551,7 @@ mod tests {
             AskError::Lost { entity: entity.clone() },
         ];
         for error in errors {
-            let received =
-                Rejection::from(&error).ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
+            let received = transmitted(&error);
             let next = RetryState::new(shard, true).failed(Some(Member::new(2, 1)), received);
             assert!(matches!(next, Next::Again { .. }), "{error:?}: {next:?}");
         }
@@ -579,10 +563,7 @@ mod tests {
     #[test]
     fn delivery_error_distinguishes_transient_failures() {
         let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
-        let relayed = |error: AskError| {
-            let rejection = Rejection::from(&error.into_delivery(shard));
-            rejection.ask_error(Member::new(2, 1), &entity, "Pay", &12.into())
-        };
+        let relayed = |error: AskError| transmitted(&error.into_delivery(shard));
         let full = || JournalError::DiskFull { message: "f".into() };
         let behind = AskError::Aborted { cause: full().to_string(), effect: CommitStatus::None };
         for error in [AskError::Journal(full()), behind] {

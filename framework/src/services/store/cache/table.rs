@@ -13,7 +13,7 @@ use duractor_journal::{EntityId, env::Clock};
 use tokio::time::Instant;
 
 use super::{CacheOptions, CacheStats};
-use crate::runtime::stores::Stores;
+use crate::services::store::totals::Stores;
 
 /// A key's value with its version, or `None` if it has no value.
 pub(crate) type Cached = Option<Arc<dyn Any + Send + Sync>>;

@@ -3,25 +3,20 @@
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
-use duractor_journal::{Seq, ShardId};
+use duractor_journal::{Seq, ShardId, shard_map::PerShard};
 use futures_util::future::BoxFuture;
 
 use crate::{
-    cluster::model::{
-        lineage::Lineage,
-        site::{SiteRecord, SiteRole},
-    },
+    cluster::model::site::{SiteRecord, SiteRole},
     config::SiteSection,
-    entity::{
-        error::AskError, multi_site::stamp::Replica, system_state::is_reserved,
-        txn_coordinator::COORDINATOR,
-    },
+    entity::{error::AskError, system_state::is_reserved, txn_coordinator::COORDINATOR},
+    runtime::node_context::NodeContext,
 };
 
 /// The framework's kinds that belong to the application's data and not to one cluster.
@@ -59,7 +54,9 @@ pub(crate) struct SiteWatch {
     record: Mutex<Option<(Seq, Arc<SiteRecord>)>>,
     /// Whether the role is not [`SiteRole::Primary`]. Atomic, because every command checks it.
     is_passive: AtomicBool,
+    claimed: PerShard<AtomicU64>,
     pub(crate) hooks: OnceLock<Weak<dyn SiteHooks>>,
+    pub(crate) multi_site_kinds: OnceLock<Vec<&'static str>>,
 }
 
 impl SiteWatch {
@@ -108,38 +105,15 @@ impl SiteWatch {
         self.lock().as_ref().map_or(initial, |(_, record)| record.role)
     }
 
-    /// Checks that this site is the primary.
-    pub(crate) fn check(&self, shard: ShardId) -> Result<(), AskError> {
-        if self.is_primary() {
-            return Ok(());
-        }
-        let record = self.record().map(|(_, record)| record);
-        match record.as_ref().map(|record| record.role) {
-            Some(SiteRole::Primary) => return Ok(()),
-            Some(SiteRole::Paused) => {
-                let reason = "the site is paused for a switchover".to_owned();
-                return Err(AskError::Unavailable { shard, reason });
-            }
-            _ => {}
-        }
-        let (settings, term) = (self.settings(), record.as_ref().and_then(|it| it.history.last()));
-        let primary = term.map_or(&settings.follow, |term| &term.site);
-        let address = term.map(|term| term.address.as_str()).filter(|it| !it.is_empty());
-        let address = address.or_else(|| settings.urls(primary).next()).map(str::to_owned);
-        Err(AskError::Standby { primary: primary.clone(), address })
+    /// Returns the version of the record that a shard's latest claim has read.
+    pub(crate) fn claimed_version(&self, shard: ShardId) -> &AtomicU64 {
+        let version = self.claimed.get_or_grow(shard, || shard.0 + 1, |_| AtomicU64::new(0));
+        version.expect("the shard exists")
     }
+}
 
-    /// Returns the current lineage and the offset of its tokens, given that of the writer epochs.
-    pub(crate) fn lineage(&self, base: Lineage) -> (Lineage, u64) {
-        let own = self.lock().as_ref().and_then(|(_, record)| record.lineage);
-        own.map_or((base, 0), |own| own.over(base))
-    }
-
-    /// Returns this cluster as a writer of multi-site entities. A cluster that has lost events has
-    /// another id, so it never uses their numbers again.
-    pub(crate) fn replica(&self, base: Lineage) -> Replica {
-        let record = self.record().map(|(_, record)| record);
-        let site = record.as_ref().map_or(&self.settings().name, |record| &record.name).clone();
-        Replica { site, id: record.map_or(0, |record| record.id) ^ base.number() }
+impl NodeContext {
+    pub(crate) fn site(&self) -> &SiteWatch {
+        self.state::<Arc<SiteWatch>>()
     }
 }

@@ -7,8 +7,7 @@ use crate::config::ErasureSection;
 #[derive(Default)]
 pub(crate) struct ErasureState {
     settings: OnceLock<ErasureSection>,
-    /// The incomplete erasures in the shards that this node owns, and the overdue ones among them.
-    pub(crate) pending: AtomicU64,
+    /// The overdue erasures in the shards that this node owns.
     pub(crate) overdue: AtomicU64,
     /// The completed purges of this node's files.
     pub(crate) purges: AtomicU64,

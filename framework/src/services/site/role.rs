@@ -53,17 +53,19 @@ pub(crate) async fn refresh(shared: &NodeContext) -> Result<(), JournalError> {
     let unreadable = |reason| JournalError::Incompatible { path: SITE_KIND.into(), reason };
     let entity = SiteStream::Role.entity(&shared.map.get());
     let entity = entity.map_err(|error| unreadable(error.to_string()))?;
-    let newer = ReplayRange::from(shared.site.version().next());
+    let newer = ReplayRange::from(shared.site().version().next());
     if let Some(last) = shared.journal.replay(&entity, newer).try_concat().await?.pop() {
         let record = serde_json::from_slice(&last.event.payload);
         let record = record.map_err(|error| unreadable(error.to_string()))?;
         let readers = &shared.observed.readers;
-        shared.site.update(last.seq, record, || readers.set_only_local(!shared.site.is_primary()));
+        shared
+            .site()
+            .update(last.seq, record, || readers.set_only_local(!shared.site().is_primary()));
     }
     let version = version_in_effect(shared);
     for owned in shared.map.get().shards().filter_map(|shard| shared.shard(shard)) {
         if let Some(epoch) = owned.hold.epoch()
-            && owned.role_version.load(SeqCst) < version
+            && shared.site().claimed_version(owned.hold.shard()).load(SeqCst) < version
             && let Some(term) = owned.hold.reclaim(epoch)
         {
             let shard = owned.hold.shard();
@@ -75,7 +77,7 @@ pub(crate) async fn refresh(shared: &NodeContext) -> Result<(), JournalError> {
 
 /// Returns the version that every epoch must have. A primary's first record changes nothing.
 pub(crate) fn version_in_effect(shared: &NodeContext) -> u64 {
-    match shared.site.record() {
+    match shared.site().record() {
         Some((Seq(1), record)) if record.role == SiteRole::Primary => 0,
         record => record.map_or(0, |(version, _)| version.0),
     }
@@ -89,11 +91,11 @@ pub(crate) async fn read(shared: &NodeContext) -> Result<(), JournalError> {
 
 /// Reads the role for a shard that this node has just claimed. Retries until the journal stops.
 pub(crate) async fn after_claim(shared: &NodeContext, shard: ShardId) -> Result<(), JournalError> {
-    if !shared.site.is_enabled() && shared.router.is_some() {
+    if !shared.site().is_enabled() && shared.router.is_some() {
         // A node that lacks the settings must still respect the role.
         let _ = refresh(shared).await;
     }
-    if !shared.site.is_enabled() {
+    if !shared.site().is_enabled() {
         return Ok(());
     }
     while let Err(error) = read(shared).await {
@@ -103,8 +105,6 @@ pub(crate) async fn after_claim(shared: &NodeContext, shard: ShardId) -> Result<
         tracing::debug!(shard = shard.0, %error, "cannot read the site's role; will retry");
         sleep(RETRY_DELAY).await;
     }
-    if let Some(owned) = shared.shard(shard) {
-        owned.role_version.store(shared.site.version().0, SeqCst);
-    }
+    shared.site().claimed_version(shard).store(shared.site().version().0, SeqCst);
     Ok(())
 }

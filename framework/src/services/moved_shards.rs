@@ -1,23 +1,62 @@
 //! Removing the log data and snapshots of shards that have moved to other nodes.
 
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use duractor_journal::{EntityId, ShardId};
 use tokio::time::sleep;
 
-use crate::{cluster::Cluster, runtime::node_context::NodeContext, support::task::AbortOnDrop};
+use crate::{
+    cluster::Cluster,
+    runtime::{
+        metrics::names,
+        node_context::NodeContext,
+        service::{Declarations, Service, Starting, Startup},
+        supervisor::{Root, keep},
+    },
+    support::task::AbortOnDrop,
+};
 
-/// The cluster level from which every member's release can open a log with a dropped shard.
-const LEVEL: u16 = 4;
 /// The interval between checks. It doubles after a failure, up to the maximum below.
 const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The number of times that a shard's data was removed.
+#[derive(Default)]
+struct Reclaimed(AtomicU64);
+
+pub(super) struct MovedShardService;
+
+impl Service for MovedShardService {
+    /// From this level on, every member's release can open a log with a dropped shard.
+    fn level() -> u16 {
+        4
+    }
+
+    fn declare(&self, node: &mut Declarations) {
+        node.state(Reclaimed::default());
+        node.metrics.push(|out, shared| {
+            out.counter(names::RECLAIMED, shared.state::<Reclaimed>().0.load(Relaxed));
+        });
+    }
+
+    fn start<'a>(&'a mut self, node: &'a Startup, root: &'a Root) -> Starting<'a> {
+        Box::pin(async move {
+            match &node.cluster {
+                Some(cluster) if !node.quiet => keep(root, start(node.shared.clone(), cluster)),
+                _ => Ok(()),
+            }
+        })
+    }
+}
+
 /// Starts the task that reclaims moved shards.
-pub(crate) fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
+fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
     let groups = cluster.groups();
     AbortOnDrop::new(&tokio::spawn(async move {
         let mut pause = INTERVAL;
@@ -26,14 +65,18 @@ pub(crate) fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop 
             let mut has_failed = false;
             // Every member follows shard 0.
             for shard in (1..groups.shards()).map(ShardId) {
-                if shared.check_open().and_then(|()| shared.check_level(LEVEL)).is_err() {
+                if shared
+                    .check_open()
+                    .and_then(|()| shared.check_supported::<MovedShardService>())
+                    .is_err()
+                {
                     break;
                 }
                 match groups.reclaim(shard, Box::pin(remove_snapshots(shared.clone(), shard))).await
                 {
                     Ok(false) => {}
                     Ok(true) => {
-                        shared.observed.reclaimed.fetch_add(1, Relaxed);
+                        shared.state::<Reclaimed>().0.fetch_add(1, Relaxed);
                         tracing::info!(shard = shard.0, "dropped a shard that has moved away");
                     }
                     Err(error) => {

@@ -1,0 +1,55 @@
+//! Builder methods that pass a setting to one service.
+
+use std::sync::Arc;
+
+use super::NodeBuilder;
+use crate::{
+    config::{ErasureSection, SiteSection},
+    services::{
+        coordination::{CoordinationService, SessionOptions},
+        erasure::ErasureService,
+        leader::{Forward, LeaderService},
+        schemas::SchemaService,
+        site::SiteService,
+    },
+};
+
+impl NodeBuilder {
+    /// Starts the node although a type's shape differs incompatibly from the recorded one.
+    /// `fingerprint` is the number in the [error](crate::SchemaConflict), and covers only that shape
+    /// of that type.
+    ///
+    /// Stored data is then read with the new shape, **unchecked**. Use this only if both shapes mean
+    /// the same, or if no data was ever written with the recorded one. You can remove the call once
+    /// a node has started with it.
+    pub fn accept_shape(mut self, fingerprint: u64) -> Self {
+        self.services.get_mut::<SchemaService>().accepted.insert(fingerprint);
+        self
+    }
+
+    /// Sets the transport that forwards calls to the leader. Defaults to the cluster's links.
+    pub fn leader_forward(mut self, forward: Arc<dyn Forward>) -> Self {
+        self.services.get_mut::<LeaderService>().forward = Some(forward);
+        self
+    }
+
+    /// Sets the options of the node's own session, which its locks, semaphores and barriers use.
+    pub fn session(mut self, session: SessionOptions) -> Self {
+        self.services.get_mut::<CoordinationService>().options = session;
+        self
+    }
+
+    /// Sets the node's place among its [sites](crate::site). Defaults to the `site.*` keys of the
+    /// configuration.
+    pub fn site(mut self, settings: SiteSection) -> Self {
+        self.services.get_mut::<SiteService>().settings = Some(settings);
+        self
+    }
+
+    /// Sets the deadline and the pace of [erasure](crate::erasure). Defaults to the `erasure.*` keys
+    /// of the cluster's configuration, or to their defaults.
+    pub fn erasure(mut self, settings: ErasureSection) -> Self {
+        self.services.get_mut::<ErasureService>().settings = Some(settings);
+        self
+    }
+}

@@ -1,0 +1,73 @@
+//! The node's side of backups, which the archiver in the `duractor-backup` crate takes.
+
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use duractor_journal::ShardId;
+use futures_util::future::BoxFuture;
+
+use crate::runtime::{
+    backup_hooks::{BackupHooks, sessions_entity},
+    metrics::{collect::Collected, names, series::Value},
+    node_context::NodeContext,
+    service::{Declarations, Service, Starting, Startup},
+    supervisor::Root,
+};
+
+/// How long a node with `backup.url` waits for an archiver before it logs an error.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The node's archiver, once it is attached.
+pub(crate) type Archiver = OnceLock<Weak<dyn BackupHooks>>;
+
+pub(super) struct BackupService;
+
+impl Service for BackupService {
+    fn declare(&self, node: &mut Declarations) {
+        node.state(Archiver::new());
+        node.metrics.push(metrics);
+        node.split.pinned.push(|shard, map| {
+            Ok(Vec::from_iter(sessions_entity(map.initial()).filter(|_| shard == ShardId(0))))
+        });
+    }
+
+    fn start<'a>(&'a mut self, node: &'a Startup, _: &'a Root) -> Starting<'a> {
+        if node.config().is_some_and(|config| !config.backup.url.is_empty()) {
+            tokio::spawn(expect_archiver(Arc::downgrade(&node.shared)));
+        }
+        Box::pin(async { Ok(()) })
+    }
+
+    fn begin_shutdown<'a>(&'a self, shared: &'a NodeContext) -> BoxFuture<'a, ()> {
+        match archiver(shared) {
+            Some(archiver) => archiver.before_shutdown(),
+            None => Box::pin(async {}),
+        }
+    }
+}
+
+fn archiver(shared: &NodeContext) -> Option<Arc<dyn BackupHooks>> {
+    shared.state::<Archiver>().get()?.upgrade()
+}
+
+/// Logs an error unless an archiver is attached soon.
+async fn expect_archiver(shared: Weak<NodeContext>) {
+    tokio::time::sleep(ATTACH_TIMEOUT).await;
+    if shared.upgrade().is_some_and(|shared| shared.state::<Archiver>().get().is_none()) {
+        tracing::error!(
+            "backup.url is set, but this program takes no backups; start the node with \
+             `start_with_admin`, or use the duractor-backup crate"
+        );
+    }
+}
+
+fn metrics(out: &mut Collected, shared: &NodeContext) {
+    let Some(archiver) = archiver(shared).filter(|_| shared.admission.is_active()) else { return };
+    let readings = archiver.readings();
+    out.add(names::BACKUP_AGE, Value::Gauge(readings.age.as_secs_f64()));
+    out.gauge(names::BACKUP_FULL_AGE, readings.full_age.as_secs());
+    out.gauge(names::BACKUP_PROBLEMS, readings.problems);
+    out.counter(names::BACKUP_UPLOADED, readings.uploaded_bytes);
+}

@@ -1,0 +1,88 @@
+//! What a site's role allows its nodes to do. Only the primary is active.
+
+use duractor_journal::{JournalError, ShardId};
+use futures_util::future::BoxFuture;
+
+use super::{
+    role,
+    watch::{SiteWatch, is_shared},
+};
+use crate::{
+    cluster::model::{lineage::Lineage, site::SiteRole},
+    entity::{error::AskError, multi_site::stamp::Replica, settings::EntitySettings},
+    runtime::node_context::{Admission, NodeContext},
+};
+
+impl Admission for SiteWatch {
+    fn is_active(&self) -> bool {
+        self.is_primary()
+    }
+
+    fn can_change(&self) -> bool {
+        self.is_enabled()
+    }
+
+    fn check_active(&self, shard: ShardId) -> Result<(), AskError> {
+        if self.is_primary() {
+            return Ok(());
+        }
+        let record = self.record().map(|(_, record)| record);
+        match record.as_ref().map(|record| record.role) {
+            Some(SiteRole::Primary) => return Ok(()),
+            Some(SiteRole::Paused) => {
+                let reason = "the site is paused for a switchover".to_owned();
+                return Err(AskError::Unavailable { shard, reason });
+            }
+            _ => {}
+        }
+        let (settings, term) = (self.settings(), record.as_ref().and_then(|it| it.history.last()));
+        let primary = term.map_or(&settings.follow, |term| &term.site);
+        let address = term.map(|term| term.address.as_str()).filter(|it| !it.is_empty());
+        let address = address.or_else(|| settings.urls(primary).next()).map(str::to_owned);
+        Err(AskError::Standby { primary: primary.clone(), address })
+    }
+
+    fn check_entity(
+        &self,
+        kind: &str,
+        settings: &EntitySettings,
+        shard: ShardId,
+        retry: bool,
+    ) -> Result<(), AskError> {
+        if self.is_primary() || !is_shared(kind) {
+            return Ok(());
+        }
+        if settings.multi_site {
+            let reason = || "this standby has not reached its source yet".to_owned();
+            return self
+                .record()
+                .map(drop)
+                .ok_or_else(|| AskError::Unavailable { shard, reason: reason() });
+        }
+        self.check_active(shard).map_err(|error| match error {
+            AskError::Standby { .. } if retry => {
+                AskError::Unavailable { shard, reason: error.to_string() }
+            }
+            error => error,
+        })
+    }
+
+    fn after_claim<'a>(
+        &self,
+        shared: &'a NodeContext,
+        shard: ShardId,
+    ) -> BoxFuture<'a, Result<(), JournalError>> {
+        Box::pin(role::after_claim(shared, shard))
+    }
+
+    fn lineage(&self, base: Lineage) -> (Lineage, u64) {
+        let own = self.record().and_then(|(_, record)| record.lineage);
+        own.map_or((base, 0), |own| own.over(base))
+    }
+
+    fn replica(&self, base: Lineage) -> Replica {
+        let record = self.record().map(|(_, record)| record);
+        let site = record.as_ref().map_or(&self.settings().name, |record| &record.name).clone();
+        Replica { site, id: record.map_or(0, |record| record.id) ^ base.number() }
+    }
+}
