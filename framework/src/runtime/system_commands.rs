@@ -66,11 +66,11 @@ pub(crate) fn offer<C: SystemCommand>(
     id: &EntityId,
     command: C,
     deadline: Option<Instant>,
-) -> Result<impl Future<Output = Result<C::Reply, AskError>> + use<C>, AskError> {
+) -> Result<BoxFuture<'static, Result<C::Reply, AskError>>, AskError> {
     let (tell, receiver) = oneshot::channel();
     kind.offer(id, envelope(command, Options { deadline, ..Options::default() }, Some(tell)))?;
     let entity = id.clone();
-    Ok(async move { receiver.await.unwrap_or(Err(AskError::Lost { entity })) })
+    Ok(Box::pin(async move { receiver.await.unwrap_or(Err(AskError::Lost { entity })) }))
 }
 
 struct SystemEnvelope<C: SystemCommand> {

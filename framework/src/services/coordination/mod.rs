@@ -62,13 +62,15 @@ pub use permits::MAX_PERMITS;
 pub use semaphore::Semaphore;
 pub use session::Session;
 
+pub(crate) use barrier::Barriers;
+pub(crate) use leases::Leases;
 pub(crate) use permits::{Holding, Inspect, Locks, Permits, Semaphores};
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use self::{barrier::Barriers, lease_manager::LeaseManager, leases::Leases, sessions::Sessions};
+use self::{lease_manager::LeaseManager, sessions::Sessions};
 use crate::runtime::service::{Declarations, Service, Startup};
 
 #[derive(Default)]

@@ -17,6 +17,7 @@ use super::{
     wire::{InspectShard, Query, Reply},
 };
 use crate::{
+    codec::command::Command,
     entity::{
         error::AskError,
         event_sourced::EventSourced,

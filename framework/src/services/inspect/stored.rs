@@ -1,6 +1,6 @@
 //! Reading one entity's events, state and system state from this node's replica.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, EventRecord, ReplayRange, Seq};

@@ -49,6 +49,7 @@ pub use status::{DeadLetter, ProjectionPhase, ProjectionStatus, WorkerStatus};
 pub use token::{ConsistencyToken, InvalidToken};
 
 pub(crate) use cursor::Cursors;
+pub(crate) use parked::Queues;
 pub(crate) use plan::Plan;
 
 use std::{collections::BTreeMap, mem::take};
@@ -86,7 +87,7 @@ impl Service for ProjectionService {
     fn declare(&self, node: &mut Declarations) {
         node.kind(Cursors);
         node.kind(controls::ProjectionControls);
-        node.kind(parked::Queues);
+        node.kind(Queues);
         node.singleton_names.extend(self.plans.iter().map(Plan::worker_name));
         node.command(ClientAccess::AllEntities, RateLimit::Counted, owner::inbound);
         node.metrics.push(metrics::collect);

@@ -146,7 +146,7 @@ async fn send_all(late: Weak<DeferredReplies>, lane: Lane) {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-    use duractor_journal::{CommitStatus, EntityId, Env};
+    use duractor_journal::{CommitStatus, EntityId};
 
     use super::*;
     use crate::{
