@@ -1,7 +1,7 @@
 //! Layer 9: features built on entities, such as transactions, locks, singletons and projections.
 //!
-//! A feature plugs into a node by implementing [`Service`](crate::runtime::service::Service). To add
-//! one, write its module and add a line to [`all`]. `toy` is a complete example.
+//! A feature plugs into a node by implementing [`Service`](crate::runtime::service::Service). To
+//! add one, write its module and add a line to [`all`]. `toy` is a complete example.
 
 pub(crate) mod backup;
 pub(crate) mod batch;

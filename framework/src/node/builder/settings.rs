@@ -16,12 +16,12 @@ use crate::{
 
 impl NodeBuilder {
     /// Starts the node although a type's shape differs incompatibly from the recorded one.
-    /// `fingerprint` is the number in the [error](crate::SchemaConflict), and covers only that shape
-    /// of that type.
+    /// `fingerprint` is the number in the [error](crate::SchemaConflict), and covers only that
+    /// shape of that type.
     ///
-    /// Stored data is then read with the new shape, **unchecked**. Use this only if both shapes mean
-    /// the same, or if no data was ever written with the recorded one. You can remove the call once
-    /// a node has started with it.
+    /// Stored data is then read with the new shape, **unchecked**. Use this only if both shapes
+    /// mean the same, or if no data was ever written with the recorded one. You can remove the call
+    /// once a node has started with it.
     pub fn accept_shape(mut self, fingerprint: u64) -> Self {
         self.services.get_mut::<SchemaService>().accepted.insert(fingerprint);
         self
@@ -46,8 +46,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the deadline and the pace of [erasure](crate::erasure). Defaults to the `erasure.*` keys
-    /// of the cluster's configuration, or to their defaults.
+    /// Sets the deadline and the pace of [erasure](crate::erasure). Defaults to the `erasure.*`
+    /// keys of the cluster's configuration, or to their defaults.
     pub fn erasure(mut self, settings: ErasureSection) -> Self {
         self.services.get_mut::<ErasureService>().settings = Some(settings);
         self

@@ -89,7 +89,7 @@ impl Service for SiteService {
     fn prepare<'a>(&'a mut self, node: &'a mut Startup) -> Starting<'a> {
         Box::pin(async move {
             match role::refresh(&node.shared).await {
-                // A node with a router may lack the replica, and reads the role again at each claim.
+                // A node with a router may lack the replica, and reads the role at each claim.
                 Err(error) if node.shared.router.is_none() => Err(error.into()),
                 _ => Ok(()),
             }
