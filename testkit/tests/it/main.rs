@@ -4,11 +4,9 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-mod backup;
-mod bootstrap;
-mod cluster;
 mod consistency;
 mod consistency_regressions;
+mod determinism;
 mod disk_contract;
 mod disk_crash;
 mod disk_engine;
@@ -29,8 +27,11 @@ mod readiness;
 mod recovery;
 mod scale;
 mod scrub;
+mod seeds;
 mod sim;
-mod sites;
+mod slow;
 mod splits;
 mod stage;
 mod tools;
+#[path = "../../src/bin/sim/what.rs"]
+mod what;

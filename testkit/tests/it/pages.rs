@@ -11,8 +11,9 @@ use std::{
 };
 
 use duractor::{EntitySettings, config::keys::KEYS};
-use duractor_testkit::{cluster, consistency, nodes};
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
+
+use crate::what::What;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().canonicalize().unwrap()
@@ -243,44 +244,13 @@ fn each_alert_links_to_its_runbook() {
 
 /// Returns each pair of a bug and a scenario that detects it, by their command-line names.
 fn bugs() -> BTreeSet<(String, String)> {
-    let mut bugs = BTreeSet::new();
-    for bug in consistency::Planted::ALL {
-        let found_by = bug.found_by().iter();
-        bugs.extend(found_by.map(|scenario| (bug.name().into(), scenario.name().into())));
-    }
-    let in_scrub = consistency::flips::scrub::Planted::ALL.iter();
-    bugs.extend(in_scrub.map(|bug| (bug.name().into(), "flips".into())));
-    bugs.extend(cluster::Planted::ALL.map(|bug| (bug.name().into(), "journal".into())));
-    bugs.extend(cluster::Defect::ALL.iter().map(|bug| (bug.name().into(), "journal".into())));
-    bugs.extend(nodes::Planted::ALL.map(|bug| (bug.name().into(), "cluster".into())));
-    bugs.extend(nodes::Defect::ALL.iter().map(|bug| (bug.name().into(), "cluster".into())));
-    let in_bootstrap = duractor_testkit::bootstrap::Defect::ALL.iter();
-    bugs.extend(in_bootstrap.map(|bug| (bug.name().into(), "bootstrap".into())));
-    let in_sites = duractor_testkit::sites::Defect::ALL.iter();
-    bugs.extend(in_sites.map(|bug| (bug.name().into(), "sites".into())));
-    let in_backup = duractor_testkit::backup::Defect::ALL.iter();
-    bugs.extend(in_backup.map(|bug| (bug.name().into(), "backup".into())));
-    let in_projections = duractor_testkit::projections::Defect::ALL.iter();
-    bugs.extend(in_projections.map(|bug| (bug.name().into(), "projections".into())));
-    bugs
+    let pairs = What::all().flat_map(|what| what.bugs().into_iter().map(move |bug| (bug, what)));
+    pairs.map(|(bug, what)| (bug.name.to_owned(), what.name().to_owned())).collect()
 }
 
 fn catalogue() -> Vec<(String, String)> {
     let rows = table("docs/internals/how-tested.md", "Catalogue");
     rows.iter().map(|row| (code(&row[0])[0].to_owned(), row[1].clone())).collect()
-}
-
-/// Returns the number of seeds within which a scenario must detect a bug for the recorded median to
-/// be plausible. The margin is wide because the median of a few samples is imprecise:
-/// `leftover-tail` has a median of 52, but is first detected after 600 seeds.
-pub(crate) fn seed_budget(bug: &str, scenario: &str) -> u64 {
-    let median = include_str!("../planted-bug-medians.txt").lines().find_map(|line| {
-        let mut fields = line.split_whitespace();
-        (fields.next()? == bug && fields.next()? == scenario).then(|| fields.next())?
-    });
-    let median =
-        median.unwrap_or_else(|| panic!("planted-bug-medians.txt lacks {bug} in {scenario}"));
-    20 * median.parse::<u64>().unwrap() + 50
 }
 
 #[test]

@@ -125,14 +125,14 @@ fn replay(text: &str) -> Result<(What, u64), String> {
 
 fn bugs(name: &str) -> Result<String, String> {
     let bugs: Vec<Bug> = What::all().flat_map(What::bugs).collect();
-    let of_name = |bug: &&Bug| name == "all" || bug.name() == name;
-    if bugs.iter().filter(of_name).any(|bug| bug.available()) {
+    let of_name = |bug: &&Bug| name == "all" || bug.name == name;
+    if bugs.iter().filter(of_name).any(|bug| bug.is_available) {
         return Ok(name.to_owned());
     }
-    if bugs.iter().any(|bug| bug.name() == name) {
+    if bugs.iter().any(|bug| bug.name == name) {
         return Err("this bug requires a build with --features planted".into());
     }
-    let names: std::collections::BTreeSet<_> = bugs.iter().map(|bug| bug.name()).collect();
+    let names: std::collections::BTreeSet<_> = bugs.iter().map(|bug| bug.name).collect();
     Err(format!("must be one of: all, {}", names.into_iter().collect::<Vec<_>>().join(", ")))
 }
 
@@ -164,7 +164,7 @@ fn main() -> ExitCode {
             }
         };
     }
-    let Selection { runs: wanted, skipped } = wanted(&args, Bug::available);
+    let Selection { runs: wanted, skipped } = wanted(&args, |bug| bug.is_available);
     if wanted.is_empty() && skipped.is_empty() {
         eprintln!("sim: none of the selected scenarios can find this bug");
         return ExitCode::FAILURE;
@@ -172,6 +172,7 @@ fn main() -> ExitCode {
     let mut good = skipped.is_empty();
     let mut runs = Vec::new();
     for (what, bug) in wanted {
+        let is_clean = bug.is_none();
         let run = run(&args, what, bug);
         good &= run.passed();
         if args.json {
@@ -180,7 +181,7 @@ fn main() -> ExitCode {
             println!("{}", run.row());
             run.hashes().for_each(|line| println!("{line}"));
         }
-        if bug.is_none() {
+        if is_clean {
             run.print_violations();
         }
         if let Some(Err(error)) = args.failures.as_deref().map(|file| run.note(file)) {
@@ -201,7 +202,7 @@ fn planted_summary(runs: &[Run], skipped: &[(What, Bug)]) -> serde_json::Value {
     let name = |run: &Run| format!("{}/{}", run.scenario(), run.planted().unwrap_or_default());
     let missed: Vec<_> = runs.iter().filter(|run| run.median().is_none()).map(name).collect();
     let medians = runs.iter().map(|run| (name(run), run.median()));
-    let skipped = skipped.iter().map(|(what, bug)| format!("{}/{}", what.name(), bug.name()));
+    let skipped = skipped.iter().map(|(what, bug)| format!("{}/{}", what.name(), bug.name));
     serde_json::json!({
         "planted": runs.len(),
         "found": runs.len() - missed.len(),
@@ -218,7 +219,7 @@ fn report_skipped(args: &Args, skipped: &[(What, Bug)]) {
     }
     if !args.json {
         for (what, bug) in skipped {
-            println!("{:<10}{:<20}  SKIPPED", what.name(), bug.name());
+            println!("{:<10}{:<20}  SKIPPED", what.name(), bug.name);
         }
     }
     eprintln!(
@@ -236,7 +237,7 @@ struct Selection {
     skipped: Vec<(What, Bug)>,
 }
 
-fn wanted(args: &Args, available: impl Fn(Bug) -> bool) -> Selection {
+fn wanted(args: &Args, available: impl Fn(&Bug) -> bool) -> Selection {
     let scenarios = args.scenario.0.iter().copied();
     let Some(name) = &args.planted else {
         return Selection {
@@ -245,8 +246,8 @@ fn wanted(args: &Args, available: impl Fn(Bug) -> bool) -> Selection {
         };
     };
     let bugs = scenarios.flat_map(|what| what.bugs().into_iter().map(move |bug| (what, bug)));
-    let named = bugs.filter(|(_, bug)| name == "all" || bug.name() == name);
-    let (plantable, skipped): (Vec<_>, Vec<_>) = named.partition(|(_, bug)| available(*bug));
+    let named = bugs.filter(|(_, bug)| name == "all" || bug.name == name);
+    let (plantable, skipped): (Vec<_>, Vec<_>) = named.partition(|(_, bug)| available(bug));
     Selection {
         runs: plantable.into_iter().map(|(what, bug)| (what, Some(bug))).collect(),
         skipped,
@@ -263,7 +264,7 @@ mod tests {
     #[test]
     fn unavailable_bugs_are_reported_as_skipped() {
         let args = Args::parse_from(["sim", "--scenario", "log", "--planted", "all"]);
-        let Selection { runs, skipped } = wanted(&args, |bug| bug.name() == "no-rewrite");
+        let Selection { runs, skipped } = wanted(&args, |bug| bug.name == "no-rewrite");
         assert_eq!(runs.len(), 1);
         let all = planted_summary(&[], &skipped);
         let names = ["log/ack-before-fsync", "log/leftover-tail", "log/no-dir-sync"];

@@ -60,7 +60,7 @@ pub(crate) fn run(args: &Args, what: What, bug: Option<Bug>) -> Run {
         hash: 0,
     };
     let threads = if args.trace { 1 } else { args.threads.unwrap_or_else(cores) };
-    let is_long = args.seeds > args.per_process && bug.is_none() && !args.trace;
+    let is_long = args.seeds > args.per_process && run.bug.is_none() && !args.trace;
     match std::env::current_exe() {
         Ok(program) if is_long => in_processes(args, (&program, threads), &mut run, &bar),
         _ => in_this_process(args, threads, &mut run, &bar),
@@ -90,7 +90,7 @@ fn in_processes(args: &Args, (program, threads): (&Path, usize), run: &mut Run, 
 
 /// Runs the seeds in this process.
 fn in_this_process(args: &Args, threads: usize, run: &mut Run, bar: &ProgressBar) {
-    let (what, bug) = (run.what, run.bug);
+    let (what, bug) = (run.what, run.bug.clone());
     let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let result = Mutex::new(run);
     let work = || {
@@ -100,7 +100,7 @@ fn in_this_process(args: &Args, threads: usize, run: &mut Run, bar: &ProgressBar
                 break;
             }
             let seed = args.seed + n;
-            let report = one(args, what, bug, seed);
+            let report = one(args, what, bug.as_ref(), seed);
             let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
             result.take(args, seed, report);
             let enough = bug.is_some() && result.violations.len() >= args.finds;
@@ -144,7 +144,7 @@ pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-fn one(args: &Args, what: What, bug: Option<Bug>, seed: u64) -> Report {
+fn one(args: &Args, what: What, bug: Option<&Bug>, seed: u64) -> Report {
     let mut report = what.run(seed, bug, args.trace);
     if args.twice && report.violation.is_none() {
         let again = what.run(seed, bug, args.trace);
@@ -241,7 +241,7 @@ impl Run {
     }
 
     pub(crate) fn planted(&self) -> Option<&'static str> {
-        self.bug.map(Bug::name)
+        self.bug.as_ref().map(|bug| bug.name)
     }
 
     /// Returns the median number of seeds between detections of the bug.

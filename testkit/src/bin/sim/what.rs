@@ -1,4 +1,7 @@
-//! The scenarios, and the bugs that can be planted in them.
+//! The scenarios, and the bugs that can be planted in them. The integration tests include this file
+//! too.
+
+use std::sync::Arc;
 
 use duractor_testkit::{
     backup, bootstrap, cluster,
@@ -27,32 +30,11 @@ pub(crate) enum What {
     Sites,
 }
 
-/// A bug that can be planted in a scenario.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bug {
-    Store(consistency::Planted),
-    Scrub(scrub::Planted),
-    Journal(cluster::Planted),
-    JournalDefect(cluster::Defect),
-    Cluster(nodes::Planted),
-    ClusterDefect(nodes::Defect),
-    Bootstrap(bootstrap::Defect),
-    Backup(backup::Defect),
-    Sites(sites::Defect),
-    Projections(projections::Defect),
-}
-
 impl What {
     pub(crate) fn all() -> impl Iterator<Item = What> {
-        Scenario::ALL.into_iter().map(What::Store).chain([
-            What::Journal,
-            What::Cluster,
-            What::App,
-            What::Bootstrap,
-            What::Backup,
-            What::Projections,
-            What::Sites,
-        ])
+        use What::*;
+        let others = [Journal, Cluster, App, Bootstrap, Backup, Projections, Sites];
+        Scenario::ALL.into_iter().map(Store).chain(others)
     }
 
     /// Returns the command-line name.
@@ -69,98 +51,72 @@ impl What {
         }
     }
 
-    /// Runs one seed. A bug that belongs to another scenario is ignored.
-    pub(crate) fn run(self, seed: u64, bug: Option<Bug>, trace: bool) -> Report {
-        match (self, bug) {
-            (What::Store(scenario), Some(Bug::Store(bug))) => scenario.run(seed, Some(bug), trace),
-            (What::Store(Scenario::Flips), Some(Bug::Scrub(bug))) => {
-                scrub::run(seed, Some(bug), trace)
-            }
-            (What::Store(scenario), _) => scenario.run(seed, None, trace),
-            (What::Journal, Some(Bug::Journal(bug))) => cluster::run(seed, Some(bug), trace),
-            (What::Journal, Some(Bug::JournalDefect(bug))) => {
-                cluster::run_with_defect(seed, bug, trace)
-            }
-            (What::Journal, _) => cluster::run(seed, None, trace),
-            (What::Cluster, Some(Bug::Cluster(bug))) => nodes::run(seed, Some(bug), trace),
-            (What::Cluster, Some(Bug::ClusterDefect(bug))) => {
-                nodes::run_with_defect(seed, bug, trace)
-            }
-            (What::Cluster, _) => nodes::run(seed, None, trace),
-            (What::App, _) => sim::app::run(seed, trace),
-            (What::Bootstrap, Some(Bug::Bootstrap(bug))) => bootstrap::run(seed, Some(bug), trace),
-            (What::Bootstrap, _) => bootstrap::run(seed, None, trace),
-            (What::Backup, Some(Bug::Backup(bug))) => backup::run(seed, Some(bug), trace),
-            (What::Sites, Some(Bug::Sites(bug))) => sites::run(seed, Some(bug), trace),
-            (What::Backup, _) => backup::run(seed, None, trace),
-            (What::Sites, _) => sites::run(seed, None, trace),
-            (What::Projections, Some(Bug::Projections(bug))) => {
-                projections::run(seed, Some(bug), trace)
-            }
-            (What::Projections, _) => projections::run(seed, None, trace),
+    /// Runs one seed, with one of this scenario's [`bugs`](Self::bugs) or with none.
+    pub(crate) fn run(self, seed: u64, bug: Option<&Bug>, trace: bool) -> Report {
+        if let Some(bug) = bug {
+            return (bug.run)(seed, trace);
+        }
+        match self {
+            What::Store(scenario) => scenario.run(seed, None, trace),
+            What::Journal => cluster::run(seed, None, trace),
+            What::Cluster => nodes::run(seed, None, trace),
+            What::App => sim::app::run(seed, trace),
+            What::Bootstrap => bootstrap::run(seed, None, trace),
+            What::Backup => backup::run(seed, None, trace),
+            What::Sites => sites::run(seed, None, trace),
+            What::Projections => projections::run(seed, None, trace),
         }
     }
 
     /// Returns the bugs that this scenario can find.
     pub(crate) fn bugs(self) -> Vec<Bug> {
+        let mut bugs = Vec::new();
+        // Adds the variants of an enum, with the function that runs a seed with one of them.
+        macro_rules! add {
+            ($all:expr, $run:expr $(, $available:ident)?) => {
+                bugs.extend($all.iter().map(|&bug| Bug {
+                    name: bug.name(),
+                    is_available: cfg!(feature = "planted") $(|| bug.$available())?,
+                    run: Arc::new(move |seed, trace| $run(seed, bug.into(), trace)),
+                }))
+            };
+        }
         match self {
             What::Store(scenario) => {
-                let finds = |bug: &consistency::Planted| bug.found_by().contains(&scenario);
-                let bugs = consistency::Planted::ALL.into_iter().filter(finds).map(Bug::Store);
-                let in_scrub = scrub::Planted::ALL.iter().filter(|_| scenario == Scenario::Flips);
-                bugs.chain(in_scrub.copied().map(Bug::Scrub)).collect()
+                let mut all = consistency::Planted::ALL.to_vec();
+                all.retain(|bug| bug.found_by().contains(&scenario));
+                let run = move |seed, bug, trace| scenario.run(seed, bug, trace);
+                add!(all, run, available);
+                if scenario == Scenario::Flips {
+                    add!(scrub::Planted::ALL, scrub::run);
+                }
             }
             What::Journal => {
-                let defects = cluster::Defect::ALL.iter().copied().map(Bug::JournalDefect);
-                cluster::Planted::ALL.into_iter().map(Bug::Journal).chain(defects).collect()
+                add!(cluster::Planted::ALL, cluster::run, available);
+                add!(cluster::Defect::ALL, cluster::run_with_defect);
             }
             What::Cluster => {
-                let defects = nodes::Defect::ALL.iter().copied().map(Bug::ClusterDefect);
-                nodes::Planted::ALL.into_iter().map(Bug::Cluster).chain(defects).collect()
+                add!(nodes::Planted::ALL, nodes::run, available);
+                add!(nodes::Defect::ALL, nodes::run_with_defect);
             }
             // This scenario's bugs are planted in the application; see `testkit/tests/it/sim`.
-            What::App => Vec::new(),
-            What::Bootstrap => bootstrap::Defect::ALL.iter().copied().map(Bug::Bootstrap).collect(),
-            What::Backup => backup::Defect::ALL.iter().copied().map(Bug::Backup).collect(),
-            What::Sites => sites::Defect::ALL.iter().copied().map(Bug::Sites).collect(),
-            What::Projections => {
-                projections::Defect::ALL.iter().copied().map(Bug::Projections).collect()
-            }
+            What::App => {}
+            What::Bootstrap => add!(bootstrap::Defect::ALL, bootstrap::run),
+            What::Backup => add!(backup::Defect::ALL, backup::run),
+            What::Sites => add!(sites::Defect::ALL, sites::run),
+            What::Projections => add!(projections::Defect::ALL, projections::run),
         }
+        bugs
     }
 }
 
-impl Bug {
-    /// Returns the command-line name. Bugs of different scenarios may share a name.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Bug::Store(bug) => bug.name(),
-            Bug::Scrub(bug) => bug.name(),
-            Bug::Journal(bug) => bug.name(),
-            Bug::JournalDefect(bug) => bug.name(),
-            Bug::Cluster(bug) => bug.name(),
-            Bug::ClusterDefect(bug) => bug.name(),
-            Bug::Bootstrap(bug) => bug.name(),
-            Bug::Backup(bug) => bug.name(),
-            Bug::Sites(bug) => bug.name(),
-            Bug::Projections(bug) => bug.name(),
-        }
-    }
-
-    pub(crate) fn available(self) -> bool {
-        match self {
-            Bug::Store(bug) => bug.available(),
-            Bug::Scrub(_) => cfg!(feature = "planted"),
-            Bug::Journal(bug) => bug.available(),
-            Bug::Cluster(bug) => bug.available(),
-            Bug::JournalDefect(_)
-            | Bug::ClusterDefect(_)
-            | Bug::Bootstrap(_)
-            | Bug::Backup(_)
-            | Bug::Sites(_)
-            | Bug::Projections(_) => {
-                cfg!(feature = "planted")
-            }
-        }
-    }
+/// A bug that can be planted in a scenario.
+#[derive(Clone)]
+pub(crate) struct Bug {
+    /// The command-line name. Bugs of different scenarios may share a name.
+    pub(crate) name: &'static str,
+    /// Whether this build can plant the bug.
+    pub(crate) is_available: bool,
+    /// Runs a seed with the bug planted, and prints a trace if the second argument is set.
+    run: Arc<dyn Fn(u64, bool) -> Report + Send + Sync>,
 }

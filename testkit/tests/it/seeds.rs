@@ -1,0 +1,180 @@
+//! Runs every scenario for a few seeds without a bug, and checks that it finds its planted bugs.
+//!
+//! `DURACTOR_SEED_OFFSET` sets the first seed without a bug. `DURACTOR_WRITE_SEEDS=1` replaces the
+//! seeds in `planted-bug-medians.txt` that no longer find their bug. The `sim` binary runs any
+//! number of seeds.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+use std::{env, fs, io::Write, ops::Range, sync::Mutex};
+
+use duractor_testkit::consistency::{Report, Scenario};
+
+use crate::what::{Bug, What};
+
+/// Declares the tests of each scenario, with the number of seeds that it runs without a bug.
+macro_rules! scenarios {
+    ($($name:ident: $what:expr, $seeds:literal;)*) => {
+        $(mod $name {
+            use super::*;
+
+            #[test]
+            fn invariants_hold() {
+                let first = env::var("DURACTOR_SEED_OFFSET").map_or(0, |it| it.parse().unwrap());
+                run_clean($what, first..first + $seeds);
+            }
+
+            #[test]
+            fn stored_seeds_find_the_planted_bugs() {
+                find_all($what, replay_or_search);
+            }
+
+            mod slow {
+                use super::*;
+
+                #[test]
+                #[ignore = "slow; .ci/full runs it"]
+                fn every_planted_bug_is_found() {
+                    find_all($what, search);
+                }
+            }
+        })*
+
+        #[test]
+        fn every_scenario_is_tested() {
+            assert_eq!(What::all().collect::<Vec<_>>(), [$($what),*]);
+        }
+    };
+}
+
+scenarios! {
+    log: What::Store(Scenario::Log), 20;
+    snapshot: What::Store(Scenario::Snapshot), 20;
+    flips: What::Store(Scenario::Flips), 20;
+    journal: What::Journal, 20;
+    cluster: What::Cluster, 8;
+    app: What::App, 8;
+    bootstrap: What::Bootstrap, 16;
+    backup: What::Backup, 4;
+    projections: What::Projections, 4;
+    sites: What::Sites, 4;
+}
+
+/// Runs seeds without a bug, asserts that none has a violation, and returns their sum.
+pub(crate) fn run_clean(what: What, seeds: Range<u64>) -> Report {
+    let mut sum = Report::default();
+    for seed in seeds {
+        let report = what.run(seed, None, false);
+        if let Some(violation) = &report.violation {
+            panic!("{violation}\nsim --replay {}:{seed}", what.name());
+        }
+        sum.add(&report);
+    }
+    println!("{}: {sum:?}", what.name());
+    sum
+}
+
+/// Asserts that `find` returns a seed for each of a scenario's bugs.
+fn find_all(what: What, find: fn(What, &Bug) -> Option<u64>) {
+    let mut missed = Vec::new();
+    for bug in what.bugs() {
+        assert!(bug.is_available, "the tests need the `planted` feature");
+        match find(what, &bug) {
+            Some(seed) => println!("{}: found by seed {seed}", bug.name),
+            None => missed.push(bug.name),
+        }
+    }
+    assert!(missed.is_empty(), "{} did not find {missed:?}", what.name());
+}
+
+/// Replays a bug's stored seed. Seeds drift as the code changes, so a miss starts a search.
+fn replay_or_search(what: What, bug: &Bug) -> Option<u64> {
+    let row = Row::read(what, bug);
+    if detect(what, bug, row.seed).is_some_and(|found| found.contains(required_text(bug))) {
+        return Some(row.seed);
+    }
+    let seed = search(what, bug)?;
+    let line = format!("{:<21} {:<11} {:<6} {seed}", bug.name, what.name(), row.median);
+    if env::var("DURACTOR_WRITE_SEEDS").is_ok_and(|it| it == "1") {
+        row.replace(&line);
+    } else {
+        // The test harness hides `eprintln!` output of a test that passes.
+        writeln!(std::io::stderr(), "a stored seed missed; put this into {TABLE}:\n{line}")
+            .unwrap();
+    }
+    Some(seed)
+}
+
+/// Returns the first seed that finds a bug, if it is found about as quickly as its median suggests.
+fn search(what: What, bug: &Bug) -> Option<u64> {
+    // The margin is wide because the median of a few samples is imprecise: `leftover-tail` has a
+    // median of 52, but is first detected after 600 seeds.
+    let budget = (20 * Row::read(what, bug).median + 50).min(max_seeds(what, bug));
+    let (seed, found) = (0..budget).find_map(|seed| Some((seed, detect(what, bug, seed)?)))?;
+    assert!(found.contains(required_text(bug)), "{}, seed {seed}: {found}", bug.name);
+    Some(seed)
+}
+
+/// Runs a seed with a bug, and returns the violation if it counts as a detection.
+fn detect(what: What, bug: &Bug, seed: u64) -> Option<String> {
+    let violation = what.run(seed, Some(bug), false).violation?.to_string();
+    // The journal's bugs must violate safety, except for one that only makes a group unavailable.
+    let must_violate_safety = what == What::Journal && bug.name != "half-checkpoint";
+    let is_liveness = violation.starts_with("V:");
+    if must_violate_safety && is_liveness { None } else { Some(violation) }
+}
+
+/// Returns text that a bug's violation must contain.
+fn required_text(bug: &Bug) -> &'static str {
+    if bug.name == "outbox-blocks-work" { "V: hop" } else { "" }
+}
+
+/// Returns the maximum number of seeds for a bug, regardless of its median.
+fn max_seeds(what: What, bug: &Bug) -> u64 {
+    match (what, bug.name) {
+        (What::Store(_), "leftover-tail") => 1_500,
+        (What::Store(_), "no-rewrite" | "unbound-frames" | "cut-at-damage") => 400,
+        (What::Store(_), "scrub-skips-index" | "digest-ignores-cut") => u64::MAX,
+        (What::Store(_), _) => 100,
+        (What::Journal, "ack-before-fsync" | "skip-epoch-check" | "skip-seq-check") => 40,
+        (What::Journal, _) => 600,
+        (What::Cluster, _) => 700,
+        _ => u64::MAX,
+    }
+}
+
+/// The table is read at run time, so that a change to it does not rebuild the tests.
+const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/planted-bug-medians.txt");
+/// Held while a test reads or rewrites the table.
+static TABLE_LOCK: Mutex<()> = Mutex::new(());
+
+/// The table's row for one bug in one scenario.
+struct Row {
+    line_index: usize,
+    median: u64,
+    seed: u64,
+}
+
+impl Row {
+    fn read(what: What, bug: &Bug) -> Self {
+        let table = TABLE_LOCK.lock().map(|_held| fs::read_to_string(TABLE).unwrap()).unwrap();
+        for (line_index, line) in table.lines().enumerate() {
+            if let [name, scenario, median, seed] = line.split_whitespace().collect::<Vec<_>>()[..]
+                && name == bug.name
+                && scenario == what.name()
+            {
+                let median = median.parse().unwrap();
+                return Self { line_index, median, seed: seed.parse().unwrap() };
+            }
+        }
+        panic!("{TABLE} lacks {} in {}", bug.name, what.name());
+    }
+
+    fn replace(&self, line: &str) {
+        let _held = TABLE_LOCK.lock().unwrap();
+        let table = fs::read_to_string(TABLE).unwrap();
+        let mut lines: Vec<_> = table.lines().collect();
+        lines[self.line_index] = line;
+        fs::write(TABLE, lines.join("\n") + "\n").unwrap();
+    }
+}
