@@ -5,7 +5,7 @@ use std::{
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use super::{
     proxy::Proxy,
     wire::{Group, NodeConfig, Request, Tls, Whole},
 };
+use crate::simulator::lock::Lock;
 
 /// Timeout for a status request, after which the node counts as unavailable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -113,7 +114,7 @@ pub struct Cluster {
     setup: Setup,
     ca: Option<DevCa>,
     proxy: Option<Proxy>,
-    slots: Vec<Mutex<NodeEntry>>,
+    slots: Vec<Lock<NodeEntry>>,
 }
 
 impl Cluster {
@@ -130,8 +131,7 @@ impl Cluster {
         // Nodes need each other's addresses before they start listening.
         let addresses = free_addresses(setup.nodes as usize)?;
         let slots = (1..).zip(addresses);
-        let slots =
-            slots.map(|(node, address)| Mutex::new(NodeEntry::new(node, address))).collect();
+        let slots = slots.map(|(node, address)| Lock::new(NodeEntry::new(node, address))).collect();
         let cluster = Arc::new(Self { setup, ca, proxy, slots });
         for node in 1..=cluster.setup.nodes - cluster.setup.spare {
             cluster.restart(node).await?;
@@ -468,7 +468,7 @@ impl Cluster {
 
     fn slot<T>(&self, node: u32, see: impl FnOnce(&mut NodeEntry) -> T) -> T {
         let slot = &self.slots[node as usize - 1];
-        see(&mut slot.lock().unwrap_or_else(PoisonError::into_inner))
+        see(&mut slot.lock())
     }
 
     fn config(&self, me: Member, address: SocketAddr) -> Result<NodeConfig, Failure> {

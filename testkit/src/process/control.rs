@@ -1,10 +1,6 @@
 //! The parent's side of the control connection, which multiplexes requests and responses.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::de::DeserializeOwned;
 use tokio::{
@@ -16,6 +12,7 @@ use tokio::{
 };
 
 use super::wire::{Answer, Hello, Numbered, Request, line};
+use crate::simulator::lock::Lock;
 
 /// An error from a control request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +33,7 @@ pub enum CallError {
 }
 
 /// Pending requests, or `None` once the node has exited.
-type Waiting = Arc<Mutex<Option<Table>>>;
+type Waiting = Arc<Lock<Option<Table>>>;
 
 #[derive(Default)]
 struct Table {
@@ -65,7 +62,7 @@ impl Control {
         let first = responses.next_line().await.ok().flatten().ok_or(CallError::Gone)?;
         let hello = serde_json::from_str(&first).map_err(|error| unexpected(&error))?;
         let (lines, mut queue) = mpsc::unbounded_channel::<Vec<u8>>();
-        let waiting: Waiting = Arc::new(Mutex::new(Some(Table::default())));
+        let waiting: Waiting = Arc::new(Lock::new(Some(Table::default())));
         let reading = tokio::spawn(read_responses(responses, waiting.clone()));
         tokio::spawn(async move {
             while let Some(line) = queue.recv().await {
@@ -89,7 +86,7 @@ impl Control {
     ) -> Result<T, CallError> {
         let (tx, rx) = oneshot::channel();
         let id = {
-            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.waiting.lock();
             let table = waiting.as_mut().ok_or(CallError::Gone)?;
             table.next += 1;
             let id = table.next;
@@ -102,7 +99,7 @@ impl Control {
         let response = match timeout(longest, rx).await {
             Ok(response) => response.map_err(|_| CallError::Gone)?,
             Err(_) => {
-                let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut waiting = self.waiting.lock();
                 waiting.as_mut().and_then(|table| table.calls.remove(&id));
                 return Err(CallError::TimedOut);
             }
@@ -123,12 +120,12 @@ async fn read_responses(mut responses: Lines<BufReader<OwnedReadHalf>>, waiting:
         let Ok(Numbered { id, body }) = serde_json::from_str::<Numbered<Answer>>(&line) else {
             break;
         };
-        let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = waiting.lock();
         if let Some(call) = waiting.as_mut().and_then(|table| table.calls.remove(&id)) {
             // The caller may have stopped waiting.
             let _ = call.send(body);
         }
     }
     // Dropping the senders fails all pending requests.
-    waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
+    waiting.lock().take();
 }

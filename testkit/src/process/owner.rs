@@ -8,7 +8,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use duractor_journal::{
@@ -19,6 +19,7 @@ use futures_util::StreamExt;
 use tokio::task::JoinHandle;
 
 use super::wire::Written;
+use crate::simulator::lock::Lock;
 
 /// Number of an entity's most recent events that are searched for duplicate requests.
 const WINDOW: u64 = 1024;
@@ -26,7 +27,7 @@ const WINDOW: u64 = 1024;
 /// A deduplicating writer, for callers that retry a request until it is acknowledged.
 pub struct Owner {
     journal: Arc<LogJournal>,
-    ownerships: Arc<Mutex<Vec<Ownership>>>,
+    ownerships: Arc<Lock<Vec<Ownership>>>,
     shards: Vec<tokio::sync::Mutex<Shard>>,
     watching: JoinHandle<()>,
 }
@@ -53,12 +54,11 @@ impl Owner {
     #[must_use]
     pub fn new(journal: Arc<LogJournal>) -> Self {
         let shards = usize::from(journal.shards());
-        let ownerships = Arc::new(Mutex::new(vec![Ownership::Other { leader: None }; shards]));
+        let ownerships = Arc::new(Lock::new(vec![Ownership::Other { leader: None }; shards]));
         let (mut changes, seen) = (journal.ownerships(), ownerships.clone());
         let watching = tokio::spawn(async move {
             while let Some((shard, ownership)) = changes.next().await {
-                seen.lock().unwrap_or_else(PoisonError::into_inner)[usize::from(shard.0)] =
-                    ownership;
+                seen.lock()[usize::from(shard.0)] = ownership;
             }
         });
         let shards = (0..shards).map(|_| tokio::sync::Mutex::default()).collect();
@@ -173,7 +173,7 @@ impl Owner {
     }
 
     fn leadership(&self, shard: ShardId) -> Result<Term, Option<Member>> {
-        let ownerships = self.ownerships.lock().unwrap_or_else(PoisonError::into_inner);
+        let ownerships = self.ownerships.lock();
         match ownerships[usize::from(shard.0)] {
             Ownership::Mine { term } => Ok(term),
             Ownership::Other { leader } => Err(leader),

@@ -7,14 +7,10 @@
 //! A cut loses no data, because TCP would retransmit it. Bytes wait in front of the cut. With
 //! [`Cut::Reset`], the connections between the two nodes are also closed and new ones are rejected.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc};
 
 use super::whose;
+use crate::simulator::lock::Lock;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -53,7 +49,7 @@ struct State {
 
 #[derive(Default)]
 struct ProxyContext {
-    state: Mutex<State>,
+    state: Lock<State>,
     changed: Notify,
 }
 
@@ -146,12 +142,12 @@ fn pair((a, b): Direction) -> Direction {
 
 impl ProxyContext {
     fn change(&self, change: impl FnOnce(&mut State)) {
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.state.lock());
         self.changed.notify_waiters();
     }
 
     fn with_state<T>(&self, with_state: impl FnOnce(&State) -> T) -> T {
-        with_state(&self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        with_state(&self.state.lock())
     }
 
     /// Waits until the condition holds.

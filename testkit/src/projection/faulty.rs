@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     future::poll_fn,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     task::Poll,
     time::Duration,
 };
@@ -16,7 +16,7 @@ use duractor::{
 };
 use tokio::time::sleep;
 
-use crate::simulator::rng::Rng;
+use crate::simulator::{lock::Lock, rng::Rng};
 
 /// Maximum number of worker crashes per run, so that the projection can finish.
 const CRASHES: u32 = 4;
@@ -36,7 +36,7 @@ enum Fate {
 
 pub(super) struct FaultInjector<P> {
     projection: Arc<P>,
-    notes: Arc<Mutex<InjectorState>>,
+    notes: Arc<Lock<InjectorState>>,
 }
 
 struct InjectorState {
@@ -57,7 +57,7 @@ impl<P> Clone for FaultInjector<P> {
 impl<P> FaultInjector<P> {
     pub(super) fn new(projection: P, rng: Option<Rng>) -> Self {
         let notes = InjectorState { rng, crashes: 0, at: BTreeMap::new(), trace: Vec::new() };
-        Self { projection: Arc::new(projection), notes: Arc::new(Mutex::new(notes)) }
+        Self { projection: Arc::new(projection), notes: Arc::new(Lock::new(notes)) }
     }
 
     pub(super) fn projection(&self) -> &P {
@@ -79,7 +79,7 @@ impl<P> FaultInjector<P> {
     }
 
     fn notes(&self) -> MutexGuard<'_, InjectorState> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 
     /// Records why a shard's worker ends.

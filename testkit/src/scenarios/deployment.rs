@@ -3,18 +3,17 @@
 
 use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
-use duractor::Node;
+use duractor::{Node, testing::replace_marks};
 use duractor_journal::{NodeId, ShardId};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    simulator::splits,
-    simulator::{
-        machines::{Site, is_fully_replicated},
-        network::SimNetwork,
-        report::{Checked, violated},
-        rng::Rng,
-    },
+use super::seed::simulate;
+use crate::simulator::{
+    machines::{Site, is_fully_replicated},
+    network::Stop,
+    report::{Checked, Report, violated},
+    rng::Rng,
+    splits,
 };
 
 /// Invariant V: the time limit for each step of a recovery once all faults are healed.
@@ -23,34 +22,67 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A time limit beyond those of the commands themselves.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A fault that both scenarios inject into one node.
+#[derive(Clone, Copy)]
+pub(super) enum NodeFault {
+    Crash,
+    Restart,
+    SlowDisk,
+    /// Separates the node from this other one, or from all others.
+    Partition(Option<NodeId>),
+    Freeze,
+    /// Hands a random shard over to the node.
+    HandOver,
+    LostDisk,
+}
+
+impl NodeFault {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Crash => "crash",
+            Self::Restart => "restart",
+            Self::SlowDisk => "disk_slow",
+            Self::Partition(_) => "partition",
+            Self::Freeze => "freeze",
+            Self::HandOver => "hand_over",
+            Self::LostDisk => "disk_replaced",
+        }
+    }
+}
+
+/// Like [`simulate`], and counts the coverage marks. The scenario returns its records and the
+/// result of its own checks.
+pub(super) fn simulate_with_marks(
+    seed: u64,
+    scenario: impl AsyncFnOnce(&mut Rng) -> (Report, Checked),
+) -> Report {
+    replace_marks(Some(BTreeMap::new()));
+    let mut report = simulate(seed, async |mut rng| {
+        let (mut report, checked) = scenario(&mut rng).await;
+        report.violation = report.violation.or(checked.err());
+        report
+    });
+    report.counts.extend(replace_marks(None).unwrap_or_default());
+    report
+}
+
 /// A set of machines that run complete nodes.
 pub(super) trait Deployment: Site {
     fn shards(&self) -> u16;
 
-    /// Increments a counter of the report.
-    fn count(&self, what: &'static str);
-
-    /// Fails if a violation has been recorded.
-    fn check(&self) -> Checked;
-
     /// Returns the configuration that does not depend on the scenario.
-    fn base_config(&self, id: NodeId) -> Vec<(&'static str, String)> {
-        vec![
-            ("node.number", id.0.to_string()),
-            ("node.data_dir", "/data".into()),
-            ("cluster.name", "simulated".into()),
-            ("cluster.shards", self.shards().to_string()),
-            ("net.listen", SimNetwork::address(id)),
-            ("discovery.seeds", self.machines().addresses().join(",")),
+    fn base_config(&self, id: NodeId, segment_bytes: u64) -> Vec<(&'static str, String)> {
+        let mut config = self.machines().config(id, self.shards());
+        config.extend([
             // Twice the defaults, because idle cluster activity dominates the cost of a run.
             ("timing.heartbeat_ms", "100".into()),
             ("timing.election_min_ms", "300".into()),
             ("timing.election_max_ms", "600".into()),
-            ("timing.settle_ms", "300".into()),
             ("timing.peer_timeout_ms", "250".into()),
             ("timing.join_timeout_ms", "5000".into()),
-            ("timing.operation_timeout_ms", "5000".into()),
-        ]
+            ("log.segment_bytes", segment_bytes.to_string()),
+        ]);
+        config
     }
 
     fn any_shard(&self, rng: &mut Rng) -> ShardId {
@@ -70,14 +102,6 @@ pub(super) trait Deployment: Site {
                 site.count("splits");
             }
         }
-    }
-
-    fn ids(&self) -> Vec<NodeId> {
-        self.machines().nodes.keys().copied().collect()
-    }
-
-    fn any_node(&self, rng: &mut Rng) -> NodeId {
-        NodeId(1 + rng.index(self.machines().nodes.len()) as u32)
     }
 
     fn other_than(&self, node: NodeId, rng: &mut Rng) -> NodeId {
@@ -117,7 +141,7 @@ pub(super) trait Deployment: Site {
     ) -> Checked<T> {
         let until = Instant::now() + RECOVERY;
         loop {
-            self.check()?;
+            self.recorder().check()?;
             match attempt().await {
                 Ok(done) => return Ok(done),
                 Err(error) if Instant::now() > until => {
@@ -140,21 +164,50 @@ pub(super) trait Deployment: Site {
 
     async fn until_whole(&self) -> Checked {
         let problems = || {
-            let clusters = self.processes().into_iter().filter_map(|process| process.up().cluster);
-            let problems = clusters.map(|cluster| (cluster.me().node, cluster.status().problems));
+            let problems =
+                self.clusters().map(|cluster| (cluster.me().node, cluster.status().problems));
             format!("{:?}", problems.collect::<BTreeMap<_, _>>())
         };
         let is_whole = async || self.is_whole().then_some(()).ok_or_else(problems);
         self.eventually("all nodes and replicas", is_whole).await
     }
 
-    /// Shuts a node down gracefully in the background, and starts it again after `away_ms`.
-    fn restart(self: &Arc<Self>, node: NodeId, away_ms: u64) {
-        let site = self.clone();
-        tokio::spawn(async move {
-            site.shut_down(node).await;
-            site.restart_after(node, away_ms);
-        });
+    /// Stops all nodes, and adds the hashes of their disks and their network to the trace.
+    async fn finish(&self) {
+        self.recorder().mix(self.machines().net.trace_hash());
+        for place in self.machines().nodes.values() {
+            self.recorder().mix(place.sim().disk().trace_hash());
+        }
+        self.close().await;
+    }
+
+    /// Injects a fault into a node, and records it. A node that stops or freezes is away for
+    /// `away_ms`.
+    fn inject(self: &Arc<Self>, fault: NodeFault, node: NodeId, away_ms: u64, rng: &mut Rng) {
+        match fault {
+            NodeFault::Crash => {
+                self.stop(node, if rng.chance(0.3) { Stop::Killed } else { Stop::Crashed });
+                self.restart_after(node, away_ms);
+            }
+            NodeFault::Restart => self.restart(node, away_ms),
+            NodeFault::SlowDisk => {
+                self.place(node).sim().stall(Duration::from_millis(rng.below(300)))
+            }
+            NodeFault::Partition(only) => self.partition(node, only, rng.below(1_500)),
+            NodeFault::Freeze => self.freeze(node, away_ms),
+            NodeFault::HandOver => self.hand_over(self.any_shard(rng), node),
+            NodeFault::LostDisk => {
+                self.stop(node, Stop::Crashed);
+                self.replace_disk(node);
+                self.restart_after(node, away_ms);
+            }
+        }
+        self.record_fault(fault.name(), node);
+    }
+
+    fn record_fault(&self, kind: &'static str, node: NodeId) {
+        self.log_step(40, || format!("{kind}, with node {node}"));
+        self.fault(kind);
     }
 
     /// Separates a node from another one for a while, or from all others.

@@ -12,7 +12,9 @@ pub mod cluster;
 mod deployment;
 pub mod journal;
 mod outside;
+mod planting;
 #[cfg(feature = "tools")]
 pub mod projections;
 pub(crate) mod rare;
+mod seed;
 pub mod storage;

@@ -1,6 +1,6 @@
 //! A client outside the cluster.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use duractor::{
     Client,
@@ -12,23 +12,24 @@ use futures_util::future::BoxFuture;
 
 use crate::simulator::{
     env::SimEnv,
+    lock::Lock,
     network::{SimNetwork, Stop},
 };
 
 /// The client's links.
 struct ClientLinks {
     net: Arc<SimNetwork>,
-    me: Mutex<Option<Member>>,
+    me: Lock<Option<Member>>,
 }
 
 impl Connect for ClientLinks {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
-        *self.me.lock().unwrap_or_else(PoisonError::into_inner) = Some(me);
+        *self.me.lock() = Some(me);
         Box::pin(std::future::ready(Ok(self.net.start(me))))
     }
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {
-        if let Some(me) = self.me.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(me) = self.me.lock().take() {
             self.net.stop(me.node, Stop::Killed);
         }
         Box::pin(std::future::ready(()))
@@ -42,7 +43,7 @@ pub(super) async fn connect_client(
     seed: u64,
 ) -> Result<Client, ClusterError> {
     let config = Loader::new().set("cluster.name", "simulated").load()?;
-    let connect = Arc::new(ClientLinks { net: net.clone(), me: Mutex::default() });
+    let connect = Arc::new(ClientLinks { net: net.clone(), me: Lock::default() });
     let discovery = vec![Arc::new(Fixed(addresses)) as _];
     let env = SimEnv::new(seed).env();
     Client::connect_with(ClientComponents { config, env, connect, discovery }).await

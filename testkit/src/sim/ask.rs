@@ -115,7 +115,7 @@ impl<E: EventSourced> SimEntity<E> {
     {
         let inner = &self.world.inner;
         // Commands sent by invariants are not checked.
-        inner.notes.count("commands_asked", u64::from(!inner.is_ending()));
+        inner.recorder.add("commands_asked", u64::from(!inner.is_ending()));
         let subject = inner.subjects.of::<E>(&self.key)?;
         let payload = command.encode().map_err(AskError::Codec)?;
         let began = inner.notes.tick();
@@ -243,7 +243,7 @@ impl<E: EventSourced> RetryState<'_, E> {
         let inner = &self.entity.world.inner;
         match self.entity.node {
             Some(node) => inner.process(NodeId(node)),
-            None => inner.any(&mut self.rng),
+            None => inner.any_process(&mut self.rng),
         }
     }
 }

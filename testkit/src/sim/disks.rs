@@ -31,7 +31,7 @@ impl Inner {
 
     /// Lifts a disk's capacity limit, unless the test itself filled the disk.
     pub(super) fn unfill(&self, id: NodeId) {
-        if !self.broken().full.contains(&id) {
+        if !self.broken.lock().full.contains(&id) {
             self.place(id).sim().disk().set_capacity(None);
         }
     }
@@ -42,14 +42,14 @@ impl Inner {
         let (inner, disk) = (self.clone(), self.place(id).sim().disk().clone());
         let before = disk.failed_syncs();
         disk.inject(rule.clone());
-        self.broken().failing.insert(id);
+        self.broken.lock().failing.insert(id);
         World { inner: self.clone() }.spawn(async move {
             let end = Instant::now() + SYNC_FAILURE_TIMEOUT;
             while disk.failed_syncs() == before && !inner.is_ending() && Instant::now() < end {
                 sleep(POLL_INTERVAL).await;
             }
             disk.remove_rule(&rule);
-            inner.broken().failing.remove(&id);
+            inner.broken.lock().failing.remove(&id);
             if disk.failed_syncs() > before {
                 inner.stop(id, Stop::Killed);
                 inner.back_after(id, away);
@@ -59,8 +59,7 @@ impl Inner {
 
     /// Returns whether any one disk can be lost without losing acknowledged data.
     pub(super) fn can_lose_a_disk(&self) -> bool {
-        let clusters = self.processes().into_iter().filter_map(|process| process.up().cluster);
-        let copies = clusters.map(|cluster| u32::from(cluster.status().replication)).min();
+        let copies = self.clusters().map(|cluster| u32::from(cluster.status().replication)).min();
         copies.is_some_and(|copies| copies.min(self.setup.nodes) >= 3)
             && is_fully_replicated(self, self.setup.shards)
     }

@@ -2,54 +2,44 @@
 
 use std::{fmt, time::Duration};
 
-/// A kind of fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
-    /// A node loses power and restarts after up to two seconds.
-    Crash,
-    /// A node's process is killed and restarts after up to two seconds.
-    Kill,
-    /// A node shuts down gracefully and restarts.
-    Restart,
-    /// A node is partitioned from one or all of the others for up to two seconds.
-    Partition,
-    /// Like a partition, but in one direction only.
-    OneWay,
-    /// A link is delayed by up to 100 ms.
-    SlowLink,
-    /// A node neither receives nor sends anything for up to a second.
-    Freeze,
-    /// A node's disk stalls for up to 300 ms.
-    SlowDisk,
-    /// A node's clock jumps by up to an hour in either direction.
-    Skew,
-    /// A node's disk is full for up to two seconds, or until the node stops.
-    FullDisk,
-    /// A node's log fails to sync, which stops the log permanently. The node restarts after up to
-    /// two seconds.
-    FailedSync,
-    /// A node loses power and restarts with an empty disk. Injected only if the replication factor
-    /// is at least three and the cluster is fully replicated.
-    LostDisk,
+use crate::simulator::names::named_enum;
+
+named_enum! {
+    /// A kind of fault.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Fault {
+        /// A node loses power and restarts after up to two seconds.
+        Crash = "crash",
+        /// A node's process is killed and restarts after up to two seconds.
+        Kill = "kill",
+        /// A node shuts down gracefully and restarts.
+        Restart = "restart",
+        /// A node is partitioned from one or all of the others for up to two seconds.
+        Partition = "partition",
+        /// Like a partition, but in one direction only.
+        OneWay = "one_way",
+        /// A link is delayed by up to 100 ms.
+        SlowLink = "slow_link",
+        /// A node neither receives nor sends anything for up to a second.
+        Freeze = "freeze",
+        /// A node's disk stalls for up to 300 ms.
+        SlowDisk = "disk_slow",
+        /// A node's clock jumps by up to an hour in either direction.
+        Skew = "skew",
+        /// A node's disk is full for up to two seconds, or until the node stops.
+        FullDisk = "disk_full",
+        /// A node's log fails to sync, which stops the log permanently. The node restarts after up
+        /// to two seconds.
+        FailedSync = "sync_failed",
+        /// A node loses power and restarts with an empty disk. Injected only if the replication
+        /// factor is at least three and the cluster is fully replicated.
+        LostDisk = "disk_replaced",
+    }
+    pub(super) fn name;
+    const ALL: [Self; 12];
 }
 
 impl Fault {
-    /// All kinds of faults.
-    pub const ALL: [Fault; 12] = [
-        Fault::Crash,
-        Fault::Kill,
-        Fault::Restart,
-        Fault::Partition,
-        Fault::OneWay,
-        Fault::SlowLink,
-        Fault::Freeze,
-        Fault::SlowDisk,
-        Fault::Skew,
-        Fault::FullDisk,
-        Fault::FailedSync,
-        Fault::LostDisk,
-    ];
-
     /// Faults that are drawn separately, so that they do not change the other choices of a seed.
     pub(super) const DRAWN_LAST: [Fault; 3] = [Fault::FullDisk, Fault::FailedSync, Fault::LostDisk];
 
@@ -57,23 +47,6 @@ impl Fault {
     pub(super) fn takes_down(self) -> bool {
         use Fault as F;
         matches!(self, F::Crash | F::Kill | F::Restart | F::Freeze | F::FailedSync | F::LostDisk)
-    }
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Fault::Crash => "crash",
-            Fault::Kill => "kill",
-            Fault::Restart => "restart",
-            Fault::Partition => "partition",
-            Fault::OneWay => "one_way",
-            Fault::SlowLink => "slow_link",
-            Fault::Freeze => "freeze",
-            Fault::SlowDisk => "disk_slow",
-            Fault::Skew => "skew",
-            Fault::FullDisk => "disk_full",
-            Fault::FailedSync => "sync_failed",
-            Fault::LostDisk => "disk_replaced",
-        }
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use duractor_journal::NodeId;
@@ -17,6 +17,7 @@ use super::{
 };
 use crate::simulator::{
     env::paused_runtime,
+    lock::Lock,
     machines::{SavedMachines, Site},
     network::{NetConfig, Stop},
     report::watched,
@@ -26,14 +27,14 @@ use crate::simulator::{
 type Shape = (u32, u32, u16, Vec<(&'static str, String)>);
 type Formed = Arc<OnceLock<Option<Arc<SavedMachines>>>>;
 
-static FORMED: Mutex<BTreeMap<Shape, Formed>> = Mutex::new(BTreeMap::new());
+static FORMED: Lock<BTreeMap<Shape, Formed>> = Lock::new(BTreeMap::new());
 
 /// Returns the disks of a cluster that has formed but has not run an application. Returns `None` if
 /// it fails to form; a run that starts from empty disks then reports why.
 pub(super) fn formed(setup: &Setup) -> Option<Arc<SavedMachines>> {
     let shape = (setup.nodes, setup.zones, setup.shards, setup.config.clone());
     let formed = {
-        let mut all = FORMED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = FORMED.lock();
         all.entry(shape).or_default().clone()
     };
     formed.get_or_init(|| form(setup)).clone()
@@ -55,7 +56,7 @@ async fn leave(setup: Setup) -> Option<SavedMachines> {
     inner.machines().nodes.keys().for_each(|id| inner.start(*id, *id == NodeId(1)));
     settle::await_replicated(&inner).await;
     inner.machines().nodes.keys().for_each(|id| inner.stop(*id, Stop::Killed));
-    let left = inner.machines().leave(inner.notes.elapsed());
+    let left = inner.machines().leave(inner.recorder.elapsed());
     inner.close().await;
-    (!inner.notes.is_violated()).then_some(left)
+    (!inner.recorder.is_violated()).then_some(left)
 }

@@ -75,7 +75,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `logs` | node logs for a replayed seed |
-//! | `notes` | the recorded trace and counters of a run; coverage marks |
+//! | `notes` | a run's logical clock and generator; coverage marks |
 //! | `sweep` | the linearizability check of commands against a journal |
 //! | `history` | a journal's states, and the location of each command in it |
 //! | `subject` | the commands sent to an entity, and its journal |

@@ -212,10 +212,10 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
             format!("node {node}'s disk is replaced with an empty one")
         }
     };
-    inner.notes.fault(fault.name());
+    inner.fault(fault.name());
     inner.log_step(50 ^ (fault as u64) << 8, || format!("fault {number}: {what}"));
-    let injected = InjectedFault { number, at: inner.notes.elapsed(), what };
-    inner.injected().push(injected);
+    let injected = InjectedFault { number, at: inner.recorder.elapsed(), what };
+    inner.injected.lock().push(injected);
 }
 
 impl World {

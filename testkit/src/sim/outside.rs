@@ -2,14 +2,14 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
 use tokio::time::sleep;
 
 use super::world::World;
-use crate::simulator::rng::Rng;
+use crate::simulator::{lock::Lock, rng::Rng};
 
 impl World {
     /// Returns a clone of the run's shared value with this name, creating it with `make` on first
@@ -47,13 +47,14 @@ impl World {
     ///
     /// Panics if a value with this name exists and has a different type.
     pub fn shared<T: Clone + Send + 'static>(&self, name: &str, make: impl FnOnce() -> T) -> T {
-        let found = self.inner.shared().get(name).map(|found| found.downcast_ref::<T>().cloned());
+        let found =
+            self.inner.shared.lock().get(name).map(|found| found.downcast_ref::<T>().cloned());
         match found {
             Some(Some(value)) => value,
             Some(None) => panic!("shared value {name:?} has a different type"),
             None => {
                 let value = make();
-                self.inner.shared().insert(name.to_owned(), Box::new(value.clone()));
+                self.inner.shared.lock().insert(name.to_owned(), Box::new(value.clone()));
                 value
             }
         }
@@ -102,7 +103,7 @@ pub struct Endpoint<Q, A> {
 
 struct EndpointInner<Q, A> {
     faults: Unreliable,
-    state: Mutex<State<Q>>,
+    state: Lock<State<Q>>,
     handle: Box<dyn Fn(&Q) -> A + Send + Sync>,
 }
 
@@ -168,7 +169,7 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         Self {
             inner: Arc::new(EndpointInner {
                 faults,
-                state: Mutex::new(state),
+                state: Lock::new(state),
                 handle: Box::new(handle),
             }),
         }
@@ -232,6 +233,6 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<Q>> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.state.lock()
     }
 }

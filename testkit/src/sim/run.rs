@@ -125,11 +125,11 @@ async fn run_scenario(
         inner.start(*id, left.is_none() && *id == NodeId(1));
     }
     settle::await_replicated(&inner).await;
-    if !inner.notes.is_violated() {
+    if !inner.recorder.is_violated() {
         settle::always(&inner);
         script(&inner, test).await;
     }
-    if !inner.notes.is_violated() {
+    if !inner.recorder.is_violated() {
         settle::ended(&inner).await;
         match settle::check(&inner).await {
             Ok(checked) => write_up.outcome.checked = checked,
@@ -140,7 +140,7 @@ async fn run_scenario(
     drop(inner.take_tasks());
     inner.close().await;
     // Shared values may hold the world, forming a reference cycle.
-    inner.shared().clear();
+    inner.shared.lock().clear();
 }
 
 /// Exits the process if the run hangs, because a task that never yields cannot be cancelled.
@@ -149,8 +149,8 @@ fn watch(inner: &Arc<Inner>, name: Option<&str>) -> Watchdog {
     let named = name.unwrap_or("a simulation").to_owned();
     let replay = name.map(|name| format!("replay: SIM_SEED={seed} cargo test {name}\n"));
     Watchdog::new(CHECK_INTERVAL, move || {
-        let noted = inner.upgrade().map(|inner| inner.notes.summary());
-        let mut text = noted.map(|noted| noted.lines.join("\n")).unwrap_or_default();
+        let mut text =
+            inner.upgrade().map(|inner| inner.recorder.lines().join("\n")).unwrap_or_default();
         text +=
             &format!("\n{named} hangs with seed {seed}: virtual time is not advancing. A task ");
         text += "never yields, such as a retry loop without a delay, or blocks the thread.\n";
@@ -164,7 +164,7 @@ async fn script(inner: &Arc<Inner>, test: &Script<'_>) {
     let within = inner.setup.ends_within;
     let result = tokio::select! {
         biased;
-        () = inner.over.notified() => return,
+        () = inner.recorder.until_violated() => return,
         result = timeout(within, test(World { inner: inner.clone() })) => result,
     };
     match result {
@@ -181,18 +181,18 @@ struct OutcomeGuard<'a> {
 
 impl Drop for OutcomeGuard<'_> {
     fn drop(&mut self) {
-        let noted = self.inner.notes.summary();
+        let noted = self.inner.recorder.report();
         let disks = self.inner.machines().nodes.values().map(|place| place.sim());
         let net = self.inner.machines().net.trace_hash();
         let outcome = &mut *self.outcome;
-        outcome.violation = noted.violation;
+        outcome.violation = noted.violation.map(|violation| violation.0);
         outcome.faults = noted.faults;
         outcome.counts = noted.counts;
-        outcome.not_checked = noted.not_checked;
-        outcome.struck = std::mem::take(&mut *self.inner.injected());
-        outcome.trace = noted.lines;
-        outcome.virtual_ms = self.inner.notes.elapsed().as_millis() as u64;
-        outcome.trace_hash = disks.fold(noted.hash ^ net, |sum, sim| {
+        outcome.not_checked = self.inner.notes.not_checked.lock().clone();
+        outcome.struck = std::mem::take(&mut *self.inner.injected.lock());
+        outcome.trace = self.inner.recorder.lines();
+        outcome.virtual_ms = self.inner.recorder.elapsed().as_millis() as u64;
+        outcome.trace_hash = disks.fold(noted.trace ^ net, |sum, sim| {
             crate::simulator::rng::mix(sum ^ sim.disk().trace_hash())
         });
     }

@@ -12,12 +12,10 @@ use super::{
     subject::Subject,
     world::{Check, Inner, Invariant, World},
 };
-use crate::{
-    simulator::splits,
-    simulator::{
-        machines::{Site, is_fully_replicated},
-        network::Stop,
-    },
+use crate::simulator::{
+    machines::{Site, is_fully_replicated},
+    network::Stop,
+    splits,
 };
 
 /// Time limit for the cluster to become fully replicated.
@@ -39,11 +37,10 @@ const INVARIANT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn await_replicated(inner: &Arc<Inner>) {
     let end = Instant::now() + REPLICATED_WITHIN;
     let shards = inner.setup.shards;
-    while !is_fully_replicated(&**inner, shards) && !inner.notes.is_violated() {
+    while !is_fully_replicated(&**inner, shards) && !inner.recorder.is_violated() {
         if Instant::now() > end {
-            let processes = inner.processes().into_iter();
-            let clusters = processes.filter_map(|process| process.up().cluster);
-            let problems: Vec<_> = clusters.map(|cluster| cluster.status().problems).collect();
+            let problems: Vec<_> =
+                inner.clusters().map(|cluster| cluster.status().problems).collect();
             return inner
                 .violated(format!("V: the cluster never became fully replicated: {problems:?}"));
         }
@@ -84,7 +81,7 @@ pub(super) async fn ended(inner: &Arc<Inner>) {
     let mut tasks = inner.take_tasks();
     let all = async { while tasks.join_next().await.is_some() {} };
     if timeout(ENDS_WITHIN, all).await.is_err() {
-        inner.violated("V: a task spawned by the test never finished".into());
+        inner.violated("V: a task spawned by the test never finished");
     }
 }
 
@@ -99,7 +96,7 @@ pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
     }
     let mut checked = 0;
     for subject in inner.subjects.all() {
-        if inner.notes.is_violated() {
+        if inner.recorder.is_violated() {
             return Ok(checked);
         }
         checked += one(inner, subject.as_ref()).await?;
@@ -125,7 +122,7 @@ async fn holds(inner: &Arc<Inner>, name: &str, invariant: &Invariant) -> Result<
         let looked = looked
             .map_err(|_| format!("V: {name}: the invariant did not return within {within:?}"))?;
         let Err(what) = looked else { return Ok(()) };
-        if Instant::now() > end || inner.notes.is_violated() {
+        if Instant::now() > end || inner.recorder.is_violated() {
             return Err(format!("{name}: {what}"));
         }
         sleep(INVARIANT_POLL_INTERVAL).await;
@@ -155,7 +152,7 @@ async fn one(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<u64, String> {
         return Ok(0);
     }
     if !subject.is_known(journal, last) {
-        inner.notes.not_checked(subject.id());
+        inner.notes.not_checked.lock().insert(subject.id().to_string());
         return Ok(0);
     }
     let Some((_, node)) = inner.process(*first) else {

@@ -6,7 +6,7 @@ mod tests;
 use std::{
     any::Any,
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use bytes::Bytes;
@@ -19,11 +19,12 @@ use futures_util::future::BoxFuture;
 use super::history::{
     CommandOutcome, EntityViolation, HandlerContext, JournalModel, SentCommand, reply,
 };
+use crate::simulator::lock::Lock;
 
 /// All entities that received commands, by kind and key.
 #[derive(Default)]
 pub(super) struct Subjects {
-    all: Mutex<BTreeMap<String, Known>>,
+    all: Lock<BTreeMap<String, Known>>,
 }
 
 /// An entity as a `Subject`, and as `Any` for downcasting to its type.
@@ -32,9 +33,9 @@ type Known = (Arc<dyn Subject>, Arc<dyn Any + Send + Sync>);
 impl Subjects {
     pub(super) fn of<E: EventSourced>(&self, key: &str) -> Result<Arc<TypedSubject<E>>, AskError> {
         let id = EntityId::new(E::KIND, key)?;
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.lock();
         let of = all.entry(id.to_string()).or_insert_with(|| {
-            let of = Arc::new(TypedSubject::<E> { id: id.clone(), commands: Mutex::default() });
+            let of = Arc::new(TypedSubject::<E> { id: id.clone(), commands: Lock::default() });
             (of.clone(), of)
         });
         // A node cannot have two entity types with the same kind name.
@@ -45,7 +46,7 @@ impl Subjects {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<dyn Subject>> {
-        let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.all.lock();
         all.values().map(|(subject, _)| subject.clone()).collect()
     }
 }
@@ -72,7 +73,7 @@ pub(super) trait Subject: Send + Sync {
 /// One entity and the commands sent to it.
 pub(super) struct TypedSubject<E: EventSourced> {
     id: EntityId,
-    commands: Mutex<Vec<SentCommand<E>>>,
+    commands: Lock<Vec<SentCommand<E>>>,
 }
 
 impl<E: EventSourced> TypedSubject<E> {
@@ -81,7 +82,7 @@ impl<E: EventSourced> TypedSubject<E> {
     }
 
     fn commands(&self) -> MutexGuard<'_, Vec<SentCommand<E>>> {
-        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+        self.commands.lock()
     }
 
     /// Records a command before it is sent. Returns its number within this entity and its request

@@ -101,7 +101,7 @@ impl World {
         let notes = &self.inner.notes;
         // Transactions run by invariants do not count as the test's.
         let counts = !self.inner.is_ending();
-        notes.count("transactions_asked", u64::from(counts));
+        self.inner.recorder.add("transactions_asked", u64::from(counts));
         let (mut rng, number) = (notes.fork_rng(), notes.tick());
         // This format is always a valid request id.
         let id =
@@ -113,7 +113,7 @@ impl World {
                     if Instant::now() <= end && is_transient(&error, repeatable) => {}
                 (_, result) => {
                     let replied = matches!(result, Ok(_) | Err(TransactionError::Vetoed(_)));
-                    notes.count("transactions_answered", u64::from(counts && replied));
+                    self.inner.recorder.add("transactions_answered", u64::from(counts && replied));
                     return result;
                 }
             }
@@ -131,7 +131,9 @@ async fn once<T>(
 ) -> (bool, Result<(TransactionReplies, T), TransactionError>) {
     let inner = &world.inner;
     let unknown_outcome = || TransactionError::OutcomeUnknown { error: AskError::ShuttingDown };
-    let Some((process, node)) = inner.any(rng) else { return (true, Err(unknown_outcome())) };
+    let Some((process, node)) = inner.any_process(rng) else {
+        return (true, Err(unknown_outcome()));
+    };
     let (transaction, shards) = (node.transaction().timeout(ATTEMPT_TIMEOUT), BTreeSet::new());
     let mut wanted =
         SimTransaction { world: world.clone(), node, transaction, shards, deduplicates: true };

@@ -6,7 +6,7 @@ use std::{
     future::Future,
     panic::AssertUnwindSafe,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -21,12 +21,14 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{fault::InjectedFault, notes::Notes, subject::Subjects};
+use super::{fault::InjectedFault, logs, notes::Notes, subject::Subjects};
 use crate::simulator::{
     disk::{DiskFaults, SimDisk},
     env::SimEnv,
+    lock::Lock,
     machines::{Boot, Machines, Process, SavedMachines, Site},
-    network::{NetConfig, SimNetwork, Stop},
+    network::{NetConfig, Stop},
+    recorder::Recorder,
     rng::Rng,
 };
 
@@ -49,19 +51,18 @@ pub(super) struct Inner {
     pub(super) seed: u64,
     /// Numbers of the nemesis faults to inject. `None` injects all.
     pub(super) only: Option<Vec<usize>>,
-    injected: Mutex<Vec<InjectedFault>>,
+    pub(super) injected: Lock<Vec<InjectedFault>>,
+    pub(super) recorder: Recorder,
     pub(super) notes: Notes,
     pub(super) subjects: Subjects,
     /// Values shared between the application and the test, by name.
-    shared: Mutex<BTreeMap<String, Box<dyn Any + Send>>>,
+    pub(super) shared: Lock<BTreeMap<String, Box<dyn Any + Send>>>,
     machines: Machines,
-    tasks: Mutex<JoinSet<()>>,
-    broken: Mutex<ManualFaults>,
+    tasks: Lock<JoinSet<()>>,
+    pub(super) broken: Lock<ManualFaults>,
     ending: AtomicBool,
     /// Notified when `ending` is set.
     ends: Notify,
-    /// Notified when a violation is found.
-    pub(super) over: Notify,
 }
 
 /// Faults that the test injected itself. They persist when the nemesis heals its own faults.
@@ -93,20 +94,21 @@ impl Inner {
             Some(left) => Machines::used(left, net, &mut rng),
             None => Machines::new(setup.nodes, net, &DiskFaults::default(), &mut rng),
         };
+        logs::begin(Instant::now());
         Arc::new(Self {
             machines,
             setup,
             seed,
             only,
-            injected: Mutex::default(),
-            notes: Notes::new(rng, keeps),
+            injected: Lock::default(),
+            recorder: Recorder::new(false).keep_lines(keeps),
+            notes: Notes::new(rng),
             subjects: Subjects::default(),
-            shared: Mutex::default(),
-            tasks: Mutex::default(),
-            broken: Mutex::default(),
+            shared: Lock::default(),
+            tasks: Lock::default(),
+            broken: Lock::default(),
             ending: AtomicBool::new(false),
             ends: Notify::new(),
-            over: Notify::new(),
         })
     }
 
@@ -124,43 +126,27 @@ impl Inner {
         }
     }
 
-    pub(super) fn shared(&self) -> MutexGuard<'_, BTreeMap<String, Box<dyn Any + Send>>> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn is_ending(&self) -> bool {
         self.ending.load(Ordering::Relaxed)
     }
 
-    pub(super) fn injected(&self) -> MutexGuard<'_, Vec<InjectedFault>> {
-        self.injected.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the number of unavailable nodes.
     pub(super) fn down(&self) -> usize {
-        let failing = self.broken().failing.clone();
+        let failing = self.broken.lock().failing.clone();
         let fails = |id: NodeId| failing.contains(&id) || self.process(id).is_none();
         self.machines.nodes.values().filter(|place| place.is_frozen() || fails(place.id)).count()
-    }
-
-    pub(super) fn broken(&self) -> MutexGuard<'_, ManualFaults> {
-        self.broken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Cuts links for a while on behalf of the nemesis.
     pub(super) fn cut_for(self: &Arc<Self>, lines: Vec<(NodeId, NodeId)>, time: Duration) {
         for (from, to) in &lines {
             self.machines.net.cut(*from, *to);
-            *self.broken().injected.entry((*from, *to)).or_default() += 1;
+            *self.broken.lock().injected.entry((*from, *to)).or_default() += 1;
         }
-        let (inner, healed) = (self.clone(), self.broken().healed);
+        let (inner, healed) = (self.clone(), self.broken.lock().healed);
         tokio::spawn(async move {
             sleep(time).await;
-            let mut broken = inner.broken();
+            let mut broken = inner.broken.lock();
             if broken.healed != healed {
                 return;
             }
@@ -180,20 +166,14 @@ impl Inner {
         let inner = self.clone();
         tokio::spawn(async move {
             sleep(time).await;
-            if inner.is_ending() || !inner.broken().down.contains(&id) {
+            if inner.is_ending() || !inner.broken.lock().down.contains(&id) {
                 inner.start(id, false);
             }
         });
     }
 
     pub(super) fn take_tasks(&self) -> JoinSet<()> {
-        std::mem::take(&mut *self.tasks())
-    }
-
-    /// Picks a random node and returns it if it is up.
-    pub(super) fn any(&self, rng: &mut Rng) -> Option<(Arc<Process>, Arc<Node>)> {
-        let nodes: Vec<_> = self.machines.nodes.keys().copied().collect();
-        rng.pick(&nodes).and_then(|id| self.process(*id))
+        std::mem::take(&mut *self.tasks.lock())
     }
 }
 
@@ -202,17 +182,8 @@ impl Site for Inner {
         &self.machines
     }
 
-    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        self.notes.log_step(mark, text);
-    }
-
-    fn violated(&self, what: String) {
-        self.notes.violated(what);
-        self.over.notify_one();
-    }
-
-    fn start_failed(&self) {
-        self.notes.count("starts_failed", 1);
+    fn recorder(&self) -> &Recorder {
+        &self.recorder
     }
 
     /// Restarts the process if a disk fault explains the failure, as often as necessary.
@@ -237,23 +208,16 @@ impl Site for Inner {
     }
 
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
-        let mut values = vec![
-            ("node.number", id.0.to_string()),
-            ("node.data_dir", "/data".into()),
-            ("cluster.name", "simulated".into()),
-            ("cluster.shards", self.setup.shards.to_string()),
-            ("net.listen", SimNetwork::address(id)),
-            ("discovery.seeds", self.machines.addresses().join(",")),
+        let mut values = self.machines.config(id, self.setup.shards);
+        values.extend([
             // Twice the defaults, because idle cluster activity dominates the cost of a run.
             ("timing.heartbeat_ms", "100".into()),
             ("timing.election_min_ms", "300".into()),
             ("timing.election_max_ms", "600".into()),
             // Small segments fill up and are compacted within a run.
             ("log.segment_bytes", (64 << 10).to_string()),
-            ("timing.settle_ms", "300".into()),
             ("timing.join_timeout_ms", "5000".into()),
-            ("timing.operation_timeout_ms", "5000".into()),
-        ];
+        ]);
         let zone = (id.0 - 1).checked_rem(self.setup.zones);
         values.extend(zone.map(|zone| ("node.zone", format!("zone-{zone}"))));
         values.extend(self.setup.config.iter().cloned());
@@ -283,7 +247,7 @@ impl World {
     /// Returns the virtual time since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
-        self.inner.notes.elapsed()
+        self.inner.recorder.elapsed()
     }
 
     /// Returns the wall-clock time that handlers see on a node without clock skew.
@@ -361,14 +325,14 @@ impl World {
         count: usize,
         client: impl Fn(World, usize) -> F + Send + Sync + 'static,
     ) {
-        self.inner.notes.count("clients", count as u64);
+        self.inner.recorder.add("clients", count as u64);
         let client = Arc::new(client);
         for number in 0..count {
             let (world, client) = (self.clone(), client.clone());
             self.spawn(async move {
                 let mut rng = world.rng();
                 while !world.is_ending() {
-                    world.inner.notes.count("client_calls", 1);
+                    world.inner.count("client_calls");
                     client(world.clone(), number).await;
                     sleep(Duration::from_millis(rng.below(50))).await;
                 }
@@ -380,7 +344,7 @@ impl World {
     /// returns.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let inner = self.inner.clone();
-        self.inner.tasks().spawn(async move {
+        self.inner.tasks.lock().spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 // The panic hook records the message and location.
                 inner.violated(PANICKED.to_owned());
@@ -422,7 +386,7 @@ impl World {
 
     /// Ends the run with a violation. A panic has the same effect.
     pub fn fail(&self, what: impl Into<String>) {
-        self.inner.violated(what.into());
+        self.inner.violated(what);
     }
 
     /// Adds a line to the trace.
@@ -452,27 +416,27 @@ impl World {
     }
 
     fn stop(&self, node: u32, how: Stop, fault: &'static str) {
-        self.inner.notes.fault(fault);
-        self.inner.broken().down.insert(self.id(node));
+        self.inner.fault(fault);
+        self.inner.broken.lock().down.insert(self.id(node));
         self.inner.stop(self.id(node), how);
     }
 
     /// Shuts a node down gracefully.
     pub async fn shut_down(&self, node: u32) {
-        self.inner.notes.fault("shut_down");
-        self.inner.broken().down.insert(self.id(node));
+        self.inner.fault("shut_down");
+        self.inner.broken.lock().down.insert(self.id(node));
         self.inner.shut_down(self.id(node)).await;
     }
 
     /// Starts a node that is down.
     pub fn restart(&self, node: u32) {
-        self.inner.broken().down.remove(&self.id(node));
+        self.inner.broken.lock().down.remove(&self.id(node));
         self.inner.start(self.id(node), false);
     }
 
     /// Blocks traffic between two sets of nodes in both directions, until [`heal`](Self::heal).
     pub fn partition(&self, one: &[u32], other: &[u32]) {
-        self.inner.notes.fault("partition");
+        self.inner.fault("partition");
         self.inner.log_step(53, || format!("{one:?} and {other:?} are partitioned"));
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
             self.cut_link(a, b);
@@ -482,20 +446,20 @@ impl World {
 
     fn cut_link(&self, from: u32, to: u32) {
         let (from, to) = (self.id(from), self.id(to));
-        self.inner.broken().cut.insert((from, to));
+        self.inner.broken.lock().cut.insert((from, to));
         self.inner.machines.net.cut(from, to);
     }
 
     /// Blocks traffic from one node to another in one direction, until [`heal`](Self::heal).
     pub fn cut(&self, from: u32, to: u32) {
-        self.inner.notes.fault("cut");
+        self.inner.fault("cut");
         self.inner.log_step(53, || format!("cut from node {from} to {to}"));
         self.cut_link(from, to);
     }
 
     /// Delays all further frames from one node to another by `delay`.
     pub fn slow_link(&self, from: u32, to: u32, delay: Duration) {
-        self.inner.notes.fault("slow_link");
+        self.inner.fault("slow_link");
         self.inner
             .log_step(57, || format!("the link from node {from} to {to} is delayed by {delay:?}"));
         self.inner.machines.net.slow(self.id(from), self.id(to), delay, 0);
@@ -504,36 +468,36 @@ impl World {
     /// Stops all traffic between a node and the others for a while, as if its machine were paused.
     /// The node's own tasks keep running, including its calls to an [`Endpoint`](super::Endpoint).
     pub fn freeze(&self, node: u32, time: Duration) {
-        self.inner.notes.fault("freeze");
+        self.inner.fault("freeze");
         self.inner.freeze(self.id(node), time.as_millis() as u64);
     }
 
     /// Sets how far a node's clock is ahead, in milliseconds. A negative value sets it behind.
     pub fn skew_clock(&self, node: u32, ms: i64) {
-        self.inner.notes.fault("skew");
+        self.inner.fault("skew");
         self.inner.log_step(58, || format!("node {node}'s clock is {ms} ms ahead"));
         self.sim(node).set_skew_ms(ms);
     }
 
     /// Makes a node's disk full until [`heal`](Self::heal).
     pub fn fill_disk(&self, node: u32) {
-        self.inner.notes.fault("disk_full");
+        self.inner.fault("disk_full");
         self.inner.log_step(59, || format!("node {node}'s disk is full"));
-        self.inner.broken().full.insert(self.id(node));
+        self.inner.broken.lock().full.insert(self.id(node));
         let disk = self.disk(node);
         disk.set_capacity(Some(disk.used_bytes()));
     }
 
     /// Stalls a node's disk for `time`, or until [`heal`](Self::heal).
     pub fn stall_disk(&self, node: u32, time: Duration) {
-        self.inner.notes.fault("disk_slow");
+        self.inner.fault("disk_slow");
         self.inner.log_step(60, || format!("node {node}'s disk stalls for {time:?}"));
         self.sim(node).stall(time);
     }
 
     /// Makes every sync of a node's disk take `latency`, until [`heal`](Self::heal).
     pub fn slow_disk(&self, node: u32, latency: Duration) {
-        self.inner.notes.fault("disk_slow");
+        self.inner.fault("disk_slow");
         self.inner.log_step(60, || format!("node {node}'s disk takes {latency:?} per sync"));
         self.sim(node).slow_down(latency);
     }
@@ -544,15 +508,15 @@ impl World {
     /// lost through no fault of the cluster.
     pub fn replace_disk(&self, node: u32) {
         self.crash(node);
-        self.inner.notes.fault("disk_replaced");
-        self.inner.broken().full.remove(&self.id(node));
+        self.inner.fault("disk_replaced");
+        self.inner.broken.lock().full.remove(&self.id(node));
         self.inner.replace_disk(self.id(node));
         self.restart(node);
     }
 
     /// Clears all network and disk faults, clock skews and freezes. Nodes that are down stay down.
     pub fn heal(&self) {
-        let mut broken = self.inner.broken();
+        let mut broken = self.inner.broken.lock();
         let (down, healed) = (std::mem::take(&mut broken.down), broken.healed + 1);
         *broken = ManualFaults { down, healed, ..ManualFaults::default() };
         drop(broken);
@@ -575,7 +539,7 @@ impl World {
     /// Returns how often each kind of fault has been injected so far.
     #[must_use]
     pub fn faults(&self) -> BTreeMap<&'static str, u64> {
-        self.inner.notes.summary().faults
+        self.inner.recorder.report().faults
     }
 }
 

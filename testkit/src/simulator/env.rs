@@ -5,7 +5,7 @@ use std::{
     io,
     pin::Pin,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
     task::{Context, Poll},
@@ -26,6 +26,7 @@ use tokio::{
 
 use crate::simulator::{
     disk::{DiskFaults, SimDisk},
+    lock::Lock,
     rng::{Rng, STEP, mix},
     watchdog::alive,
 };
@@ -262,14 +263,14 @@ impl Entropy for SimEntropy {
 /// Runs jobs inline, and workers as tasks on the runtime.
 #[derive(Default)]
 struct Inline {
-    workers: Mutex<Vec<AbortHandle>>,
+    workers: Lock<Vec<AbortHandle>>,
     stall: Arc<Stall>,
 }
 
 /// A pause of the workers.
 #[derive(Default)]
 struct Stall {
-    until: Mutex<Option<Instant>>,
+    until: Lock<Option<Instant>>,
     /// The delay before each step of a worker.
     latency_ms: AtomicU64,
     /// Notified when the stall is ended early.
@@ -278,12 +279,12 @@ struct Stall {
 
 impl Stall {
     fn set(&self, until: Option<Instant>) {
-        *self.until.lock().unwrap_or_else(PoisonError::into_inner) = until;
+        *self.until.lock() = until;
     }
 
     /// Returns the end of the stall, if one is active.
     fn until(&self) -> Option<Instant> {
-        let until = *self.until.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = *self.until.lock();
         until.filter(|until| *until > Instant::now())
     }
 
@@ -295,7 +296,7 @@ impl Stall {
 
 impl Inline {
     fn abort(&self) {
-        let mut workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut workers = self.workers.lock();
         for worker in workers.drain(..) {
             worker.abort();
         }
@@ -310,7 +311,7 @@ impl Offload for Inline {
     fn worker(&self, _name: &str, work: BoxFuture<'static, ()>) {
         let work = Worker { work, stall: self.stall.clone(), waits: None };
         let worker = tokio::spawn(work).abort_handle();
-        let mut workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut workers = self.workers.lock();
         workers.retain(|worker| !worker.is_finished());
         workers.push(worker);
     }

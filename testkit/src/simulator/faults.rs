@@ -57,7 +57,7 @@ pub(crate) trait Nodes: Send + Sync + 'static {
     fn stop(&self, id: NodeId, how: Stop);
 }
 
-fn ms(ms: u64) -> Duration {
+pub(crate) fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 

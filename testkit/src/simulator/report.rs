@@ -10,6 +10,7 @@ use std::{
 
 use crate::simulator::{
     disk::{Fault, SimDisk},
+    network::SimNetwork,
     rng::{STEP, mix},
 };
 
@@ -79,6 +80,21 @@ impl Report {
         if count > 0 {
             *self.faults.entry(kind).or_default() += count;
         }
+    }
+
+    /// Adds the faults that were injected into the network.
+    pub(crate) fn take_network_faults(&mut self, net: &SimNetwork) {
+        let counts = net.counts();
+        self.fault("frames_lost", counts.lost);
+        self.fault("frames_doubled", counts.duplicated);
+        self.fault("sessions_lost", counts.sessions_lost);
+        self.fault("window_full", counts.full);
+    }
+
+    /// Adds a disk's faults, and mixes its operations into the trace hash.
+    pub(crate) fn take_disk(&mut self, disk: &SimDisk) {
+        self.take_faults(disk);
+        self.trace = mix(self.trace ^ disk.trace_hash());
     }
 
     /// Adds the faults that were injected into the disk.

@@ -5,13 +5,14 @@ use std::{sync::Arc, time::Duration};
 use duractor_journal::{ShardId, ShardMap};
 use tokio::time::sleep;
 
-use super::machines::Site;
-use super::rng::{Rng, mix};
+use super::{
+    machines::Site,
+    rng::{Rng, mix},
+};
 
 /// Returns the newest shard map that a running node knows.
 pub(crate) fn shard_map(site: &impl Site, initial: u16) -> ShardMap {
-    let clusters = site.processes().into_iter().filter_map(|process| process.up().cluster);
-    let maps = clusters.map(|cluster| cluster.shard_map());
+    let maps = site.clusters().map(|cluster| cluster.shard_map());
     maps.max_by_key(ShardMap::count).unwrap_or_else(|| ShardMap::new(initial))
 }
 

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     future::{Future, IntoFuture},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -30,6 +30,7 @@ use crate::{
         whole,
     },
     sim::Passes,
+    simulator::lock::Lock,
 };
 
 /// How long a command is retried.
@@ -160,12 +161,12 @@ struct Inner {
     cluster: Arc<Cluster>,
     client: Client,
     asked: AtomicU64,
-    tasks: Mutex<JoinSet<()>>,
+    tasks: Lock<JoinSet<()>>,
     /// Whether the script has ended.
     ending: AtomicBool,
     /// Nodes that are starting.
-    starting: Mutex<BTreeMap<u32, JoinHandle<()>>>,
-    wrong: Mutex<Vec<String>>,
+    starting: Lock<BTreeMap<u32, JoinHandle<()>>>,
+    wrong: Lock<Vec<String>>,
 }
 
 impl Processes {
@@ -176,10 +177,10 @@ impl Processes {
             cluster,
             client,
             asked: AtomicU64::new(0),
-            tasks: Mutex::default(),
+            tasks: Lock::default(),
             ending: AtomicBool::new(false),
-            starting: Mutex::default(),
-            wrong: Mutex::default(),
+            starting: Lock::default(),
+            wrong: Lock::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -196,7 +197,7 @@ impl Processes {
         ending.store(true, Ordering::Relaxed);
         self.heal();
         cluster.nodes().for_each(|node| self.restart(node));
-        let mut tasks = std::mem::take(&mut *lock(&self.inner.tasks));
+        let mut tasks = std::mem::take(&mut *self.inner.tasks.lock());
         let all = async {
             while tasks.join_next().await.transpose()?.is_some() {}
             Ok(())
@@ -210,7 +211,7 @@ impl Processes {
         }
         let fallen = cluster.fallen().await;
         let fallen = fallen.into_iter().map(|(node, how)| format!("node {node} ended: {how}"));
-        let wrong = std::mem::take(&mut *lock(&self.inner.wrong));
+        let wrong = std::mem::take(&mut *self.inner.wrong.lock());
         if let Some(wrong) = wrong.into_iter().chain(fallen).next() {
             return Err(wrong.into());
         }
@@ -221,7 +222,7 @@ impl Processes {
 
     /// Waits for a node that is starting.
     async fn started(&self, node: u32) {
-        let starting = lock(&self.inner.starting).remove(&node);
+        let starting = self.inner.starting.lock().remove(&node);
         if let Some(starting) = starting {
             // The task records its own failure.
             let _ = starting.await;
@@ -229,7 +230,7 @@ impl Processes {
     }
 
     fn record_failure(&self, what: String) {
-        lock(&self.inner.wrong).push(what);
+        self.inner.wrong.lock().push(what);
     }
 }
 
@@ -273,7 +274,7 @@ impl Stage for Processes {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        lock(&self.inner.tasks).spawn(task);
+        self.inner.tasks.lock().spawn(task);
     }
 
     fn clients<F: Future<Output = ()> + Send + 'static>(
@@ -294,7 +295,7 @@ impl Stage for Processes {
     }
 
     async fn kill(&self, node: u32) {
-        let starting = lock(&self.inner.starting).remove(&node);
+        let starting = self.inner.starting.lock().remove(&node);
         if let Some(starting) = starting {
             // Aborting the task also kills its process.
             starting.abort();
@@ -320,7 +321,7 @@ impl Stage for Processes {
     }
 
     fn restart(&self, node: u32) {
-        let mut starting = lock(&self.inner.starting);
+        let mut starting = self.inner.starting.lock();
         let cluster = &self.inner.cluster;
         if cluster.node(node).is_some() || starting.get(&node).is_some_and(|one| !one.is_finished())
         {
@@ -365,8 +366,4 @@ impl Stage for Processes {
             let _ = child.thaw();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -21,7 +21,7 @@ use crate::{
         bank::{Book, Parts, Purse, Shift},
         deployment::Deployment,
     },
-    simulator::{machines::Site, rng::Rng},
+    simulator::{lock::Lock, machines::Site, rng::Rng},
 };
 
 const CLIENTS: usize = 3;
@@ -49,10 +49,10 @@ pub(super) struct Timing {
 #[derive(Default)]
 pub(super) struct Load {
     pub(super) book: Book,
-    writes: Mutex<BTreeMap<Write, Timing>>,
+    writes: Lock<BTreeMap<Write, Timing>>,
     is_ending: AtomicBool,
     /// Where the clients go after their next pause.
-    redirected: Mutex<Option<Arc<World>>>,
+    redirected: Lock<Option<Arc<World>>>,
     slows_down: bool,
 }
 
@@ -63,7 +63,7 @@ impl Load {
     }
 
     pub(super) fn writes(&self) -> MutexGuard<'_, BTreeMap<Write, Timing>> {
-        self.writes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writes.lock()
     }
 
     /// Starts the clients, which run until [`end`](Self::end) is called.
@@ -89,7 +89,7 @@ impl Load {
     }
 
     pub(super) fn redirect(&self, to: Arc<World>) {
-        *self.redirected.lock().unwrap_or_else(PoisonError::into_inner) = Some(to);
+        *self.redirected.lock() = Some(to);
     }
 }
 
@@ -102,10 +102,13 @@ struct Client {
 impl Client {
     /// Pauses, and returns whether to continue.
     async fn pause(&mut self, most_ms: u64) -> bool {
-        let factor =
-            if self.load.slows_down { 1 + self.world.run.elapsed().as_secs() / 2 } else { 1 };
+        let factor = if self.load.slows_down {
+            1 + self.world.run.recorder.elapsed().as_secs() / 2
+        } else {
+            1
+        };
         sleep(Duration::from_millis(1 + self.rng.below(factor * most_ms))).await;
-        if let Some(to) = &*self.load.redirected.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(to) = &*self.load.redirected.lock() {
             self.world = to.clone();
         }
         !self.load.is_ending()
@@ -123,13 +126,13 @@ impl Client {
         self.world.log_step(u64::from(outcome.is_ok()), || format!("{write:?}: {outcome:?}"));
         if outcome.is_ok() {
             self.load.writes().insert(write, Timing { acked: Some(run.now()), ..timing });
-            run.notes().report.acked += 1;
+            run.recorder.update(|report| report.acked += 1);
         }
         outcome.is_ok()
     }
 
     async fn write_anything(mut self) {
-        let began = self.world.run.elapsed();
+        let began = self.world.run.recorder.elapsed();
         while self.pause(PAUSE_MS).await {
             if self.rng.chance(0.3) {
                 let (number, parts) = self.load.book.begin(PURSES, &mut self.rng);
@@ -140,7 +143,7 @@ impl Client {
                 }
                 continue;
             }
-            let is_early = self.world.run.elapsed() - began < COLD_AFTER;
+            let is_early = self.world.run.recorder.elapsed() - began < COLD_AFTER;
             let diaries = if is_early { DIARIES } else { HOT_DIARIES };
             let (number, diary) = (self.load.writes().len() as u64, self.rng.index(diaries));
             let entry = match entities::can_send(diary) {

@@ -23,9 +23,9 @@ pub mod sites;
 mod store;
 mod world;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use duractor::{Timestamp, testing::replace_marks};
+use duractor::Timestamp;
 use duractor_journal::NodeId;
 use tokio::time::{sleep, timeout};
 
@@ -37,17 +37,16 @@ use self::{
     store::Bucket,
     world::World,
 };
-use super::deployment::{Deployment, RECOVERY};
-use crate::{
-    simulator::splits::has_splits,
-    simulator::{
-        env::paused_runtime,
-        machines::Site,
-        network::Stop,
-        report::{Checked, Report, Violation, violated, watched},
-        rng::Rng,
-        watchdog::watch_seed,
-    },
+use super::{
+    deployment::{Deployment, RECOVERY, simulate_with_marks},
+    seed::run_seed,
+};
+use crate::simulator::{
+    machines::Site,
+    network::Stop,
+    report::{Checked, Report, Violation, violated},
+    rng::Rng,
+    splits::has_splits,
 };
 
 pub use planted::Defect;
@@ -62,11 +61,7 @@ const POINTS: usize = 2;
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
 pub fn run(seed: u64, defect: Option<Defect>, trace: bool) -> Report {
-    let _watched = watch_seed("backup", seed, defect.map(Defect::name), trace);
-    planted::plant(defect);
-    let report = simulate(seed, trace, back_up_and_restore);
-    planted::plant(None);
-    report
+    run_seed("backup", seed, defect, trace, || simulate(seed, trace, back_up_and_restore))
 }
 
 fn simulate(
@@ -74,20 +69,12 @@ fn simulate(
     trace: bool,
     scenario: impl AsyncFnOnce(&Arc<Run>, &mut Rng) -> Checked,
 ) -> Report {
-    replace_marks(Some(BTreeMap::new()));
-    let mut report = watched(|report| {
-        paused_runtime()?.block_on(async {
-            let mut rng = Rng::new(seed);
-            let run = Run::new(&mut rng, has_splits(seed).then_some(seed), trace);
-            run.log_step(90, || format!("{:?}", run.plan));
-            let checked = scenario(&run, &mut rng).await;
-            let mut notes = run.notes();
-            *report = Report { trace: notes.trace.hash, ..std::mem::take(&mut notes.report) };
-            report.violation.take().map_or(checked, Err)
-        })
-    });
-    report.counts.extend(replace_marks(None).unwrap_or_default());
-    report
+    simulate_with_marks(seed, async |rng| {
+        let run = Run::new(rng, has_splits(seed).then_some(seed), trace);
+        run.recorder.log_step(90, || format!("{:?}", run.plan));
+        let checked = scenario(&run, rng).await;
+        (run.recorder.report(), checked)
+    })
 }
 
 async fn back_up_and_restore(run: &Arc<Run>, rng: &mut Rng) -> Checked {
@@ -115,7 +102,7 @@ async fn back_up_and_restore(run: &Arc<Run>, rng: &mut Rng) -> Checked {
         for target in targets {
             backups.check(target, rng).await?;
             if !is_healed {
-                run.count("restores_without_healing");
+                run.recorder.count("restores_without_healing");
             }
         }
     }
@@ -151,13 +138,13 @@ async fn live(
         }
         if let Some(now) = world.leader().filter(|process| Some(process.boot) != leader) {
             leader = Some(now.boot);
-            run.count("archiver_failovers");
+            run.recorder.count("archiver_failovers");
         }
     }
     copies.push(bucket.copy(rng));
     if rng.chance(0.15) {
         world.ids().into_iter().for_each(|id| world.stop(id, Stop::Crashed));
-        run.fault("all_nodes_crash");
+        run.recorder.fault("all_nodes_crash");
     }
 
     load.end();
@@ -172,6 +159,6 @@ async fn live(
     load.book.check(&original.purses).map_err(Violation)?;
     let all = Bounds { acked_before: Timestamp(u64::MAX), begun_by: Timestamp(u64::MAX) };
     original.check_writes(&load.writes(), all)?;
-    run.notes().report.lives = run.plan.nodes.into();
+    run.recorder.update(|report| report.lives = run.plan.nodes.into());
     Ok((copies, original))
 }

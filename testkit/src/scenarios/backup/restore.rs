@@ -103,7 +103,8 @@ impl Backups<'_> {
         let nodes = if rng.chance(0.08) { 3 } else { 1 };
         let continued = (nodes == 1 && rng.chance(0.05)).then(|| self.bucket.copy(rng));
         let (world, paused) = (World::new(run, nodes, continued.clone(), rng), rng.chance(0.5));
-        run.log_step(80, || format!("restoring {target:?} onto {nodes} nodes; paused: {paused}"));
+        run.recorder
+            .log_step(80, || format!("restoring {target:?} onto {nodes} nodes; paused: {paused}"));
         let checked = async {
             let point = restore(&world, &self.bucket, (&target, paused), rng).await?;
             if point > Some(most) {
@@ -122,7 +123,7 @@ impl Backups<'_> {
         };
         let checked = checked.await;
         world.finish().await;
-        run.count(match target {
+        run.recorder.count(match target {
             Target::Time(_) => "restores_to_a_time",
             Target::Backup(_) => "restores_of_a_named_backup",
             _ => "restores_of_the_latest_point",
@@ -141,7 +142,7 @@ impl Backups<'_> {
         world.until_whole().await?;
         let mut node = FIRST;
         if !world.is_standalone() {
-            self.run.count("restored_clusters");
+            self.run.recorder.count("restored_clusters");
             // The nodes that joined must have received everything.
             world.stop(if rng.chance(0.7) { FIRST } else { NodeId(3) }, Stop::Crashed);
             node = NodeId(2);
@@ -154,7 +155,7 @@ impl Backups<'_> {
         let contents = Contents::settled(world, node).await?;
         contents.check_prefix_of(self.original, false)?;
         let present = contents.check_writes(&self.load.writes(), bounds)?;
-        self.run.notes().report.checked += present;
+        self.run.recorder.update(|report| report.checked += present);
 
         if let Some(Entry::Wrote(last)) = contents.draft.last().copied() {
             let repeat = move |node: Arc<Node>| async move {
@@ -178,7 +179,7 @@ impl Backups<'_> {
             if let Some(entries) = found.await? {
                 return violated(format!("A: the erased diary is back, with {entries:?}"));
             }
-            self.run.count("erasures_kept");
+            self.run.recorder.count("erasures_kept");
         }
         Ok(contents)
     }
@@ -206,7 +207,7 @@ async fn check_continued(
     if found? != *contents {
         return violated("A: the backup of a restored node differs from that node");
     }
-    world.run.count("backups_continued");
+    world.count("backups_continued");
     Ok(())
 }
 
@@ -237,7 +238,7 @@ async fn restore(
         bucket.behave(2, 0.0);
         sim.disk().heal();
         sim.crash();
-        run.log_step(81, || format!("the restore ended: {outcome:?}"));
+        run.recorder.log_step(81, || format!("the restore ended: {outcome:?}"));
         match outcome {
             Ok(restored) if restored.unrecoverable.is_empty() => return Ok(Some(restored.point)),
             Ok(restored) => {
@@ -253,6 +254,6 @@ async fn restore(
                 };
             }
         }
-        run.fault("restore_interrupted");
+        run.recorder.fault("restore_interrupted");
     }
 }

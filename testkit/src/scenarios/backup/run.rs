@@ -1,22 +1,14 @@
-//! What the original nodes, their restored copies and the store share: the plan and the notes.
+//! What the original nodes, their restored copies and the store share: the plan and the records.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::sync::Arc;
 
 use duractor::{
     EntitySettings, Env, Timestamp,
     config::BackupSection,
     encryption::{Keyring, MasterKey},
 };
-use tokio::time::Instant;
 
-use crate::simulator::{
-    env::SIM_START,
-    report::{Report, Trace, Violation},
-    rng::Rng,
-};
+use crate::simulator::{env::SIM_START, recorder::Recorder, rng::Rng};
 
 /// The parameters of a seed.
 #[derive(Debug)]
@@ -72,62 +64,31 @@ impl Plan {
     }
 }
 
-#[derive(Default)]
-pub(super) struct Notes {
-    pub(super) report: Report,
-    pub(super) trace: Trace,
-}
-
 pub(super) struct Run {
     pub(super) plan: Plan,
-    began: Instant,
+    pub(super) recorder: Recorder,
     key: [u8; 32],
-    notes: Mutex<Notes>,
 }
 
 impl Run {
     pub(super) fn new(rng: &mut Rng, splits: Option<u64>, trace: bool) -> Arc<Self> {
         let mut key = [0; 32];
         rng.fill(&mut key);
-        let notes = Mutex::new(Notes { trace: Trace::new(trace), ..Notes::default() });
-        Arc::new(Self { plan: Plan::draw(rng, splits), began: Instant::now(), key, notes })
-    }
-
-    pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn elapsed(&self) -> Duration {
-        self.began.elapsed()
+        let recorder = Recorder::new(trace).time_shift(8);
+        Arc::new(Self { plan: Plan::draw(rng, splits), recorder, key })
     }
 
     /// Returns the time of a clock without skew.
     pub(super) fn now(&self) -> Timestamp {
-        SIM_START.plus(self.elapsed())
+        SIM_START.plus(self.recorder.elapsed())
     }
 
     /// Returns a new keyring for one process, if the plan has encryption.
     pub(super) fn keyring(&self, env: &Env) -> Option<Keyring> {
         let open = || Keyring::new(MasterKey::from_bytes(&self.key)?, env);
         let opened = self.plan.encrypted.then(open)?;
-        opened.map_err(|error| self.violated(format!("S: the key is unusable: {error}"))).ok()
-    }
-
-    pub(super) fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        let (mut notes, ms) = (self.notes(), self.elapsed().as_millis() as u64);
-        notes.trace.mix(mark ^ (ms << 8));
-        notes.trace.line(|| format!("{ms:>6} ms  {}", text()));
-    }
-
-    pub(super) fn count(&self, what: &'static str) {
-        self.notes().report.count(what);
-    }
-
-    pub(super) fn fault(&self, kind: &'static str) {
-        self.notes().report.fault(kind, 1);
-    }
-
-    pub(super) fn violated(&self, what: String) {
-        self.notes().report.violation.get_or_insert(Violation(what));
+        opened
+            .map_err(|error| self.recorder.violated(format!("S: the key is unusable: {error}")))
+            .ok()
     }
 }

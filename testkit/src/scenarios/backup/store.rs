@@ -1,7 +1,7 @@
 //! An object store that is slow and fails. A failed write may take effect, also much later.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::run::Run;
-use crate::simulator::{machines::Process, rng::Rng};
+use crate::simulator::{lock::Lock, machines::Process, rng::Rng};
 
 /// The longest delay of a write that takes effect after it has failed.
 const LATEST_MS: u64 = 1_500;
@@ -26,7 +26,7 @@ const LATEST_MS: u64 = 1_500;
 pub(super) struct Bucket {
     run: Arc<Run>,
     objects: MemoryStore,
-    state: Mutex<State>,
+    state: Lock<State>,
 }
 
 struct State {
@@ -42,7 +42,7 @@ impl Bucket {
         let down_until = Instant::now();
         let state = State { rng: rng.fork(), latency_ms: 2, failure_rate: 0.0, down_until };
         let objects = MemoryStore::default();
-        Arc::new(Self { run: run.clone(), objects, state: Mutex::new(state) })
+        Arc::new(Self { run: run.clone(), objects, state: Lock::new(state) })
     }
 
     /// Returns a new bucket with the objects that this one has now.
@@ -53,7 +53,7 @@ impl Bucket {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Sets the longest time that a request takes, and the fraction that fails. Ends an outage.
@@ -108,13 +108,13 @@ impl Client {
                     sleep(Duration::from_millis(applied_ms)).await;
                     let outcome = if fails { ", which the sender sees fail" } else { "" };
                     let text = || format!("store: {verb} {name}{outcome}");
-                    bucket.run.log_step(xxh3_64(name.as_bytes()), text);
+                    bucket.run.recorder.log_step(xxh3_64(name.as_bytes()), text);
                     serve(bucket.objects.clone(), name).await
                 })
             });
             sleep(Duration::from_millis(taken_ms)).await;
             if fails {
-                run.fault(match (arrives && WRITES.contains(&verb), is_late) {
+                run.recorder.fault(match (arrives && WRITES.contains(&verb), is_late) {
                     (false, _) => "store_error",
                     (true, false) => "store_reply_lost",
                     (true, true) => "store_write_late",

@@ -18,9 +18,9 @@ use crate::{
     scenarios::deployment::Deployment,
     simulator::{
         disk::DiskFaults,
-        machines::{Boot, Machines, Process, Site},
+        machines::{Machines, Process, Site},
         network::NetConfig,
-        report::Checked,
+        recorder::Recorder,
         rng::Rng,
     },
 };
@@ -65,7 +65,10 @@ impl World {
     ) -> Arc<Self> {
         let disk = DiskFaults { unordered_names: rng.chance(0.5), ..DiskFaults::default() };
         let machines = Machines::new(nodes, NetConfig::default(), &disk, rng);
-        machines.nodes.values().for_each(|place| place.sim().advance_wall_clock(run.elapsed()));
+        machines
+            .nodes
+            .values()
+            .for_each(|place| place.sim().advance_wall_clock(run.recorder.elapsed()));
         Arc::new(Self {
             run: run.clone(),
             bucket,
@@ -80,28 +83,16 @@ impl World {
         nodes.filter(|(_, node)| node.leader().is_leader()).map(|(process, _)| process).next()
     }
 
-    /// Stops all nodes, and adds the hashes of their disks and their network to the trace.
+    /// Stops all nodes for good, and completes the trace.
     pub(super) async fn finish(&self) {
         self.is_finished.store(true, Ordering::Relaxed);
-        self.run.notes().trace.mix(self.machines.net.trace_hash());
-        for place in self.machines.nodes.values() {
-            self.run.notes().trace.mix(place.sim().disk().trace_hash());
-        }
-        self.close().await;
+        Deployment::finish(self).await;
     }
 }
 
 impl Deployment for World {
     fn shards(&self) -> u16 {
         self.extension.as_ref().map_or(self.run.plan.shards, |it| it.shards())
-    }
-
-    fn count(&self, what: &'static str) {
-        self.run.count(what);
-    }
-
-    fn check(&self) -> Checked {
-        self.run.notes().report.violation.clone().map_or(Ok(()), Err)
     }
 }
 
@@ -110,25 +101,9 @@ impl Site for World {
         &self.machines
     }
 
-    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        self.run.log_step(mark, text);
+    fn recorder(&self) -> &Recorder {
+        &self.run.recorder
     }
-
-    fn violated(&self, what: String) {
-        self.run.violated(what);
-    }
-
-    fn start_failed(&self) {
-        self.run.count("starts_failed");
-    }
-
-    fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
-        if !process.is_dead() {
-            self.violated(what);
-        }
-    }
-
-    fn stopped(&self, _: Boot) {}
 
     fn restart_after(self: &Arc<Self>, id: NodeId, ms: u64) {
         let world = self.clone();
@@ -145,8 +120,7 @@ impl Site for World {
     }
 
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
-        let mut config = self.base_config(id);
-        config.push(("log.segment_bytes", self.run.plan.segment_bytes.to_string()));
+        let mut config = self.base_config(id, self.run.plan.segment_bytes);
         config.extend(self.extension.iter().flat_map(|it| it.config()).cloned());
         config
     }

@@ -6,20 +6,17 @@
 
 mod purse;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 pub use self::purse::{Listing, Purse, Shift, Shifted, Shifts, Weigh};
-use crate::simulator::rng::Rng;
+use crate::simulator::{lock::Lock, rng::Rng};
 
 /// The purses of a transfer and the amount added to each. The amounts sum to zero.
 pub type Parts = Vec<(usize, i64)>;
 
 /// A record of all transfers in a run.
 #[derive(Default)]
-pub struct Book(Mutex<Vec<Transfer>>);
+pub struct Book(Lock<Vec<Transfer>>);
 
 struct Transfer {
     /// The purses and the amount added to each.
@@ -30,10 +27,6 @@ struct Transfer {
 }
 
 impl Book {
-    fn lock(&self) -> MutexGuard<'_, Vec<Transfer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Generates and records a random transfer among `purses` purses. Returns its number and parts.
     pub fn begin(&self, purses: usize, rng: &mut Rng) -> (u64, Parts) {
         let count = (2 + rng.index(2)).min(purses);
@@ -42,25 +35,25 @@ impl Book {
             (0..count).map(|n| ((first + n) % purses, rng.below(30) as i64 - 15)).collect();
         let total: i64 = parts.iter().map(|(_, by)| by).sum();
         parts[0].1 -= total;
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.push(Transfer { parts: parts.clone(), acked: false, unknown: false });
         (all.len() as u64 - 1, parts)
     }
 
     /// Records that a transfer was acknowledged.
     pub fn acked(&self, number: u64) {
-        self.lock()[number as usize].acked = true;
+        self.0.lock()[number as usize].acked = true;
     }
 
     /// Records that an attempt of a transfer may have taken effect.
     pub fn unknown(&self, number: u64) {
-        self.lock()[number as usize].unknown = true;
+        self.0.lock()[number as usize].unknown = true;
     }
 
     /// Returns the number of transfers and how many of them were acknowledged.
     #[must_use]
     pub fn counts(&self) -> (u64, u64) {
-        let all = self.lock();
+        let all = self.0.lock();
         (all.len() as u64, all.iter().filter(|transfer| transfer.acked).count() as u64)
     }
 
@@ -71,7 +64,7 @@ impl Book {
     ///
     /// Returns a description of the first violation.
     pub fn check(&self, purses: &[Vec<(u64, i64)>]) -> Result<u64, String> {
-        let all = self.lock();
+        let all = self.0.lock();
         let total: i64 = purses.iter().flatten().map(|(_, by)| by).sum();
         if total != 0 {
             return Err(format!("A: the purses' total is off by {total}: {purses:?}"));
@@ -110,7 +103,7 @@ mod tests {
 
     fn book(acked: bool, unknown: bool) -> Book {
         let book = Book::default();
-        book.lock().push(Transfer { parts: vec![(1, 5), (0, -5)], acked, unknown });
+        book.0.lock().push(Transfer { parts: vec![(1, 5), (0, -5)], acked, unknown });
         book
     }
 

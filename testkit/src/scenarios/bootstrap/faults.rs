@@ -67,7 +67,7 @@ pub(super) fn inject(world: &Arc<World>, rng: &mut Rng) {
         _ => return wipe(world, node, rng),
     };
     world.log_step(40, || format!("{kind}, with nodes {node} and {other}"));
-    world.notes().report.fault(kind, 1);
+    world.fault(kind);
 }
 
 /// Splits the nodes into two halves at random.
@@ -100,7 +100,7 @@ pub(super) fn wipe_and_isolate(world: &Arc<World>, rng: &mut Rng) {
         kept.iter().for_each(|other| separate(world, node, *other));
         wipe(world, node, rng);
     }
-    world.notes().report.fault("founders_isolated", 1);
+    world.fault("founders_isolated");
 }
 
 /// Replaces a node's disk with an empty one, if the guarantee allows it: once the cluster has
@@ -123,6 +123,6 @@ fn wipe(world: &Arc<World>, node: NodeId, rng: &mut Rng) {
     if others.is_empty() {
         world.forget_cluster();
     }
-    world.notes().report.fault("disk_replaced", 1);
+    world.fault("disk_replaced");
     start_after(world, node, downtime_ms(rng));
 }

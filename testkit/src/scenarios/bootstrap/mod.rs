@@ -18,14 +18,13 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use self::world::{SHARDS, World};
+use super::seed::{run_seed, simulate};
 use crate::simulator::{
-    env::paused_runtime,
     faults::downtime_ms,
     machines::{Site, is_fully_replicated},
     network::Stop,
-    report::{Report, watched},
-    rng::{Rng, mix},
-    watchdog::watch_seed,
+    report::Report,
+    rng::Rng,
 };
 
 pub use planted::Defect;
@@ -40,27 +39,21 @@ const AFTERMATH: Duration = Duration::from_secs(2);
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
 pub fn run(seed: u64, defect: Option<Defect>, trace: bool) -> Report {
-    let _watched = watch_seed("bootstrap", seed, defect.map(Defect::name), trace);
-    planted::plant(defect);
-    let report = watched(|report| {
-        paused_runtime()?.block_on(async {
-            let mut rng = Rng::new(seed);
-            let world = World::new(&mut rng, trace);
-            form(&world, &mut rng).await;
-            *report = summary(&world);
-            world.close().await;
-            report.violation.take().map_or(Ok(()), Err)
-        })
-    });
-    planted::plant(None);
-    report
+    let scenario = async |mut rng: Rng| {
+        let world = World::new(&mut rng, trace);
+        form(&world, &mut rng).await;
+        let report = summary(&world);
+        world.close().await;
+        report
+    };
+    run_seed("bootstrap", seed, defect, trace, || simulate(seed, scenario))
 }
 
 async fn form(world: &Arc<World>, rng: &mut Rng) {
     world.log_step(90, || format!("{:?}", world.plan));
     if rng.chance(0.5) {
         faults::partition(world, rng);
-        world.notes().report.fault("partition", 1);
+        world.fault("partition");
     }
     for node in world.ids() {
         faults::start_after(world, node, downtime_ms(rng));
@@ -85,22 +78,22 @@ async fn form(world: &Arc<World>, rng: &mut Rng) {
     }
     let corrected = world.notes().misconfigured.take();
     if let Some(node) = corrected {
-        world.notes().report.fault("misconfigured", 1);
+        world.fault("misconfigured");
         world.stop(node, Stop::Killed);
     }
     if world.notes().formed.is_some() {
-        world.notes().report.count("formed_under_faults");
+        world.count("formed_under_faults");
     }
     world.heal();
     let may_be_lost =
-        world.plan.reckless && world.notes().report.faults.contains_key("disk_replaced");
+        world.plan.reckless && world.recorder().report().faults.contains_key("disk_replaced");
     let until = Instant::now() + if may_be_lost { AFTERMATH } else { RECOVERY };
     while Instant::now() < until {
         if !step(world, rng).await {
             return;
         }
         if is_fully_replicated(&**world, SHARDS) {
-            return world.notes().report.count("ready");
+            return world.count("ready");
         }
     }
     if !may_be_lost {
@@ -123,19 +116,16 @@ async fn step(world: &Arc<World>, rng: &mut Rng) -> bool {
         }
     }
     world.check_disks();
-    world.notes().report.violation.is_none()
+    !world.recorder().is_violated()
 }
 
 fn summary(world: &World) -> Report {
-    let mut report = std::mem::take(&mut world.notes().report);
+    let mut report = world.recorder().report();
     let net = &world.machines().net;
     report.lives = world.plan.nodes.into();
     report.checked = world.holders().len() as u64;
     report.fault("frames_lost", net.counts().lost);
-    report.trace = world.notes().trace.hash ^ net.trace_hash();
-    for sim in world.ids().into_iter().map(|node| world.place(node).sim()) {
-        report.take_faults(sim.disk());
-        report.trace = mix(report.trace ^ sim.disk().trace_hash());
-    }
+    report.trace ^= net.trace_hash();
+    world.machines().nodes.values().for_each(|place| report.take_disk(place.sim().disk()));
     report
 }

@@ -3,18 +3,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use duractor::NodeBuilder;
 use duractor_journal::{NodeId, Role, ShardId, transport::Channel};
-use tokio::time::Instant;
 
 use crate::simulator::{
     disk::DiskFaults,
-    machines::{Boot, Machines, Process, Site},
-    network::{NetConfig, SimNetwork},
-    report::{Report, Trace, Violation},
+    lock::Lock,
+    machines::{Machines, Process, Site},
+    network::NetConfig,
+    recorder::Recorder,
     rng::Rng,
 };
 
@@ -37,8 +37,6 @@ pub(super) struct Plan {
 /// What a run has observed.
 #[derive(Default)]
 pub(super) struct Notes {
-    pub(super) report: Report,
-    pub(super) trace: Trace,
     /// A node that expects one node more than the others.
     pub(super) misconfigured: Option<NodeId>,
     /// The id of the cluster that was formed.
@@ -52,8 +50,8 @@ pub(super) struct Notes {
 pub(super) struct World {
     pub(super) plan: Plan,
     machines: Machines,
-    began: Instant,
-    notes: Mutex<Notes>,
+    recorder: Recorder,
+    notes: Lock<Notes>,
 }
 
 impl World {
@@ -70,16 +68,13 @@ impl World {
         let disk = DiskFaults { unordered_names: rng.chance(0.5), ..DiskFaults::default() };
         let machines = Machines::new(nodes, net, &disk, rng);
         let misconfigured = rng.chance(0.1).then(|| NodeId(1 + rng.below(nodes.into()) as u32));
-        let notes = Notes { trace: Trace::new(trace), misconfigured, ..Notes::default() };
-        Arc::new(Self { plan, machines, began: Instant::now(), notes: Mutex::new(notes) })
+        let notes = Notes { misconfigured, ..Notes::default() };
+        let recorder = Recorder::new(trace).time_shift(8);
+        Arc::new(Self { plan, machines, recorder, notes: Lock::new(notes) })
     }
 
     pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn ids(&self) -> Vec<NodeId> {
-        self.machines.nodes.keys().copied().collect()
+        self.notes.lock()
     }
 
     /// Returns the cluster id that each disk holds durably.
@@ -138,18 +133,8 @@ impl Site for World {
         &self.machines
     }
 
-    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        let (mut notes, ms) = (self.notes(), self.began.elapsed().as_millis() as u64);
-        notes.trace.mix(mark ^ (ms << 8));
-        notes.trace.line(|| format!("{ms:>6} ms  {}", text()));
-    }
-
-    fn violated(&self, what: String) {
-        self.notes().report.violation.get_or_insert(Violation(what));
-    }
-
-    fn start_failed(&self) {
-        self.notes().report.count("starts_failed");
+    fn recorder(&self) -> &Recorder {
+        &self.recorder
     }
 
     fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
@@ -158,25 +143,17 @@ impl Site for World {
         }
     }
 
-    fn stopped(&self, _: Boot) {}
-
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
         let expect = self.plan.expect + u32::from(self.notes().misconfigured == Some(id));
-        vec![
-            ("node.number", id.0.to_string()),
-            ("node.data_dir", "/data".into()),
-            ("cluster.name", "simulated".into()),
-            ("cluster.shards", SHARDS.to_string()),
+        let mut config = self.machines.config(id, SHARDS);
+        config.extend([
             ("cluster.bootstrap_expect", expect.to_string()),
-            ("net.listen", SimNetwork::address(id)),
-            ("discovery.seeds", self.machines.addresses().join(",")),
-            ("timing.settle_ms", "300".into()),
             ("timing.peer_timeout_ms", "250".into()),
-            ("timing.operation_timeout_ms", "5000".into()),
             // A replica that discarded a torn tail would otherwise wait for a wiped disk.
             ("recovery.wait_ms", "5000".into()),
             ("log.segment_bytes", "16384".into()),
-        ]
+        ]);
+        config
     }
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {

@@ -25,7 +25,7 @@ pub(crate) async fn check(world: &Arc<World>) {
         let Some(cluster) = process.up().cluster else { continue };
         match moves(&*cluster.journal()).await {
             Ok(moves) => {
-                world.add("moved_for_load", moves);
+                world.recorder.add("moved_for_load", moves);
                 return;
             }
             Err(violation) => world.violated(violation),

@@ -10,7 +10,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 use duractor::{CoordinationError, Node};
 use duractor_journal::NodeId;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{clients::failed, locks::options, records::barriers::check, world::World};
 use crate::simulator::{
@@ -41,8 +41,7 @@ impl BarrierWorkload {
             let time_limit = Duration::from_millis(100 + self.rng.below(1_500));
             let own = self.rng.chance(0.3);
             arrive(&self.world, self.world.any_node(&mut self.rng), own, time_limit).await;
-            let ms = self.rng.below(2 * self.world.plan.pause_ms + 1);
-            sleep(Duration::from_millis(ms)).await;
+            self.world.pause(2, &mut self.rng).await;
         }
     }
 }
@@ -135,7 +134,7 @@ pub(crate) async fn work(world: &Arc<World>) {
                 .violated(format!("V: parties can no longer pass the barrier: {outcome:?}"));
         }
     }
-    if let Err(violation) = check(&world.barriers.lock(), parties) {
+    if let Err(violation) = check(&world.barriers.inner.lock(), parties) {
         world.violated(violation);
     }
 }

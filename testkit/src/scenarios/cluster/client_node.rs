@@ -11,7 +11,10 @@ use super::{
     history::ObservedRead,
     world::World,
 };
-use crate::{scenarios::outside::connect_client, simulator::rng::Rng};
+use crate::{
+    scenarios::outside::connect_client,
+    simulator::{machines::Site, rng::Rng},
+};
 
 /// Grace period beyond an ask's own timeout.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -36,7 +39,7 @@ pub(crate) async fn run(world: Arc<World>) {
                 world.violated(format!("failed to get a reference to account {account}: {error}"))
             }
         }
-        sleep(Duration::from_millis(rng.below(world.plan.pause_ms + 1))).await;
+        world.pause(1, &mut rng).await;
     }
     client.shutdown().await;
 }

@@ -3,7 +3,7 @@
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
-use duractor::{AskError, CommitStatus, EntityRef, Node, RequestId};
+use duractor::{AskError, CommitStatus, RequestId};
 use tokio::time::sleep;
 
 use super::{
@@ -52,15 +52,8 @@ impl Client {
                 55..70 => self.apply_once(account).await,
                 _ => self.inspect(account).await,
             }
-            let ms = self.rng.below(self.world.plan.pause_ms + 1);
-            sleep(Duration::from_millis(ms)).await;
+            self.world.pause(1, &mut self.rng).await;
         }
-    }
-
-    /// Picks a random node and returns it if it is up.
-    fn any(&mut self) -> Option<(Arc<Process>, Arc<Node>)> {
-        let id = self.world.any_node(&mut self.rng);
-        self.world.process(id)
     }
 
     fn command(&mut self, account: usize) -> Apply {
@@ -103,8 +96,10 @@ impl Client {
         command: &Apply,
         id: Option<RequestId>,
     ) -> AttemptOutcome {
-        let Some((process, host)) = self.any() else { return AttemptOutcome::Nothing };
-        let Some(entity) = find(&self.world, &host, account) else {
+        let Some((process, host)) = self.world.any_process(&mut self.rng) else {
+            return AttemptOutcome::Nothing;
+        };
+        let Some(entity) = self.world.find::<Account>(&host, account) else {
             return AttemptOutcome::Nothing;
         };
         let mut ask = entity.ask(command.clone());
@@ -140,8 +135,8 @@ impl Client {
     }
 
     async fn inspect(&mut self, account: usize) {
-        let Some((process, host)) = self.any() else { return };
-        let Some(entity) = find(&self.world, &host, account) else { return };
+        let Some((process, host)) = self.world.any_process(&mut self.rng) else { return };
+        let Some(entity) = self.world.find::<Account>(&host, account) else { return };
         let begun = self.world.tick();
         let time_limit = self.world.plan.settings.ask_timeout + GRACE_PERIOD;
         let looked = self.world.call(&process, time_limit, entity.ask(Look).into_future()).await;
@@ -157,17 +152,6 @@ impl Client {
             }
             Some(Err(error)) => failed(&self.world, &process, &error),
             None => {}
-        }
-    }
-}
-
-/// Returns a reference to an account on a node.
-pub(crate) fn find(world: &World, host: &Node, account: usize) -> Option<EntityRef<Account>> {
-    match host.entity::<Account>(&account.to_string()) {
-        Ok(entity) => Some(entity),
-        Err(error) => {
-            world.violated(format!("failed to get a reference to account {account}: {error}"));
-            None
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::{
     clients::failed,
-    deliveries::{await_done, find, history},
+    deliveries::{await_done, history},
     extra::Cycle,
     world::World,
 };
@@ -90,8 +90,8 @@ pub(super) async fn run(world: Arc<World>, cycle: Cycle) {
 
 /// Sends a command once through a random node.
 async fn send(world: &Arc<World>, op: u64, cycle: Cycle, mut rng: Rng) {
-    let Some((process, host)) = world.process(world.any_node(&mut rng)) else { return };
-    let Some(relay) = find::<Relay>(world, &host, rng.index(cycle.entities)) else { return };
+    let Some((process, host)) = world.any_process(&mut rng) else { return };
+    let Some(relay) = world.find::<Relay>(&host, rng.index(cycle.entities)) else { return };
     let time_limit = world.plan.settings.ask_timeout + Duration::from_secs(2);
     let asked = world.call(&process, time_limit, relay.ask(Hop { op, hop: 0 }).into_future()).await;
     world.log_step(51 ^ op << 8, || format!("cycle {op} by node {}: {asked:?}", process.node));

@@ -11,7 +11,7 @@ use duractor::{
 use futures_util::FutureExt;
 use tokio::time::sleep;
 
-use super::{deliveries::find, world::World};
+use super::world::World;
 use crate::simulator::{machines::Site, rng::Rng};
 
 pub(super) struct Basket(pub(super) EntitySettings);
@@ -77,10 +77,10 @@ impl DeletionWorkload {
     /// Runs one operation through a random node. Returns `None` if it fails.
     async fn step(&mut self) -> Option<()> {
         let (world, key) = (self.world.clone(), self.key);
-        let Some((process, host)) = world.process(world.any_node(&mut self.rng)) else {
+        let Some((process, host)) = world.any_process(&mut self.rng) else {
             return Some(());
         };
-        let basket = find::<Basket>(&world, &host, key)?;
+        let basket = world.find::<Basket>(&host, key)?;
         let limit = world.plan.settings.ask_timeout + Duration::from_secs(2);
         let (exists, item) = (!self.items.is_empty(), self.rng.below(1_000));
         let is_right = match self.rng.below(8) {

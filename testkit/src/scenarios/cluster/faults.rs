@@ -13,13 +13,13 @@ use tokio::{sync::Mutex, time::sleep};
 use super::{
     Planted,
     fault_kind::Fault,
-    health::{ready, soon_replicated},
-    operator_actions::{self, OperatorAction},
+    health::ready,
+    operator_actions::{self, OperatorAction, change_members},
     world::{LOGS_CORRUPTED, World},
 };
 use crate::simulator::{
     env::SimEnv,
-    faults::{self, Size, down, downtime_ms, leader, two},
+    faults::{self, Size, down, downtime_ms, leader, ms, two},
     machines::{Process, Site},
     network::{SimNetwork, Stop},
     rng::Rng,
@@ -56,7 +56,7 @@ impl faults::Nodes for World {
     }
 
     fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        World::log_step(self, mark, text);
+        Site::log_step(self, mark, text);
     }
 
     fn start(self: &Arc<Self>, id: NodeId) -> BoxFuture<'static, ()> {
@@ -93,8 +93,7 @@ pub(crate) async fn inject_faults(world: Arc<World>) {
 /// Invariant A: a disk keeps what it acknowledged unless it is corrupted. The leader detects and
 /// repairs such a loss, so no other check may reveal it.
 fn check_no_lost_entries(world: &World) {
-    let clusters: Vec<_> =
-        world.processes().iter().filter_map(|process| process.up().cluster).collect();
+    let clusters: Vec<_> = world.clusters().collect();
     let is_sound = |member: &Member| {
         clusters.iter().any(|cluster| cluster.me() == *member)
             && !world.place(member.node).sim().disk().has_flipped_bits()
@@ -113,6 +112,7 @@ async fn inject_one(world: &Arc<World>, fault: Fault, rng: &mut Rng, members: &A
     let node = world.any_node(rng);
     world.fault(fault.name());
     world.log_step(50 ^ (fault as u64) << 8, || format!("fault: {}", fault.name()));
+    let mut operate = |action| operator_actions::begin(world, action, node, rng, members);
     match fault {
         Fault::Crash => down(world, node, Stop::Crashed, downtime_ms(rng)),
         Fault::Kill => down(world, node, Stop::Killed, downtime_ms(rng)),
@@ -120,7 +120,7 @@ async fn inject_one(world: &Arc<World>, fault: Fault, rng: &mut Rng, members: &A
         Fault::CrashAtAck => world.crash_at_ack.store(true, Ordering::Relaxed),
         Fault::CrashLoop => faults::crash_loop(world, node, rng.fork()),
         Fault::TwoVotes => faults::two_votes(world, rng).await,
-        Fault::Restart => restart(world, node, downtime_ms(rng)),
+        Fault::Restart => world.restart(node, downtime_ms(rng)),
         Fault::LeaderAlone => faults::leader_alone(world, rng),
         Fault::Cut => faults::cut(world, rng),
         Fault::Slow => {
@@ -144,34 +144,16 @@ async fn inject_one(world: &Arc<World>, fault: Fault, rng: &mut Rng, members: &A
         }
         Fault::Stall => faults::stall(world, node, rng.fork()),
         Fault::FailSync => faults::fail_sync(world, node, rng),
-        Fault::Damage => damage(world, node, rng.fork(), members),
+        Fault::Damage => change_members(world, members, damage(world.clone(), node, rng.fork())),
         Fault::Transfer => transfer(world, node, rng),
-        Fault::Replace => replace(world, node, members),
-        Fault::Leave => leave(world, node, members),
-        Fault::Maintain => {
-            operator_actions::begin(world, OperatorAction::Maintenance, node, rng, members)
-        }
-        Fault::Decommission => {
-            operator_actions::begin(world, OperatorAction::Decommission, node, rng, members)
-        }
-        Fault::Rolling => {
-            operator_actions::begin(world, OperatorAction::Rolling, node, rng, members)
-        }
-        Fault::Pause => operator_actions::begin(world, OperatorAction::Pause, node, rng, members),
-        Fault::Away => operator_actions::begin(world, OperatorAction::Away, node, rng, members),
+        Fault::Replace => change_members(world, members, replace(world.clone(), node)),
+        Fault::Leave => change_members(world, members, leave(world.clone(), node)),
+        Fault::Maintain => operate(OperatorAction::Maintenance),
+        Fault::Decommission => operate(OperatorAction::Decommission),
+        Fault::Rolling => operate(OperatorAction::Rolling),
+        Fault::Pause => operate(OperatorAction::Pause),
+        Fault::Away => operate(OperatorAction::Away),
     }
-}
-
-fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
-
-fn restart(world: &Arc<World>, node: NodeId, away_ms: u64) {
-    let world = world.clone();
-    tokio::spawn(async move {
-        world.shut_down(node).await;
-        world.restart_after(node, away_ms);
-    });
 }
 
 fn transfer(world: &Arc<World>, to: NodeId, rng: &mut Rng) {
@@ -203,60 +185,36 @@ async fn transfer_unstopped(groups: Arc<dyn Groups>, shards: u16, to: NodeId) {
 }
 
 /// Destroys a node's disk and restarts the node with an empty one.
-fn replace(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
-    let (world, members) = (world.clone(), members.clone());
-    tokio::spawn(async move {
-        let _guard = members.lock().await;
-        if soon_replicated(&world).await {
-            replace_now(&world, node).await;
-        }
-    });
-}
-
-async fn replace_now(world: &Arc<World>, node: NodeId) {
+async fn replace(world: Arc<World>, node: NodeId) {
     world.count("replaced");
     world.stop(node, Stop::Crashed);
     world.replace_disk(node);
     world.start(node, false);
-    ready(world, node, "a node with an empty disk has not rejoined").await;
+    ready(&world, node, "a node with an empty disk has not rejoined").await;
 }
 
 /// Corrupts a node's log. The node may recover by itself, as a new member or with other files. Its
 /// disk is replaced anyway, because some damage may be undetected. No other disk is lost in the
 /// meantime.
-fn damage(world: &Arc<World>, node: NodeId, mut rng: Rng, members: &Arc<Mutex<()>>) {
-    let (world, members) = (world.clone(), members.clone());
-    tokio::spawn(async move {
-        let _guard = members.lock().await;
-        if !soon_replicated(&world).await {
-            return;
-        }
-        if faults::corrupt_log(&world, node, &mut rng).await {
-            world.count(LOGS_CORRUPTED);
-            ready(&world, node, "a node with a corrupted log has not come back").await;
-            replace_now(&world, node).await;
-        }
-    });
+async fn damage(world: Arc<World>, node: NodeId, mut rng: Rng) {
+    if faults::corrupt_log(&world, node, &mut rng).await {
+        world.count(LOGS_CORRUPTED);
+        ready(&world, node, "a node with a corrupted log has not come back").await;
+        replace(world, node).await;
+    }
 }
 
 /// Makes a node leave, retrying as often as necessary, and rejoin with an empty disk.
-fn leave(world: &Arc<World>, node: NodeId, members: &Arc<Mutex<()>>) {
-    let (world, members) = (world.clone(), members.clone());
-    tokio::spawn(async move {
-        let _guard = members.lock().await;
-        if !soon_replicated(&world).await {
-            return;
-        }
-        while !has_left(&world, node).await {
-            sleep(ms(100)).await;
-        }
-        world.count("left");
-        world.shut_down(node).await;
-        world.stop(node, Stop::Killed);
-        world.replace_disk(node);
-        world.start(node, false);
-        ready(&world, node, "a node that left has not rejoined").await;
-    });
+async fn leave(world: Arc<World>, node: NodeId) {
+    while !has_left(&world, node).await {
+        sleep(ms(100)).await;
+    }
+    world.count("left");
+    world.shut_down(node).await;
+    world.stop(node, Stop::Killed);
+    world.replace_disk(node);
+    world.start(node, false);
+    ready(&world, node, "a node that left has not rejoined").await;
 }
 
 async fn has_left(world: &Arc<World>, node: NodeId) -> bool {

@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    account::Look,
-    clients::{failed, find},
+    account::{Account, Look},
+    clients::failed,
     life::singletons,
     locks::all_free,
     world::World,
@@ -69,7 +69,7 @@ async fn inspect(
     account: usize,
 ) -> Option<Result<(u64, u64), AskError>> {
     let (process, host) = world.process(id)?;
-    let ask = find(world, &host, account)?.ask(Look).timeout(Duration::from_secs(1));
+    let ask = world.find::<Account>(&host, account)?.ask(Look).timeout(Duration::from_secs(1));
     let looked = world.call(&process, Duration::from_secs(3), ask.into_future()).await?;
     if let Err(error) = &looked {
         failed(world, &process, error);
@@ -82,8 +82,8 @@ pub(crate) async fn await_replicated(world: &Arc<World>) {
     let until = Instant::now() + REPLICATED_WITHIN;
     while !is_fully_replicated(world) {
         if Instant::now() > until {
-            let status = world.processes().into_iter().filter_map(|process| process.up().cluster);
-            let status: Vec<_> = status.map(|cluster| cluster.status().problems).collect();
+            let status: Vec<_> =
+                world.clusters().map(|cluster| cluster.status().problems).collect();
             return world
                 .violated(format!("V: the cluster never became fully replicated: {status:?}"));
         }
@@ -95,8 +95,7 @@ pub(crate) async fn await_replicated(world: &Arc<World>) {
 pub(crate) async fn await_ready(world: &Arc<World>) {
     let until = Instant::now() + REPLICATED_WITHIN;
     loop {
-        let clusters = world.processes().into_iter().filter_map(|process| process.up().cluster);
-        let mut reasons = clusters.filter_map(|it| Some((it.me(), it.readiness().err()?)));
+        let mut reasons = world.clusters().filter_map(|it| Some((it.me(), it.readiness().err()?)));
         let Some((member, reason)) = reasons.next() else { return };
         if Instant::now() > until {
             return world.violated(format!("V: node {member} never became ready: {reason}"));

@@ -84,13 +84,11 @@ impl LeaderWorkload {
 
     pub(crate) async fn run(mut self) {
         while !self.world.is_ending() {
-            let id = self.world.any_node(&mut self.rng);
-            if let Some((process, host)) = self.world.process(id) {
+            if let Some((process, host)) = self.world.any_process(&mut self.rng) {
                 self.once(&process, &host).await;
             }
             check_single_leader(&self.world);
-            let ms = self.rng.below(4 * self.world.plan.pause_ms + 1);
-            sleep(Duration::from_millis(ms)).await;
+            self.world.pause(4, &mut self.rng).await;
         }
     }
 

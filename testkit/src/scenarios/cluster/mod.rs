@@ -74,75 +74,60 @@ use self::{
     transfers::TransferWorkload,
     world::World,
 };
-use crate::{
-    scenarios::{
-        rare,
-        storage::{Report, Violation},
-    },
-    simulator::splits::split_some,
-    simulator::{
-        disk::SimDisk,
-        env::paused_runtime,
-        machines::Site,
-        report::{Checked, watched},
-        rng::Rng,
-        watchdog::watch_seed,
-    },
+use super::{
+    rare,
+    seed::{run_seed, simulate},
 };
+use crate::simulator::{machines::Site, report::Report, rng::Rng, splits::split_some};
 
 pub use planted::{Defect, Planted};
 
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
-    let _watched = watch_seed("cluster", seed, planted.map(Planted::name), trace);
-    rare::with(seed, || run_one(seed, planted, None, trace))
+    run_seed("cluster", seed, planted, trace, || run_one(seed, planted, None, trace))
 }
 
 /// Runs one seed like [`run`], with a defect planted.
 #[must_use]
 pub fn run_with_defect(seed: u64, defect: Defect, trace: bool) -> Report {
-    let _watched = watch_seed("cluster", seed, Some(defect.name()), trace);
-    rare::with(seed, || run_one(seed, None, Some(defect), trace))
+    run_seed("cluster", seed, Some(defect), trace, || run_one(seed, None, Some(defect), trace))
 }
 
 fn run_one(seed: u64, planted: Option<Planted>, defect: Option<Defect>, trace: bool) -> Report {
-    planted::plant(planted);
-    planted::plant_defect(defect);
-    let report = watched(|report| {
-        let mut rng = Rng::new(seed);
-        let mut plan = Plan::draw(&mut rng, planted);
-        // Derived from the seed without using the generator, so that regression seeds keep their
-        // behavior.
-        plan.client_node = planted.is_none() && seed % 3 == 1;
-        plan.extra = Extra::draw(seed, planted);
-        if defect == Some(Defect::OutboxBlocksWork) {
-            plan.extra.cycle = Some(Cycle::draw(seed));
-        }
-        if defect == Some(Defect::SplitLosesWakeups) {
-            (plan.extra.splits, plan.deliveries) = (Some(seed), 2);
-        }
-        if planted.is_none() {
-            plan.harden(seed);
-        }
-        if plan.extra.balanced {
-            // If each node leads only one shard, no move can lower the maximum load.
-            plan.shards += 3;
-            // A rehearsal does not account for load-based leadership moves.
-            plan.rehearsal = false;
-        }
-        let runtime = paused_runtime()?;
-        runtime.block_on(async {
-            let world = World::new(plan, planted, rng, trace, life::set_up);
-            let checked = all(&world).await;
-            let written = fill_report(&world, report, checked);
-            world.close().await;
-            written
-        })
-    });
-    planted::plant(None);
-    planted::plant_defect(None);
-    report
+    let scenario = async |mut rng: Rng| {
+        let plan = draw_plan(seed, planted, defect, &mut rng);
+        let world = World::new(plan, planted, rng, trace, life::set_up);
+        let checked = all(&world).await;
+        let report = report(&world, checked);
+        world.close().await;
+        report
+    };
+    rare::with(seed, || simulate(seed, scenario))
+}
+
+fn draw_plan(seed: u64, planted: Option<Planted>, defect: Option<Defect>, rng: &mut Rng) -> Plan {
+    let mut plan = Plan::draw(rng, planted);
+    // Derived from the seed without using the generator, so that regression seeds keep their
+    // behavior.
+    plan.client_node = planted.is_none() && seed % 3 == 1;
+    plan.extra = Extra::draw(seed, planted);
+    if defect == Some(Defect::OutboxBlocksWork) {
+        plan.extra.cycle = Some(Cycle::draw(seed));
+    }
+    if defect == Some(Defect::SplitLosesWakeups) {
+        (plan.extra.splits, plan.deliveries) = (Some(seed), 2);
+    }
+    if planted.is_none() {
+        plan.harden(seed);
+    }
+    if plan.extra.balanced {
+        // If each node leads only one shard, no move can lower the maximum load.
+        plan.shards += 3;
+        // A rehearsal does not account for load-based leadership moves.
+        plan.rehearsal = false;
+    }
+    plan
 }
 
 /// Performs the whole run and returns the number of calls checked at the end.
@@ -186,13 +171,12 @@ async fn all(world: &Arc<World>) -> u64 {
     if let Some(seed) = world.plan.extra.splits {
         let world = world.clone();
         workloads.add("splits".to_owned(), async move {
-            world.add("splits", split_some(world.clone(), seed, world.plan.load_ms).await);
+            world.recorder.add("splits", split_some(world.clone(), seed, world.plan.load_ms).await);
         });
     }
     workloads.add("fault injector".to_owned(), faults::inject_faults(world.clone()));
     let load = Duration::from_millis(world.plan.load_ms);
-    let over = async { world.over.notified().await };
-    if timeout(load, over).await.is_ok() {
+    if timeout(load, world.recorder.until_violated()).await.is_ok() {
         return 0;
     }
     world.end();
@@ -203,7 +187,7 @@ async fn all(world: &Arc<World>) -> u64 {
         world.violated(format!("V: workload tasks never finished: {left}"));
     }
     for step in 0..9 {
-        if world.notes().violation.is_some() {
+        if world.recorder.is_violated() {
             return 0;
         }
         match step {
@@ -253,39 +237,24 @@ impl Workloads {
     }
 }
 
-fn fill_report(world: &World, report: &mut Report, checked: u64) -> Checked {
-    let disks: Vec<_> = world.machines.nodes.values().map(|place| place.sim()).collect();
-    let mut notes = world.notes();
-    let history = &notes.history;
+fn report(world: &World, checked: u64) -> Report {
+    let mut report = world.recorder.report();
+    let history = &world.notes().history;
     report.acked = history.ops.iter().filter(|op| op.acked.is_some()).count() as u64;
     report.checked = checked;
     report.lives = u64::from(world.plan.nodes);
-    notes.faults.iter().for_each(|(kind, count)| report.fault(kind, *count));
-    let net = world.machines.net.counts();
-    let disk = &world.plan.disk;
-    for (kind, count) in [
-        ("frames_lost", net.lost),
-        ("frames_doubled", net.duplicated),
-        ("sessions_lost", net.sessions_lost),
-        ("window_full", net.full),
-        ("large_sectors", u64::from(disk.sector_bytes > 512)),
-        ("unordered_names", u64::from(disk.unordered_names)),
-    ] {
-        report.fault(kind, count);
-    }
-    disks.iter().for_each(|sim| report.take_faults(sim.disk()));
-    let (ops, seen) = (history.ops.len() as u64, history.seen.len() as u64);
-    let mut counts = notes.counts.clone();
+    report.fault("large_sectors", u64::from(world.plan.disk.sector_bytes > 512));
+    report.fault("unordered_names", u64::from(world.plan.disk.unordered_names));
     let (transfers, done) = world.book.counts();
-    counts.extend([("transfers", transfers), ("transfers_done", done)]);
-    counts.extend([("ops", ops), ("looks", seen), ("singleton_runs", world.resource.runs())]);
-    report.counts = counts;
-    let disk = |sum: u64, disk: &SimDisk| crate::simulator::rng::mix(sum ^ disk.trace_hash());
-    report.trace = disks
-        .iter()
-        .fold(notes.trace.hash ^ world.machines.net.trace_hash(), |sum, sim| disk(sum, sim.disk()));
-    match notes.violation.take() {
-        Some(what) => Err(Violation(what)),
-        None => Ok(()),
-    }
+    report.counts.extend([
+        ("transfers", transfers),
+        ("transfers_done", done),
+        ("ops", history.ops.len() as u64),
+        ("looks", history.seen.len() as u64),
+        ("singleton_runs", world.resource.runs()),
+    ]);
+    report.take_network_faults(&world.machines.net);
+    report.trace ^= world.machines.net.trace_hash();
+    world.machines.nodes.values().for_each(|place| report.take_disk(place.sim().disk()));
+    report
 }

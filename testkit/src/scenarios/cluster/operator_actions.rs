@@ -42,6 +42,22 @@ pub(crate) enum OperatorAction {
     Replicate,
 }
 
+/// Runs a membership change in the background, once no other is in progress and the cluster is
+/// fully replicated.
+pub(crate) fn change_members(
+    world: &Arc<World>,
+    members: &Arc<Mutex<()>>,
+    change: impl Future<Output = ()> + Send + 'static,
+) {
+    let (world, members) = (world.clone(), members.clone());
+    tokio::spawn(async move {
+        let _guard = members.lock().await;
+        if soon_replicated(&world).await {
+            change.await;
+        }
+    });
+}
+
 /// Starts an action once no other membership change is in progress.
 pub(crate) fn begin(
     world: &Arc<World>,
@@ -50,28 +66,25 @@ pub(crate) fn begin(
     rng: &mut Rng,
     members: &Arc<Mutex<()>>,
 ) {
-    let (world, members, mut rng) = (world.clone(), members.clone(), rng.fork());
-    tokio::spawn(async move {
-        let _guard = members.lock().await;
-        if !soon_replicated(&world).await {
-            return;
-        }
-        match action {
-            OperatorAction::Maintenance => maintain(&world, node, &mut rng).await,
-            OperatorAction::Decommission => decommission(&world, node, &mut rng).await,
-            OperatorAction::Rolling => {
-                for node in world.machines.nodes.keys().copied().collect::<Vec<_>>() {
-                    if world.is_ending() {
-                        return;
-                    }
-                    maintain(&world, node, &mut rng).await;
+    change_members(world, members, perform(world.clone(), action, node, rng.fork()));
+}
+
+async fn perform(world: Arc<World>, action: OperatorAction, node: NodeId, mut rng: Rng) {
+    match action {
+        OperatorAction::Maintenance => maintain(&world, node, &mut rng).await,
+        OperatorAction::Decommission => decommission(&world, node, &mut rng).await,
+        OperatorAction::Rolling => {
+            for node in world.machines.nodes.keys().copied().collect::<Vec<_>>() {
+                if world.is_ending() {
+                    return;
                 }
+                maintain(&world, node, &mut rng).await;
             }
-            OperatorAction::Pause => pause(&world, &mut rng).await,
-            OperatorAction::Away => away(&world, node).await,
-            OperatorAction::Replicate => replicate(&world, &mut rng).await,
         }
-    });
+        OperatorAction::Pause => pause(&world, &mut rng).await,
+        OperatorAction::Away => away(&world, node).await,
+        OperatorAction::Replicate => replicate(&world, &mut rng).await,
+    }
 }
 
 /// Makes an operator call through any running process. Returns `None` if there is none or it does
@@ -305,9 +318,8 @@ pub(crate) async fn rehearse(world: &Arc<World>) {
 async fn hand_over_to(world: &World, node: NodeId, rng: &mut Rng) {
     let shards: Vec<ShardId> = world.shard_map().shards().collect();
     for shard in shards.into_iter().filter(|_| rng.chance(0.7)) {
-        let clusters = world.processes().into_iter().filter_map(|process| process.up().cluster);
         let mut leads =
-            clusters.filter(|cluster| cluster.groups().group(shard).role == Role::Leader);
+            world.clusters().filter(|cluster| cluster.groups().group(shard).role == Role::Leader);
         let Some(leader) = leads.next().filter(|leader| leader.me().node != node) else { continue };
         let moved = tokio::time::timeout(CALL_TIMEOUT, leader.hand_over(shard, node)).await;
         world.log_step(63, || format!("{shard} to node {node}: {moved:?}"));

@@ -65,7 +65,8 @@ impl Plan {
         let wanted = planted.map_or(&[][..], Planted::needs);
         // With a planted bug, inject the exposing faults more often.
         let (part, rest_ms) = if wanted.is_empty() { (0.3, 400) } else { (0.1, 150) };
-        let mut faults: Vec<_> = Fault::USUAL.into_iter().filter(|_| rng.chance(part)).collect();
+        let mut faults: Vec<_> =
+            Fault::USUAL.iter().copied().filter(|_| rng.chance(part)).collect();
         faults.extend(wanted);
         if faults.is_empty() {
             faults.push(Fault::Cut);
@@ -114,7 +115,7 @@ impl Plan {
             return;
         }
         let mut rng = Rng::new(!seed);
-        self.faults.extend(Fault::HARD.into_iter().filter(|_| rng.chance(0.4)));
+        self.faults.extend(Fault::HARD.iter().copied().filter(|_| rng.chance(0.4)));
         self.disk = DiskFaults::draw_kind(&mut rng);
         if rng.chance(0.4) {
             // The rest of a node relies on the transport's guarantees: no frame is duplicated, and
@@ -193,7 +194,7 @@ mod tests {
     #[test]
     fn every_fault_is_drawn() {
         let drawn: BTreeSet<_> = (0..200).flat_map(|seed| plans(seed).1.faults).collect();
-        let all: BTreeSet<_> = Fault::USUAL.into_iter().chain(Fault::HARD).collect();
+        let all: BTreeSet<_> = Fault::ALL.iter().copied().collect();
         assert_eq!(drawn, all);
     }
 

@@ -1,16 +1,13 @@
 //! A resource outside the cluster that singletons use. It records which instance is using it.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use crate::simulator::machines::Boot;
+use crate::simulator::{lock::Lock, machines::Boot};
 
 /// The shared resource.
 #[derive(Default)]
 pub(crate) struct Resource {
-    inner: Mutex<BTreeMap<String, SingletonState>>,
+    inner: Lock<BTreeMap<String, SingletonState>>,
 }
 
 /// Recorded state of one singleton.
@@ -25,10 +22,6 @@ struct SingletonState {
 }
 
 impl Resource {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, SingletonState>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that a singleton starts in a process. Its token must exceed all earlier ones.
     pub(crate) fn begin(self: &Arc<Self>, name: &str, token: u64, boot: Boot) -> Run {
         self.enter(name, token, boot, true)
@@ -41,7 +34,7 @@ impl Resource {
     }
 
     fn enter(self: &Arc<Self>, name: &str, token: u64, boot: Boot, exclusive: bool) -> Run {
-        let mut all = self.lock();
+        let mut all = self.inner.lock();
         let one = all.entry(name.to_owned()).or_default();
         one.runs += 1;
         let number = one.runs;
@@ -66,24 +59,24 @@ impl Resource {
 
     /// Ends all runs in a process.
     pub(crate) fn stopped(&self, boot: Boot) {
-        for one in self.lock().values_mut() {
+        for one in self.inner.lock().values_mut() {
             one.running.retain(|_, runs| *runs != boot);
         }
     }
 
     /// Takes a recorded violation, if there is one.
     pub(crate) fn violation(&self) -> Option<String> {
-        self.lock().values_mut().find_map(|one| one.violation.take())
+        self.inner.lock().values_mut().find_map(|one| one.violation.take())
     }
 
     /// Returns the total number of runs.
     pub(crate) fn runs(&self) -> u64 {
-        self.lock().values().map(|one| one.runs).sum()
+        self.inner.lock().values().map(|one| one.runs).sum()
     }
 
     /// Returns the process in which a singleton is running.
     pub(crate) fn runs_in(&self, name: &str) -> Option<Boot> {
-        self.lock().get(name)?.running.values().next().copied()
+        self.inner.lock().get(name)?.running.values().next().copied()
     }
 }
 
@@ -99,7 +92,7 @@ pub(crate) struct Run {
 impl Run {
     /// Performs an externally visible action.
     pub(crate) fn work(&self) {
-        let mut all = self.resource.lock();
+        let mut all = self.resource.inner.lock();
         let Some(one) = all.get_mut(&self.name) else { return };
         if !one.running.contains_key(&self.number) {
             // The process has ended, so its leftover tasks have no external effect.
@@ -121,7 +114,7 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        if let Some(one) = self.resource.lock().get_mut(&self.name) {
+        if let Some(one) = self.resource.inner.lock().get_mut(&self.name) {
             one.running.remove(&self.number);
         }
     }

@@ -9,8 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    account::All,
-    clients::find,
+    account::{Account, All},
     health::{REPLICATED_WITHIN, SERVES_WITHIN, await_available},
     transfers,
     world::World,
@@ -72,7 +71,9 @@ pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
 /// Returns whether a node is a voter in an account's group.
 fn is_replica(world: &World, id: NodeId, account: usize) -> bool {
     let Some((process, host)) = world.process(id) else { return false };
-    let (Some(cluster), Some(entity)) = (process.up().cluster, find(world, &host, account)) else {
+    let (Some(cluster), Some(entity)) =
+        (process.up().cluster, world.find::<Account>(&host, account))
+    else {
         return false;
     };
     let voters = cluster.groups().group(cluster.shard_map().of(entity.id())).voters;
@@ -86,7 +87,7 @@ async fn read(world: &World, id: NodeId, account: usize) -> Result<(Vec<u64>, Ve
         let reason = match world.process(id) {
             None => "the node is not up".to_owned(),
             Some((_, host)) => {
-                let Some(entity) = find(world, &host, account) else {
+                let Some(entity) = world.find::<Account>(&host, account) else {
                     return Ok(Default::default());
                 };
                 let held = entity.ask(All).timeout(Duration::from_secs(2)).await;

@@ -6,7 +6,7 @@
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
-use duractor::{CommitStatus, EntityRef, Node, RequestId, TransactionError};
+use duractor::{CommitStatus, RequestId, TransactionError};
 use tokio::time::{Instant, sleep};
 
 use super::{clients::failed, world::World};
@@ -43,14 +43,8 @@ impl TransferWorkload {
                 5..7 => self.transfer(false).await,
                 _ => self.inspect().await,
             }
-            let ms = self.rng.below(self.world.plan.pause_ms + 1);
-            sleep(Duration::from_millis(ms)).await;
+            self.world.pause(1, &mut self.rng).await;
         }
-    }
-
-    fn any(&mut self) -> Option<(Arc<Process>, Arc<Node>)> {
-        let id = self.world.any_node(&mut self.rng);
-        self.world.process(id)
     }
 
     /// Draws a transfer and returns its number and parts.
@@ -77,14 +71,16 @@ impl TransferWorkload {
         parts: &[(usize, i64)],
         id: Option<RequestId>,
     ) -> bool {
-        let Some((process, host)) = self.any() else { return false };
+        let Some((process, host)) = self.world.any_process(&mut self.rng) else { return false };
         let time_limit = Duration::from_millis(200 + self.rng.below(2_000));
         let mut transaction = host.transaction().timeout(time_limit);
         if let Some(id) = id {
             transaction = transaction.request_id(id);
         }
         for (purse, by) in parts {
-            let Some(purse) = find(&self.world, &host, *purse) else { return false };
+            let Some(purse) = self.world.find::<Purse>(&host, format!("purse-{purse}")) else {
+                return false;
+            };
             transaction.ask(&purse, Shift { transfer: number, by: *by });
         }
         let node = process.node;
@@ -130,12 +126,14 @@ impl TransferWorkload {
 
     /// Reads all purses in one transaction.
     async fn inspect(&mut self) {
-        let Some((process, host)) = self.any() else { return };
+        let Some((process, host)) = self.world.any_process(&mut self.rng) else { return };
         let time_limit = Duration::from_millis(200 + self.rng.below(1_000));
         let mut looks = host.transaction().timeout(time_limit);
         let mut tickets = Vec::new();
         for purse in 0..self.world.plan.purses {
-            let Some(purse) = find(&self.world, &host, purse) else { return };
+            let Some(purse) = self.world.find::<Purse>(&host, format!("purse-{purse}")) else {
+                return;
+            };
             tickets.push(looks.ask(&purse, Weigh));
         }
         match self.world.call(&process, time_limit + GRACE_PERIOD, looks.run()).await {
@@ -156,16 +154,6 @@ impl TransferWorkload {
     }
 }
 
-fn find(world: &World, host: &Node, purse: usize) -> Option<EntityRef<Purse>> {
-    match host.entity::<Purse>(&format!("purse-{purse}")) {
-        Ok(entity) => Some(entity),
-        Err(error) => {
-            world.violated(format!("failed to get a reference to purse {purse}: {error}"));
-            None
-        }
-    }
-}
-
 /// Reads all purses once they are unlocked, and compares them with the recorded transfers. Returns
 /// the number of transfers checked.
 pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
@@ -175,9 +163,8 @@ pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
     for purse in 0..world.plan.purses {
         let mut last = "no node is up".to_owned();
         let found = loop {
-            let id = world.any_node(&mut rng);
-            if let Some((process, host)) = world.process(id)
-                && let Some(entity) = find(world, &host, purse)
+            if let Some((process, host)) = world.any_process(&mut rng)
+                && let Some(entity) = world.find::<Purse>(&host, format!("purse-{purse}"))
             {
                 let ask = entity.ask(Listing).timeout(Duration::from_secs(2)).into_future();
                 match world.call(&process, GRACE_PERIOD, ask).await {

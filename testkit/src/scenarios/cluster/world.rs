@@ -1,16 +1,19 @@
 //! The state of one run: its machines, the application on them, and the recorded observations.
 
 use std::{
-    collections::BTreeMap,
+    fmt::Display,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
-use duractor::{AskError, Env, NodeBuilder, cluster::balance::Rules};
+use duractor::{
+    AskError, EntityRef, Env, EventSourced, Node, NodeBuilder, cluster::balance::Rules,
+};
 use duractor_journal::{JournalError, NodeId, ShardMap};
-use tokio::{sync::Notify, time::Instant};
+use tokio::time::sleep;
 
 use super::{
     Planted,
@@ -24,14 +27,15 @@ use super::{
 };
 use crate::{
     scenarios::{bank::Book, storage},
-    simulator::splits,
     simulator::{
         env::{SIM_START, SimEnv},
         faults,
+        lock::Lock,
         machines::{Boot, Machines, Process, Site},
-        network::{SimNetwork, Stop},
-        report::Trace,
+        network::Stop,
+        recorder::Recorder,
         rng::Rng,
+        splits,
     },
 };
 
@@ -47,30 +51,24 @@ pub(crate) struct World {
     pub(crate) resource: Arc<Resource>,
     pub(crate) locks: Locks,
     pub(crate) book: Book,
-    pub(crate) deliveries: Deliveries,
+    pub(crate) deliveries: Lock<Deliveries>,
     pub(crate) schedules: Schedules,
     pub(crate) calls: Calls,
     pub(crate) barriers: Barriers,
-    notes: Mutex<Observations>,
+    notes: Lock<Observations>,
     /// Whether all nodes lose power at the next acknowledgement.
     pub(super) crash_at_ack: AtomicBool,
     /// Whether workloads and fault injection should stop.
     ending: AtomicBool,
-    /// Notified when a violation is found.
-    pub(crate) over: Notify,
-    begun: Instant,
+    pub(crate) recorder: Recorder,
 }
 
 /// The recorded observations of a run.
 pub(crate) struct Observations {
     pub(crate) history: History,
-    pub(crate) trace: Trace,
     rng: Rng,
     /// Generator for the optional workloads.
     extra_rng: Rng,
-    pub(crate) faults: BTreeMap<&'static str, u64>,
-    pub(crate) counts: BTreeMap<&'static str, u64>,
-    pub(crate) violation: Option<String>,
 }
 
 impl World {
@@ -88,12 +86,8 @@ impl World {
         let machines = Machines::new(plan.nodes, plan.net.clone(), &plan.disk, &mut rng);
         let notes = Observations {
             history: History::default(),
-            trace: Trace::new(print),
             rng: rng.fork(),
             extra_rng: Rng::new(plan.extra.seed),
-            faults: BTreeMap::new(),
-            counts: BTreeMap::new(),
-            violation: None,
         };
         Arc::new(Self {
             set_up,
@@ -103,22 +97,21 @@ impl World {
             resource: Arc::default(),
             locks: Locks::default(),
             book: Book::default(),
-            deliveries: Deliveries::default(),
+            deliveries: Lock::default(),
             schedules: Schedules::default(),
             calls: Calls::default(),
             barriers: Barriers::default(),
-            notes: Mutex::new(notes),
+            notes: Lock::new(notes),
             crash_at_ack: AtomicBool::new(false),
             ending: AtomicBool::new(false),
-            over: Notify::new(),
-            begun: Instant::now(),
+            recorder: Recorder::new(print),
         })
     }
 
     // ----- recording
 
     pub(crate) fn notes(&self) -> MutexGuard<'_, Observations> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 
     pub(crate) fn tick(&self) -> Moment {
@@ -134,14 +127,27 @@ impl World {
         self.notes().extra_rng.fork()
     }
 
-    /// Picks a random node.
-    pub(crate) fn any_node(&self, rng: &mut Rng) -> NodeId {
-        NodeId(1 + rng.below(u64::from(self.plan.nodes)) as u32)
+    /// Pauses a client for a random time of up to `factor` times the plan's pause.
+    pub(crate) async fn pause(&self, factor: u64, rng: &mut Rng) {
+        sleep(Duration::from_millis(rng.below(factor * self.plan.pause_ms + 1))).await;
+    }
+
+    /// Returns a reference to an entity on a node. A failure is a violation.
+    pub(crate) fn find<E: EventSourced>(
+        &self,
+        host: &Node,
+        key: impl Display,
+    ) -> Option<EntityRef<E>> {
+        let found = host.entity::<E>(&key.to_string());
+        if let Err(error) = &found {
+            self.violated(format!("failed to get a reference to {} {key}: {error}", E::KIND));
+        }
+        found.ok()
     }
 
     /// Returns the time of an unskewed clock that started with the run, in milliseconds.
     pub(crate) fn clock_ms(&self) -> u64 {
-        SIM_START.0 + self.begun.elapsed().as_millis() as u64
+        SIM_START.0 + self.recorder.elapsed().as_millis() as u64
     }
 
     pub(crate) fn is_ending(&self) -> bool {
@@ -150,39 +156,6 @@ impl World {
 
     pub(crate) fn end(&self) {
         self.ending.store(true, Ordering::Relaxed);
-    }
-
-    /// Records a trace event: always in the hash, and as text if tracing is enabled.
-    pub(crate) fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        let now = self.begun.elapsed();
-        let mut notes = self.notes();
-        notes.trace.mix(mark ^ (now.as_millis() as u64) << 32);
-        notes.trace.line(|| format!("{:>8.3} s  {}", now.as_secs_f64(), text()));
-    }
-
-    pub(crate) fn fault(&self, kind: &'static str) {
-        *self.notes().faults.entry(kind).or_default() += 1;
-    }
-
-    pub(crate) fn count(&self, what: &'static str) {
-        self.add(what, 1);
-    }
-
-    pub(crate) fn add(&self, what: &'static str, many: u64) {
-        *self.notes().counts.entry(what).or_default() += many;
-    }
-
-    /// Ends the run with a violation. Only the first one is reported.
-    pub(crate) fn violated(&self, what: impl Into<String>) {
-        let what = what.into();
-        self.log_step(1, || format!("VIOLATION {what}"));
-        for process in self.processes() {
-            let Some(cluster) = process.up().cluster else { continue };
-            let (node, peers) = (process.node, cluster.transport().peers());
-            self.log_step(0, || format!("node {node} sees {peers:?}: {:?}", cluster.status()));
-        }
-        self.notes().violation.get_or_insert(what);
-        self.over.notify_one();
     }
 
     // ----- injected faults
@@ -200,7 +173,7 @@ impl World {
     pub(super) fn is_expected_error(&self, error: &AskError) -> bool {
         match error {
             AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)) => {
-                self.notes().counts.contains_key(LOGS_CORRUPTED)
+                self.recorder.report().counts.contains_key(LOGS_CORRUPTED)
                     || self
                         .machines
                         .nodes
@@ -228,16 +201,17 @@ impl Site for World {
         &self.machines
     }
 
-    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        World::log_step(self, mark, text);
+    fn recorder(&self) -> &Recorder {
+        &self.recorder
     }
 
-    fn violated(&self, what: String) {
-        World::violated(self, what);
-    }
-
-    fn start_failed(&self) {
-        self.count("starts_failed");
+    fn violated(&self, what: impl Into<String>) {
+        self.recorder.violated(what.into());
+        for process in self.processes() {
+            let Some(cluster) = process.up().cluster else { continue };
+            let (node, peers) = (process.node, cluster.transport().peers());
+            self.log_step(0, || format!("node {node} sees {peers:?}: {:?}", cluster.status()));
+        }
     }
 
     /// Restarts the process if a disk fault explains the failure, as often as necessary.
@@ -247,9 +221,9 @@ impl Site for World {
         }
         let sim = self.place(process.node).sim();
         if !sim.disk().has_failed() && !sim.disk().has_flipped_bits() {
-            return World::violated(self, what);
+            return self.violated(what);
         }
-        World::log_step(self, 10, || what);
+        self.log_step(10, || what);
         self.stop(process.node, Stop::Killed);
         self.restart_after(process.node, 20);
     }
@@ -259,11 +233,8 @@ impl Site for World {
     }
 
     fn env(&self, sim: &SimEnv) -> Env {
-        let mut env = sim.env();
         let late = self.planted == Some(Planted::AckBeforeFsync);
-        let bug = late.then_some(storage::Planted::AckBeforeFsync);
-        env.disk = storage::wrap(env.disk, bug);
-        env
+        storage::env_with(sim, late.then_some(storage::Planted::AckBeforeFsync))
     }
 
     fn rules(&self) -> Option<Rules> {
@@ -283,7 +254,7 @@ impl Site for World {
         let files = sim.disk().files();
         let aside = files.iter().any(|(path, _)| path.starts_with("/data.damaged-1"));
         if aside && !sim.disk().has_flipped_bits() {
-            World::violated(self, format!("S: node {} set an intact log aside", process.node));
+            self.violated(format!("S: node {} set an intact log aside", process.node));
         }
         (self.set_up)(self, builder, process)
     }
@@ -293,28 +264,22 @@ impl Site for World {
 fn config(world: &World, id: NodeId) -> Vec<(&'static str, String)> {
     let (heartbeat, min, max) = world.plan.timing_ms;
     let (zone, rack, weight) = &world.plan.sites[id.0 as usize - 1];
-    vec![
+    let mut config = world.machines.config(id, world.plan.shards);
+    config.extend([
         ("node.zone", zone.clone()),
         ("node.rack", rack.clone()),
         ("node.weight", weight.to_string()),
         ("cluster.moves", world.plan.moves.to_string()),
         ("cluster.replace_after_ms", world.plan.replace_after_ms.to_string()),
-        ("node.number", id.0.to_string()),
-        ("node.data_dir", "/data".into()),
-        ("cluster.name", "simulated".into()),
-        ("cluster.shards", world.plan.shards.to_string()),
-        ("net.listen", SimNetwork::address(id)),
-        ("discovery.seeds", world.machines.addresses().join(",")),
         ("timing.heartbeat_ms", heartbeat.to_string()),
         ("timing.election_min_ms", min.to_string()),
         ("timing.election_max_ms", max.to_string()),
-        ("timing.settle_ms", "300".into()),
         // Bootstrapping waits twice this long to make sure that no cluster exists yet.
         ("timing.peer_timeout_ms", "250".into()),
         ("timing.join_timeout_ms", "5000".into()),
-        ("timing.operation_timeout_ms", "5000".into()),
         ("log.segment_bytes", world.plan.segment_bytes.to_string()),
-    ]
+    ]);
+    config
 }
 
 /// Registers the workloads on a node that is starting.

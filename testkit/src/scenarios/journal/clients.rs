@@ -153,7 +153,7 @@ impl Client {
             (notes.history.entities[entity].clone(), notes.history.deletions[number].to)
         };
         self.world.log_step(30, || format!("node {}: delete {id} to {to}", process.node));
-        let deleted = process.subject.journal().delete_to(&id, to, epoch);
+        let deleted = process.journal().delete_to(&id, to, epoch);
         match self.world.call(&process, deleted).await {
             Some(Ok(())) => {
                 let history = &mut self.world.notes().history;
@@ -205,7 +205,7 @@ impl Client {
         off: i64,
     ) {
         let id = self.world.notes().history.entities[entity].clone();
-        let head = self.world.call(process, process.subject.journal().head(&id)).await;
+        let head = self.world.call(process, process.journal().head(&id)).await;
         let Some(Ok(head)) = head else { return };
         let expected = Seq(head.last_seq.0.saturating_add_signed(off));
         let number = self.request(entity, false);
@@ -312,12 +312,9 @@ async fn read(
     linearizable: bool,
     start: Moment,
 ) -> Result<Read, JournalError> {
-    let journal = process.subject.journal();
-    let reflects = if linearizable {
-        journal.barrier(shard).await?
-    } else {
-        process.subject.group(shard).applied
-    };
+    let journal = process.journal();
+    let reflects =
+        if linearizable { journal.barrier(shard).await? } else { process.log.group(shard).applied };
     let id = world.notes().history.entities[entity].clone();
     let head = journal.head(&id).await?;
     let mut records = Vec::new();

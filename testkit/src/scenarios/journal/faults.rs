@@ -1,6 +1,6 @@
 //! Fault scheduling. Faults are injected one after another, but some persist and overlap.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use duractor_journal::{Member, NodeId, Role, ShardId};
 use futures_util::future::BoxFuture;
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::simulator::{
     env::SimEnv,
-    faults::{self, Size, down, downtime_ms, leader, two},
+    faults::{self, Size, down, downtime_ms, leader, ms, two},
     network::{SimNetwork, Stop},
     rng::Rng,
 };
@@ -37,7 +37,7 @@ impl faults::Nodes for World {
     }
 
     fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        let leads = |process: &&Arc<Process>| process.subject.group(shard).role == Role::Leader;
+        let leads = |process: &&Arc<Process>| process.log.group(shard).role == Role::Leader;
         self.processes().iter().find(leads).map(|process| process.node)
     }
 
@@ -90,7 +90,7 @@ fn nothing_is_forgotten(world: &World) {
     };
     for process in world.processes() {
         for shard in world.shards() {
-            let forgetful = process.subject.group(shard).forgetful;
+            let forgetful = process.log.group(shard).forgetful;
             if let Some(member) = forgetful.into_iter().find(&is_intact) {
                 world.violated(format!("A: {member} has forgotten entries of {shard}"));
             }
@@ -100,7 +100,7 @@ fn nothing_is_forgotten(world: &World) {
 
 async fn inject(world: &Arc<World>, kind: Fault, rng: &mut Rng) {
     let node = faults::any(world, rng);
-    world.fault(kind.name());
+    world.recorder.fault(kind.name());
     world.log_step(50 ^ (kind as u64) << 8, || format!("fault: {}", kind.name()));
     match kind {
         Fault::Crash => down(world, node, Stop::Crashed, downtime_ms(rng)),
@@ -143,15 +143,11 @@ async fn inject(world: &Arc<World>, kind: Fault, rng: &mut Rng) {
     }
 }
 
-fn ms(ms: u64) -> Duration {
-    Duration::from_millis(ms)
-}
-
 fn maintain(world: &Arc<World>, node: NodeId) {
     let world = world.clone();
     tokio::spawn(async move {
         let Some(process) = world.process(node) else { return };
-        if let Some(Err(error)) = world.call(&process, process.subject.maintain()).await {
+        if let Some(Err(error)) = world.call(&process, process.log.maintain()).await {
             world.failed(&process, &error);
         }
     });

@@ -36,7 +36,7 @@ pub(crate) async fn initialize(world: &Arc<World>) -> Members {
         let place = |n| NodeId(1 + (u32::from(shard.0) + n) % world.plan.nodes);
         let voters: BTreeSet<_> = (0..count).map(|n| world.node(place(n)).member()).collect();
         if let Some(process) = world.process(place(0)) {
-            let made = process.subject.initialize(shard, voters.clone());
+            let made = process.log.initialize(shard, voters.clone());
             match world.call(&process, made).await {
                 Some(Ok(())) => {}
                 Some(Err(error)) => {
@@ -62,17 +62,17 @@ pub(crate) async fn change(world: Arc<World>, mut members: Members) -> Members {
         if world.is_ending() {
             break;
         }
-        world.fault(fault.name());
+        world.recorder.fault(fault.name());
         world.log_step(60 ^ (fault as u64) << 8, || format!("members: {}", fault.name()));
         match fault {
             Fault::Transfer => transfer(&world, &members, &mut rng).await,
             Fault::Move => move_shard(&world, &mut members, &mut rng).await,
             Fault::Replace => {
-                let node = NodeId(1 + rng.below(u64::from(world.plan.nodes)) as u32);
+                let node = faults::any(&world, &mut rng);
                 replace(&world, &mut members, node).await;
             }
             Fault::Damage => {
-                let node = NodeId(1 + rng.below(u64::from(world.plan.nodes)) as u32);
+                let node = faults::any(&world, &mut rng);
                 damage(&world, &mut members, node, &mut rng).await;
             }
             Fault::DamageTail => {
@@ -92,7 +92,7 @@ async fn transfer(world: &Arc<World>, members: &Members, rng: &mut Rng) {
         return;
     };
     world.log_step(61, || format!("{shard}: {} transfers leadership to {to}", process.node));
-    let call = process.subject.transfer_leadership(shard, to);
+    let call = process.log.transfer_leadership(shard, to);
     if let Some(Err(error)) = world.call(&process, call).await {
         world.failed(&process, &error);
     }
@@ -164,12 +164,12 @@ async fn damage_tail(world: &Arc<World>, members: &mut Members, node: NodeId, rn
     let is_recovered = |process: Arc<Process>| {
         let mut voted = members.voters.iter().filter(|(_, voters)| voters.contains(&member));
         voted.all(|(shard, _)| {
-            let group = process.subject.group(*shard);
+            let group = process.log.group(*shard);
             group.role != Role::Outside && !group.recovering
         })
     };
     while !world.node(node).is_corrupted() {
-        if world.process(node).is_some_and(is_recovered) || world.notes().violation.is_some() {
+        if world.process(node).is_some_and(is_recovered) || world.recorder.is_violated() {
             return;
         }
         sleep(Duration::from_millis(40)).await;
@@ -178,9 +178,9 @@ async fn damage_tail(world: &Arc<World>, members: &mut Members, node: NodeId, rn
 }
 
 fn leader(world: &World, shard: ShardId) -> Option<Arc<Process>> {
-    let leads = |process: &Arc<Process>| process.subject.group(shard).role == Role::Leader;
+    let leads = |process: &Arc<Process>| process.log.group(shard).role == Role::Leader;
     let mut leaders: Vec<_> = world.processes().into_iter().filter(leads).collect();
-    leaders.sort_by_key(|process| process.subject.group(shard).term);
+    leaders.sort_by_key(|process| process.log.group(shard).term);
     leaders.pop()
 }
 
@@ -197,9 +197,9 @@ async fn settle(
     world.log_step(64, || {
         format!("{shard}: voters {}, learners {}", name(&voters), name(&learners))
     });
-    while world.notes().violation.is_none() {
+    while !world.recorder.is_violated() {
         if let Some(process) = leader(world, shard) {
-            let change = process.subject.change_members(shard, voters.clone(), learners.clone());
+            let change = process.log.change_members(shard, voters.clone(), learners.clone());
             match world.call(&process, change).await {
                 Some(Ok(())) => break,
                 Some(Err(error)) => {

@@ -17,7 +17,6 @@
 //! | `faults` | fault injection, for journal-only nodes and complete ones |
 //! | `plan` | a seed's configuration and faults |
 //! | `planted` | bugs that the simulation must find |
-//! | `subject` | the journal under test |
 //! | `world`, `owner` | the nodes; the shard writers on each node |
 //! | `clients` | the workload |
 //! | `tails` | torn and corrupted log tails |
@@ -35,7 +34,6 @@ mod owners;
 mod plan;
 mod planted;
 mod settle;
-mod subject;
 mod tails;
 mod world;
 
@@ -47,20 +45,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::{clients::Client, history::History, plan::Plan, subject::Open, world::World};
-use crate::{
-    scenarios::{
-        rare,
-        storage::{Report, Violation},
-    },
-    simulator::{
-        disk::SimDisk,
-        env::paused_runtime,
-        report::{Checked, watched},
-        rng::Rng,
-        watchdog::watch_seed,
-    },
+use self::{clients::Client, history::History, plan::Plan, world::World};
+use super::{
+    rare,
+    seed::{run_seed, simulate},
 };
+use crate::simulator::{report::Report, rng::Rng};
 
 pub use crate::simulator::network;
 pub use planted::{Defect, Planted};
@@ -68,44 +58,27 @@ pub use planted::{Defect, Planted};
 /// Runs one seed. If `trace` is set, prints every step to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
-    let _watched = watch_seed("journal", seed, planted.map(Planted::name), trace);
-    rare::with(seed, || run_with(&subject::real(), seed, (planted, None), trace))
+    run_seed("journal", seed, planted, trace, || run_one(seed, planted, None, trace))
 }
 
 /// Like [`run`], with a defect instead of a [`Planted`] bug.
 #[must_use]
 pub fn run_with_defect(seed: u64, defect: Defect, trace: bool) -> Report {
-    let _watched = watch_seed("journal", seed, Some(defect.name()), trace);
-    rare::with(seed, || run_with(&subject::real(), seed, (None, Some(defect)), trace))
+    run_seed("journal", seed, Some(defect), trace, || run_one(seed, None, Some(defect), trace))
 }
 
-fn run_with(
-    open: &Open,
-    seed: u64,
-    (planted, defect): (Option<Planted>, Option<Defect>),
-    trace: bool,
-) -> Report {
-    planted::plant(planted);
-    planted::plant_defect(defect);
-    let report = watched(|report| {
-        let mut rng = Rng::new(seed);
+fn run_one(seed: u64, planted: Option<Planted>, defect: Option<Defect>, trace: bool) -> Report {
+    let scenario = async |mut rng: Rng| {
         let plan = match defect {
             Some(defect) => Plan::draw_with(&mut rng, None, defect.needs()),
             None => Plan::draw(&mut rng, planted),
         };
-        let runtime = paused_runtime()?;
-        let local = async {
-            let history = History::new(plan.log.shards, entities(&plan, &mut rng));
-            let world =
-                World::new(plan, planted, open.clone(), (rng, trace), history, owner::start);
-            let checked = all(&world).await;
-            fill_report(&world, report, checked)
-        };
-        runtime.block_on(local)
-    });
-    planted::plant(None);
-    planted::plant_defect(None);
-    report
+        let history = History::new(plan.log.shards, entities(&plan, &mut rng));
+        let world = World::new(plan, planted, rng, trace, history, owner::start);
+        let checked = all(&world).await;
+        report(&world, checked)
+    };
+    rare::with(seed, || simulate(seed, scenario))
 }
 
 /// Returns the workload's entities, followed by one probe entity per shard for availability checks.
@@ -138,10 +111,7 @@ async fn all(world: &Arc<World>) -> u64 {
     let (here, before) = (world.clone(), members.clone());
     tasks.spawn(async move { drop(done.send(members::change(here, before).await)) });
     let load = Duration::from_millis(world.plan.load_ms);
-    let over = async {
-        world.over.notified().await;
-    };
-    if timeout(load, over).await.is_ok() {
+    if timeout(load, world.recorder.until_violated()).await.is_ok() {
         return 0;
     }
     world.ending.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -154,7 +124,7 @@ async fn all(world: &Arc<World>) -> u64 {
     }
     sleep(Duration::from_millis(5)).await;
     for step in 0..3 {
-        if world.notes().violation.is_some() {
+        if world.recorder.is_violated() {
             return 0;
         }
         match step {
@@ -192,40 +162,23 @@ fn load(world: &Arc<World>, tasks: &mut JoinSet<()>) {
     tasks.spawn(faults::inject_faults(world.clone()));
 }
 
-fn fill_report(world: &World, report: &mut Report, checked: u64) -> Checked {
-    let disks: Vec<_> = world.nodes.values().map(|node| node.sim()).collect();
-    let mut notes = world.notes();
-    report.acked = notes.history.acked();
-    report.checked = checked + notes.history.reads.len() as u64;
+fn report(world: &World, checked: u64) -> Report {
+    let mut report = world.recorder.report();
+    let history = &world.notes().history;
+    report.acked = history.acked();
+    report.checked = checked + history.reads.len() as u64;
     report.lives = u64::from(world.plan.nodes);
-    notes.faults.iter().for_each(|(kind, count)| report.fault(kind, *count));
-    let net = world.net.counts();
-    for (kind, count) in [
-        ("frames_lost", net.lost),
-        ("frames_doubled", net.duplicated),
-        ("sessions_lost", net.sessions_lost),
-        ("window_full", net.full),
-    ] {
-        report.fault(kind, count);
-    }
-    let rejected = notes.history.requests.iter().filter(|r| clients::rejected(r)).count();
-    for (what, count) in [
-        ("requests", notes.history.requests.len()),
-        ("requests_refused", rejected),
-        ("reads", notes.history.reads.len()),
-        ("claims", notes.history.claims.len()),
-    ] {
-        *report.counts.entry(what).or_default() += count as u64;
-    }
-    disks.iter().for_each(|sim| report.take_faults(sim.disk()));
-    let disk = |sum: u64, disk: &SimDisk| crate::simulator::rng::mix(sum ^ disk.trace_hash());
-    report.trace = disks
-        .iter()
-        .fold(notes.trace.hash ^ world.net.trace_hash(), |sum, sim| disk(sum, sim.disk()));
-    match notes.violation.take() {
-        Some(what) => Err(Violation(what)),
-        None => Ok(()),
-    }
+    let rejected = history.requests.iter().filter(|r| clients::rejected(r)).count();
+    report.counts.extend([
+        ("requests", history.requests.len() as u64),
+        ("requests_refused", rejected as u64),
+        ("reads", history.reads.len() as u64),
+        ("claims", history.claims.len() as u64),
+    ]);
+    report.take_network_faults(&world.net);
+    report.trace ^= world.net.trace_hash();
+    world.nodes.values().for_each(|node| report.take_disk(node.sim().disk()));
+    report
 }
 
 #[cfg(test)]

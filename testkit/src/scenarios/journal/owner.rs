@@ -28,7 +28,7 @@ use super::{
 /// Watches shard ownership for the lifetime of the process, and stops the process if its log stops,
 /// as a node does.
 pub(crate) fn start(world: &Arc<World>, process: &Arc<Process>) {
-    let stopped = process.subject.journal().stopped();
+    let stopped = process.journal().stopped();
     let (to, of) = (Arc::downgrade(world), Arc::downgrade(process));
     tokio::spawn(async move {
         let reason = stopped.await;
@@ -36,13 +36,13 @@ pub(crate) fn start(world: &Arc<World>, process: &Arc<Process>) {
             world.failed(&process, &reason);
         }
     });
-    let (mut reports, of) = (process.subject.journal().ownerships(), Arc::downgrade(process));
+    let (mut reports, of) = (process.journal().ownerships(), Arc::downgrade(process));
     tokio::spawn(async move {
         while let Some(((shard, _), process)) = reports.next().await.zip(of.upgrade()) {
             process.owners.slot(shard).reported.fetch_add(1, Ordering::Relaxed);
         }
     });
-    let mut ownerships = process.subject.journal().ownerships();
+    let mut ownerships = process.journal().ownerships();
     // Use weak references, so that this task does not keep a dead process alive.
     let (world, process) = (Arc::downgrade(world), Arc::downgrade(process));
     tokio::spawn(async move {
@@ -79,7 +79,7 @@ async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change:
             history.claims.push(Claim { shard, start, granted: None });
             history.claims.len() - 1
         };
-        let claimed = world.call(&process, process.subject.journal().claim(shard)).await;
+        let claimed = world.call(&process, process.journal().claim(shard)).await;
         match claimed {
             Some(Ok(term)) => {
                 {
@@ -93,7 +93,7 @@ async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change:
                     *owner = Owner { epoch: Some(term), ..Owner::default() };
                 }
                 drop(owner);
-                sleep(process.subject.journal().overlap(shard)).await;
+                sleep(process.journal().overlap(shard)).await;
                 return check_exclusive(&world, &process, shard, change);
             }
             Some(Err(error)) => world.failed(&process, &error),
@@ -229,7 +229,7 @@ async fn load(
     entity: usize,
 ) -> Result<LoadedEntity, JournalError> {
     let id = world.notes().history.entities[entity].clone();
-    let journal = process.subject.journal();
+    let journal = process.journal();
     let head = journal.head(&id).await?;
     let mut done = BTreeMap::new();
     let mut records = Vec::new();
@@ -279,7 +279,7 @@ pub(crate) fn submit(
         record_response(&noted, &at, (number, attempt), &result);
         drop(tx.send(result));
     };
-    process.subject.journal().submit_with(batch, ack, Box::new(done));
+    process.journal().submit_with(batch, ack, Box::new(done));
     let dropped =
         || JournalError::FailedUnderWay { cause: "the journal dropped a batch's callback".into() };
     async move { rx.await.unwrap_or_else(|_| Err(dropped())) }

@@ -59,7 +59,7 @@ pub(crate) async fn all_serve(world: &Arc<World>) {
     for shard in world.shards() {
         if timeout(AVAILABILITY_TIMEOUT, serves(world, shard)).await.is_err() {
             let states: Vec<_> =
-                world.processes().iter().map(|p| format!("{:?}", p.subject.group(shard))).collect();
+                world.processes().iter().map(|p| format!("{:?}", p.log.group(shard))).collect();
             world.violated(format!("V: {shard} is unavailable: {}", states.join("; ")));
         }
     }
@@ -129,7 +129,7 @@ async fn barrier(world: &Arc<World>, shard: ShardId) -> Option<Position> {
         let leader = world.notes().leaders[usize::from(shard.0)];
         let leader = world.process(leader).into_iter();
         for process in leader.chain(world.processes()) {
-            let barrier = process.subject.journal().barrier(shard);
+            let barrier = process.journal().barrier(shard);
             if let Some(Ok(position)) = world.call(&process, barrier).await {
                 return Some(position);
             }
@@ -151,9 +151,9 @@ async fn replica(
     let process = loop {
         let process = world.process(member.node).filter(|p| p.member == member);
         match process {
-            Some(process) if process.subject.group(shard).applied >= upto => break process,
+            Some(process) if process.log.group(shard).applied >= upto => break process,
             process if Instant::now() >= until => {
-                let status = process.map(|process| process.subject.group(shard));
+                let status = process.map(|process| process.log.group(shard));
                 return Err(format!("V: {member} did not reach {upto} of {shard}: {status:?}"));
             }
             _ => sleep(Duration::from_millis(20)).await,
@@ -173,7 +173,7 @@ type Contents = (
 );
 
 async fn read(world: &World, process: &Process, shard: ShardId) -> Result<Contents, String> {
-    let journal = process.subject.journal();
+    let journal = process.journal();
     let node = process.node;
     let failed = |error: JournalError| format!("S: reading at node {node}: {error}");
     let entities: Vec<(usize, EntityId)> = {

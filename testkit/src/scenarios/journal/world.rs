@@ -2,15 +2,17 @@
 
 use std::{
     collections::BTreeMap,
-    future::Future,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
-use duractor_journal::{Env, JournalError, Member, NodeId, Replication, ShardId};
+use duractor_journal::{
+    Env, Journal, JournalError, LogJournal, Member, NodeId, Replication, ShardId,
+};
+use futures_util::TryFutureExt;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -21,14 +23,15 @@ use super::{
     history::{History, Moment},
     owners::Owners,
     plan::Plan,
-    subject::{Open, Subject},
 };
 use crate::{
     scenarios::storage,
     simulator::{
         env::SimEnv,
+        lock::Lock,
+        machines::call_process,
         network::{SimNetwork, Stop},
-        report::Trace,
+        recorder::Recorder,
         rng::Rng,
     },
 };
@@ -43,23 +46,17 @@ pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) planted: Option<Planted>,
     pub(crate) net: Arc<SimNetwork>,
-    open: Open,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
-    notes: Mutex<Notes>,
+    notes: Lock<Notes>,
     /// Set when clients and fault injection must stop.
     pub(crate) ending: AtomicBool,
-    /// Notified when a violation is found.
-    pub(crate) over: Notify,
-    begun: tokio::time::Instant,
+    pub(crate) recorder: Recorder,
 }
 
 /// The records of a run.
 pub(crate) struct Notes {
     pub(crate) history: History,
-    pub(crate) trace: Trace,
     pub(crate) rng: Rng,
-    pub(crate) faults: BTreeMap<&'static str, u64>,
-    pub(crate) violation: Option<String>,
     /// The last known leader of each shard.
     pub(crate) leaders: Vec<NodeId>,
     /// Whether all nodes lose power at the next acknowledgement.
@@ -71,7 +68,7 @@ pub(crate) struct Notes {
 /// A node: a disk and possibly a running process.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
-    state: Mutex<NodeState>,
+    state: Lock<NodeState>,
     frozen: AtomicBool,
     changed: Notify,
 }
@@ -92,12 +89,16 @@ struct NodeState {
 pub(crate) struct Process {
     pub(crate) node: NodeId,
     pub(crate) member: Member,
-    pub(crate) subject: Arc<dyn Subject>,
+    pub(crate) log: Arc<LogJournal>,
     pub(crate) owners: Owners,
     dead: AtomicBool,
 }
 
 impl Process {
+    pub(crate) fn journal(&self) -> &dyn Journal {
+        &*self.log
+    }
+
     pub(crate) fn is_dead(&self) -> bool {
         self.dead.load(Ordering::Relaxed)
     }
@@ -107,8 +108,8 @@ impl World {
     pub(crate) fn new(
         plan: Plan,
         planted: Option<Planted>,
-        open: Open,
-        (mut rng, print): (Rng, bool),
+        mut rng: Rng,
+        print: bool,
         history: History,
         on_start: fn(&Arc<World>, &Arc<Process>),
     ) -> Arc<Self> {
@@ -121,10 +122,7 @@ impl World {
         let nodes = (1..=plan.nodes).map(node).collect();
         let notes = Notes {
             history,
-            trace: Trace::new(print),
             rng: rng.fork(),
-            faults: BTreeMap::new(),
-            violation: None,
             leaders: vec![NodeId(1); shards],
             crash_at_ack: false,
             lull_until: None,
@@ -134,19 +132,17 @@ impl World {
             plan,
             planted,
             net,
-            open,
             nodes,
-            notes: Mutex::new(notes),
+            notes: Lock::new(notes),
             ending: AtomicBool::new(false),
-            over: Notify::new(),
-            begun: tokio::time::Instant::now(),
+            recorder: Recorder::new(print),
         })
     }
 
     // ----- recording
 
     pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 
     pub(crate) fn tick(&self) -> Moment {
@@ -164,22 +160,12 @@ impl World {
     /// Records a step. It always goes into the trace hash, and its text is printed only when
     /// tracing.
     pub(crate) fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        let now = self.begun.elapsed();
-        let mut notes = self.notes();
-        notes.trace.mix(mark ^ (now.as_millis() as u64) << 32);
-        notes.trace.line(|| format!("{:>8.3} s  {}", now.as_secs_f64(), text()));
-    }
-
-    pub(crate) fn fault(&self, kind: &'static str) {
-        *self.notes().faults.entry(kind).or_default() += 1;
+        self.recorder.log_step(mark, text);
     }
 
     /// Ends the run with a violation. Only the first one is kept.
     pub(crate) fn violated(&self, what: impl Into<String>) {
-        let what = what.into();
-        self.log_step(1, || format!("VIOLATION {what}"));
-        self.notes().violation.get_or_insert(what);
-        self.over.notify_one();
+        self.recorder.violated(what.into());
     }
 
     pub(crate) fn check(&self, found: Result<(), String>) {
@@ -226,7 +212,9 @@ impl World {
         }
         let mut replication = Replication::new(transport);
         replication.timing = self.plan.timing;
-        let opening = (self.open)(self.plan.log.clone(), self.env(&sim), replication);
+        let opening =
+            LogJournal::open_replicated(self.plan.log.clone(), self.env(&sim), replication)
+                .inspect_ok(|log| Journal::enable_early_elections(&**log));
         let opened = timeout(Duration::from_secs(30), opening).await;
         {
             let mut state = node.lock();
@@ -234,10 +222,10 @@ impl World {
                 return;
             }
             state.opening = false;
-            if let Ok(Ok(subject)) = opened {
+            if let Ok(Ok(log)) = opened {
                 let owners = Owners::new(self.plan.log.shards);
                 let dead = AtomicBool::new(false);
-                let process = Arc::new(Process { node: id, member, subject, owners, dead });
+                let process = Arc::new(Process { node: id, member, log, owners, dead });
                 state.process = Some(process.clone());
                 drop(state);
                 (self.on_start)(self, &process);
@@ -251,11 +239,8 @@ impl World {
     }
 
     fn env(&self, sim: &SimEnv) -> Env {
-        let mut env = sim.env();
         let late = self.planted == Some(Planted::AckBeforeFsync);
-        let bug = late.then_some(storage::Planted::AckBeforeFsync);
-        env.disk = storage::wrap(env.disk, bug);
-        env
+        storage::env_with(sim, late.then_some(storage::Planted::AckBeforeFsync))
     }
 
     fn open_failed(self: &Arc<Self>, id: NodeId, error: &JournalError) {
@@ -352,28 +337,14 @@ impl World {
 
     /// Makes a call on a process. Returns `None` if the process stopped before responding or did
     /// not respond within [`CALL_TIMEOUT`].
-    pub(crate) async fn call<T>(
+    pub(crate) fn call<T>(
         &self,
         process: &Process,
         call: impl Future<Output = T>,
-    ) -> Option<T> {
+    ) -> impl Future<Output = Option<T>> {
         let node = self.node(process.node);
-        node.thawed().await;
-        let mut call = std::pin::pin!(timeout(CALL_TIMEOUT, call));
-        let response = loop {
-            let changed = node.changed.notified();
-            if process.is_dead() {
-                return None;
-            }
-            tokio::select! {
-                biased;
-                () = changed => {}
-                response = &mut call => break response.ok()?,
-            }
-        };
-        // A frozen process's response is not delivered until it resumes.
-        node.thawed().await;
-        (!process.is_dead()).then_some(response)
+        let is_frozen = || node.frozen.load(Ordering::Relaxed);
+        call_process(&node.changed, is_frozen, || process.is_dead(), CALL_TIMEOUT, call)
     }
 
     /// Handles an error from a live process: checks that the injected faults explain it, and stops
@@ -421,11 +392,11 @@ impl Node {
             corrupted: false,
         };
         let (frozen, changed) = (AtomicBool::new(false), Notify::new());
-        Self { id, state: Mutex::new(state), frozen, changed }
+        Self { id, state: Lock::new(state), frozen, changed }
     }
 
     fn lock(&self) -> MutexGuard<'_, NodeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn sim(&self) -> Arc<SimEnv> {
@@ -449,15 +420,5 @@ impl Node {
     fn disk_faults(&self) -> (bool, bool) {
         let sim = self.sim();
         (sim.disk().has_failed(), sim.disk().has_flipped_bits())
-    }
-
-    async fn thawed(&self) {
-        loop {
-            let changed = self.changed.notified();
-            if !self.frozen.load(Ordering::Relaxed) {
-                return;
-            }
-            changed.await;
-        }
     }
 }

@@ -85,7 +85,7 @@ impl<'a> Truth<'a> {
             self.are_complete().await
         };
         world.eventually("the projections", attempt).await?;
-        world.check()?;
+        world.run.recorder.check()?;
         self.check_live()
     }
 
@@ -151,7 +151,7 @@ impl<'a> Truth<'a> {
                         "{model:?} of {node:?} has {found:?} for {entity:?}, not {expected:?}"
                     ));
                 }
-                self.world.run.notes().report.checked += found.len() as u64;
+                self.world.run.recorder.update(|report| report.checked += found.len() as u64);
             }
         }
         Ok(())

@@ -5,7 +5,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
@@ -21,7 +21,7 @@ use super::{
     run::{Model, Run},
     tables::{Caller, Tables},
 };
-use crate::simulator::{machines::Process, rng::Rng};
+use crate::simulator::{lock::Lock, machines::Process, rng::Rng};
 
 /// How long a sink waits for a reply.
 const TIMEOUT: Duration = Duration::from_millis(400);
@@ -32,8 +32,8 @@ const RARE_FACTOR: f64 = 12.0;
 
 pub(super) struct Database {
     run: Arc<Run>,
-    tables: Mutex<Tables>,
-    behavior: Mutex<Behavior>,
+    tables: Lock<Tables>,
+    behavior: Lock<Behavior>,
 }
 
 struct Behavior {
@@ -60,16 +60,17 @@ enum Fate {
 impl Database {
     pub(super) fn new(run: &Arc<Run>, rng: &mut Rng) -> Arc<Self> {
         let (rng, down_until) = (rng.fork(), Instant::now());
-        let behavior = Behavior { rng, latency_ms: [1; 2], failure_rate: 0.0, down_until }.into();
-        Arc::new(Self { run: run.clone(), tables: Mutex::default(), behavior })
+        let behavior =
+            Lock::new(Behavior { rng, latency_ms: [1; 2], failure_rate: 0.0, down_until });
+        Arc::new(Self { run: run.clone(), tables: Lock::default(), behavior })
     }
 
     pub(super) fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock()
     }
 
     fn behavior(&self) -> MutexGuard<'_, Behavior> {
-        self.behavior.lock().unwrap_or_else(PoisonError::into_inner)
+        self.behavior.lock()
     }
 
     /// Sets the latencies and the failure rate, and ends any outage.
@@ -134,12 +135,14 @@ impl DatabaseSink {
             sleep(delay).await;
             let result = transaction(&mut database.tables(), &database.run);
             let error = result.as_ref().err();
-            database.run.log_step(50 + u64::from(error.is_some()), || {
+            database.run.recorder.log_step(50 + u64::from(error.is_some()), || {
                 format!("database: {what} from node {node}, {caller:?}, {fate:?}: {error:?}")
             });
             match (fate, error) {
-                (Fate::Late, None) if delay > TIMEOUT => database.run.fault("commit_late"),
-                (Fate::ReplyLost | Fate::Misreported, None) => database.run.fault("reply_lost"),
+                (Fate::Late, None) if delay > TIMEOUT => database.run.recorder.fault("commit_late"),
+                (Fate::ReplyLost | Fate::Misreported, None) => {
+                    database.run.recorder.fault("reply_lost")
+                }
                 _ => {}
             }
             result

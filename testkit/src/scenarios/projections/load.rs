@@ -40,7 +40,7 @@ pub(super) async fn write(world: Arc<World>, mut rng: Rng) {
         let mark = u64::from(token.is_ok());
         world.log_step(mark, || format!("{first} to {number} for {entity:?}: {token:?}"));
         let Ok(token) = token else { continue };
-        run.notes().report.acked += 1;
+        run.recorder.update(|report| report.acked += 1);
         // A rebuild may miss the events of the other kinds, which are deleted.
         if matches!(entity.kind, Kind::Kept | Kind::Card) {
             for model in

@@ -23,9 +23,9 @@ mod run;
 mod tables;
 mod world;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use duractor::{sometimes, testing::replace_marks};
+use duractor::sometimes;
 use duractor_journal::ShardId;
 use futures_util::future::join;
 use tokio::{
@@ -34,16 +34,15 @@ use tokio::{
 };
 
 use self::{check::Truth, entities::Kind, queries::QueryReader, run::Run, world::World};
-use super::deployment::{Deployment, RECOVERY};
-use crate::{
-    simulator::splits::{self, has_splits},
-    simulator::{
-        env::paused_runtime,
-        machines::Site,
-        report::{Checked, Report, violated, watched},
-        rng::Rng,
-        watchdog::watch_seed,
-    },
+use super::{
+    deployment::{Deployment, RECOVERY, simulate_with_marks},
+    seed::run_seed,
+};
+use crate::simulator::{
+    machines::Site,
+    report::{Checked, Report, violated},
+    rng::Rng,
+    splits::{self, has_splits},
 };
 
 pub use planted::Defect;
@@ -57,28 +56,17 @@ const CALM: Duration = Duration::from_secs(1);
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
 pub fn run(seed: u64, defect: Option<Defect>, trace: bool) -> Report {
-    let _watched = watch_seed("projections", seed, defect.map(Defect::name), trace);
-    planted::plant(defect);
-    replace_marks(Some(BTreeMap::new()));
-    let mut report = watched(|report| {
-        paused_runtime()?.block_on(async {
-            let mut rng = Rng::new(seed);
-            let splits = has_splits(seed) || defect == Some(Defect::SplitRepeatsEvents);
-            let run = Run::new(&mut rng, splits.then_some(seed), trace);
-            run.log_step(90, || format!("{:?}", run.plan));
-            let world = World::new(&run, &mut rng);
-            world.database.tables().is_unfenced = defect == Some(Defect::SinkUnfenced);
-            let checked = live(&world, &mut rng).await;
-            world.finish().await;
-            let mut notes = run.notes();
-            let (trace, lives) = (notes.trace.hash, run.plan.nodes.into());
-            *report = Report { trace, lives, ..std::mem::take(&mut notes.report) };
-            report.violation.take().map_or(checked, Err)
-        })
-    });
-    report.counts.extend(replace_marks(None).unwrap_or_default());
-    planted::plant(None);
-    report
+    let scenario = async |rng: &mut Rng| {
+        let splits = has_splits(seed) || defect == Some(Defect::SplitRepeatsEvents);
+        let run = Run::new(rng, splits.then_some(seed), trace);
+        run.recorder.log_step(90, || format!("{:?}", run.plan));
+        let world = World::new(&run, rng);
+        world.database.tables().is_unfenced = defect == Some(Defect::SinkUnfenced);
+        let checked = live(&world, rng).await;
+        world.finish().await;
+        (Report { lives: run.plan.nodes.into(), ..run.recorder.report() }, checked)
+    };
+    run_seed("projections", seed, defect, trace, || simulate_with_marks(seed, scenario))
 }
 
 async fn live(world: &Arc<World>, rng: &mut Rng) -> Checked {
@@ -100,7 +88,7 @@ async fn live(world: &Arc<World>, rng: &mut Rng) -> Checked {
     faults::impair(world, rng);
     for _ in 0..run.plan.load_ms / STEP.as_millis() as u64 {
         sleep(STEP).await;
-        world.check()?;
+        run.recorder.check()?;
         if rng.chance(run.plan.fault_rate) {
             faults::inject(world, rng);
         }
@@ -126,7 +114,7 @@ async fn live(world: &Arc<World>, rng: &mut Rng) -> Checked {
 
 /// Fails while a node has not learned that it lost a replica, which may still have deleted events.
 fn no_extra_replica(world: &World) -> Result<(), String> {
-    let clusters: Vec<_> = world.processes().iter().filter_map(|it| it.up().cluster).collect();
+    let clusters: Vec<_> = world.clusters().collect();
     let replicas = |shard| clusters.iter().filter(|it| it.journal().has_replica(shard)).count();
     // Every member has shard 0.
     let extra =
@@ -150,6 +138,7 @@ fn start_clients(world: &Arc<World>, rng: &mut Rng) -> JoinSet<()> {
 
 /// Returns whether a node has to read a shard from another node.
 fn lacks_a_replica(world: &World) -> bool {
-    let mut clusters = world.processes().into_iter().filter_map(|process| process.up().cluster);
-    clusters.any(|cluster| !cluster.groups().group(ShardId(0)).voters.contains(&cluster.me()))
+    world
+        .clusters()
+        .any(|cluster| !cluster.groups().group(ShardId(0)).voters.contains(&cluster.me()))
 }

@@ -12,8 +12,7 @@ use super::{
 };
 use crate::{
     scenarios::deployment::Deployment,
-    simulator::network::Stop,
-    simulator::{machines::Site, rng::Rng},
+    simulator::{machines::Site, network::Stop, rng::Rng},
 };
 
 async fn pause(most_ms: u64, rng: &mut Rng) {
@@ -23,7 +22,7 @@ async fn pause(most_ms: u64, rng: &mut Rng) {
 /// Installs a release with a rolling restart.
 pub(super) async fn upgrade(world: Arc<World>, release: Release, mut rng: Rng) {
     pause(world.run.plan.load_ms / 3, &mut rng).await;
-    world.run.fault("upgrade");
+    world.fault("upgrade");
     let mut nodes = world.ids();
     while !nodes.is_empty() {
         let node = nodes.swap_remove(rng.index(nodes.len()));
@@ -54,7 +53,7 @@ pub(super) async fn give_orders(world: Arc<World>, mut rng: Rng) {
         let model = Model::ALL[rng.index(Model::ALL.len())];
         let resets = world.run.plan.resets && rng.chance(0.8);
         let kind = if resets { "reset" } else { "pause" };
-        world.run.fault(kind);
+        world.fault(kind);
         world.run.notes().reset.extend(resets.then_some(model));
         world.log_step(42, || format!("{kind} {model:?}"));
         let paused = Duration::from_millis(rng.below(800));

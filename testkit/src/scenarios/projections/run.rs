@@ -2,18 +2,14 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use duractor::{FailurePolicy, SinkError};
 use duractor_journal::NodeId;
-use tokio::time::Instant;
 
 use super::entities::{Entity, Fact, Kind, has_tag, query};
-use crate::simulator::{
-    report::{Report, Trace, Violation},
-    rng::Rng,
-};
+use crate::simulator::{lock::Lock, recorder::Recorder, rng::Rng};
 
 /// The key of the entities whose poison events never succeed, and must be discarded.
 pub(super) const FATAL_KEY: usize = 0;
@@ -133,8 +129,6 @@ impl Plan {
 
 #[derive(Default)]
 pub(super) struct Notes {
-    pub(super) report: Report,
-    pub(super) trace: Trace,
     /// The last number that was written. They start at 1.
     pub(super) written: u64,
     /// The curable poison events up to this number succeed.
@@ -148,18 +142,18 @@ pub(super) struct Notes {
 
 pub(super) struct Run {
     pub(super) plan: Plan,
-    began: Instant,
-    notes: Mutex<Notes>,
+    pub(super) recorder: Recorder,
+    notes: Lock<Notes>,
 }
 
 impl Run {
     pub(super) fn new(rng: &mut Rng, splits: Option<u64>, trace: bool) -> Arc<Self> {
-        let notes = Mutex::new(Notes { trace: Trace::new(trace), ..Notes::default() });
-        Arc::new(Self { plan: Plan::draw(rng, splits), began: Instant::now(), notes })
+        let recorder = Recorder::new(trace).time_shift(8);
+        Arc::new(Self { plan: Plan::draw(rng, splits), recorder, notes: Lock::default() })
     }
 
     pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 
     /// Rejects an event of a main projection if it is poison at present.
@@ -169,25 +163,10 @@ impl Run {
                 if self.plan.is_poison(entity, number)
                     && (entity.key == FATAL_KEY || number > self.notes().cured) =>
             {
-                self.fault("poison_event");
+                self.recorder.fault("poison_event");
                 Err(SinkError::rejected(format!("{number} is poison")))
             }
             _ => Ok(()),
         }
-    }
-
-    pub(super) fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        let (mut notes, ms) = (self.notes(), self.began.elapsed().as_millis() as u64);
-        notes.trace.mix(mark ^ (ms << 8));
-        notes.trace.line(|| format!("{ms:>6} ms  {}", text()));
-    }
-
-    pub(super) fn fault(&self, kind: &'static str) {
-        self.notes().report.fault(kind, 1);
-    }
-
-    pub(super) fn violated(&self, what: String) {
-        self.log_step(99, || format!("VIOLATION {what}"));
-        self.notes().report.violation.get_or_insert(Violation(what));
     }
 }

@@ -190,7 +190,7 @@ impl Tables {
         });
         if !is_kept {
             let Promise { entity, number, .. } = promise;
-            run.violated(format!(
+            run.recorder.violated(format!(
                 "L: version {version} of {model:?} lacks {number} of {entity:?} after `wait_for`"
             ));
         }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use duractor::{NodeBuilder, ProjectionSpec};
@@ -19,9 +19,10 @@ use crate::{
     scenarios::deployment::Deployment,
     simulator::{
         disk::DiskFaults,
+        lock::Lock,
         machines::{Boot, Machines, Process, Site},
         network::NetConfig,
-        report::Checked,
+        recorder::Recorder,
         rng::Rng,
     },
 };
@@ -30,7 +31,7 @@ pub(super) struct World {
     pub(super) run: Arc<Run>,
     pub(super) database: Arc<Database>,
     machines: Machines,
-    hosts: Mutex<Hosts>,
+    hosts: Lock<Hosts>,
 }
 
 #[derive(Default)]
@@ -47,11 +48,11 @@ impl World {
         let disk = DiskFaults { unordered_names: rng.chance(0.5), ..DiskFaults::default() };
         let machines = Machines::new(run.plan.nodes, NetConfig::default(), &disk, rng);
         let database = Database::new(run, rng);
-        Arc::new(Self { run: run.clone(), database, machines, hosts: Mutex::default() })
+        Arc::new(Self { run: run.clone(), database, machines, hosts: Lock::default() })
     }
 
     pub(super) fn hosts(&self) -> MutexGuard<'_, Hosts> {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hosts.lock()
     }
 
     /// Returns the version and the rows that readers of a process's embedded read model see.
@@ -68,28 +69,11 @@ impl World {
         };
         model.read(read).await.map_err(|error| format!("node {}: {error}", process.node))
     }
-
-    /// Stops all nodes, and adds the hashes of their disks and their network to the trace.
-    pub(super) async fn finish(&self) {
-        self.run.notes().trace.mix(self.machines.net.trace_hash());
-        for place in self.machines.nodes.values() {
-            self.run.notes().trace.mix(place.sim().disk().trace_hash());
-        }
-        self.close().await;
-    }
 }
 
 impl Deployment for World {
     fn shards(&self) -> u16 {
         self.run.plan.shards
-    }
-
-    fn count(&self, what: &'static str) {
-        self.run.notes().report.count(what);
-    }
-
-    fn check(&self) -> Checked {
-        self.run.notes().report.violation.clone().map_or(Ok(()), Err)
     }
 }
 
@@ -98,22 +82,8 @@ impl Site for World {
         &self.machines
     }
 
-    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
-        self.run.log_step(mark, text);
-    }
-
-    fn violated(&self, what: String) {
-        self.run.violated(what);
-    }
-
-    fn start_failed(&self) {
-        self.count("starts_failed");
-    }
-
-    fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
-        if !process.is_dead() {
-            self.violated(what);
-        }
+    fn recorder(&self) -> &Recorder {
+        &self.run.recorder
     }
 
     fn stopped(&self, boot: Boot) {
@@ -125,9 +95,7 @@ impl Site for World {
     }
 
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
-        let mut config = self.base_config(id);
-        config.push(("log.segment_bytes", self.run.plan.segment_bytes.to_string()));
-        config
+        self.base_config(id, self.run.plan.segment_bytes)
     }
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {

@@ -35,35 +35,28 @@ mod planted;
 mod read;
 pub mod snapshot;
 
+use crate::simulator::names::named_enum;
+
 pub use crate::simulator::report::{Report, Violation};
 pub use planted::Planted;
-pub(crate) use planted::wrap;
+pub(crate) use planted::env_with;
 
-/// A scenario that is run over many seeds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scenario {
-    /// Crashes and faults of the log; see [`log`].
-    Log,
-    /// Crashes and faults of the snapshot store; see [`snapshot`].
-    Snapshot,
-    /// Bit flips in the files of both; see [`flips`].
-    Flips,
+named_enum! {
+    /// A scenario that is run over many seeds.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Scenario {
+        /// Crashes and faults of the log; see [`log`].
+        Log = "log",
+        /// Crashes and faults of the snapshot store; see [`snapshot`].
+        Snapshot = "snapshot",
+        /// Bit flips in the files of both; see [`flips`].
+        Flips = "flips",
+    }
+    pub fn name;
+    const ALL: [Self; 3];
 }
 
 impl Scenario {
-    /// All scenarios.
-    pub const ALL: [Scenario; 3] = [Scenario::Log, Scenario::Snapshot, Scenario::Flips];
-
-    /// Returns the command-line name.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Scenario::Log => "log",
-            Scenario::Snapshot => "snapshot",
-            Scenario::Flips => "flips",
-        }
-    }
-
     /// Runs one seed. If `trace` is set, prints every step to standard error.
     #[must_use]
     pub fn run(self, seed: u64, planted: Option<Planted>, trace: bool) -> Report {

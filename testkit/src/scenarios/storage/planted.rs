@@ -11,56 +11,44 @@ use std::{
     },
 };
 
-use duractor_journal::disk::{Disk, DiskFile, DiskLock};
+use duractor_journal::{
+    Env,
+    disk::{Disk, DiskFile, DiskLock},
+};
 
 use super::Scenario;
-use crate::simulator::report::{Checked, Report, watched};
+use crate::{
+    scenarios::planting::{Bug, bugs, with_bug},
+    simulator::{
+        env::SimEnv,
+        report::{Checked, Report, watched},
+    },
+};
 
-/// A bug in the storage layer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Planted {
-    /// Writes are acknowledged before they are fsynced. The fsync happens before the next write.
-    AckBeforeFsync,
-    /// A corrupted frame followed by durable frames is truncated as if it were a torn tail.
-    CutAtDamage,
-    /// A snapshot is loaded without verifying its checksum.
-    UncheckedSnapshot,
-    /// Frames also pass verification in a different file or at a different offset.
-    UnboundFrames,
-    /// The remains of a torn tail are not zeroed.
-    LeftoverTail,
-    /// On open, the last group commit is fsynced but not rewritten.
-    NoRewrite,
-    /// Directories are not synced.
-    NoDirSync,
+bugs! {
+    /// A bug in the storage layer.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Planted {
+        /// Writes are acknowledged before they are fsynced. The fsync happens before the next
+        /// write.
+        AckBeforeFsync = "ack-before-fsync";
+        /// A corrupted frame followed by durable frames is truncated as if it were a torn tail.
+        CutAtDamage = "cut-at-damage", plants journal::CutAtDamage;
+        /// A snapshot is loaded without verifying its checksum.
+        UncheckedSnapshot = "unchecked-snapshot", plants snapshot::UncheckedValues;
+        /// Frames also pass verification in a different file or at a different offset.
+        UnboundFrames = "unbound-frames", plants journal::UnboundFrames;
+        /// The remains of a torn tail are not zeroed.
+        LeftoverTail = "leftover-tail", plants journal::LeftoverTail;
+        /// On open, the last group commit is fsynced but not rewritten.
+        NoRewrite = "no-rewrite";
+        /// Directories are not synced.
+        NoDirSync = "no-dir-sync";
+    }
+    const ALL: [Self; 7];
 }
 
 impl Planted {
-    /// All bugs.
-    pub const ALL: [Planted; 7] = [
-        Planted::AckBeforeFsync,
-        Planted::CutAtDamage,
-        Planted::UncheckedSnapshot,
-        Planted::UnboundFrames,
-        Planted::LeftoverTail,
-        Planted::NoRewrite,
-        Planted::NoDirSync,
-    ];
-
-    /// Returns the command-line name.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Planted::AckBeforeFsync => "ack-before-fsync",
-            Planted::CutAtDamage => "cut-at-damage",
-            Planted::UncheckedSnapshot => "unchecked-snapshot",
-            Planted::UnboundFrames => "unbound-frames",
-            Planted::LeftoverTail => "leftover-tail",
-            Planted::NoRewrite => "no-rewrite",
-            Planted::NoDirSync => "no-dir-sync",
-        }
-    }
-
     /// Returns the bug with the given name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Planted> {
@@ -79,42 +67,21 @@ impl Planted {
         }
     }
 
-    /// Returns whether this build can plant the bug. Bugs inside the crates require the `planted`
+    /// Returns whether this build can plant the bug. Bugs inside other crates need the `planted`
     /// feature.
     #[must_use]
     pub fn available(self) -> bool {
-        cfg!(feature = "planted") || self.on_disk()
-    }
-
-    fn on_disk(self) -> bool {
-        use Planted::{AckBeforeFsync, NoDirSync, NoRewrite};
-        matches!(self, AckBeforeFsync | NoRewrite | NoDirSync)
+        self.is_available()
     }
 }
 
-/// Plants a bug inside the crates on this thread, or removes it.
-#[cfg(feature = "planted")]
-pub(super) fn plant(bug: Option<Planted>) {
-    use duractor_journal::planted::Planted as InLog;
-    duractor_journal::planted::plant(match bug {
-        Some(Planted::CutAtDamage) => Some(InLog::CutAtDamage),
-        Some(Planted::UnboundFrames) => Some(InLog::UnboundFrames),
-        Some(Planted::LeftoverTail) => Some(InLog::LeftoverTail),
-        _ => None,
-    });
-    let unchecked = bug == Some(Planted::UncheckedSnapshot);
-    duractor_snapshot::planted::plant_unchecked_values(unchecked);
-}
-
-#[cfg(not(feature = "planted"))]
-pub(super) fn plant(_bug: Option<Planted>) {}
-
-/// Wraps the disk if `bug` is a disk-level bug.
-pub(crate) fn wrap(disk: Arc<dyn Disk>, bug: Option<Planted>) -> Arc<dyn Disk> {
-    match bug {
-        Some(bug) if bug.on_disk() => Arc::new(Wrapped { disk, bug }),
-        _ => disk,
+/// Returns a process's environment. Its disk is wrapped if `bug` is not inside the crates.
+pub(crate) fn env_with(sim: &SimEnv, bug: Option<Planted>) -> Env {
+    let mut env = sim.env();
+    if let Some(bug) = bug.filter(|bug| bug.switch().is_none()) {
+        env.disk = Arc::new(Wrapped { disk: env.disk, bug });
     }
+    env
 }
 
 struct Wrapped {
@@ -221,8 +188,5 @@ pub(crate) fn checked(
     planted: Option<Planted>,
     seed: impl FnOnce(&mut Report) -> Checked,
 ) -> Report {
-    plant(planted);
-    let report = watched(seed);
-    plant(None);
-    report
+    with_bug(planted, || watched(seed))
 }

@@ -6,10 +6,11 @@
 //! |---|---|
 //! | `wires` | a node's links |
 //! | `place` | a machine: a disk and an optional process |
-//! | `site` | operations on machines |
-//! | `life` | process startup |
+//! | `call` | calls on a process that may freeze or end |
+//! | `site` | operations on machines; process startup |
 //! | `whole` | the check that a cluster is fully replicated |
 
+mod call;
 mod place;
 mod site;
 mod whole;
@@ -27,6 +28,7 @@ use std::{
 use duractor_journal::NodeId;
 
 pub(crate) use self::{
+    call::call_process,
     place::{Machine, Process},
     site::Site,
     whole::is_fully_replicated,
@@ -89,6 +91,20 @@ impl Machines {
     /// Returns the listen addresses of all nodes.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.keys().map(|id| SimNetwork::address(*id)).collect()
+    }
+
+    /// Returns the configuration that every simulated node has.
+    pub(crate) fn config(&self, id: NodeId, shards: u16) -> Vec<(&'static str, String)> {
+        vec![
+            ("node.number", id.0.to_string()),
+            ("node.data_dir", "/data".into()),
+            ("cluster.name", "simulated".into()),
+            ("cluster.shards", shards.to_string()),
+            ("net.listen", SimNetwork::address(id)),
+            ("discovery.seeds", self.addresses().join(",")),
+            ("timing.settle_ms", "300".into()),
+            ("timing.operation_timeout_ms", "5000".into()),
+        ]
     }
 
     fn next_boot(&self) -> Boot {

@@ -1,7 +1,7 @@
 //! A simulated machine: a disk and an optional process.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, MutexGuard,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -10,12 +10,12 @@ use duractor_journal::NodeId;
 use tokio::{sync::Notify, task::AbortHandle, time::Instant};
 
 use super::{Boot, wires::SimLinks};
-use crate::simulator::env::SimEnv;
+use crate::simulator::{env::SimEnv, lock::Lock};
 
 /// A simulated machine: a disk and an optional process.
 pub(crate) struct Machine {
     pub(crate) id: NodeId,
-    state: Mutex<MachineState>,
+    state: Lock<MachineState>,
     pub(super) changed: Notify,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Process {
     pub(crate) boot: Boot,
     pub(super) wires: Arc<SimLinks>,
     pub(super) dead: AtomicBool,
-    pub(super) up: Mutex<Up>,
+    pub(super) up: Lock<Up>,
 }
 
 /// The components of a process that have started.
@@ -55,7 +55,7 @@ impl Process {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Up> {
-        self.up.lock().unwrap_or_else(PoisonError::into_inner)
+        self.up.lock()
     }
 }
 
@@ -63,11 +63,11 @@ impl Machine {
     pub(super) fn new(id: NodeId, sim: SimEnv) -> Self {
         let sim = Arc::new(sim);
         let state = MachineState { sim, disks: 0, process: None, life: None, frozen: None };
-        Self { id, state: Mutex::new(state), changed: Notify::new() }
+        Self { id, state: Lock::new(state), changed: Notify::new() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, MachineState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn sim(&self) -> Arc<SimEnv> {
@@ -91,15 +91,5 @@ impl Machine {
             state.frozen = Some(until);
         }
         longer
-    }
-
-    pub(super) async fn thawed(&self) {
-        loop {
-            let changed = self.changed.notified();
-            if !self.is_frozen() {
-                return;
-            }
-            changed.await;
-        }
     }
 }

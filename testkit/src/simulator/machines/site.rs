@@ -3,7 +3,7 @@
 use std::{
     future::Future,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -17,11 +17,11 @@ use duractor::{
 use duractor_journal::{NodeId, ShardId};
 use tokio::{
     task::AbortHandle,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 
-use super::{Boot, Machine, Machines, Process, wires::SimLinks};
-use crate::simulator::{env::SimEnv, network::Stop};
+use super::{Boot, Machine, Machines, Process, call_process, wires::SimLinks};
+use crate::simulator::{env::SimEnv, lock::Lock, network::Stop, recorder::Recorder, rng::Rng};
 
 /// A timeout longer than any run, for callers that have their own bound.
 const LONGEST: Duration = Duration::from_secs(3_600);
@@ -33,23 +33,23 @@ const CLOSE_YIELDS: usize = 2_000;
 pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn machines(&self) -> &Machines;
 
-    /// Records a trace event: always its mark, and its text if tracing is enabled.
-    fn log_step(&self, mark: u64, text: impl FnOnce() -> String);
+    fn recorder(&self) -> &Recorder;
 
-    /// Records an invariant violation.
-    fn violated(&self, what: String);
+    /// Records an invariant violation. Only the first one is reported.
+    fn violated(&self, what: impl Into<String>) {
+        self.recorder().violated(what.into());
+    }
 
-    /// Records that a process failed to start and will retry.
-    fn start_failed(&self);
-
-    /// Records that a process cannot use its disk. This is a violation unless a disk fault explains
-    /// it.
-    fn disk_unusable(self: &Arc<Self>, _: &Process, what: String) {
-        self.violated(what);
+    /// Records that a process cannot use its disk. This is a violation unless the process has ended
+    /// or a disk fault explains it.
+    fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
+        if !process.is_dead() {
+            self.violated(what);
+        }
     }
 
     /// Records that a process has ended.
-    fn stopped(&self, boot: Boot);
+    fn stopped(&self, _: Boot) {}
 
     /// Returns the injectable dependencies of a process.
     fn env(&self, sim: &SimEnv) -> Env {
@@ -78,7 +78,30 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     /// Registers the application with a node.
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder;
 
+    // ----- recording
+
+    /// Records a trace event: always its mark, and its text if tracing is enabled.
+    fn log_step(&self, mark: u64, text: impl FnOnce() -> String) {
+        self.recorder().log_step(mark, text);
+    }
+
+    fn count(&self, what: &'static str) {
+        self.recorder().count(what);
+    }
+
+    fn fault(&self, kind: &'static str) {
+        self.recorder().fault(kind);
+    }
+
     // ----- accessors
+
+    fn ids(&self) -> Vec<NodeId> {
+        self.machines().nodes.keys().copied().collect()
+    }
+
+    fn any_node(&self, rng: &mut Rng) -> NodeId {
+        NodeId(1 + rng.index(self.machines().nodes.len()) as u32)
+    }
 
     fn place(&self, id: NodeId) -> &Machine {
         &self.machines().nodes[&id]
@@ -97,9 +120,19 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         places.filter_map(|place| place.lock().process.clone()).collect()
     }
 
+    /// Picks a random machine, and returns its process if it can accept commands.
+    fn any_process(&self, rng: &mut Rng) -> Option<(Arc<Process>, Arc<Node>)> {
+        self.process(self.any_node(rng))
+    }
+
+    /// Returns the cluster handles of all processes that have one.
+    fn clusters(&self) -> impl Iterator<Item = Cluster> {
+        self.processes().into_iter().filter_map(|process| process.up().cluster)
+    }
+
     // ----- operations
 
-    /// Starts a process running [`life::live`], unless the machine already has one.
+    /// Starts a process running [`live`], unless the machine already has one.
     fn start(self: &Arc<Self>, id: NodeId, form: bool) {
         let boot = self.machines().next_boot();
         let mut state = self.place(id).lock();
@@ -111,7 +144,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             boot,
             wires: SimLinks::new(&self.machines().net, id),
             dead: AtomicBool::new(false),
-            up: Mutex::default(),
+            up: Lock::default(),
         });
         state.process = Some(process.clone());
         state.sim.disk().restart();
@@ -164,6 +197,15 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
                 self.stop(id, Stop::Killed);
             }
         }
+    }
+
+    /// Shuts a node down gracefully in the background, and starts it again after `away_ms`.
+    fn restart(self: &Arc<Self>, node: NodeId, away_ms: u64) {
+        let site = self.clone();
+        tokio::spawn(async move {
+            site.shut_down(node).await;
+            site.restart_after(node, away_ms);
+        });
     }
 
     fn restart_after(self: &Arc<Self>, id: NodeId, ms: u64) {
@@ -257,25 +299,8 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         time_limit: Duration,
         call: impl Future<Output = T> + Send,
     ) -> impl Future<Output = Option<T>> + Send {
-        async move {
-            let place = self.place(process.node);
-            place.thawed().await;
-            let mut call = std::pin::pin!(timeout(time_limit, call));
-            let reply = loop {
-                let changed = place.changed.notified();
-                if process.is_dead() {
-                    return None;
-                }
-                tokio::select! {
-                    biased;
-                    () = changed => {}
-                    reply = &mut call => break reply.ok()?,
-                }
-            };
-            // A frozen process's reply is not delivered until it resumes.
-            place.thawed().await;
-            (!process.is_dead()).then_some(reply)
-        }
+        let place = self.place(process.node);
+        call_process(&place.changed, || place.is_frozen(), || process.is_dead(), time_limit, call)
     }
 }
 
@@ -312,7 +337,7 @@ async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form:
         if let ClusterError::TimedOut { .. } = &error {
             stop_waiting_for(site, process.node);
         }
-        site.start_failed();
+        site.count("starts_failed");
         sleep(Duration::from_millis(100)).await;
     }
 }
@@ -320,7 +345,7 @@ async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form:
 /// Acts as the operator when a node has lost its disk and cannot rejoin: replicas that discarded a
 /// log tail may be waiting for that disk, and the node needs them in order to be admitted.
 fn stop_waiting_for<S: Site>(site: &Arc<S>, lost: NodeId) {
-    for cluster in site.processes().iter().filter_map(|process| process.up().cluster) {
+    for cluster in site.clusters() {
         let groups = cluster.groups();
         let mut absent = (0..groups.shards()).flat_map(|n| groups.group(ShardId(n)).waiting_for);
         if absent.all(|member| member.node == lost) {

@@ -25,7 +25,7 @@ mod link;
 mod state;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, MutexGuard, Weak},
     time::Duration,
 };
 
@@ -41,7 +41,7 @@ use tokio::{
 };
 
 use self::state::{Call, State};
-use crate::simulator::rng::Rng;
+use crate::simulator::{lock::Lock, rng::Rng};
 
 /// Maximum frame size: the minimum that the transport contract requires.
 const MAX_FRAME_BYTES: usize = 64 << 20;
@@ -143,7 +143,7 @@ pub struct SimNetwork {
 }
 
 struct NetworkContext {
-    state: Mutex<State>,
+    state: Lock<State>,
     /// Notified when an event is due before the delivery task would wake up.
     sooner: Notify,
 }
@@ -152,7 +152,7 @@ impl SimNetwork {
     /// Creates an empty network whose random choices derive from `seed`.
     #[must_use]
     pub fn new(seed: u64, config: NetConfig) -> Arc<Self> {
-        let state = Mutex::new(State::new(seed, config));
+        let state = Lock::new(State::new(seed, config));
         let shared = Arc::new(NetworkContext { state, sooner: Notify::new() });
         let delivery_task = tokio::spawn(run_delivery(Arc::downgrade(&shared))).abort_handle();
         Arc::new(Self { shared, delivery_task })
@@ -289,7 +289,7 @@ impl Drop for SimNetwork {
 
 impl NetworkContext {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Modifies the state, and wakes the delivery task if an event is now due in an earlier

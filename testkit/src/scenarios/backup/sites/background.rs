@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     scenarios::deployment::Deployment,
-    simulator::{machines::Site, rng::Rng},
+    simulator::{lock::Lock, machines::Site, rng::Rng},
 };
 
 /// The longest pause between two writes to multi-site entities, and the longest delay of an alarm.
@@ -37,7 +37,7 @@ pub(super) async fn inject_faults(wan: Arc<Wan>, ms: u64, mut rng: Rng) {
         }
         if rng.chance(rate / 2.0) {
             wan.state().cut.insert((rng.index(worlds.len()), rng.index(worlds.len())));
-            wan.run.fault("partition_between_sites");
+            wan.run.recorder.fault("partition_between_sites");
         } else if rng.chance(0.03) {
             wan.state().cut.pop_first();
         }
@@ -64,12 +64,12 @@ pub(super) async fn direct_clients(wan: Arc<Wan>, load: Arc<Load>, mut rng: Rng)
 #[derive(Default)]
 pub(super) struct Writes {
     pub(super) next: AtomicU64,
-    acked: Mutex<BTreeSet<u64>>,
+    acked: Lock<BTreeSet<u64>>,
 }
 
 impl Writes {
     pub(super) fn acked(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.acked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acked.lock()
     }
 
     pub(super) async fn write_everywhere(
@@ -84,7 +84,7 @@ impl Writes {
             let (node, ms) = (world.any_node(&mut rng), 1 + rng.below(ALARM_MS));
             if world.on(node, |node| entities::write(node, number)).await.is_ok() {
                 self.acked().insert(number);
-                wan.run.count("multi_site_writes");
+                wan.run.recorder.count("multi_site_writes");
             }
             // Only the primary accepts this.
             let _ = world.on(node, |node| entities::set_alarm(node, number, ms)).await;

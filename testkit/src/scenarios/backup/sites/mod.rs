@@ -36,14 +36,17 @@ use super::{
     check::{Bounds, Contents},
     entities::{ERASED, read, touch},
     load::Load,
+    run::Run,
 };
 use crate::{
-    scenarios::deployment::{Deployment, RECOVERY},
+    scenarios::{
+        deployment::{Deployment, RECOVERY},
+        seed::run_seed,
+    },
     simulator::{
         machines::Site,
         report::{Checked, Report, Violation, violated},
         rng::Rng,
-        watchdog::watch_seed,
     },
 };
 
@@ -53,16 +56,13 @@ const FOREVER: Timestamp = Timestamp(u64::MAX);
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
 pub fn run(seed: u64, defect: Option<Defect>, trace: bool) -> Report {
-    let _watched = watch_seed("sites", seed, defect.map(Defect::name), trace);
-    planted::plant(defect);
-    let report = super::simulate(seed, trace, async |run, rng| {
+    let scenario = async |run: &Arc<Run>, rng: &mut Rng| {
         let mut operator = Operator { wan: Wan::new(run, rng), primary: 0, token: 0 };
         let checked = operator.run(rng).await;
         operator.wan.finish().await;
         checked
-    });
-    planted::plant(None);
-    report
+    };
+    run_seed("sites", seed, defect, trace, || super::simulate(seed, trace, scenario))
 }
 
 struct Operator {
@@ -166,22 +166,23 @@ impl Operator {
             let switched = match verifying {
                 None | Some(Err(SiteError::Rejected(_))) => site.switchover().await,
                 Some(status) => match status?.verification {
-                    Some(it) if it.is_complete || it.mismatch.is_some() => {
-                        site.verified_switchover().await.inspect(|_| run.count("migrations"))
-                    }
+                    Some(it) if it.is_complete || it.mismatch.is_some() => site
+                        .verified_switchover()
+                        .await
+                        .inspect(|_| run.recorder.count("migrations")),
                     _ => return Err(SiteError::Unavailable(format!("{:?}", site.status().await))),
                 },
             };
-            run.log_step(92, || format!("switchover: {switched:?}"));
+            run.recorder.log_step(92, || format!("switchover: {switched:?}"));
             if let Err(error @ SiteError::Mismatch(_)) = &switched {
-                run.violated(format!("C: {error}"));
+                run.recorder.violated(format!("C: {error}"));
             }
             switched
         };
         wan.world(site)
             .eventually("a switchover", async || wan.operate(site, switch).await)
             .await?;
-        run.count("switchovers");
+        run.recorder.count("switchovers");
         self.note_primary(site).await
     }
 
@@ -191,7 +192,7 @@ impl Operator {
         (options.force, options.discard_delayed) = (rng.chance(0.5), rng.chance(0.3));
         let attempt = async || wan.operate(site, async |it| it.promote(options).await).await;
         let promoted = wan.world(site).eventually("the promotion", attempt).await?;
-        wan.run.count("promotions");
+        wan.run.recorder.count("promotions");
         self.note_primary(site).await.map(|()| promoted.lost_after.unwrap_or_default())
     }
 
@@ -233,7 +234,7 @@ impl Operator {
         if self.until(last, |it| it.primary == NAMES[self.primary]).await?.role == SiteRole::Fenced
         {
             self.wan.create(last, Some(self.primary), rng).await?;
-            self.wan.run.count("sites_rebuilt");
+            self.wan.run.recorder.count("sites_rebuilt");
         }
         self.switch_to(last, true).await?;
         match Contents::read(&self.wan.world(last), FIRST).await? {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, MutexGuard, Weak},
     time::Duration,
 };
 
@@ -24,6 +24,7 @@ use super::{
 use crate::{
     scenarios::deployment::Deployment,
     simulator::{
+        lock::Lock,
         machines::{Process, Site},
         report::Checked,
         rng::Rng,
@@ -45,7 +46,7 @@ pub(super) struct Wan {
     pub(super) bucket: Arc<Bucket>,
     /// Whether the last site reads the first one's backups.
     uses_bucket: bool,
-    state: Mutex<State>,
+    state: Lock<State>,
 }
 
 pub(super) struct State {
@@ -65,13 +66,13 @@ impl Wan {
         let nodes = (0..2 + rng.index(2)).map(|_| [1, 3][rng.index(2)]).collect();
         let (worlds, handles, cut) = Default::default();
         let state =
-            Mutex::new(State { rng: rng.fork(), worlds, handles, cut, isolated: None, loss: 0.0 });
+            Lock::new(State { rng: rng.fork(), worlds, handles, cut, isolated: None, loss: 0.0 });
         let (bucket, uses_bucket) = (Bucket::new(run, rng), rng.chance(0.2));
         Arc::new(Self { run: run.clone(), nodes, bucket, uses_bucket, state })
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn sites(&self) -> std::ops::Range<usize> {
@@ -112,6 +113,7 @@ impl Wan {
             ("site.compress", rng.chance(0.8).to_string()),
         ];
         self.run
+            .recorder
             .log_step(91, || format!("{config:?}, {shards} shards, from backups: {reads_backups}"));
         let member = Member { wan: Arc::downgrade(self), site, shards, config, reads_backups };
         let bucket = (self.uses_bucket && follows.is_none()).then(|| self.bucket.clone());
@@ -205,7 +207,7 @@ impl Extension for Member {
             Ok(handle) => {
                 drop(wan.state().handles.insert((self.site, process.node), (process, handle)))
             }
-            Err(error) => wan.run.violated(format!("S: a site cannot start: {error}")),
+            Err(error) => wan.run.recorder.violated(format!("S: a site cannot start: {error}")),
         }
     }
 }

@@ -9,7 +9,7 @@ mod entities;
 
 use std::{future::IntoFuture, sync::Arc, time::Duration};
 
-use duractor::{Command, EntityRef, EventSourced, Handle, Node, Seq, testing::is_active};
+use duractor::{Command, EventSourced, Handle, Seq, testing::is_active};
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::entities::register;
@@ -45,8 +45,7 @@ impl DeliveryWorkload {
                 6..9 => self.set(sender).await,
                 _ => self.begin().await,
             }
-            let ms = self.rng.below(4 * self.world.plan.pause_ms + 1);
-            sleep(Duration::from_millis(ms)).await;
+            self.world.pause(4, &mut self.rng).await;
         }
     }
 
@@ -86,9 +85,8 @@ impl DeliveryWorkload {
         E: Handle<C>,
         C: Command<Reply: std::fmt::Debug>,
     {
-        let id = self.world.any_node(&mut self.rng);
-        let Some((process, host)) = self.world.process(id) else { return false };
-        let Some(entity) = find::<E>(&self.world, &host, key) else { return false };
+        let Some((process, host)) = self.world.any_process(&mut self.rng) else { return false };
+        let Some(entity) = self.world.find::<E>(&host, key) else { return false };
         let time_limit = self.world.plan.settings.ask_timeout + Duration::from_secs(2);
         let asked = self.world.call(&process, time_limit, entity.ask(command).into_future()).await;
         let (node, kind) = (process.node, E::KIND);
@@ -102,18 +100,6 @@ impl DeliveryWorkload {
         }
         matches!(asked, Some(Ok(_)))
     }
-}
-
-pub(super) fn find<E: EventSourced>(
-    world: &World,
-    host: &Node,
-    key: usize,
-) -> Option<EntityRef<E>> {
-    let found = host.entity::<E>(&key.to_string());
-    if let Err(error) = &found {
-        world.violated(format!("failed to get a reference to {} {key}: {error}", E::KIND));
-    }
-    found.ok()
 }
 
 /// Waits until all pending work is done, and checks that it was done once.
@@ -172,7 +158,7 @@ fn missing(world: &World) -> Option<String> {
     let missing = watches.into_iter().find(|watch| {
         !world.machines.nodes.keys().any(|id| {
             let host = world.process(*id).map(|(_, host)| host);
-            let watch = host.and_then(|host| find::<Watch>(world, &host, *watch));
+            let watch = host.and_then(|host| world.find::<Watch>(&host, *watch));
             watch.is_some_and(|watch| is_active(&watch))
         })
     });
@@ -182,7 +168,7 @@ fn missing(world: &World) -> Option<String> {
 pub(super) async fn history<E: EventSourced>(world: &World, key: usize) -> Option<Vec<E::Event>> {
     for id in world.machines.nodes.keys() {
         let Some((_, host)) = world.process(*id) else { continue };
-        let entity = find::<E>(world, &host, key)?;
+        let entity = world.find::<E>(&host, key)?;
         if let Ok(events) = entity.history(Seq(1), u64::MAX).await {
             return Some(events.into_iter().map(|recorded| recorded.event).collect());
         }

@@ -1,16 +1,13 @@
 //! Arrivals at the barrier, as recorded during a run.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
-use crate::scenarios::cluster::history::Moment;
+use crate::{scenarios::cluster::history::Moment, simulator::lock::Lock};
 
 /// All recorded arrivals.
 #[derive(Default)]
 pub(crate) struct Barriers {
-    pub(crate) inner: Mutex<Vec<Party>>,
+    pub(crate) inner: Lock<Vec<Party>>,
 }
 
 /// One arrival at the barrier.
@@ -23,18 +20,14 @@ pub(crate) struct Party {
 }
 
 impl Barriers {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Vec<Party>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn arrive(&self, arrived: Moment) -> usize {
-        let mut all = self.lock();
+        let mut all = self.inner.lock();
         all.push(Party { arrived, outcome: None });
         all.len() - 1
     }
 
     pub(crate) fn outcome(&self, party: usize, now: Moment, generation: u64, passed: bool) {
-        if let Some(party) = self.lock().get_mut(party) {
+        if let Some(party) = self.inner.lock().get_mut(party) {
             party.outcome = Some((now, generation, passed));
         }
     }

@@ -1,16 +1,15 @@
 //! Calls to the leader, as recorded during a run.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use duractor::CommitStatus;
+
+use crate::simulator::lock::Lock;
 
 /// The recorded state of all calls.
 #[derive(Default)]
 pub(crate) struct Calls {
-    pub(crate) inner: Mutex<BTreeMap<u64, Call>>,
+    pub(crate) inner: Lock<BTreeMap<u64, Call>>,
 }
 
 #[derive(Default)]
@@ -22,19 +21,15 @@ pub(crate) struct Call {
 }
 
 impl Calls {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Call>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn new_call(&self) -> u64 {
-        let mut all = self.lock();
+        let mut all = self.inner.lock();
         let call = all.len() as u64;
         all.insert(call, Call::default());
         call
     }
 
     pub(crate) fn begin(&self, number: u64) -> Result<(), String> {
-        let mut all = self.lock();
+        let mut all = self.inner.lock();
         let call = all.entry(number).or_default();
         if std::mem::replace(&mut call.begun, true) {
             return Err(format!("L: call {number} to the leader was executed twice"));
@@ -46,12 +41,12 @@ impl Calls {
     }
 
     pub(crate) fn end(&self, number: u64) {
-        self.lock().entry(number).or_default().ended = true;
+        self.inner.lock().entry(number).or_default().ended = true;
     }
 
     /// Records that the caller received a reply (`None`) or an error with this commit status.
     pub(crate) fn reply(&self, number: u64, effect: Option<CommitStatus>) -> Result<(), String> {
-        let mut all = self.lock();
+        let mut all = self.inner.lock();
         let call = all.entry(number).or_default();
         call.rejected = effect == Some(CommitStatus::None);
         match effect {

@@ -1,18 +1,10 @@
 //! Deliveries and reminders that clients requested, as recorded during a run.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The acknowledgements that clients received.
 #[derive(Default)]
 pub(crate) struct Deliveries {
-    pub(crate) inner: Mutex<Acknowledged>,
-}
-
-#[derive(Default)]
-pub(crate) struct Acknowledged {
     pub(crate) next: u64,
     /// Maps each acknowledged operation to its sender.
     pub(crate) acked: BTreeMap<u64, usize>,
@@ -20,10 +12,4 @@ pub(crate) struct Acknowledged {
     pub(crate) cycles: Vec<u64>,
     /// Watches that have replied.
     pub(crate) watches: BTreeSet<usize>,
-}
-
-impl Deliveries {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Acknowledged> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }

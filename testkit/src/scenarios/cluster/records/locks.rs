@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -10,15 +10,15 @@ use duractor::{CoordinationError, Guard, Session};
 
 use crate::{
     scenarios::cluster::history::Moment,
-    simulator::{machines::Boot, rng::Rng},
+    simulator::{lock::Lock, machines::Boot, rng::Rng},
 };
 
 /// Recorded state of all locks and the resources that they protect.
 #[derive(Default)]
 pub(crate) struct Locks {
-    pub(crate) inner: Mutex<BTreeMap<String, LockState>>,
+    pub(crate) inner: Lock<BTreeMap<String, LockState>>,
     /// Maps a held lock's number and token to the lock that its holder is waiting for.
-    pub(crate) nested: Mutex<BTreeMap<(usize, u64), usize>>,
+    pub(crate) nested: Lock<BTreeMap<(usize, u64), usize>>,
 }
 
 #[derive(Default)]
@@ -62,10 +62,6 @@ impl LockId {
 }
 
 impl Locks {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<String, LockState>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a grant to a client that requested it at `begun`.
     pub(crate) fn granted(
         &self,
@@ -75,7 +71,7 @@ impl Locks {
         (begun, now): (Moment, Moment),
     ) -> Result<(), String> {
         let (name, token) = (target.name(), guard.token());
-        let mut all = self.lock();
+        let mut all = self.inner.lock();
         let one = all.entry(name.clone()).or_default();
         let later = one.granted.range(token..).find(|(_, granted_at)| **granted_at < begun);
         if let Some((later, _)) = later {
@@ -107,7 +103,7 @@ impl Locks {
 
     /// Writes as a holder and returns whether the resource accepted the write.
     pub(crate) fn write(&self, target: LockId, guard: &Guard) -> Result<bool, String> {
-        let mut all = self.lock();
+        let mut all = self.inner.lock();
         let one = all.entry(target.name()).or_default();
         Self::check_exclusive(target, one)?;
         let (token, highest) = (guard.token(), one.highest);
@@ -123,7 +119,7 @@ impl Locks {
     }
 
     pub(crate) fn nested(&self) -> MutexGuard<'_, BTreeMap<(usize, u64), usize>> {
-        self.nested.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nested.lock()
     }
 
     /// Returns whether a lock's holder is part of a wait-for cycle.
@@ -155,7 +151,7 @@ impl Locks {
     }
 
     pub(crate) fn remove_holder(&self, target: LockId, token: u64) {
-        if let Some(one) = self.lock().get_mut(&target.name()) {
+        if let Some(one) = self.inner.lock().get_mut(&target.name()) {
             one.holders.remove(&token);
         }
     }

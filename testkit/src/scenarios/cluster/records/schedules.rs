@@ -2,16 +2,15 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
+
+use crate::simulator::lock::Lock;
 
 /// Recorded runs of all schedules.
 #[derive(Default)]
 pub(crate) struct Schedules {
-    pub(crate) inner: Mutex<BTreeMap<String, Last>>,
+    pub(crate) inner: Lock<BTreeMap<String, Last>>,
     /// The furthest that any clock was ahead, in milliseconds.
     pub(crate) ahead_ms: AtomicU64,
 }
@@ -25,10 +24,6 @@ pub(crate) struct Last {
 }
 
 impl Schedules {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Last>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a clock skew.
     pub(crate) fn skewed(&self, skew_ms: i64) {
         self.ahead_ms.fetch_max(skew_ms.max(0) as u64, Ordering::Relaxed);
@@ -37,7 +32,7 @@ impl Schedules {
     /// Records the start of an occurrence, given that no clock has exceeded `newest`. Returns
     /// `true` if it had already succeeded.
     pub(crate) fn begin(&self, name: &str, at: u64, newest: u64) -> Result<bool, String> {
-        let mut all = self.lock();
+        let mut all = self.inner.lock();
         let last =
             std::mem::replace(all.entry(name.to_owned()).or_default(), Last { at, ended: None });
         if at > newest {
@@ -55,13 +50,13 @@ impl Schedules {
 
     /// Records the end of a run.
     pub(crate) fn end(&self, name: &str, at: u64, succeeded: bool) {
-        self.lock().insert(name.to_owned(), Last { at, ended: Some(succeeded) });
+        self.inner.lock().insert(name.to_owned(), Last { at, ended: Some(succeeded) });
     }
 
     /// Describes a schedule's outstanding work, if any. If `after` is given, an occurrence later
     /// than it is required.
     pub(crate) fn open(&self, name: &str, after: Option<u64>) -> Option<String> {
-        let last = self.lock().get(name).copied().unwrap_or_default();
+        let last = self.inner.lock().get(name).copied().unwrap_or_default();
         if last.at > 0 && last.ended != Some(true) {
             return Some(format!("V: {name} started for {}, but never completed", last.at));
         }
@@ -71,7 +66,7 @@ impl Schedules {
 
     /// Returns the last occurrence if it failed.
     pub(crate) fn failed(&self, name: &str) -> Option<u64> {
-        self.lock().get(name).filter(|last| last.ended == Some(false)).map(|last| last.at)
+        self.inner.lock().get(name).filter(|last| last.ended == Some(false)).map(|last| last.at)
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use duractor_journal::{EntityId, Env, JournalError, LogConfig, Seq};
 
 use crate::{
-    scenarios::storage::{Planted, keys::Keys, model::Model, plan::Plan, planted::wrap},
+    scenarios::storage::{Planted, keys::Keys, model::Model, plan::Plan, planted::env_with},
     simulator::{
         env::SimEnv,
         report::{Checked, Trace, violated},
@@ -94,9 +94,7 @@ impl<'a> Lives<'a> {
     }
 
     pub(super) fn env(&self) -> Env {
-        let mut env = self.sim.env();
-        env.disk = wrap(env.disk, self.planted);
-        env
+        env_with(self.sim, self.planted)
     }
 
     /// Returns whether a disk fault may make an operation fail.

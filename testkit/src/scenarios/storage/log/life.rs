@@ -1,9 +1,6 @@
 //! One process lifetime of a log: the calls made and their results.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
     AppendBatch, Appended, Journal, JournalError, LogJournal, Position, RecordChunks, Seq,
@@ -15,6 +12,7 @@ use super::history::{EntityUsage, Lives};
 use crate::{
     scenarios::storage::{plan::Plan, read::Reads},
     simulator::{
+        lock::Lock,
         report::{Checked, violated},
         rng::Rng,
     },
@@ -27,7 +25,7 @@ pub(super) enum CallResult {
     Maintain(Result<(), JournalError>),
 }
 
-pub(super) type CallResults = Arc<Mutex<Vec<CallResult>>>;
+pub(super) type CallResults = Arc<Lock<Vec<CallResult>>>;
 
 /// One process lifetime, while the log is open.
 pub(super) struct Life<'l, 'a> {
@@ -81,7 +79,7 @@ impl Life<'_, '_> {
     }
 
     pub(super) fn process_results(&mut self) -> Checked {
-        let results = std::mem::take(&mut *lock(&self.results));
+        let results = std::mem::take(&mut *self.results.lock());
         for reply in results {
             match reply {
                 CallResult::Append(number, result) => self.appended(number, &result)?,
@@ -179,9 +177,5 @@ impl Life<'_, '_> {
 }
 
 fn push(results: &CallResults, reply: CallResult) {
-    lock(results).push(reply);
-}
-
-fn lock(results: &CallResults) -> MutexGuard<'_, Vec<CallResult>> {
-    results.lock().unwrap_or_else(PoisonError::into_inner)
+    results.lock().push(reply);
 }

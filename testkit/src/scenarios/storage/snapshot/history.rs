@@ -5,7 +5,7 @@ use duractor_snapshot::SnapshotError;
 
 use super::model::Model;
 use crate::{
-    scenarios::storage::{Planted, Report, keys::Keys, plan::Plan, planted::wrap},
+    scenarios::storage::{Planted, Report, keys::Keys, plan::Plan, planted::env_with},
     simulator::{
         env::SimEnv,
         report::{Checked, Trace, violated},
@@ -31,9 +31,7 @@ pub(super) struct Lives<'a> {
 
 impl Lives<'_> {
     pub(super) fn env(&self) -> Env {
-        let mut env = self.sim.env();
-        env.disk = wrap(env.disk, self.planted);
-        env
+        env_with(self.sim, self.planted)
     }
 
     pub(super) fn fault_active(&self, plan: &Plan) -> bool {

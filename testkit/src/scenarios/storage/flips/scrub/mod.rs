@@ -27,12 +27,14 @@ use self::{
     damage::Flipped,
     nodes::{Nodes, node_id},
 };
-use crate::simulator::{
-    env::paused_runtime,
-    network::Stop,
-    report::{Checked, Report, Trace, violated, watched},
-    rng::{Rng, mix},
-    watchdog::watch_seed,
+use crate::{
+    scenarios::seed::run_seed,
+    simulator::{
+        env::paused_runtime,
+        network::Stop,
+        report::{Checked, Report, Trace, violated, watched},
+        rng::Rng,
+    },
 };
 
 pub use planted::Planted;
@@ -53,29 +55,25 @@ enum Fault {
 /// Runs one seed. If `trace` is set, prints the steps to standard error.
 #[must_use]
 pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
-    let _watched = watch_seed("flips", seed, planted.map(Planted::name), trace);
-    planted::plant(planted);
-    let report = watched(|report| {
-        paused_runtime()?.block_on(async {
-            let mut rng = Rng::new(seed);
-            let faults = [Fault::Single, Fault::Running, Fault::Stopped, Fault::Altered];
-            let fault = faults[rng.index(faults.len())];
-            let mut nodes = Nodes::start(if fault == Fault::Single { 1 } else { 3 }, rng).await?;
-            let result = trial(&mut nodes, fault, &Trace::new(trace), report).await;
-            (report.lives, report.acked) = (1, nodes.acked);
-            report.trace = nodes.net.trace_hash();
-            for (n, node) in nodes.nodes.iter().enumerate() {
-                report.take_faults(node.sim.disk());
-                report.trace = mix(report.trace ^ node.sim.disk().trace_hash());
-                let status = nodes.scrub(n);
-                *report.counts.entry("scrub_found").or_default() += status.found;
-                *report.counts.entry("scrub_compared").or_default() += status.compared;
-            }
-            result
-        })
-    });
-    planted::plant(None);
-    report
+    run_seed("flips", seed, planted, trace, || {
+        watched(|report| paused_runtime()?.block_on(run_trial(Rng::new(seed), trace, report)))
+    })
+}
+
+async fn run_trial(mut rng: Rng, trace: bool, report: &mut Report) -> Checked {
+    let faults = [Fault::Single, Fault::Running, Fault::Stopped, Fault::Altered];
+    let fault = faults[rng.index(faults.len())];
+    let mut nodes = Nodes::start(if fault == Fault::Single { 1 } else { 3 }, rng).await?;
+    let result = trial(&mut nodes, fault, &Trace::new(trace), report).await;
+    (report.lives, report.acked) = (1, nodes.acked);
+    report.trace = nodes.net.trace_hash();
+    for (n, node) in nodes.nodes.iter().enumerate() {
+        report.take_disk(node.sim.disk());
+        let status = nodes.scrub(n);
+        *report.counts.entry("scrub_found").or_default() += status.found;
+        *report.counts.entry("scrub_compared").or_default() += status.compared;
+    }
+    result
 }
 
 async fn trial(nodes: &mut Nodes, fault: Fault, trace: &Trace, report: &mut Report) -> Checked {
