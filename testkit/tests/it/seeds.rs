@@ -99,8 +99,8 @@ fn replay_or_search(what: What, bug: &Bug) -> Option<u64> {
         row.replace(&line);
     } else {
         // The test harness hides `eprintln!` output of a test that passes.
-        writeln!(std::io::stderr(), "a stored seed missed; put this into {TABLE}:\n{line}")
-            .unwrap();
+        let text = format!("a stored seed missed; put this into {TABLE}:\n{line}\n");
+        std::io::stderr().write_all(text.as_bytes()).unwrap();
     }
     Some(seed)
 }

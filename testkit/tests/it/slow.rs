@@ -1,4 +1,4 @@
-//! Long runs of the scenarios, which check that their seeds reach the faults and events that matter.
+//! Long runs of the scenarios, which also check that the seeds reach the important faults.
 
 use duractor_testkit::consistency::{Report, Scenario};
 
