@@ -9,8 +9,6 @@
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc};
 
-use super::whose;
-use crate::simulator::lock::Lock;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -20,6 +18,9 @@ use tokio::{
     sync::Notify,
     task::{JoinHandle, JoinSet},
 };
+
+use super::whose;
+use crate::simulator::lock::Lock;
 
 /// Maximum bytes in flight in one direction of a connection, excluding kernel buffers.
 const CHUNK: usize = 64 << 10;

@@ -13,7 +13,9 @@ macro_rules! named_enum {
         $vis enum $name { $($(#[$doc])* $variant,)* }
 
         impl $name {
-            $crate::simulator::names::named_enum!(@all $vis const [$(Self::$variant),*] as $($all)*);
+            $crate::simulator::names::named_enum! {
+                @all $vis const [$(Self::$variant),*] as $($all)*
+            }
 
             /// Returns the name used in reports and on the command line.
             #[must_use]
