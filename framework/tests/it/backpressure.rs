@@ -1,23 +1,6 @@
 //! Tests that limits reject callers' commands, and never work that was already accepted.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::{
-    AskError, Command, CommitStatus, Context, Effect, EntityRef, EntitySettings, Event,
-    EventSourced, Handle, Node, Outcome, Persist,
-};
-use duractor_journal::{Member, ShardId};
-use futures_util::future::join_all;
-use tokio::time::sleep;
-
-use crate::common::{
-    World, finish,
-    group::{Group, SHARDS, View, Wires},
-};
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::common::{group::SHARDS, *};
 
 /// An entity that passes commands along a route, and counts those that end at it.
 struct Relay(EntitySettings);
@@ -29,7 +12,7 @@ enum Changed {
 }
 
 /// One step of a route.
-#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 enum Step {
     /// Delivers the rest of the route to each of these entities.
     To(Vec<String>),
@@ -45,31 +28,19 @@ enum Step {
 #[command(reply = Vec<Step>)]
 struct Hop(Vec<Step>);
 
-/// Replies with the route.
-#[derive(Command)]
-#[command(reply = Vec<Step>)]
-struct Bounce(Vec<Step>);
-
-#[derive(Command)]
-#[command(reply = Vec<Step>)]
-struct Bounced(Outcome<Bounce>);
-
-impl From<Outcome<Bounce>> for Bounced {
-    fn from(outcome: Outcome<Bounce>) -> Self {
-        Self(outcome)
-    }
+commands! {
+    /// Replies with the route.
+    struct Bounce(Vec<Step>) -> Vec<Step>;
+    /// Sets a reminder for each route, and closes the gate.
+    struct Close(Vec<Vec<Step>>) -> ();
+    struct Arrivals -> u64;
 }
 
-/// Sets a reminder for each route, and closes the gate.
-#[derive(Command)]
-#[command(reply = ())]
-struct Close(Vec<Vec<Step>>);
+outcomes! {
+    struct Bounced(Outcome<Bounce>) -> Vec<Step>;
+}
 
-#[derive(Command)]
-#[command(reply = u64)]
-struct Arrivals;
-
-#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct State {
     arrivals: u64,
     closed: bool,
@@ -304,14 +275,10 @@ async fn backpressure_reaches_caller(node: &Node, first: &str, route: Vec<Step>,
     }
     // This is longer than the idle timeout.
     sleep(130 * SECOND).await;
-    let error = relay(node, first).ask(Hop(routes[0].1.clone())).await.unwrap_err();
-    assert!(matches!(error, AskError::Busy { .. }), "{error}");
+    assert_err!(relay(node, first).ask(Hop(routes[0].1.clone())).await, AskError::Busy { .. });
     assert!(relay(node, first).pending_work().await.unwrap().deliveries.is_empty());
-    assert_eq!(
-        burst(node, &[(first, vec![to("y")])], 1).await,
-        1,
-        "other receivers are unaffected"
-    );
+    let admitted = burst(node, &[(first, vec![to("y")])], 1).await;
+    assert_eq!(admitted, 1, "other receivers are unaffected");
     relay(node, "z").ask(Hop(vec![Step::Open])).await.unwrap();
     assert_eq!(arrivals(node, "z").await, accepted);
     assert_eq!(burst(node, &routes, 1).await, 1, "the backpressure has ended");
@@ -326,25 +293,16 @@ async fn overflowing_outbox_rejects_callers_further_up_the_chain() {
 
 #[tokio::test(start_paused = true)]
 async fn overflowing_outbox_rejects_callers_on_another_node() {
-    let (group, wires) = (Group::new(), Wires::new());
-    let views: Vec<Arc<View>> = (1..=2).map(|n| View::new(&group, n)).collect();
-    let mut nodes = Vec::new();
-    for view in &views {
-        let voters = |_: ShardId| (1..=2).map(|n| Member::new(n, 1)).collect();
-        let builder = view.builder().replicas(wires.end(view.me), voters);
-        let relay = Relay(EntitySettings::default().outbox(4));
-        nodes.push(builder.register(relay).start().await.unwrap());
-    }
+    let app = |node: NodeBuilder, _| node.register(Relay(EntitySettings::default().outbox(4)));
+    let pair = MockCluster::start(2, SECOND, app).await;
+    let nodes = &pair.nodes;
     // The second node runs `b` and the other entities of its shard, and the first runs the rest.
     let shard_of = |key: &str| relay(&nodes[0], key).id().shard(SHARDS);
     let first = ["a", "c", "d", "e", "f"].into_iter().find(|key| shard_of(key) != shard_of("b"));
-    group.elect(Some(&views[0]), &[&views[0], &views[1]]);
-    sleep(SECOND).await;
-    group.move_shard(shard_of("b"), &views[1], &[&views[0], &views[1]]);
+    pair.elect(0).await;
+    pair.move_shard(shard_of("b"), 1);
     sleep(SECOND).await;
     assert_ne!(relay(&nodes[0], first.unwrap()).owner(), relay(&nodes[0], "b").owner());
     backpressure_reaches_caller(&nodes[0], first.unwrap(), vec![to("b"), to("z")], 70).await;
-    for node in nodes {
-        finish(node).await;
-    }
+    pair.finish().await;
 }

@@ -1,39 +1,17 @@
 //! Tests of reloading certificates and settings, with real nodes over mutual TLS on loopback.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use std::{os::unix::fs::symlink, sync::atomic::AtomicU32};
 
-use std::{
-    fs,
-    os::unix::fs::symlink,
-    path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
-    },
-    time::Duration,
-};
-
-use duractor::{
-    Client, Env, Node,
-    cluster::{Cluster, ClusterError},
-    config::{Config, Loader},
-    link::{
-        Certificates, TlsFiles,
-        dev::{DevCa, free_addresses},
-    },
-    monitoring::Value,
-};
-use duractor_journal::ShardId;
-use futures_util::future::join_all;
+use duractor::{link::Certificates, monitoring::Value};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair, SanType, SignatureAlgorithm};
 
 use crate::{
-    clients::{Add, Counter, Get},
+    common::*,
     link_kit::{Proxy, wait_until},
 };
 
 const SHARDS: u16 = 3;
 const DAY_S: u64 = 86_400;
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = secs(30);
 
 /// A process's configuration and certificates, laid out like a Kubernetes volume.
 struct Volume {
@@ -100,8 +78,8 @@ fn for_one_day(ca: &DevCa, node: u32, start_s: u64, kind: &'static SignatureAlgo
     let mut params = CertificateParams::default();
     let uri = format!("duractor://test/node/{node}");
     params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
-    params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(start_s);
-    params.not_after = params.not_before + Duration::from_secs(DAY_S);
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1) + secs(start_s);
+    params.not_after = params.not_before + secs(DAY_S);
     let key = KeyPair::generate_for(kind).unwrap();
     fs::write(&files.certificate, params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
     fs::write(&files.key, key.serialize_pem()).unwrap();
@@ -221,7 +199,7 @@ async fn replacing_the_ca_and_all_certificates_fails_no_command() {
     proxies.iter().for_each(Proxy::cut);
     wait_until("all have reconnected", || connections() >= connected + 18 && is_whole()).await;
     for (key, total) in totals.iter().enumerate() {
-        let get = client.entity::<Counter>(&key.to_string()).unwrap().ask(Get);
+        let get = client.entity::<Counter>(&key.to_string()).unwrap().ask(Get {});
         assert_eq!(get.with_generated_request_id().timeout(TIMEOUT).await.unwrap(), *total);
     }
     let late = Volume::new(home.path().join("late"), &seeds);
@@ -253,8 +231,7 @@ async fn replacing_the_ca_and_all_certificates_fails_no_command() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denied_node_cannot_rejoin_with_an_empty_disk() {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     let volume = |node: u32| {
         let settings = format!("node.number = {node}\nnet.listen = '127.0.0.1:0'");
         Volume::new(home.path().join(node.to_string()), &settings)
@@ -280,8 +257,7 @@ async fn denied_node_cannot_rejoin_with_an_empty_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_valid_edits_of_reloadable_settings_take_effect() {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     let volume = Volume::new(home.path().join("1"), "node.number = 1\nnet.listen = '127.0.0.1:0'");
     let node = volume.publish(&[&ca], &ca.node(1).unwrap(), "").start(true).await;
     let cluster = node.cluster().unwrap();

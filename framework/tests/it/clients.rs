@@ -1,91 +1,20 @@
 //! Tests of clients: processes that send commands to a cluster's entities without being members.
 //!
 //! Uses real nodes and a real client, over mutual TLS on loopback.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor::cluster::ClusterStatus;
 
-use std::{
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering::SeqCst},
-    },
-    time::Duration,
-};
+use crate::{common::*, link_kit::wait_until};
 
-use duractor::{
-    AskError, Client, Command, CommitStatus, Context, Effect, Env, Event, EventSourced, Handle,
-    Node, Persist, RequestId,
-    cluster::{Cluster, ClusterError, ClusterStatus},
-    config::{Config, Loader},
-    link::{TlsFiles, dev::DevCa},
-};
-use duractor_journal::{Role, ShardId};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = secs(30);
 const SHARDS: u16 = 3;
-
-#[derive(Event)]
-pub(crate) enum Counted {
-    Added { by: i64 },
-}
-
-#[derive(Command)]
-#[command(reply = i64)]
-pub(crate) struct Add {
-    pub(crate) by: i64,
-}
-
-#[derive(Command)]
-#[command(reply = i64)]
-pub(crate) struct Get;
-
-#[derive(Default)]
-pub(crate) struct Counter;
-
-impl EventSourced for Counter {
-    const KIND: &'static str = "counter";
-    type State = i64;
-    type Event = Counted;
-    type Commands = (Add, Get);
-
-    fn apply(total: &mut i64, event: &Counted) {
-        let Counted::Added { by } = event;
-        *total += by;
-    }
-}
-
-impl Handle<Add> for Counter {
-    fn handle(&self, _: &i64, add: Add, _: &Context) -> Effect<Self, i64> {
-        Self::persist(Counted::Added { by: add.by }).reply(|total| *total)
-    }
-}
-
-impl Handle<Get> for Counter {
-    fn handle(&self, total: &i64, _: Get, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*total)
-    }
-}
 
 /// A client's imitation of a framework-internal entity.
 struct Forged;
 
-impl EventSourced for Forged {
-    const KIND: &'static str = "duractor.lock";
-    type State = i64;
-    type Event = Counted;
-    type Commands = (Get,);
-
-    fn apply(_: &mut i64, _: &Counted) {}
-}
-
-impl Handle<Get> for Forged {
-    fn handle(&self, total: &i64, _: Get, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*total)
-    }
-}
+stub_entity!(Forged, kind = "duractor.lock", state = i64, event = Counted, command = Get);
 
 struct Site {
-    home: tempfile::TempDir,
+    home: TempDir,
     ca: DevCa,
 }
 
@@ -96,32 +25,18 @@ struct Member {
 
 impl Site {
     fn new() -> Self {
-        let home = tempfile::tempdir().unwrap();
-        let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+        let (home, ca) = home_with_ca();
         Self { home, ca }
     }
 
     fn config(&self, files: &TlsFiles, seeds: &[String]) -> Loader {
-        let text = |path: &Path| path.display().to_string();
-        Loader::new()
-            .set("cluster.name", "test")
-            .set("cluster.shards", SHARDS.to_string())
-            .set("net.listen", "127.0.0.1:0")
-            .set("tls.ca", text(&files.ca))
-            .set("tls.cert", text(&files.certificate))
-            .set("tls.key", text(&files.key))
-            .set("discovery.seeds", seeds.join(","))
-            .set("timing.settle_ms", "200")
+        loopback_settings(files, SHARDS, &seeds.join(","))
     }
 
     fn node_config(&self, node: u32, seeds: &[String], max_clients: usize) -> Config {
         let loader = self.config(&self.ca.node(node).unwrap(), seeds);
         let dir = self.home.path().join(format!("node-{node}"));
-        let loader = loader
-            .set("node.number", node.to_string())
-            .set("node.data_dir", dir.display().to_string())
-            .set("net.max_clients", max_clients.to_string());
-        loader.load().unwrap()
+        node_config(loader.set("net.max_clients", max_clients.to_string()), node, &dir)
     }
 
     async fn member(&self, node: u32, seeds: &[String], max_clients: usize) -> Member {
@@ -144,7 +59,8 @@ impl Site {
             members.push(self.member(node, &seed, 4).await);
         }
         let voters = count.min(3) as usize;
-        until("the groups to settle", || (0..SHARDS).all(|n| settled(&members, n, voters))).await;
+        wait_until("the groups to settle", || (0..SHARDS).all(|n| settled(&members, n, voters)))
+            .await;
         members
     }
 
@@ -153,6 +69,14 @@ impl Site {
         let config = config.set("timing.join_timeout_ms", "3000").load().unwrap();
         Client::connect(config, Env::production()).await
     }
+}
+
+/// Starts a cluster, and a client whose seed is the first member.
+async fn connected(count: u32) -> (Site, Vec<Member>, Client) {
+    let site = Site::new();
+    let members = site.members(count).await;
+    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    (site, members, client)
 }
 
 fn leads(member: &Member, shard: u16) -> bool {
@@ -165,16 +89,6 @@ fn settled(members: &[Member], shard: u16, voters: usize) -> bool {
         .is_some_and(|leader| leader.cluster.groups().group(ShardId(shard)).voters.len() == voters)
 }
 
-async fn until(what: &str, done: impl Fn() -> bool) {
-    for _ in 0..3_000 {
-        if done() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("timed out waiting for {what}");
-}
-
 async fn stop(members: Vec<Member>) {
     for member in members {
         member.node.shutdown().await;
@@ -184,14 +98,12 @@ async fn stop(members: Vec<Member>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_of_a_tenant_is_isolated_and_rate_limited() {
-    let site = Site::new();
-    let members = site.members(2).await;
-    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
-    let tenant = duractor::Tenant::new("acme").unwrap();
+    let (_site, members, client) = connected(2).await;
+    let tenant = Tenant::new("acme").unwrap();
     let acme = client.tenant(tenant.clone());
     for key in ["a", "b", "c", "d"] {
         assert_eq!(acme.entity::<Counter>(key).unwrap().ask(Add { by: 2 }).await.unwrap(), 2);
-        assert_eq!(client.entity::<Counter>(key).unwrap().ask(Get).await.unwrap(), 0);
+        assert_eq!(client.entity::<Counter>(key).unwrap().ask(Get {}).await.unwrap(), 0);
     }
     assert_eq!(acme.keys::<Counter>(None, 9).await.unwrap().len(), 4);
     assert_eq!(client.keys::<Counter>(None, 9).await.unwrap(), [""; 0]);
@@ -202,16 +114,16 @@ async fn client_of_a_tenant_is_isolated_and_rate_limited() {
         transaction.ask(entity, Add { by: 1 });
     }
     transaction.run().await.unwrap();
-    let values = acme.ask_all(own.iter().map(|entity| entity.ask(Get))).await;
+    let values = acme.ask_all(own.iter().map(|entity| entity.ask(Get {}))).await;
     assert!(matches!(values[..], [Ok(3), Ok(3)]), "{values:?}");
     let mut transaction = acme.transaction();
     transaction.ask(&client.entity::<Counter>("a").unwrap(), Add { by: 1 });
-    assert!(matches!(transaction.run().await, Err(duractor::TransactionError::Invalid { .. })));
+    assert!(matches!(transaction.run().await, Err(TransactionError::Invalid { .. })));
 
     let limits = duractor::config::TenantsSection::per_second(1);
     members.iter().for_each(|member| member.node.set_tenant_limits(&limits));
     let entity = acme.entity::<Counter>("a").unwrap();
-    let replies = futures_util::future::join_all((0..50).map(|_| entity.ask(Get).into_future()));
+    let replies = join_all((0..50).map(|_| entity.ask(Get {}).into_future()));
     let error = replies.await.into_iter().find_map(Result::err).unwrap();
     assert!(matches!(&error, AskError::RateLimited { tenant: it, .. } if *it == tenant), "{error}");
     client.shutdown().await;
@@ -222,7 +134,7 @@ async fn client_of_a_tenant_is_isolated_and_rate_limited() {
 struct Load {
     running: Arc<AtomicBool>,
     added: Arc<AtomicI64>,
-    tasks: Vec<tokio::task::JoinHandle<()>>,
+    tasks: Vec<JoinHandle<()>>,
 }
 
 impl Load {
@@ -242,7 +154,7 @@ impl Load {
                     } else {
                         ask.request_id(id)
                     };
-                    ask.timeout(Duration::from_secs(20)).await.unwrap();
+                    ask.timeout(secs(20)).await.unwrap();
                     added.fetch_add(1, SeqCst);
                 }
             })
@@ -254,7 +166,7 @@ impl Load {
     /// Waits for 50 more additions.
     async fn wait_for_progress(&self, what: &str) {
         let goal = self.added.load(SeqCst) + 50;
-        until(what, || self.added.load(SeqCst) >= goal).await;
+        wait_until(what, || self.added.load(SeqCst) >= goal).await;
     }
 
     /// Stops the load and returns the number of acknowledged additions.
@@ -275,20 +187,7 @@ enum Miscounted {
     Added { by: u64 },
 }
 
-impl EventSourced for Mistaken {
-    const KIND: &'static str = "counter";
-    type State = u64;
-    type Event = Miscounted;
-    type Commands = (Get,);
-
-    fn apply(_: &mut u64, _: &Miscounted) {}
-}
-
-impl Handle<Get> for Mistaken {
-    fn handle(&self, _: &u64, _: Get, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(0)
-    }
-}
+stub_entity!(Mistaken, kind = "counter", state = u64, event = Miscounted, command = Get);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_queries_continue_through_leader_failure() {
@@ -296,10 +195,8 @@ async fn client_queries_continue_through_leader_failure() {
     use futures_util::{StreamExt, TryStreamExt};
     use tokio::time::timeout;
 
-    let site = Site::new();
-    let mut members = site.members(3).await;
-    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
-    until("links to all members", || client.linked().len() == 3).await;
+    let (_site, mut members, client) = connected(3).await;
+    wait_until("links to all members", || client.linked().len() == 3).await;
     let (entity, query) = (client.entity::<Counter>("a").unwrap(), EventQuery::of::<Counter>);
     let mut live = client.events_of(query()).starting_now().live().started().await.unwrap();
     for n in 1..=6 {
@@ -344,13 +241,11 @@ fn clients(status: &ClusterStatus) -> (usize, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_survives_handoff_and_leader_failure() {
-    let site = Site::new();
-    let mut members = site.members(3).await;
-    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
-    until("links to all members", || client.linked().len() == 3).await;
+    let (_site, mut members, client) = connected(3).await;
+    wait_until("links to all members", || client.linked().len() == 3).await;
     assert_eq!(client.members().len(), 3);
     for member in &members {
-        until("every member to see the client", || member.cluster.status().clients == 1).await;
+        wait_until("every member to see the client", || member.cluster.status().clients == 1).await;
         assert_eq!(clients(&member.cluster.status()), (3, 1), "a client is not a member");
         assert_eq!(member.cluster.transport().peers().len(), 2, "a client is not a peer");
     }
@@ -367,39 +262,37 @@ async fn client_survives_handoff_and_leader_failure() {
     println!("handoff result: {moved:?}");
     load.wait_for_progress("additions after a handoff").await;
     // Kill the leader with commands in flight. The client may not know that this node leads.
-    until("a leader", || members.iter().any(|member| leads(member, shard))).await;
+    wait_until("a leader", || members.iter().any(|member| leads(member, shard))).await;
     let leader = members.iter().position(|member| leads(member, shard)).unwrap();
     let killed = members.remove(leader);
     killed.node.kill().await;
     killed.cluster.shutdown().await;
     load.wait_for_progress("additions after the loss of the leader").await;
-    until("the link to be lost", || client.linked().len() == 2).await;
+    wait_until("the link to be lost", || client.linked().len() == 2).await;
     let added = load.end().await;
-    assert_eq!(entity.ask(Get).await.unwrap(), added, "each addition counts once");
+    assert_eq!(entity.ask(Get {}).await.unwrap(), added, "each addition counts once");
     // The members agree.
     let there = members[0].node.entity::<Counter>("a").unwrap();
-    assert_eq!(there.ask(Get).await.unwrap(), added);
+    assert_eq!(there.ask(Get {}).await.unwrap(), added);
 
     entity.tell(Add { by: 5 }).unwrap();
     for _ in 0..500 {
-        if entity.ask(Get).lease_read().await.unwrap() == added + 5 {
+        if entity.ask(Get {}).lease_read().await.unwrap() == added + 5 {
             break;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(millis(10)).await;
     }
-    assert_eq!(entity.ask(Get).await.unwrap(), added + 5);
-    let forged = client.entity::<Forged>("a").unwrap().ask(Get).await.unwrap_err();
+    assert_eq!(entity.ask(Get {}).await.unwrap(), added + 5);
+    let forged = client.entity::<Forged>("a").unwrap().ask(Get {}).await.unwrap_err();
     assert!(matches!(forged, AskError::UnknownCommand { .. }), "{forged}");
     assert_eq!(client.keys::<Counter>(None, 9).await.unwrap(), ["a"]);
-    let forged = client.keys::<Forged>(None, 9).await.unwrap_err();
-    assert!(matches!(forged, AskError::UnknownCommand { .. }), "{forged}");
+    assert_err!(client.keys::<Forged>(None, 9).await, AskError::UnknownCommand { .. });
 
     client.shutdown().await;
-    let error = entity.ask(Get).await.unwrap_err();
-    assert!(matches!(error, AskError::ShuttingDown), "{error}");
+    let error = assert_err!(entity.ask(Get {}).await, AskError::ShuttingDown);
     assert_eq!(error.commit_status(), CommitStatus::None);
     for member in &members {
-        until("the client to disconnect", || member.cluster.status().clients == 0).await;
+        wait_until("the client to disconnect", || member.cluster.status().clients == 0).await;
     }
     stop(members).await;
 }
@@ -411,14 +304,14 @@ async fn client_tracks_membership_changes() {
     let seed = [members[0].cluster.address().to_owned()];
     let client = site.client("web", &seed).await.unwrap();
     let fourth = site.member(4, &seed, 4).await;
-    until("a link to the new member", || client.linked().len() == 4).await;
+    wait_until("a link to the new member", || client.linked().len() == 4).await;
     // The client's seed node leaves.
     let first = members.remove(0);
     first.cluster.leave().await.unwrap();
-    until("the member that left to be forgotten", || client.members().len() == 3).await;
+    wait_until("the member that left to be forgotten", || client.members().len() == 3).await;
     stop(vec![first]).await;
     members.push(fourth);
-    until("links to the remaining members", || client.linked().len() == 3).await;
+    wait_until("links to the remaining members", || client.linked().len() == 3).await;
     let entity = client.entity::<Counter>("b").unwrap();
     assert_eq!(entity.ask(Add { by: 2 }).await.unwrap(), 2);
     client.shutdown().await;
@@ -445,8 +338,7 @@ async fn wrong_certificate_kind_and_excess_clients_are_rejected() {
     // One client is accepted, and the next only after the first has disconnected. Both use the same
     // certificate.
     let first = site.client("web", &seed).await.unwrap();
-    let error = site.client("web", &seed).await.err().unwrap();
-    assert!(matches!(error, ClusterError::TimedOut { .. }), "{error}");
+    assert_err!(site.client("web", &seed).await, ClusterError::TimedOut { .. });
     assert_eq!(member.cluster.status().clients, 1);
     first.shutdown().await;
     let second = site.client("web", &seed).await.unwrap();
@@ -461,8 +353,7 @@ async fn wrong_certificate_kind_and_excess_clients_are_rejected() {
 async fn client_requires_seeds() {
     let site = Site::new();
     let config = site.config(&site.ca.client("web").unwrap(), &[]).load().unwrap();
-    let error = Client::connect(config, Env::production()).await.err().unwrap();
-    assert!(error.to_string().contains("discovery.seeds"), "{error}");
+    assert_err_contains(Client::connect(config, Env::production()).await, "discovery.seeds");
     assert!(site.ca.client("no/such").is_err(), "the name is not valid in a certificate");
 }
 
@@ -475,26 +366,11 @@ struct AddUnsigned {
     by: u64,
 }
 
-impl EventSourced for Changed {
-    const KIND: &'static str = "counter";
-    type State = i64;
-    type Event = Counted;
-    type Commands = (AddUnsigned,);
-
-    fn apply(_: &mut i64, _: &Counted) {}
-}
-
-impl Handle<AddUnsigned> for Changed {
-    fn handle(&self, total: &i64, _: AddUnsigned, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*total)
-    }
-}
+stub_entity!(Changed, kind = "counter", state = i64, event = Counted, command = AddUnsigned);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn command_with_another_shape_is_not_sent() {
-    let site = Site::new();
-    let members = site.members(1).await;
-    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    let (_site, members, client) = connected(1).await;
     let changed = client.entity::<Changed>("a").unwrap();
     let error = changed.ask(AddUnsigned { by: 1001 }).await.unwrap_err();
     assert!(error.to_string().contains("i64 became u64"), "{error}");
@@ -524,44 +400,39 @@ impl duractor::Sink<Counted> for Sum {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_reads_its_own_write() {
     let (site, sum) = (Site::new(), Sum::default());
-    let spec =
-        duractor::ProjectionSpec::new("sum", duractor::EventQuery::of::<Counter>(), sum.clone());
+    let spec = duractor::ProjectionSpec::new("sum", EventQuery::of::<Counter>(), sum.clone());
     let node = Node::clustered(site.node_config(1, &[], 4)).bootstrap(true).register(Counter);
     let node = node.project(spec).start().await.unwrap();
     let client = site.client("web", &[node.cluster().unwrap().address().to_owned()]).await.unwrap();
     node.projections().pause("sum").await.unwrap();
     let add = client.entity::<Counter>("a").unwrap().ask(Add { by: 3 });
     let (_, token) = add.with_token().await.unwrap();
-    let paused = client.wait_for_projection("sum", &token, Duration::from_millis(50)).await;
-    assert!(matches!(paused, Err(duractor::ProjectionError::Timeout { .. })), "{paused:?}");
+    let paused = client.wait_for_projection("sum", &token, millis(50)).await;
+    assert!(matches!(paused, Err(ProjectionError::Timeout { .. })), "{paused:?}");
     node.projections().resume("sum").await.unwrap();
     client.wait_for_projection("sum", &token, TIMEOUT).await.unwrap();
     assert_eq!(sum.0.load(SeqCst), 3);
     let other = client.wait_for_projection("other", &token, TIMEOUT).await;
-    assert!(matches!(other, Err(duractor::ProjectionError::Unknown { .. })), "{other:?}");
+    assert!(matches!(other, Err(ProjectionError::Unknown { .. })), "{other:?}");
     client.shutdown().await;
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metadata_from_a_client_is_stored() {
-    let site = Site::new();
-    let members = site.members(1).await;
-    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    let (_site, members, client) = connected(1).await;
     let metadata = duractor::Metadata::new().with("correlation_id", "c-1").unwrap();
     let add = client.entity::<Counter>("a").unwrap().ask(Add { by: 1 });
     add.metadata(metadata.clone()).await.unwrap();
     let counter = members[0].node.entity::<Counter>("a").unwrap();
-    assert_eq!(counter.history_with_metadata(duractor::Seq(1), 1).await.unwrap()[0].1, metadata);
+    assert_eq!(counter.history_with_metadata(Seq(1), 1).await.unwrap()[0].1, metadata);
     client.shutdown().await;
     stop(members).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_follows_splits_without_a_failed_command() {
-    let site = Site::new();
-    let members = site.members(2).await;
-    let client = site.client("web", &[members[0].cluster.address().to_owned()]).await.unwrap();
+    let (_site, members, client) = connected(2).await;
     let add_to_all = async |expected| {
         for key in 0..30 {
             let entity = client.entity::<Counter>(&key.to_string()).unwrap();

@@ -1,37 +1,11 @@
 //! Tests of what a step of the wall clock does to reminders, deliveries, schedules and locks.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use tokio::time::sleep_until;
+use tracing::Dispatch;
 
-use std::{
-    fmt::Debug,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicI64, Ordering::SeqCst},
-    },
-    time::Duration,
-};
-
-use duractor::{Clock, CoordinationError, Env, Occurrence, SessionOptions, Timestamp, prelude::*};
-use duractor_journal::JournalError;
-use tokio::time::{Instant, sleep, sleep_until};
-use tracing::{Dispatch, Level, Metadata, field::Field, span, subscriber::NoSubscriber};
-
-use crate::common::{World, finish};
+use crate::common::*;
 
 const HOUR: i64 = 3_600;
-
-/// A wall clock that follows Tokio's clock and can be stepped. It starts on a full hour.
-struct SteppedClock {
-    start: Instant,
-    ahead_ms: AtomicI64,
-}
-
-impl Clock for SteppedClock {
-    fn now(&self) -> Timestamp {
-        let elapsed = 1_800_000_000_000 + self.start.elapsed().as_millis() as u64;
-        Timestamp(elapsed.saturating_add_signed(self.ahead_ms.load(SeqCst)))
-    }
-}
 
 /// An entity that stores when it rang, in seconds of real time since the test began.
 struct Bell(Instant);
@@ -41,11 +15,12 @@ struct Rang {
     second: u64,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Do(Order);
+commands! {
+    struct Do(Order) -> ();
+    struct Rings -> Vec<u64>;
+}
 
-#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Serialize, Deserialize)]
 enum Order {
     Every { seconds: u64 },
     Once { seconds: u64 },
@@ -53,10 +28,6 @@ enum Order {
     Ring,
     Cancel,
 }
-
-#[derive(Command)]
-#[command(reply = Vec<u64>)]
-struct Rings;
 
 impl EventSourced for Bell {
     const KIND: &'static str = "bell";
@@ -69,13 +40,13 @@ impl EventSourced for Bell {
     }
 
     fn settings(&self) -> EntitySettings {
-        EntitySettings::default().idle_timeout(Duration::from_secs(20))
+        EntitySettings::default().idle_timeout(secs(20))
     }
 }
 
 impl Handle<Do> for Bell {
     fn handle(&self, _: &Vec<u64>, Do(order): Do, _: &Context) -> Effect<Self, ()> {
-        let (effect, secs) = (Effect::nothing(), Duration::from_secs);
+        let effect = Effect::nothing();
         let effect = match order {
             Order::Every { seconds } => {
                 effect.remind_every("every", secs(seconds), Do(Order::Ring))
@@ -95,48 +66,29 @@ impl Handle<Rings> for Bell {
     }
 }
 
-/// A subscriber that collects the messages of warnings.
-#[derive(Clone, Default)]
-struct Warnings(Arc<Mutex<Vec<String>>>);
-
-impl tracing::Subscriber for Warnings {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() == Level::WARN
-    }
-    fn event(&self, event: &tracing::Event<'_>) {
-        event.record(&mut |field: &Field, value: &dyn Debug| {
-            if field.name() == "message" {
-                self.0.lock().unwrap().push(format!("{value:?}"));
-            }
-        });
-    }
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-    fn enter(&self, _: &span::Id) {}
-    fn exit(&self, _: &span::Id) {}
-}
-
 struct Test {
     world: World,
-    clock: Arc<SteppedClock>,
-    warnings: Warnings,
-    /// With only one dispatcher, another test's thread could disable a log line for all threads.
-    _dispatchers: (Dispatch, tracing::subscriber::DefaultGuard),
+    clock: Arc<WallClock>,
+    warnings: Arc<Warnings>,
+    _capture: (DefaultGuard, Dispatch),
 }
 
 impl Test {
     fn new() -> Self {
-        let clock = Arc::new(SteppedClock { start: Instant::now(), ahead_ms: AtomicI64::new(0) });
-        let (warnings, second) = (Warnings::default(), Dispatch::new(NoSubscriber::new()));
-        let _dispatchers = (second, tracing::subscriber::set_default(warnings.clone()));
-        Self { world: World::new(), clock, warnings, _dispatchers }
+        // The clock starts on a full hour.
+        let clock = WallClock::starting_at(1_800_000_000_000);
+        let (warnings, _capture) = Warnings::capture();
+        Self { world: World::new(), clock, warnings, _capture }
+    }
+
+    async fn started() -> (Self, Node) {
+        let test = Self::new();
+        let node = test.start().await;
+        (test, node)
     }
 
     fn builder(&self) -> NodeBuilder {
-        let env = Env { clock: self.clock.clone(), ..Env::production() };
+        let env = env_with(self.clock.clone());
         self.world.builder().env(env).register(Bell(self.clock.start))
     }
 
@@ -146,7 +98,7 @@ impl Test {
 
     /// Waits until half a second after this second of real time.
     async fn until(&self, second: u64) {
-        sleep_until(self.clock.start + Duration::from_millis(second * 1_000 + 500)).await;
+        sleep_until(self.clock.start + millis(second * 1_000 + 500)).await;
     }
 
     fn step(&self, seconds: i64) {
@@ -154,7 +106,7 @@ impl Test {
     }
 
     fn logged(&self, text: &str) -> usize {
-        self.warnings.0.lock().unwrap().iter().filter(|line| line.contains(text)).count()
+        self.warnings.lines.lock().unwrap().iter().filter(|line| line.contains(text)).count()
     }
 }
 
@@ -171,12 +123,11 @@ async fn rings(node: &Node, key: &str) -> Vec<u64> {
 /// moves back with the clock.
 #[tokio::test(start_paused = true)]
 async fn repeating_reminders_keep_their_interval_when_the_clock_steps_back() {
-    let test = Test::new();
-    let node = test.start().await;
+    let (test, node) = Test::started().await;
     order(&node, "active", Order::Every { seconds: 10 }).await;
     order(&node, "passive", Order::Every { seconds: 60 }).await;
     test.until(33).await;
-    assert_eq!(node.active_entity_count::<Bell>().unwrap(), 1);
+    assert_eq!(active::<Bell>(&node), 1);
     test.step(-HOUR);
     test.until(84).await;
     test.step(-24 * HOUR);
@@ -194,8 +145,7 @@ async fn repeating_reminders_keep_their_interval_when_the_clock_steps_back() {
 
 #[tokio::test(start_paused = true)]
 async fn step_within_the_period_repeats_no_occurrence() {
-    let test = Test::new();
-    let node = test.start().await;
+    let (test, node) = Test::started().await;
     order(&node, "just rang", Order::Every { seconds: 100 }).await;
     order(&node, "halfway", Order::Every { seconds: 200 }).await;
     order(&node, "as long as the step", Order::Every { seconds: 30 }).await;
@@ -212,8 +162,7 @@ async fn step_within_the_period_repeats_no_occurrence() {
 /// The node cannot see this step, as when a shard moves to a node whose clock is behind.
 #[tokio::test(start_paused = true)]
 async fn repeating_reminder_continues_after_restart_with_earlier_clock() {
-    let test = Test::new();
-    let node = test.start().await;
+    let (test, node) = Test::started().await;
     order(&node, "a", Order::Every { seconds: 60 }).await;
     test.until(100).await;
     node.kill().await;
@@ -227,8 +176,7 @@ async fn repeating_reminder_continues_after_restart_with_earlier_clock() {
 
 #[tokio::test(start_paused = true)]
 async fn reminders_fire_once_for_a_forward_step_that_is_undone() {
-    let test = Test::new();
-    let node = test.start().await;
+    let (test, node) = Test::started().await;
     order(&node, "every", Order::Every { seconds: 10 }).await;
     order(&node, "once", Order::Once { seconds: 50 }).await;
     test.until(12).await;
@@ -245,8 +193,7 @@ async fn reminders_fire_once_for_a_forward_step_that_is_undone() {
 
 #[tokio::test(start_paused = true)]
 async fn one_time_reminder_keeps_its_time_beside_a_repeating_one() {
-    let test = Test::new();
-    let node = test.start().await;
+    let (test, node) = Test::started().await;
     order(&node, "a", Order::Every { seconds: 20 }).await;
     order(&node, "a", Order::Once { seconds: 30 }).await;
     test.until(3).await;
@@ -260,8 +207,7 @@ async fn one_time_reminder_keeps_its_time_beside_a_repeating_one() {
 
 #[tokio::test(start_paused = true)]
 async fn reminder_is_moved_although_writes_fail_at_first() {
-    let test = Test::new();
-    let node = test.start().await;
+    let (test, node) = Test::started().await;
     order(&node, "a", Order::Every { seconds: 15 }).await;
     test.until(2).await;
     test.world.journal.fail_appends(3, JournalError::Busy { queued_bytes: 1 });
@@ -274,8 +220,7 @@ async fn reminder_is_moved_although_writes_fail_at_first() {
 #[tokio::test(start_paused = true)]
 async fn delivery_is_retried_and_takes_effect_once_across_steps() {
     for step in [-HOUR, HOUR] {
-        let test = Test::new();
-        let node = test.start().await;
+        let (test, node) = Test::started().await;
         let ring = || Order::RingOther { key: "receiver".into() };
         order(&node, "sender", ring()).await;
         test.until(1).await;
@@ -283,7 +228,7 @@ async fn delivery_is_retried_and_takes_effect_once_across_steps() {
         test.world.journal.hold();
         let sender = node.entity::<Bell>("sender").unwrap();
         sender.tell(Do(ring())).unwrap();
-        sleep(Duration::from_millis(1)).await;
+        sleep(millis(1)).await;
         test.world.journal.set_full(true);
         test.world.journal.release();
         test.until(3).await;
@@ -322,11 +267,10 @@ async fn schedule_runs_each_time_at_most_once_and_reports_its_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_kept_across_steps() {
-    let test = Test::new();
-    let node = test.start().await;
-    let session = || node.open_session(SessionOptions::default().ttl(Duration::from_secs(3)));
+    let (test, node) = Test::started().await;
+    let session = || node.open_session(SessionOptions::default().ttl(secs(3)));
     let (holder, other) = (session(), session());
-    let (wait, wanted) = (Duration::from_secs(10), other.lock("a").unwrap());
+    let (wait, wanted) = (secs(10), other.lock("a").unwrap());
     let guard = holder.lock("a").unwrap().try_acquire(wait).await.unwrap();
     for step in [HOUR, -2 * HOUR] {
         test.step(step);

@@ -1,19 +1,19 @@
 //! Tests of load-based leadership balancing: it converges, and it ignores noise.
 
-use std::collections::BTreeMap;
-
 use duractor::{
     cluster::{
-        ClusterState,
         balance::{Balancer, Rules},
-        event::ClusterEvent,
         placement::place,
-        view::{GroupReport, View},
+        view::View,
     },
     load::ShardLoad,
 };
-use duractor_journal::{Member, Seq, ShardId, Term, Timestamp};
 use proptest::prelude::*;
+
+use crate::{
+    cluster_world::model::{formed, member, record, report},
+    common::*,
+};
 
 const RULES: Rules =
     Rules { margin_percent: 30, least_per_s: 1_000, hold_ms: 20_000, pause_ms: 30_000 };
@@ -26,25 +26,13 @@ struct Model {
     balancer: Balancer,
 }
 
-fn member(node: u32) -> Member {
-    Member::new(node, 1)
-}
-
 impl Model {
     fn new(nodes: u32, shards: u16) -> Self {
-        let state = ClusterState::default();
+        let state = formed(shards);
         let (view, balancer) = (View::default(), Balancer::default());
         let mut model = Self { state, view, now_ms: 0, balancer };
         let (address, reason) = (String::new, String::new);
-        model.record(&ClusterEvent::Formed {
-            cluster_id: 1,
-            name: "c".into(),
-            shards,
-            replication: 3,
-            member: member(1),
-            address: address(),
-            reason: reason(),
-        });
+
         for node in 2..=nodes {
             let member = member(node);
             let joining =
@@ -52,23 +40,12 @@ impl Model {
             model.record(&joining);
             model.record(&ClusterEvent::Joined { member, reason: reason() });
         }
-        let nodes = (1..=nodes).map(duractor_journal::NodeId).collect();
+        let nodes = (1..=nodes).map(NodeId).collect();
         for (n, place) in place(&nodes, shards, 3).into_iter().enumerate() {
             let shard = ShardId(n as u16);
-            let voters: std::collections::BTreeSet<_> =
-                place.voters.iter().map(|node| member(node.0)).collect();
-            let group = GroupReport {
-                shard,
-                leader: member(place.preferred.0),
-                term: Term(1),
-                replicated: voters.iter().map(|voter| (*voter, Some(9))).collect(),
-                voters,
-                learners: Default::default(),
-                changing: false,
-                executing: false,
-                last_index: Some(9),
-                copied: Vec::new(),
-            };
+            let mut group = report(shard, member(place.preferred.0), 9);
+            group.voters = place.voters.iter().map(|node| member(node.0)).collect();
+            group.replicated = group.voters.iter().map(|voter| (*voter, Some(9))).collect();
             model.view.groups.insert(shard, group);
         }
         model.view.up = nodes.iter().map(|node| (member(node.0), u64::MAX)).collect();
@@ -76,7 +53,7 @@ impl Model {
     }
 
     fn record(&mut self, event: &ClusterEvent) {
-        self.state.apply(event, Seq(self.state.revision + 1), Timestamp(0));
+        record(&mut self.state, event);
     }
 
     /// Advances time by one second. Returns whether a leadership moved.

@@ -1,30 +1,15 @@
 //! Tests of `cluster.bootstrap_expect`, and of nodes that form a cluster at the same time.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor::cluster::Phase;
+use futures_util::{future::try_join_all, stream};
 
-use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
-
-use duractor::{
-    Env, Node, NotReady,
-    cluster::{Cluster, ClusterComponents, ClusterError, Phase},
-    config::{Config, Loader},
-    link::dev::{DevCa, free_addresses},
-};
-use duractor_journal::{Member, Role, ShardId};
-use futures_util::{
-    StreamExt,
-    future::{join_all, try_join_all},
-    stream,
-};
-use tokio::{
-    task::JoinHandle,
-    time::{sleep, timeout},
+use crate::{
+    cluster_world::{Place, address, wipe},
+    common::*,
 };
 
-use crate::cluster_world::{Place, address, wipe};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = secs(60);
 /// Longer than `timing.join_timeout_ms`.
-const LONG: Duration = Duration::from_secs(40);
+const LONG: Duration = secs(40);
 
 type Starting = JoinHandle<Result<Cluster, ClusterError>>;
 
@@ -155,8 +140,7 @@ async fn only_one_of_several_bootstrapping_nodes_forms_a_cluster() {
     let bootstrap = |node| tokio::spawn(Cluster::bootstrap_with(parts(&place, node, 0)));
     let [third, second, first] = [3, 2, 1].map(bootstrap);
     for other in [second, third] {
-        let Err(error) = other.await.unwrap() else { panic!("formed") };
-        assert!(matches!(error, ClusterError::FormingElsewhere { .. }), "{error}");
+        assert_err!(other.await.unwrap(), ClusterError::FormingElsewhere { .. });
     }
     stop_all(&one_cluster([first]).await).await;
 }
@@ -164,23 +148,12 @@ async fn only_one_of_several_bootstrapping_nodes_forms_a_cluster() {
 /// Returns the configuration of a real node. Only the number, and the files and the address that
 /// follow from it, differ between nodes.
 fn tcp_config(dir: &Path, ca: &DevCa, node: u32, seeds: &[String]) -> Config {
-    let files = ca.node(node).unwrap();
-    let text = |path: &Path| path.display().to_string();
-    Loader::new()
-        .set("node.number", node.to_string())
-        .set("node.data_dir", text(&dir.join(format!("node-{node}"))))
-        .set("cluster.name", "test")
-        .set("cluster.shards", "2")
+    let settings = tls_settings(&ca.node(node).unwrap(), 2, &seeds.join(","))
         .set("cluster.bootstrap_expect", "3")
         .set("cluster.hand_over_ms", "0")
         .set("log.segment_bytes", "65536")
-        .set("net.listen", seeds[node as usize - 1].clone())
-        .set("tls.ca", text(&files.ca))
-        .set("tls.cert", text(&files.certificate))
-        .set("tls.key", text(&files.key))
-        .set("discovery.seeds", seeds.join(","))
-        .load()
-        .unwrap()
+        .set("net.listen", seeds[node as usize - 1].clone());
+    node_config(settings, node, &dir.join(format!("node-{node}")))
 }
 
 fn tcp_seeds(count: usize) -> Vec<String> {
@@ -189,14 +162,13 @@ fn tcp_seeds(count: usize) -> Vec<String> {
 
 /// Starts three nodes, each after a delay of up to half a second that `seed` determines.
 async fn start_in_random_order(seed: u64) {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     let seeds = tcp_seeds(3);
     let starting = [1, 2, 3].map(|node: u32| {
         let config = tcp_config(home.path(), &ca, node, &seeds);
         let bits = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - 9 * node);
         tokio::spawn(async move {
-            sleep(Duration::from_millis(bits % 512)).await;
+            sleep(millis(bits % 512)).await;
             let node = Node::clustered(config).start().await.unwrap();
             let joined = node.cluster().unwrap().state().in_phase(&[Phase::Joined]).count();
             (node, joined)
@@ -227,8 +199,7 @@ async fn identical_nodes_form_one_cluster_in_any_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standalone_directory_is_converted_although_nodes_are_expected() {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     let config = tcp_config(home.path(), &ca, 1, &tcp_seeds(1));
     Node::builder(&config.node.data_dir).shards(3).start().await.unwrap().shutdown().await;
     for _ in ["conversion", "restart with the flag"] {
@@ -241,8 +212,7 @@ async fn standalone_directory_is_converted_although_nodes_are_expected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_not_ready_while_they_see_a_second_cluster() {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     let seeds = tcp_seeds(2);
     let config = |node| {
         let mut config = tcp_config(home.path(), &ca, node, &seeds);
@@ -252,7 +222,7 @@ async fn members_are_not_ready_while_they_see_a_second_cluster() {
     let until = async |cluster: &Cluster, done: &dyn Fn(&Cluster) -> bool| {
         let reached = async {
             while !done(cluster) {
-                sleep(Duration::from_millis(10)).await;
+                sleep(millis(10)).await;
             }
         };
         assert!(timeout(TIMEOUT, reached).await.is_ok(), "{:#?}", cluster.status());
@@ -262,7 +232,7 @@ async fn members_are_not_ready_while_they_see_a_second_cluster() {
         // The second node cannot find the first, as in a partition. The first dials it later.
         let mut parts = ClusterComponents::configured(config(node), Env::production()).unwrap();
         if node == 2 {
-            parts.discovery = vec![Arc::new(duractor::cluster::discovery::Fixed(Vec::new()))];
+            parts.discovery = vec![Arc::new(Fixed(Vec::new()))];
         }
         parts.entities = false;
         clusters.push(Cluster::bootstrap_with(parts).await.unwrap());

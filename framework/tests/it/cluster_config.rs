@@ -1,6 +1,6 @@
 //! Tests of the configuration: precedence, validation messages and redaction of secrets.
 
-use duractor::config::{Config, Loader};
+use crate::common::*;
 
 fn load_error(loader: Loader) -> String {
     loader.load().expect_err("the configuration should be rejected").to_string()
@@ -11,7 +11,7 @@ fn defaults_match_documentation() {
     let config = Config::default();
     assert_eq!((config.cluster.shards, config.cluster.replication), (12, 3));
     assert_eq!(config.timing(), duractor_journal::Timing::default());
-    let mut log = duractor_journal::LogConfig::new("data/log");
+    let mut log = LogConfig::new("data/log");
     log.shards = 12;
     assert_eq!(config.log_config(), log, "the log's own defaults");
     assert_eq!(config.origin("cluster.shards"), Some("default"));
@@ -29,13 +29,12 @@ fn flags_override_variables_which_override_file() {
     assert_eq!((config.timing.heartbeat_ms, config.timing.election_min_ms), (10, 120));
     assert_eq!(config.origin("timing.heartbeat_ms"), Some("a.toml"));
     let explained = config.explain();
-    for line in [
+    let lines = [
         "timing.heartbeat_ms = 10  # a.toml",
         "timing.election_min_ms = 120  # the flag --timing-election-min-ms",
         "node.number = 1  # default",
-    ] {
-        assert!(explained.contains(line), "{line:?} is not in\n{explained}");
-    }
+    ];
+    assert_mentions(&explained, &lines);
 }
 
 #[test]
@@ -49,7 +48,7 @@ fn all_errors_are_reported_together() {
             .set("net.listen", "nowhere")
             .file("/does/not/exist.toml"),
     );
-    for line in [
+    let lines = [
         "cluster.shards = 0 (a.toml): expected 1 to 1024",
         "cluster.nmae (a.toml): unknown key; did you mean cluster.name?",
         "node.number = -3 (a.toml): expected 1 to 2147483647",
@@ -57,9 +56,8 @@ fn all_errors_are_reported_together() {
         "timing.heartbeat_ms = soon (the variable DURACTOR_TIMING_HEARTBEAT_MS): expected 5 to",
         "net.listen = nowhere (the flag --net-listen): expected HOST:PORT",
         "/does/not/exist.toml",
-    ] {
-        assert!(message.contains(line), "{line:?} is not in\n{message}");
-    }
+    ];
+    assert_mentions(&message, &lines);
 }
 
 /// A node must not look for a cluster while ignoring seeds that are set in a legacy way.
@@ -70,14 +68,9 @@ fn legacy_seed_settings_are_rejected() {
             .text("a.toml", "discovery.env = \"SEEDS\"")
             .variables([("DURACTOR_SEEDS", "n1:7400")]),
     );
-    assert!(
-        message.contains("DURACTOR_SEEDS (the environment): this variable does not match any key"),
-        "{message}"
-    );
-    assert!(
-        message.contains("set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS"),
-        "{message}"
-    );
+    let unknown = "DURACTOR_SEEDS (the environment): this variable does not match any key";
+    let advice = "set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS";
+    assert_mentions(&message, &[unknown, advice]);
 }
 
 #[test]
@@ -85,15 +78,14 @@ fn inconsistent_values_are_rejected() {
     let file = "[timing]\nheartbeat_ms = 100\nelection_min_ms = 200\nelection_max_ms = 200\n\
                 [tls]\nca = \"ca.pem\"\n[net]\ninsecure = true\nlisten = \"0.0.0.0:1\"\n";
     let message = load_error(Loader::new().text("a.toml", file));
-    for line in [
+    let lines = [
         "timing.election_min_ms = 200 (a.toml): must be at least three heartbeats, 300 or more",
         "timing.election_max_ms = 200 (a.toml): must be more than timing.election_min_ms",
         "tls.ca, tls.cert and tls.key must be set together",
         "net.insecure = true",
         "net.advertise = 0.0.0.0:1",
-    ] {
-        assert!(message.contains(line), "{line:?} is not in\n{message}");
-    }
+    ];
+    assert_mentions(&message, &lines);
 }
 
 /// Cause: the elements of a list were validated as one comma-separated string. Consequence: two

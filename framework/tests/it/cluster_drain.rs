@@ -1,64 +1,31 @@
 //! Tests of draining, resuming, pausing, replacing an unreachable node, and dry runs of these.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
-    time::Duration,
+use crate::{
+    cluster_world::{self, Place, balanced, balanced_cluster, new_cluster, start_all, stop_all},
+    common::*,
 };
-
-use duractor::{
-    Context, Effect, EventSourced, Handle, Node, Singleton,
-    cluster::{Affinity, Cluster, ClusterError, DrainMode, RejectReason, WhatIf},
-};
-use duractor_journal::{Member, NodeId, ShardId};
-use futures_util::FutureExt;
-use tokio::time::Instant;
-
-use crate::cluster_world::{self, Place, balanced};
-
-async fn stop_all(clusters: Vec<Cluster>) {
-    for cluster in clusters {
-        cluster.shutdown().await;
-    }
-}
-
-fn led(place: &Place, member: Member) -> usize {
-    place.world.groups().iter().filter(|group| group.leader == Some(member)).count()
-}
-
-fn kept(place: &Place, member: Member) -> usize {
-    place.world.groups().iter().filter(|group| group.voters.contains(&member)).count()
-}
 
 #[tokio::test(start_paused = true)]
 async fn drained_node_leads_nothing_until_resumed() {
-    let place = Place::new(9);
-    let mut clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (place, mut clusters) = balanced_cluster(9, 3).await;
     let member = clusters[2].me();
-    assert!(led(&place, member) > 0);
+    assert!(place.led(member) > 0);
     // Send the request to a node that is neither the cluster leader nor the one being drained.
     let status = clusters[1].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
     assert!(status.done && status.safe_to_stop && status.leads.is_empty(), "{status:?}");
-    assert_eq!((led(&place, member), kept(&place, member), status.keeps.len()), (0, 9, 9));
-    place
-        .until("all nodes to see the drain", || {
-            clusters.iter().all(|cluster| {
-                let balance = cluster.status().balance;
-                balance.is_some_and(|b| b.drains.iter().any(|d| d.node == 3 && d.safe_to_stop))
-            })
-        })
-        .await;
+    assert_eq!((place.led(member), place.kept(member), status.keeps.len()), (0, 9, 9));
+    let sees_drain = |cluster: &Cluster| {
+        let balance = cluster.status().balance;
+        balance.is_some_and(|b| b.drains.iter().any(|d| d.node == 3 && d.safe_to_stop))
+    };
+    place.until("all nodes to see the drain", || clusters.iter().all(sees_drain)).await;
     // The drain survives a restart of any node.
     for at in [2, 0, 1] {
         let node = at as u32 + 1;
         clusters[at].shutdown().await;
         clusters[at] = place.start(node).await.unwrap();
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        place.until("the drained node to lead nothing", || led(&place, member) == 0).await;
+        sleep(secs(2)).await;
+        place.until("the drained node to lead nothing", || place.led(member) == 0).await;
     }
     let status = clusters[0].status();
     let row = status.members.iter().find(|member| member.node == 3).unwrap();
@@ -66,14 +33,13 @@ async fn drained_node_leads_nothing_until_resumed() {
     assert_eq!(status.balance.unwrap().held_back.as_deref(), Some("node 3 is in maintenance"));
     clusters[1].resume(NodeId(3), "done").await.unwrap();
     balanced(&clusters[0]).await;
-    assert!(led(&place, member) > 0);
+    assert!(place.led(member) > 0);
     stop_all(clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn cluster_history_is_readable_on_any_node() {
-    let place = Place::new(3);
-    let clusters = place.cluster(3).await;
+    let (place, clusters) = new_cluster(3, 3).await;
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
     let revision = clusters[0].state().revision;
     place.until("the change to replicate", || clusters[1].state().revision >= revision).await;
@@ -88,9 +54,7 @@ async fn cluster_history_is_readable_on_any_node() {
 
 #[tokio::test(start_paused = true)]
 async fn drain_that_would_break_quorum_is_rejected() {
-    let place = Place::new(6);
-    let clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (_place, clusters) = balanced_cluster(6, 3).await;
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "first").await.unwrap();
     // Both drained nodes could then be stopped, and the one remaining node of three is not a
     // quorum.
@@ -102,16 +66,11 @@ async fn drain_that_would_break_quorum_is_rejected() {
         }
         other => panic!("{other:?}"),
     }
-    assert!(
-        clusters[0].state().drained(Member::new(2, 1)).is_none(),
-        "the rejected drain had no effect"
-    );
+    let is_undrained = clusters[0].state().drained(Member::new(2, 1)).is_none();
+    assert!(is_undrained, "the rejected drain had no effect");
     clusters[0].resume(NodeId(3), "done").await.unwrap();
-    let error = clusters[0].drain(NodeId(9), DrainMode::Leaderships, "who").await;
-    assert!(
-        matches!(error, Err(ClusterError::Refused(RejectReason::UnknownNode { .. }))),
-        "{error:?}"
-    );
+    let result = clusters[0].drain(NodeId(9), DrainMode::Leaderships, "who").await;
+    assert_err!(result, ClusterError::Refused(RejectReason::UnknownNode { .. }));
     stop_all(clusters).await;
 
     let alone = Place::new(2);
@@ -134,9 +93,7 @@ async fn drain_that_would_break_quorum_is_rejected() {
 /// it.
 #[tokio::test(start_paused = true)]
 async fn departure_cannot_rely_on_node_in_maintenance() {
-    let place = Place::new(6);
-    let clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (_place, clusters) = balanced_cluster(6, 3).await;
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
     let sold = clusters[0].drain(NodeId(2), DrainMode::Decommission, "sold").await.map(drop);
     for rejected in [sold, clusters[1].leave().await] {
@@ -178,16 +135,16 @@ async fn shard_is_handed_off_while_adding_replica() {
     let (clusters, leader) = waiting_for_replicas(&place).await;
     let began = Instant::now();
     clusters[0].drain(leader.node, DrainMode::Leaderships, "a new fan").await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
-    assert_eq!(led(&place, leader), 0);
+    assert!(began.elapsed() < secs(10), "{:?}", began.elapsed());
+    assert_eq!(place.led(leader), 0);
     assert!(!begun(&place).is_empty(), "the partial copy is kept");
     stop_all(clusters).await;
 
     let place = Place::new(6);
     let (clusters, leader) = waiting_for_replicas(&place).await;
     let stops = clusters.iter().find(|cluster| cluster.me() == leader).unwrap();
-    stops.step_down(Duration::from_secs(5)).await;
-    assert_eq!(led(&place, leader), 0);
+    stops.step_down(secs(5)).await;
+    assert_eq!(place.led(leader), 0);
     stop_all(clusters).await;
 }
 
@@ -198,19 +155,17 @@ async fn cancel_drops_incomplete_replicas() {
     clusters[0].rebalance_cancel("not now").await.unwrap();
     place.until("the incomplete replicas to be dropped", || begun(&place).is_empty()).await;
     place.world.stalled.store(false, SeqCst);
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(begun(&place).is_empty() && kept(&place, clusters[3].me()) == 0, "no copy restarts");
+    sleep(secs(5)).await;
+    assert!(begun(&place).is_empty() && place.kept(clusters[3].me()) == 0, "no copy restarts");
     clusters[0].rebalance_resume("now").await.unwrap();
     balanced(&clusters[0]).await;
-    assert!(kept(&place, clusters[3].me()) > 0);
+    assert!(place.kept(clusters[3].me()) > 0);
     stop_all(clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn decommissioned_node_loses_replicas_and_regains_them_on_resume() {
-    let place = Place::new(8);
-    let clusters = place.cluster(4).await;
-    balanced(&clusters[0]).await;
+    let (place, clusters) = balanced_cluster(8, 4).await;
     let (node, member) = (NodeId(2), clusters[1].me());
     let before = place.world.groups();
     let dry = clusters[0].dry_run(WhatIf::Drain { node, mode: DrainMode::Decommission }).await;
@@ -219,10 +174,10 @@ async fn decommissioned_node_loses_replicas_and_regains_them_on_resume() {
     assert!(text.contains("-2.1") && text.contains("2.1 is decommissioned"), "{text}");
     let json = serde_json::to_value(&dry).unwrap();
     assert_eq!(json["moves"][0]["what"], "replicas", "{json}");
-    assert_eq!(kept(&place, member), 6, "a dry run moves nothing");
+    assert_eq!(place.kept(member), 6, "a dry run moves nothing");
     let status = clusters[0].drain(node, DrainMode::Decommission, "sold").await.unwrap();
     assert!(status.done && status.safe_to_stop && status.keeps.is_empty(), "{status:?}");
-    assert_eq!((led(&place, member), kept(&place, member)), (0, 0));
+    assert_eq!((place.led(member), place.kept(member)), (0, 0));
     // The number of moves matches the dry run.
     let voters = |groups: &[cluster_world::Group]| -> Vec<BTreeSet<Member>> {
         groups.iter().map(|group| group.voters.clone()).collect()
@@ -241,14 +196,12 @@ async fn decommissioned_node_loses_replicas_and_regains_them_on_resume() {
 
 #[tokio::test(start_paused = true)]
 async fn new_node_gets_no_replicas_while_rebalancing_is_paused() {
-    let place = Place::new(6);
-    let mut clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (place, mut clusters) = balanced_cluster(6, 3).await;
     clusters[0].rebalance_pause("the auditors are here").await.unwrap();
     clusters.push(place.start(4).await.unwrap());
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    sleep(secs(10)).await;
     let new = Member::new(4, 1);
-    assert_eq!(kept(&place, new), 0);
+    assert_eq!(place.kept(new), 0);
     let plan = clusters[1].plan().await.unwrap();
     assert!(!plan.moves.is_empty());
     assert!(plan.to_string().contains("only essential moves are executed: the auditors are here"));
@@ -256,14 +209,14 @@ async fn new_node_gets_no_replicas_while_rebalancing_is_paused() {
     assert!(!balance.waiting.is_empty() && balance.moving.is_empty(), "{balance:?}");
     // Explicitly requested moves still proceed.
     clusters[0].drain(NodeId(2), DrainMode::Decommission, "sold").await.unwrap();
-    assert!(kept(&place, new) > 0, "the new node takes over the replicas of node 2");
+    assert!(place.kept(new) > 0, "the new node takes over the replicas of node 2");
     clusters[0].resume(NodeId(2), "not sold").await.unwrap();
     clusters[0].rebalance_resume("they have gone").await.unwrap();
     balanced(&clusters[0]).await;
     stop_all(clusters).await;
 }
 
-fn with_fast_replacement(place: &Place, node: u32) -> duractor::cluster::ClusterComponents {
+fn with_fast_replacement(place: &Place, node: u32) -> ClusterComponents {
     let mut config = place.config(node);
     config.cluster.replace_after_ms = 5_000;
     place.parts_of(config)
@@ -272,37 +225,28 @@ fn with_fast_replacement(place: &Place, node: u32) -> duractor::cluster::Cluster
 #[tokio::test(start_paused = true)]
 async fn long_absent_node_loses_replicas_until_it_returns() {
     let place = Place::new(8);
-    let mut clusters =
-        vec![Cluster::bootstrap_with(with_fast_replacement(&place, 1)).await.unwrap()];
-    for node in 2..=4 {
-        let cluster = Cluster::start_with(with_fast_replacement(&place, node)).await.unwrap();
-        cluster.wait_ready(Duration::from_secs(20)).await.unwrap();
-        clusters.push(cluster);
-    }
+    let mut clusters = start_all(4, |node| with_fast_replacement(&place, node)).await;
     place.settled(3).await;
     balanced(&clusters[0]).await;
     let before: Vec<_> = place.world.groups().iter().map(|group| group.voters.clone()).collect();
     let fourth = clusters.pop().unwrap();
     let member = fourth.me();
     fourth.shutdown().await;
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(kept(&place, member), 6, "replicas are kept while the node may still return");
-    place.until("its replicas to be moved away", || kept(&place, member) == 0).await;
+    sleep(secs(4)).await;
+    assert_eq!(place.kept(member), 6, "replicas are kept while the node may still return");
+    place.until("its replicas to be moved away", || place.kept(member) == 0).await;
     place.settled(3).await;
     let absent = |cluster: &Cluster| cluster.status().balance.map(|balance| balance.absent);
-    place
-        .until("the node to be reported as absent", || {
-            absent(&clusters[0]) == Some(vec!["4.1".into()])
-        })
-        .await;
+    let is_absent = || absent(&clusters[0]) == Some(vec!["4.1".into()]);
+    place.until("the node to be reported as absent", is_absent).await;
     // Replacing this node too would leave only two nodes, and having fewer replicas gains nothing.
     let third = clusters.pop().unwrap();
     third.shutdown().await;
-    tokio::time::sleep(Duration::from_secs(20)).await;
-    assert!(kept(&place, Member::new(3, 1)) > 0);
+    sleep(secs(20)).await;
+    assert!(place.kept(Member::new(3, 1)) > 0);
     clusters.push(Cluster::start_with(with_fast_replacement(&place, 3)).await.unwrap());
     clusters.push(Cluster::start_with(with_fast_replacement(&place, 4)).await.unwrap());
-    place.until("its replicas to be back", || kept(&place, member) == 6).await;
+    place.until("its replicas to be back", || place.kept(member) == 6).await;
     balanced(&clusters[0]).await;
     let after: Vec<_> = place.world.groups().iter().map(|group| group.voters.clone()).collect();
     assert_eq!(before, after);
@@ -320,53 +264,41 @@ async fn node_in_maintenance_is_not_replaced() {
     place.settled(3).await;
     balanced(&clusters[0]).await;
     let fourth = clusters.pop().unwrap();
-    let has = kept(&place, fourth.me());
+    let has = place.kept(fourth.me());
     clusters[0].drain(NodeId(4), DrainMode::Leaderships, "a new fan").await.unwrap();
     let member = fourth.me();
     fourth.shutdown().await;
-    tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(kept(&place, member), has);
+    sleep(secs(30)).await;
+    assert_eq!(place.kept(member), has);
     stop_all(clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn leadership_moves_only_to_eligible_nodes() {
-    let place = Place::new(3);
-    let clusters = place.cluster(4).await;
-    balanced(&clusters[0]).await;
+    let (place, clusters) = balanced_cluster(3, 4).await;
     let groups = place.world.groups();
     let leader = groups[1].leader.unwrap();
     let at = clusters.iter().position(|cluster| cluster.me() == leader).unwrap();
     let outside = clusters.iter().map(Cluster::me).find(|m| !groups[1].voters.contains(m)).unwrap();
-    let rejected = clusters[at].hand_over(ShardId(1), outside.node).await;
-    assert!(
-        matches!(rejected, Err(ClusterError::Refused(RejectReason::NoVote { .. }))),
-        "{rejected:?}"
-    );
-    let rejected = clusters[at].hand_over(ShardId(99), outside.node).await;
-    assert!(
-        matches!(rejected, Err(ClusterError::Refused(RejectReason::UnknownShard { .. }))),
-        "{rejected:?}"
-    );
+    let result = clusters[at].hand_over(ShardId(1), outside.node).await;
+    assert_err!(result, ClusterError::Refused(RejectReason::NoVote { .. }));
+    let result = clusters[at].hand_over(ShardId(99), outside.node).await;
+    assert_err!(result, ClusterError::Refused(RejectReason::UnknownShard { .. }));
     let other = groups[1].voters.iter().copied().find(|voter| *voter != leader).unwrap();
     // The request can go to any node: a follower of the shard, or a node without a replica of it.
     for (asked, to) in [(other, other), (outside, leader)] {
         let asked = clusters.iter().find(|cluster| cluster.me() == asked).unwrap();
         asked.hand_over(ShardId(1), to.node).await.unwrap();
         assert_eq!(place.world.group_of(1).leader, Some(to));
-        let rejected = asked.hand_over(ShardId(1), outside.node).await;
-        assert!(
-            matches!(rejected, Err(ClusterError::Refused(RejectReason::NoVote { .. }))),
-            "{rejected:?}"
-        );
+        let result = asked.hand_over(ShardId(1), outside.node).await;
+        assert_err!(result, ClusterError::Refused(RejectReason::NoVote { .. }));
     }
     // Leadership moves to the preferred node and stays there.
     clusters[0].prefer_leader(ShardId(1), Some(other.node), "test").await.unwrap();
-    place
-        .until("the preferred node to lead", || place.world.group_of(1).leader == Some(other))
-        .await;
+    let is_preferred = || place.world.group_of(1).leader == Some(other);
+    place.until("the preferred node to lead", is_preferred).await;
     balanced(&clusters[0]).await;
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(secs(5)).await;
     assert_eq!(place.world.group_of(1).leader, Some(other));
     clusters[0].prefer_leader(ShardId(1), None, "test").await.unwrap();
     // Bind the shard to the node that had no replica of it.
@@ -381,16 +313,12 @@ async fn leadership_moves_only_to_eligible_nodes() {
 /// only until the handoff ends, however it ends.
 #[tokio::test(start_paused = true)]
 async fn cancelled_handoff_does_not_block_later_moves() {
-    let place = Place::new(3);
-    let clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (place, clusters) = balanced_cluster(3, 3).await;
     let leader = place.world.group_of(1).leader.unwrap();
     let leads = clusters.iter().find(|cluster| cluster.me() == leader).unwrap();
     let to = clusters.iter().map(Cluster::me).find(|member| *member != leader).unwrap();
-    assert!(
-        leads.hand_over(ShardId(1), to.node).now_or_never().is_none(),
-        "the handoff should not complete immediately"
-    );
+    let is_pending = leads.hand_over(ShardId(1), to.node).now_or_never().is_none();
+    assert!(is_pending, "the handoff should not complete immediately");
     leads.hand_over(ShardId(1), to.node).await.unwrap();
     assert_eq!(place.world.group_of(1).leader, Some(to));
     stop_all(clusters).await;
@@ -398,16 +326,14 @@ async fn cancelled_handoff_does_not_block_later_moves() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_steps_down_gets_no_leadership_back() {
-    let place = Place::new(9);
-    let clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (place, clusters) = balanced_cluster(9, 3).await;
     // Use the cluster leader, which has the most to hand off.
     let leader = place.world.group_of(0).leader.unwrap();
     let stepping = clusters.iter().find(|cluster| cluster.me() == leader).unwrap();
-    stepping.step_down(Duration::from_secs(10)).await;
-    assert_eq!(led(&place, leader), 0);
-    tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_eq!(led(&place, leader), 0, "no leadership returns to it");
+    stepping.step_down(secs(10)).await;
+    assert_eq!(place.led(leader), 0);
+    sleep(secs(10)).await;
+    assert_eq!(place.led(leader), 0, "no leadership returns to it");
     stop_all(clusters).await;
 }
 
@@ -419,50 +345,21 @@ async fn node_that_steps_down_gets_no_leadership_back() {
 /// kept handing the shard back.
 #[tokio::test(start_paused = true)]
 async fn starting_node_hands_off_shards_it_was_elected_to_lead() {
-    let place = Place::new(3);
-    let mut clusters = place.cluster(3).await;
+    let (place, mut clusters) = new_cluster(3, 3).await;
     clusters.pop().unwrap().shutdown().await;
     // The node is configured to run entities, but they have not started yet.
-    let parts = duractor::cluster::ClusterComponents { entities: true, ..place.parts(3) };
+    let parts = ClusterComponents { entities: true, ..place.parts(3) };
     clusters.push(Cluster::start_with(parts).await.unwrap());
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(secs(5)).await;
     balanced(&clusters[0]).await;
     let member = clusters[2].me();
-    assert_eq!(led(&place, member), 0);
+    assert_eq!(place.led(member), 0);
     let leader = place.world.group_of(1).leader.unwrap();
     let leads = clusters.iter().find(|cluster| cluster.me() == leader).unwrap();
     // Transfer leadership in the journal only, as an election would.
     leads.groups().transfer_leadership(ShardId(1), member).await.unwrap();
-    place.until("another node to lead", || led(&place, member) == 0).await;
+    place.until("another node to lead", || place.led(member) == 0).await;
     stop_all(clusters).await;
-}
-
-#[derive(duractor::Event)]
-enum Counted {
-    Once,
-}
-
-#[derive(duractor::Command)]
-#[command(reply = u64)]
-struct Count;
-
-struct Counter;
-
-impl EventSourced for Counter {
-    const KIND: &'static str = "counter";
-    type State = u64;
-    type Event = Counted;
-    type Commands = (Count,);
-
-    fn apply(state: &mut u64, _: &Counted) {
-        *state += 1;
-    }
-}
-
-impl Handle<Count> for Counter {
-    fn handle(&self, _: &u64, _: Count, _: &Context) -> Effect<Self, u64> {
-        Effect::persist(Counted::Once).reply(|state| *state)
-    }
 }
 
 /// Starts the entity runtime on a member, whose group changes are then coordinated with its
@@ -471,24 +368,27 @@ async fn with_entities(place: &Place, cluster: &Cluster) -> Node {
     place.entities(cluster).register(Counter).start().await.expect("the node should start")
 }
 
+async fn stop_with_entities(nodes: &[Node], clusters: Vec<Cluster>) {
+    for node in nodes {
+        node.shutdown().await;
+    }
+    stop_all(clusters).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn shutdown_transfers_leaderships_first() {
-    let place = Place::new(6);
-    let clusters = place.cluster(3).await;
+    let (place, clusters) = new_cluster(6, 3).await;
     let mut nodes = Vec::new();
     for cluster in &clusters {
         nodes.push(with_entities(&place, cluster).await);
     }
     balanced(&clusters[0]).await;
     let member = clusters[2].me();
-    assert!(led(&place, member) > 0);
+    assert!(place.led(member) > 0);
     nodes[2].shutdown().await;
-    assert_eq!(led(&place, member), 0, "leaderships moved before the links closed");
+    assert_eq!(place.led(member), 0, "leaderships moved before the links closed");
     clusters[2].shutdown().await;
-    for node in &nodes[..2] {
-        node.shutdown().await;
-    }
-    stop_all(clusters).await;
+    stop_with_entities(&nodes[..2], clusters).await;
 }
 
 /// A worker's start or end: shard, node, fencing token, and whether it is the end.
@@ -505,24 +405,17 @@ async fn with_workers(
         let work = work.clone();
         async move {
             let of = (worker.shard().0, node, worker.token());
-            let note = |end| {
-                work.lock().expect("lock should not be poisoned").push((of.0, of.1, of.2, end))
-            };
+            let note = |end| work.lock().unwrap().push((of.0, of.1, of.2, end));
             note(false);
             worker.ending().await;
-            tokio::time::sleep(Duration::from_secs(2)).await;
+            sleep(secs(2)).await;
             if worker.is_current() {
                 note(true);
             }
             Ok(())
         }
     };
-    place
-        .entities(cluster)
-        .shard_workers("tender", run)
-        .start()
-        .await
-        .expect("the node should start")
+    place.entities(cluster).shard_workers("tender", run).start().await.unwrap()
 }
 
 /// Cause: a node that was drained or shut down gave up ownership of a shard before notifying the
@@ -531,9 +424,7 @@ async fn with_workers(
 #[tokio::test(start_paused = true)]
 async fn singletons_finish_before_shard_handoff() {
     const SHARDS: u16 = 6;
-    let place = Place::new(SHARDS);
-    let clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (place, clusters) = balanced_cluster(SHARDS, 3).await;
     let (work, mut nodes) = (Arc::new(Mutex::new(Vec::new())), Vec::new());
     for cluster in &clusters {
         nodes.push(with_workers(&place, cluster, &work).await);
@@ -541,30 +432,24 @@ async fn singletons_finish_before_shard_handoff() {
     let begun = || work.lock().unwrap().iter().filter(|(.., end)| !end).count();
     place.until("all workers to start", || begun() >= usize::from(SHARDS)).await;
     let member = clusters[2].me();
-    let leads = led(&place, member);
+    let leads = place.led(member);
     assert!(leads > 0);
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
-    place
-        .until("its workers to restart elsewhere", || begun() >= usize::from(SHARDS) + leads)
-        .await;
+    let have_restarted = || begun() >= usize::from(SHARDS) + leads;
+    place.until("its workers to restart elsewhere", have_restarted).await;
     clusters[0].resume(NodeId(3), "done").await.unwrap();
     balanced(&clusters[0]).await;
-    assert!(led(&place, member) > 0);
+    assert!(place.led(member) > 0);
     nodes[2].shutdown().await;
-    assert_eq!(led(&place, member), 0);
+    assert_eq!(place.led(member), 0);
     clusters[2].shutdown().await;
-    for node in &nodes[..2] {
-        node.shutdown().await;
-    }
-    stop_all(clusters).await;
+    stop_with_entities(&nodes[..2], clusters).await;
     let work = work.lock().unwrap().clone();
     for shard in 0..SHARDS {
         let of: Vec<WorkerEvent> = work.iter().filter(|(at, ..)| *at == shard).copied().collect();
         let whole = |run: &[WorkerEvent]| matches!(run, [(.., a, false), (.., b, true)] if a == b);
-        assert!(
-            of.chunks(2).all(whole),
-            "every run should finish, and none should overlap: {of:?}"
-        );
+        let are_whole = of.chunks(2).all(whole);
+        assert!(are_whole, "every run should finish, and none should overlap: {of:?}");
         let tokens: Vec<u64> = of.chunks(2).map(|run| run[0].2).collect();
         assert!(tokens.windows(2).all(|two| two[0] < two[1]), "{tokens:?}");
     }
@@ -573,9 +458,7 @@ async fn singletons_finish_before_shard_handoff() {
 /// A singleton that ignores the request to finish delays a handoff only for a limited time.
 #[tokio::test(start_paused = true)]
 async fn singletons_that_never_finish_are_dropped() {
-    let place = Place::new(3);
-    let clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (place, clusters) = balanced_cluster(3, 3).await;
     let (begun, mut nodes) = (Arc::new(AtomicUsize::new(0)), Vec::new());
     for cluster in &clusters {
         let begun = begun.clone();
@@ -583,7 +466,7 @@ async fn singletons_that_never_finish_are_dropped() {
             begun.fetch_add(1, SeqCst);
             std::future::pending()
         };
-        let builder = place.entities(cluster).shutdown_timeout(Duration::from_secs(8));
+        let builder = place.entities(cluster).shutdown_timeout(secs(8));
         nodes.push(builder.shard_workers("tender", run).start().await.unwrap());
     }
     place.until("all workers to start", || begun.load(SeqCst) == 3).await;
@@ -599,18 +482,15 @@ async fn singletons_that_never_finish_are_dropped() {
     let took = began.elapsed();
     assert!((3..6).contains(&took.as_secs()), "expected a quarter of 15 s: {took:?}");
 
-    assert!(led(&place, member) > 0);
+    assert!(place.led(member) > 0);
     let (began, stopping) = (Instant::now(), nodes[2].clone());
     let stopping = tokio::spawn(async move { stopping.shutdown().await });
-    place.until("the node to hand off its shards", || led(&place, member) == 0).await;
+    place.until("the node to hand off its shards", || place.led(member) == 0).await;
     let took = began.elapsed();
     assert!((4..7).contains(&took.as_secs()), "expected half of 8 s: {took:?}");
     stopping.await.unwrap();
     clusters[2].shutdown().await;
-    for node in &nodes[..2] {
-        node.shutdown().await;
-    }
-    stop_all(clusters).await;
+    stop_with_entities(&nodes[..2], clusters).await;
 }
 
 /// Cause: one second after a handoff, the old owner evicted all entities of the shard at once.
@@ -618,9 +498,7 @@ async fn singletons_that_never_finish_are_dropped() {
 /// evicted a few at a time.
 #[tokio::test(start_paused = true)]
 async fn entities_are_evicted_gradually_after_handoff() {
-    let place = Place::new(3);
-    let clusters = place.cluster(3).await;
-    balanced(&clusters[0]).await;
+    let (place, clusters) = balanced_cluster(3, 3).await;
     let mut nodes = Vec::new();
     for cluster in &clusters {
         nodes.push(with_entities(&place, cluster).await);
@@ -629,38 +507,34 @@ async fn entities_are_evicted_gradually_after_handoff() {
     let from = clusters.iter().position(|cluster| Some(cluster.me()) == leader).unwrap();
     let counters = (0..).map(|n| nodes[from].entity::<Counter>(&n.to_string()).unwrap());
     for counter in counters.filter(|counter| counter.id().shard(3) == ShardId(1)).take(100) {
-        counter.ask(Count).await.unwrap();
+        counter.ask(Add { by: 1 }).await.unwrap();
     }
     clusters[from].hand_over(ShardId(1), clusters[(from + 1) % 3].me().node).await.unwrap();
     let mut active = Vec::new();
     for _ in 0..2000 {
         active.push(nodes[from].active_entity_count::<Counter>().unwrap());
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        sleep(millis(1)).await;
     }
     active.dedup();
     assert!(matches!(active[..], [100, .., 0]), "{active:?}");
     assert!(active.windows(2).all(|two| two[0].abs_diff(two[1]) <= 2), "{active:?}");
-    for node in &nodes {
-        node.shutdown().await;
-    }
-    stop_all(clusters).await;
+    stop_with_entities(&nodes, clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn hot_entities_and_shards_are_reported() {
-    let place = Place::new(3);
-    let clusters = place.cluster(1).await;
+    let (place, clusters) = new_cluster(3, 1).await;
     let node = with_entities(&place, &clusters[0]).await;
     let (hot, cold) =
         (node.entity::<Counter>("hot").unwrap(), node.entity::<Counter>("cold").unwrap());
     for second in 0..15 {
         for n in 0..400 {
-            hot.ask(Count).await.unwrap();
+            hot.ask(Add { by: 1 }).await.unwrap();
             if n % 40 == second {
-                cold.ask(Count).await.unwrap();
+                cold.ask(Add { by: 1 }).await.unwrap();
             }
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        sleep(secs(1)).await;
     }
     let balance = clusters[0].status().balance.unwrap();
     let names: Vec<_> = balance.hot_entities.iter().map(|hot| hot.entity.as_str()).collect();
@@ -683,21 +557,14 @@ async fn node_properties_and_their_changes_are_recorded() {
         config.node.roles = vec!["web".into()];
         place.parts_of(config)
     };
-    let mut clusters = vec![Cluster::bootstrap_with(described(1, "a", "1.0.0")).await.unwrap()];
-    for node in 2..=4 {
-        let zone = if node == 2 { "a" } else { "b" };
-        let cluster = Cluster::start_with(described(node, zone, "1.0.0")).await.unwrap();
-        cluster.wait_ready(Duration::from_secs(20)).await.unwrap();
-        clusters.push(cluster);
-    }
+    let zone = |node| if node <= 2 { "a" } else { "b" };
+    let mut clusters = start_all(4, |node| described(node, zone(node), "1.0.0")).await;
     balanced(&clusters[0]).await;
     let zones = |group: &cluster_world::Group| {
         group.voters.iter().map(|voter| voter.node.0 <= 2).collect::<BTreeSet<_>>().len()
     };
-    assert!(
-        place.world.groups().iter().all(|group| zones(group) == 2),
-        "every shard has replicas in both zones"
-    );
+    let is_spread = place.world.groups().iter().all(|group| zones(group) == 2);
+    assert!(is_spread, "every shard has replicas in both zones");
     let known = clusters[0].state().members[&Member::new(3, 1)].clone();
     // The mock groups cannot split shards, which level 6 requires.
     assert_eq!((known.properties.zone.as_str(), known.level), ("b", 5));

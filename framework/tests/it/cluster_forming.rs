@@ -1,25 +1,17 @@
 //! Tests of forming a cluster, and of nodes joining, leaving, being removed or replaced, and
 //! restarting.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-
 use duractor::cluster::{
-    Cluster, ClusterComponents, ClusterError, Phase, RejectReason,
-    connect::Connect,
-    discovery::{Discovery, DiscoveryError, Fixed},
+    Phase,
+    discovery::{Discovery, DiscoveryError},
 };
-use duractor_journal::{EntityId, Member, NodeId, ShardId, Transport};
-use futures_util::future::BoxFuture;
 
-use crate::cluster_world::{self, Place, Wire, address, balanced, wipe};
+use crate::{
+    cluster_world::{self, Place, Wire, address, balanced_cluster, new_cluster, stop_all, wipe},
+    common::*,
+};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
-
-async fn stop_all(clusters: Vec<Cluster>) {
-    for cluster in clusters {
-        cluster.shutdown().await;
-    }
-}
+const TIMEOUT: Duration = secs(10);
 
 fn phase(cluster: &Cluster, member: Member) -> Option<Phase> {
     cluster.state().phase_of(member)
@@ -47,21 +39,17 @@ async fn cluster_can_be_formed_only_once() {
     let place = Place::new(1);
     let cluster = place.bootstrap().await;
     // In the same directory, whether or not the node is running.
-    let twice = Cluster::bootstrap_with(place.parts(1)).await;
-    assert!(matches!(twice, Err(ClusterError::AlreadyFormed { .. })));
+    assert_err!(Cluster::bootstrap_with(place.parts(1)).await, ClusterError::AlreadyFormed { .. });
     // On another node, which can reach the first.
-    let Err(error) = Cluster::bootstrap_with(place.parts(2)).await else { panic!("formed") };
-    assert!(matches!(error, ClusterError::ClusterExists { .. }), "{error}");
+    assert_err!(Cluster::bootstrap_with(place.parts(2)).await, ClusterError::ClusterExists { .. });
     assert!(!place.data(2).exists(), "nothing was written");
     // In a directory that contains other files.
     std::fs::create_dir_all(place.data(3)).unwrap();
     std::fs::write(place.data(3).join("letter.txt"), "dear").unwrap();
     let mut alone = place.parts(3);
     alone.discovery.clear();
-    let Err(error) = Cluster::bootstrap_with(alone.clone()).await else { panic!("formed") };
-    assert!(error.to_string().contains("it contains letter.txt"), "{error}");
-    let Err(error) = Cluster::start_with(alone).await else { panic!("started") };
-    assert!(matches!(error, ClusterError::NotEmpty { .. }), "{error}");
+    assert_err_contains(Cluster::bootstrap_with(alone.clone()).await, "it contains letter.txt");
+    assert_err!(Cluster::start_with(alone).await, ClusterError::NotEmpty { .. });
     cluster.shutdown().await;
 }
 
@@ -71,7 +59,7 @@ struct Slow;
 impl Discovery for Slow {
     fn find(&self) -> BoxFuture<'static, Result<Vec<String>, DiscoveryError>> {
         Box::pin(async {
-            tokio::time::sleep(Duration::from_secs(2)).await;
+            sleep(secs(2)).await;
             Ok(vec![address(1)])
         })
     }
@@ -85,13 +73,12 @@ async fn slow_discovery_does_not_hide_existing_cluster() {
     let place = Place::new(1);
     let cluster = place.bootstrap().await;
     let parts = ClusterComponents { discovery: vec![Arc::new(Slow)], ..place.parts(2) };
-    let Err(error) = Cluster::bootstrap_with(parts).await else { panic!("formed") };
-    assert!(matches!(error, ClusterError::ClusterExists { .. }), "{error}");
+    assert_err!(Cluster::bootstrap_with(parts).await, ClusterError::ClusterExists { .. });
     cluster.shutdown().await;
 }
 
 /// Links whose first name lookups finish at the given time.
-struct SlowLookups(Arc<dyn Connect>, tokio::time::Instant);
+struct SlowLookups(Arc<dyn Connect>, Instant);
 
 impl Connect for SlowLookups {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
@@ -103,7 +90,7 @@ impl Connect for SlowLookups {
     }
 
     fn is_resolving(&self, _: &str) -> bool {
-        tokio::time::Instant::now() < self.1
+        Instant::now() < self.1
     }
 }
 
@@ -115,16 +102,14 @@ async fn slow_seed_lookup_does_not_hide_existing_cluster() {
     let place = Place::new(1);
     let cluster = place.bootstrap().await;
     place.network.cut(cluster.me(), Member::new(2, u32::MAX));
-    let (mut parts, resolved) =
-        (place.parts(2), tokio::time::Instant::now() + Duration::from_secs(10));
+    let (mut parts, resolved) = (place.parts(2), Instant::now() + secs(10));
     parts.connect = Arc::new(SlowLookups(parts.connect, resolved));
     let later = async {
         tokio::time::sleep_until(resolved).await;
         place.network.restore_links();
     };
     let (formed, ()) = tokio::join!(Cluster::bootstrap_with(parts), later);
-    let Err(error) = formed else { panic!("formed") };
-    assert!(matches!(error, ClusterError::ClusterExists { .. }), "{error}");
+    assert_err!(formed, ClusterError::ClusterExists { .. });
     cluster.shutdown().await;
 }
 
@@ -143,12 +128,11 @@ async fn unresponsive_node_does_not_hide_existing_cluster() {
     let forming =
         Cluster::bootstrap_with(ClusterComponents { discovery: vec![both], ..place.parts(3) });
     let later = async {
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        sleep(millis(200)).await;
         place.network.restore_links();
     };
     let (formed, ()) = tokio::join!(forming, later);
-    let Err(error) = formed else { panic!("formed") };
-    assert!(matches!(error, ClusterError::ClusterExists { .. }), "{error}");
+    assert_err!(formed, ClusterError::ClusterExists { .. });
     cluster.shutdown().await;
 }
 
@@ -161,13 +145,13 @@ async fn concurrently_joining_nodes_do_not_query_each_other() {
     let parts = |node| ClusterComponents { discovery: vec![all.clone()], ..place.parts(node) };
     let joining = [2, 3].map(|node| tokio::spawn(Cluster::start_with(parts(node))));
     // They connect and try to join before there is a member that could admit them.
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let began = tokio::time::Instant::now();
+    sleep(millis(200)).await;
+    let began = Instant::now();
     let mut clusters = vec![Cluster::bootstrap_with(parts(1)).await.unwrap()];
     for cluster in joining {
         clusters.push(cluster.await.unwrap().unwrap());
     }
-    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+    assert!(began.elapsed() < secs(3), "{:?}", began.elapsed());
     stop_all(clusters).await;
 }
 
@@ -180,8 +164,7 @@ async fn empty_directory_without_seeds_gets_helpful_error() {
 
 #[tokio::test(start_paused = true)]
 async fn joining_nodes_get_an_even_share() {
-    let place = Place::new(12);
-    let clusters = place.cluster(4).await;
+    let (place, clusters) = new_cluster(12, 4).await;
     let first = &clusters[0];
     // 36 replicas spread evenly over 4 nodes, and 12 leaders, 3 per node.
     let groups = place.world.groups();
@@ -190,39 +173,34 @@ async fn joining_nodes_get_an_even_share() {
         *kept.entry(voter.node.0).or_insert(0) += 1;
     }
     assert_eq!(kept.values().copied().collect::<Vec<_>>(), [9; 4], "{groups:#?}");
-    place
-        .until("the leaders to spread", || {
-            let mut led = BTreeMap::new();
-            for leader in place.world.groups().iter().filter_map(|group| group.leader) {
-                *led.entry(leader.node.0).or_insert(0) += 1;
-            }
-            led.len() == 4 && led.values().all(|count| (2..=4).contains(count))
-        })
-        .await;
+    let are_spread = || {
+        let mut led = BTreeMap::new();
+        for leader in place.world.groups().iter().filter_map(|group| group.leader) {
+            *led.entry(leader.node.0).or_insert(0) += 1;
+        }
+        led.len() == 4 && led.values().all(|count| (2..=4).contains(count))
+    };
+    place.until("the leaders to spread", are_spread).await;
     // Every node has the cluster state: those that do not vote in shard 0 are learners.
     let all = |group: cluster_world::Group| group.voters.len() + group.learners.len();
     assert_eq!(all(place.world.group_of(0)), 4);
     assert!((1..12).all(|shard| place.world.group_of(shard).learners.is_empty()));
     for cluster in &clusters {
-        place
-            .until("the cluster state to replicate", || {
-                cluster.state().revision == first.state().revision
-            })
-            .await;
+        let is_current = || cluster.state().revision == first.state().revision;
+        place.until("the cluster state to replicate", is_current).await;
         assert_eq!(cluster.state(), first.state());
         assert_eq!(cluster.state().in_phase(&[Phase::Joined]).count(), 4);
     }
     // The placement is stable.
     let transfers = place.world.transfers.lock().unwrap().len();
-    tokio::time::sleep(Duration::from_secs(20)).await;
+    sleep(secs(20)).await;
     assert_eq!(place.world.transfers.lock().unwrap().len(), transfers);
     stop_all(clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn nodes_restart_in_any_order() {
-    let place = Place::new(4);
-    let clusters = place.cluster(3).await;
+    let (place, clusters) = new_cluster(4, 3).await;
     let before = clusters[0].status().cluster_id;
     stop_all(clusters).await;
     // The seed starts last, and the others find each other without it.
@@ -243,14 +221,7 @@ async fn shard_0_owner_and_manager_do_not_fence_each_other() {
     let epoch = first.journal().claim(ShardId(0)).await.unwrap();
     let second = place.start(2).await.unwrap();
     let id = EntityId::new("order", "1").unwrap();
-    let batch = duractor_journal::AppendBatch {
-        entity: id,
-        epoch,
-        expected_seq: duractor_journal::Seq::ZERO,
-        timestamp: duractor_journal::Timestamp(0),
-        request: None,
-        events: vec![duractor_journal::NewEvent::new("placed", 1, &b"x"[..])],
-    };
+    let batch = batch(&id, epoch, Seq::ZERO, NewEvent::new("placed", 1, &b"x"[..]));
     let leader = place.world.group_of(0).leader;
     let owner = if leader == Some(first.me()) { &first } else { &second };
     owner.journal().append(batch).await.expect("the owner's epoch should still be valid");
@@ -259,8 +230,7 @@ async fn shard_0_owner_and_manager_do_not_fence_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn leaving_node_gives_up_all_replicas() {
-    let place = Place::new(6);
-    let mut clusters = place.cluster(4).await;
+    let (place, mut clusters) = new_cluster(6, 4).await;
     // Use the cluster leader, which has the most to hand off.
     let leader = place.world.group_of(0).leader.unwrap();
     let at = clusters.iter().position(|cluster| cluster.me() == leader).unwrap();
@@ -275,23 +245,19 @@ async fn leaving_node_gives_up_all_replicas() {
     leaving.shutdown().await;
     place.settled(3).await;
     for cluster in &clusters {
-        place
-            .until("the removal to replicate", || phase(cluster, leader) == Some(Phase::Removed))
-            .await;
+        let is_removed = || phase(cluster, leader) == Some(Phase::Removed);
+        place.until("the removal to replicate", is_removed).await;
     }
     // With its old disk, the node is rejected and reports why.
     let back = Cluster::start_with(place.parts(leader.node.0)).await.unwrap();
-    let rejected =
-        back.wait_ready(TIMEOUT).await.expect_err("a removed node should be rejected").to_string();
-    assert!(rejected.contains("was removed from the cluster"), "{rejected}");
+    assert_err_contains(back.wait_ready(TIMEOUT).await, "was removed from the cluster");
     assert!(back.transport().peers().is_empty(), "a removed node has no peers");
     back.shutdown().await;
     // With an empty disk, it joins as a new member.
     wipe(&place.data(leader.node.0));
     let mut parts = place.parts(leader.node.0);
     let others = clusters.iter().map(|cluster| cluster.address().to_owned());
-    parts.discovery =
-        vec![std::sync::Arc::new(duractor::cluster::discovery::Fixed(others.collect()))];
+    parts.discovery = vec![Arc::new(Fixed(others.collect()))];
     let back = Cluster::start_with(parts).await.unwrap();
     back.wait_ready(TIMEOUT).await.unwrap();
     assert_eq!(back.me(), Member { node: leader.node, incarnation: 2 });
@@ -331,8 +297,7 @@ async fn node_cannot_leave_before_another_has_joined() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_node_can_be_removed_but_live_node_cannot() {
-    let place = Place::new(6);
-    let mut clusters = place.cluster(4).await;
+    let (place, mut clusters) = new_cluster(6, 4).await;
     let fourth = clusters.pop().unwrap();
     let first = clusters[0].clone();
     let error = first.remove(NodeId(4), false, "test").await.expect_err("the node is still up");
@@ -355,28 +320,24 @@ async fn dead_node_can_be_removed_but_live_node_cannot() {
     let second = clusters.pop().unwrap();
     second.shutdown().await;
     third.shutdown().await;
-    let removal =
-        tokio::time::timeout(TIMEOUT * 3, first.remove(NodeId(3), false, "test")).await.unwrap();
+    let removal = timeout(TIMEOUT * 3, first.remove(NodeId(3), false, "test")).await.unwrap();
     assert!(matches!(removal, Err(ClusterError::TimedOut { .. })), "{removal:?}");
     first.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn removal_that_would_break_quorum_is_rejected() {
-    let place = Place::new(6);
-    let mut clusters = place.cluster(5).await;
+    let (place, mut clusters) = new_cluster(6, 5).await;
     // Nodes 4 and 5 die. Shards with replicas on both lose their quorum; the others keep it.
     let dead: Vec<_> = clusters.split_off(3);
     stop_all(dead).await;
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    sleep(secs(4)).await;
     let result = clusters[0].remove(NodeId(5), false, "test").await;
-    let broken: Vec<_> = (0..6)
-        .filter(|shard| {
-            let voters = place.world.group_of(*shard).voters;
-            voters.iter().filter(|voter| voter.node.0 >= 4).count() >= 2
-        })
-        .map(ShardId)
-        .collect();
+    let is_broken = |shard: &u16| {
+        let voters = place.world.group_of(*shard).voters;
+        voters.iter().filter(|voter| voter.node.0 >= 4).count() >= 2
+    };
+    let broken: Vec<_> = (0..6).filter(is_broken).map(ShardId).collect();
     assert!(!broken.is_empty(), "the placement should include a shard on both nodes");
     match result {
         Err(ClusterError::Refused(RejectReason::WouldBreakQuorum { shards, .. })) => {
@@ -391,9 +352,7 @@ async fn removal_that_would_break_quorum_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn empty_disk_replaces_old_incarnation() {
-    let place = Place::new(6);
-    let mut clusters = place.cluster(4).await;
-    balanced(&clusters[0]).await;
+    let (place, mut clusters) = balanced_cluster(6, 4).await;
     let second = clusters.remove(1);
     let kept = |node: u32| -> Vec<_> {
         let groups = place.world.groups();
@@ -416,11 +375,8 @@ async fn empty_disk_replaces_old_incarnation() {
     let second = place.start(2).await.unwrap();
     assert_eq!(second.me(), Member::new(2, 2));
     place.settled(3).await;
-    place
-        .until("the old incarnation to be removed", || {
-            phase(&clusters[0], Member::new(2, 1)) == Some(Phase::Removed)
-        })
-        .await;
+    let is_removed = || phase(&clusters[0], Member::new(2, 1)) == Some(Phase::Removed);
+    place.until("the old incarnation to be removed", is_removed).await;
     assert_eq!(before, Vec::from([1, 2, 3, 4].map(kept)), "no other replica moved");
 
     // The old disk reappears and is rejected, because the new incarnation has replaced it.
@@ -428,12 +384,7 @@ async fn empty_disk_replaces_old_incarnation() {
     wipe(&place.data(2));
     std::fs::rename(&old, place.data(2)).unwrap();
     let back = Cluster::start_with(place.parts(2)).await.unwrap();
-    let rejected = back
-        .wait_ready(TIMEOUT)
-        .await
-        .expect_err("a replaced incarnation should be rejected")
-        .to_string();
-    assert!(rejected.contains("2.1 was replaced by 2.2"), "{rejected}");
+    assert_err_contains(back.wait_ready(TIMEOUT).await, "2.1 was replaced by 2.2");
     back.shutdown().await;
     stop_all(clusters).await;
 }
@@ -444,9 +395,7 @@ async fn empty_disk_replaces_old_incarnation() {
 /// a quorum without the old disk.
 #[tokio::test(start_paused = true)]
 async fn empty_disk_waits_while_quorum_needs_old_disk() {
-    let place = Place::new(6);
-    let mut clusters = place.cluster(5).await;
-    balanced(&clusters[0]).await;
+    let (place, mut clusters) = balanced_cluster(6, 5).await;
     // Pick two nodes that some shard needs for a quorum but shard 0 does not. Skip node 1, the
     // seed.
     let groups = place.world.groups();
@@ -460,7 +409,7 @@ async fn empty_disk_waits_while_quorum_needs_old_disk() {
     }
     wipe(&place.data(second));
     let joining = tokio::spawn(Cluster::start_with(place.parts(second)));
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(secs(5)).await;
     assert!(!joining.is_finished());
     assert_eq!(phase(&clusters[0], Member::new(second, 1)), Some(Phase::Joined));
     clusters.push(place.start(first).await.unwrap());
@@ -472,20 +421,14 @@ async fn empty_disk_waits_while_quorum_needs_old_disk() {
 
 #[tokio::test(start_paused = true)]
 async fn disk_of_another_cluster_is_rejected() {
-    let place = Place::new(2);
-    let clusters = place.cluster(2).await;
+    let (place, clusters) = new_cluster(2, 2).await;
     let other = Place::new(2);
     stop_all(other.cluster(3).await).await;
     // Start node 3 of another cluster with the same name in this cluster.
     let mut config = place.config(3);
     config.node.data_dir = other.data(3);
     let stranger = Cluster::start_with(place.parts_of(config)).await.unwrap();
-    let rejected = stranger
-        .wait_ready(TIMEOUT)
-        .await
-        .expect_err("a node of another cluster should be rejected")
-        .to_string();
-    assert!(rejected.contains("belongs to cluster \"test\" with id"), "{rejected}");
+    assert_err_contains(stranger.wait_ready(TIMEOUT).await, "belongs to cluster \"test\" with id");
     assert!(stranger.transport().peers().is_empty());
     assert!(clusters.iter().all(|cluster| cluster.transport().peers().len() == 1));
     // The members are not ready while they see the foreign node, but they keep working.
@@ -510,8 +453,7 @@ async fn directory_of_another_node_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn damaged_disk_is_set_aside_and_node_rejoins() {
-    let place = Place::new(3);
-    let mut clusters = place.cluster(3).await;
+    let (place, mut clusters) = new_cluster(3, 3).await;
     let second = clusters.remove(1);
     second.shutdown().await;
     place.world.damage(Member::new(2, 1));
@@ -519,7 +461,7 @@ async fn damaged_disk_is_set_aside_and_node_rejoins() {
     assert_eq!(second.me(), Member::new(2, 2));
     let mut aside = place.data(2).into_os_string();
     aside.push(".damaged-1");
-    let aside = std::path::PathBuf::from(aside);
+    let aside = PathBuf::from(aside);
     assert_eq!(std::fs::read_to_string(aside.join("log/META")).unwrap(), "2.1");
     assert!(aside.join("identity").exists());
     let audit = std::fs::read_to_string(place.data(2).join("audit.log")).unwrap();
@@ -534,8 +476,7 @@ async fn damaged_disk_is_set_aside_and_node_rejoins() {
 /// records the ID of its log, and rejoins as if its disk were empty.
 #[tokio::test(start_paused = true)]
 async fn node_with_deleted_log_rejoins_as_new_member() {
-    let place = Place::new(3);
-    let mut clusters = place.cluster(3).await;
+    let (place, mut clusters) = new_cluster(3, 3).await;
     clusters.remove(1).shutdown().await;
     // The previous release did not record the log ID.
     std::fs::remove_file(place.data(2).join("log-id")).unwrap();
@@ -573,30 +514,26 @@ async fn damaged_disk_is_kept_if_data_cannot_be_restored() {
     let place = Place::new(1);
     place.bootstrap().await.shutdown().await;
     place.world.damage(Member::new(1, 1));
-    let Err(error) = Cluster::start_with(place.parts(1)).await else { panic!("started") };
-    assert!(error.to_string().contains("a flipped bit"), "{error}");
+    assert_err_contains(Cluster::start_with(place.parts(1)).await, "a flipped bit");
     assert!(place.data(1).join("log/META").exists(), "the data was not moved");
 
     // It is also kept if other nodes exist but have no quorum.
-    let place = Place::new(1);
-    let mut clusters = place.cluster(3).await;
+    let (place, mut clusters) = new_cluster(1, 3).await;
     let third = clusters.pop().unwrap();
     third.shutdown().await;
     clusters.pop().unwrap().shutdown().await;
     place.world.damage(Member::new(3, 1));
-    let Err(error) = Cluster::start_with(place.parts(3)).await else { panic!("started") };
-    assert!(matches!(error, ClusterError::TimedOut { .. }), "{error}");
+    assert_err!(Cluster::start_with(place.parts(3)).await, ClusterError::TimedOut { .. });
     assert!(place.data(3).join("log/META").exists(), "the data was not moved");
     stop_all(clusters).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_cluster_can_be_forced_from_last_node() {
-    let place = Place::new(3);
-    let clusters = place.cluster(3).await;
+    let (place, clusters) = new_cluster(3, 3).await;
     let before = clusters[0].status().cluster_id;
     stop_all(clusters).await;
-    let parts = |node| -> ClusterComponents { place.parts(node) };
+    let parts = |node| place.parts(node);
     let wrong = Cluster::force_new_cluster_with(parts(2), "yes").await;
     let Err(ClusterError::NotConfirmed { expected }) = wrong else { panic!("{wrong:?}") };
     assert_eq!(expected, "test/2");
@@ -606,27 +543,15 @@ async fn new_cluster_can_be_forced_from_last_node() {
     let second = place.start(2).await.unwrap();
     let after = second.status();
     assert_ne!(after.cluster_id, before);
-    place
-        .until("the cluster state to have one member", || {
-            second.state().in_phase(&[Phase::Joined]).count() == 1
-        })
-        .await;
+    let is_alone = || second.state().in_phase(&[Phase::Joined]).count() == 1;
+    place.until("the cluster state to have one member", is_alone).await;
     let audit = std::fs::read_to_string(place.data(2).join("audit.log")).unwrap();
-    assert!(
-        audit.contains("forcing 2.1 to be the only node") && audit.contains(&before),
-        "{audit}"
-    );
+    assert_mentions(&audit, &["forcing 2.1 to be the only node", &before]);
     // A lost node that reappears is rejected.
     let mut third = parts(3);
-    third.discovery =
-        vec![std::sync::Arc::new(duractor::cluster::discovery::Fixed(vec![address(2)]))];
+    third.discovery = vec![Arc::new(Fixed(vec![address(2)]))];
     let third = Cluster::start_with(third).await.unwrap();
-    let rejected = third
-        .wait_ready(TIMEOUT)
-        .await
-        .expect_err("a node of the old cluster should be rejected")
-        .to_string();
-    assert!(rejected.contains("two clusters have this name"), "{rejected}");
+    assert_err_contains(third.wait_ready(TIMEOUT).await, "two clusters have this name");
     assert!(second.transport().peers().is_empty());
     third.shutdown().await;
     second.shutdown().await;
@@ -638,9 +563,8 @@ async fn failed_changes_are_retried() {
     *place.world.failing.lock().unwrap() = 5;
     let clusters = place.cluster(3).await;
     assert_eq!(*place.world.failing.lock().unwrap(), 0);
-    place
-        .until("the problems to clear", || clusters.iter().all(|c| c.status().problems.is_empty()))
-        .await;
+    let are_well = || clusters.iter().all(|c| c.status().problems.is_empty());
+    place.until("the problems to clear", are_well).await;
     stop_all(clusters).await;
 }
 
@@ -649,8 +573,7 @@ async fn failed_changes_are_retried() {
 /// Fix: the failure is listed as a problem, and the node is not ready.
 #[tokio::test(start_paused = true)]
 async fn failed_replica_is_reported_as_problem() {
-    let place = Place::new(2);
-    let clusters = place.cluster(3).await;
+    let (place, clusters) = new_cluster(2, 3).await;
     let leader = place.world.group_of(1).leader.unwrap();
     let node = clusters.iter().find(|cluster| cluster.me() != leader).unwrap();
     let what = "replica of shard 1: the engine has stopped".to_owned();
@@ -669,11 +592,10 @@ async fn failed_replica_is_reported_as_problem() {
 /// leading.
 #[tokio::test(start_paused = true)]
 async fn former_cluster_leader_clears_leaderless_shard_problem() {
-    let place = Place::new(2);
-    let clusters = place.cluster(3).await;
+    let (place, clusters) = new_cluster(2, 3).await;
     // Pause rebalancing so that the node does not get its leadership back.
     clusters[0].rebalance_pause("test").await.unwrap();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(secs(1)).await;
     let leader = place.world.group_of(0).leader.unwrap();
     let at = clusters.iter().position(|cluster| cluster.me() == leader).unwrap();
     let has_problem =
@@ -703,11 +625,8 @@ async fn shorter_election_timeout_of_peer_is_detected() {
         |cluster: &Cluster, what: &str| cluster.status().problems.iter().any(|p| p == what);
     let here = "the settings of 2.1: timing.election_max_ms is 200, not 300 as on 1.1";
     let there = "the settings of 1.1: timing.election_max_ms is 300, not 200 as on 2.1";
-    place
-        .until("both nodes to report the mismatch", || {
-            has_problem(&first, here) && has_problem(&second, there)
-        })
-        .await;
+    let is_reported = || has_problem(&first, here) && has_problem(&second, there);
+    place.until("both nodes to report the mismatch", is_reported).await;
     assert_eq!(place.world.leases.lock().unwrap()[&first.me()], 200);
     second.shutdown().await;
     let second = place.start(2).await.unwrap();

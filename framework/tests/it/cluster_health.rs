@@ -1,13 +1,11 @@
 //! Tests of reachability and health: partial partitions and unhealthy nodes.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor::cluster::sight::MemberHealth;
 
-use std::{collections::BTreeSet, time::Duration};
-
-use duractor::cluster::{Cluster, sight::MemberHealth};
-use duractor_journal::{Member, ShardId};
-
-use crate::cluster_world::Place;
+use crate::{
+    cluster_world::{Place, start_all, stop_all},
+    common::*,
+};
 
 const REPLACE_AFTER_MS: u64 = 3_000;
 
@@ -18,23 +16,12 @@ async fn start(place: &Place, nodes: u32) -> Vec<Cluster> {
         config.cluster.replace_after_ms = REPLACE_AFTER_MS;
         place.parts_of(config)
     };
-    let mut clusters = vec![Cluster::bootstrap_with(parts(1)).await.unwrap()];
-    for node in 2..=nodes {
-        let cluster = Cluster::start_with(parts(node)).await.unwrap();
-        cluster.wait_ready(Duration::from_secs(20)).await.unwrap();
-        clusters.push(cluster);
-    }
+    let clusters = start_all(nodes, parts).await;
     place.settled(3).await;
     let balanced =
         || clusters[0].status().balance.is_some_and(|b| b.in_place == usize::from(place.shards));
     place.until("the placement to be balanced", balanced).await;
     clusters
-}
-
-async fn stop_all(clusters: Vec<Cluster>) {
-    for cluster in clusters {
-        cluster.shutdown().await;
-    }
 }
 
 fn sight(cluster: &Cluster, member: Member) -> Option<MemberHealth> {
@@ -44,14 +31,6 @@ fn sight(cluster: &Cluster, member: Member) -> Option<MemberHealth> {
 
 fn is_absent(cluster: &Cluster, member: Member) -> bool {
     cluster.state().members[&member].absent_since_ms.is_some()
-}
-
-fn kept(place: &Place, member: Member) -> usize {
-    place.world.groups().iter().filter(|group| group.voters.contains(&member)).count()
-}
-
-fn led(place: &Place, member: Member) -> usize {
-    place.world.groups().iter().filter(|group| group.leader == Some(member)).count()
 }
 
 /// The cluster leader may be the only node that cannot reach a member. Acting on its view alone
@@ -66,12 +45,12 @@ async fn node_unreachable_only_from_leader_is_not_replaced() {
         at => (at, 3),
     };
     let cut_off = clusters[other].me();
-    let before = kept(&place, cut_off);
+    let before = place.kept(cut_off);
     assert!(before > 0);
     place.network.cut(leader, cut_off);
-    tokio::time::sleep(Duration::from_millis(10 * REPLACE_AFTER_MS)).await;
+    sleep(millis(10 * REPLACE_AFTER_MS)).await;
     assert!(!is_absent(&clusters[at], cut_off), "{:#?}", clusters[at].status());
-    assert_eq!(kept(&place, cut_off), before);
+    assert_eq!(place.kept(cut_off), before);
     let seen = sight(&clusters[at], cut_off).unwrap();
     assert_eq!((seen.reached_by.len(), &seen.missed_by[..]), (2, &[leader.to_string()][..]));
     assert_eq!(seen.sick, None, "one broken link does not make a node unhealthy");
@@ -92,15 +71,15 @@ async fn node_with_slow_log_loses_leaderships_and_regains_them() {
     let place = Place::new(6);
     let clusters = start(&place, 3).await;
     let unhealthy = place.world.group_of(0).leader.unwrap();
-    let (voted, before) = (kept(&place, unhealthy), led(&place, unhealthy));
+    let (voted, before) = (place.kept(unhealthy), place.led(unhealthy));
     assert!(before > 0);
     let transfers = || place.world.transfers.lock().unwrap().len();
     let first = transfers();
     place.world.delays.lock().unwrap().insert(unhealthy, 3_000);
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    sleep(secs(4)).await;
     assert_eq!(transfers(), first, "a brief slowdown causes no transfer");
-    place.until("the unhealthy node to lead nothing", || led(&place, unhealthy) == 0).await;
-    assert_eq!(kept(&place, unhealthy), voted, "it keeps its replicas and votes");
+    place.until("the unhealthy node to lead nothing", || place.led(unhealthy) == 0).await;
+    assert_eq!(place.kept(unhealthy), voted, "it keeps its replicas and votes");
     // The new cluster leader reaches the same conclusion.
     let report_count =
         || clusters.iter().filter_map(|cluster| sight(cluster, unhealthy)?.sick).count();
@@ -111,16 +90,16 @@ async fn node_with_slow_log_loses_leaderships_and_regains_them() {
     let has_problem = |cluster: &Cluster| cluster.status().problems.contains(&what);
     place.until("all nodes to report the problem", || clusters.iter().all(has_problem)).await;
     let moved = transfers();
-    tokio::time::sleep(Duration::from_secs(120)).await;
+    sleep(secs(120)).await;
     let to_it = |transfers: &[(ShardId, Member)]| transfers.iter().any(|(_, to)| *to == unhealthy);
     assert!(!to_it(&place.world.transfers.lock().unwrap()[moved..]), "no leadership returns to it");
     let others: BTreeSet<_> = place.world.groups().iter().filter_map(|g| g.leader).collect();
     assert_eq!(others.len(), 2, "both healthy nodes lead");
 
     place.world.delays.lock().unwrap().clear();
-    tokio::time::sleep(Duration::from_secs(25)).await;
-    assert_eq!(led(&place, unhealthy), 0, "it must stay healthy for longer first");
-    place.until("the node to lead again", || led(&place, unhealthy) == before).await;
+    sleep(secs(25)).await;
+    assert_eq!(place.led(unhealthy), 0, "it must stay healthy for longer first");
+    place.until("the node to lead again", || place.led(unhealthy) == before).await;
     stop_all(clusters).await;
 }
 
@@ -136,12 +115,12 @@ async fn node_with_full_disk_transfers_leaderships() {
     place.world.full.lock().unwrap().insert(full);
     let problems = itself.status().problems;
     assert!(problems.contains(&"the disk is full: injected".to_owned()), "{problems:?}");
-    place.until("the full node to lead nothing", || led(&place, full) == 0).await;
+    place.until("the full node to lead nothing", || place.led(full) == 0).await;
     let unhealthy_reason = |cluster: &Cluster| sight(cluster, full).and_then(|sight| sight.sick);
     let known =
         || clusters.iter().all(|one| unhealthy_reason(one).as_deref() == Some("its disk is full"));
     place.until("all nodes to see it as unhealthy", known).await;
     place.world.full.lock().unwrap().clear();
-    place.until("the node to lead again", || led(&place, full) > 0).await;
+    place.until("the node to lead again", || place.led(full) > 0).await;
     stop_all(clusters).await;
 }

@@ -1,44 +1,24 @@
 //! Tests with real nodes: file-backed journal groups over mutual TLS on loopback.
 //!
 //! A cluster is formed, grows, writes, loses a disk, stops and restarts.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor_snapshot::{RedbSnapshots, SnapshotOptions};
 
-use std::{path::Path, sync::Arc, time::Duration};
+use crate::common::*;
 
-use duractor::{
-    Env,
-    cluster::{Cluster, ClusterError},
-    config::{Config, Loader},
-    link::dev::{DevCa, free_addresses},
-};
-use duractor_journal::{
-    AppendBatch, EntityId, JournalError, Member, NewEvent, ReplayRange, Role, Seq, ShardId, Term,
-    Timestamp, env::Clock,
-};
-use duractor_snapshot::{
-    Criteria, RedbSnapshots, Retention, Snapshot, SnapshotOptions, SnapshotStore,
-};
-use futures_util::StreamExt;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = secs(30);
 const SHARDS: u16 = 3;
 
 fn config(dir: &Path, ca: &DevCa, node: u32, seeds: &[String]) -> Config {
-    let files = ca.node(node).unwrap();
-    let text = |path: &Path| path.display().to_string();
-    Loader::new()
-        .set("node.number", node.to_string())
-        .set("node.data_dir", text(&dir.join(format!("node-{node}"))))
-        .set("cluster.name", "test")
-        .set("cluster.shards", SHARDS.to_string())
-        .set("net.listen", "127.0.0.1:0")
-        .set("tls.ca", text(&files.ca))
-        .set("tls.cert", text(&files.certificate))
-        .set("tls.key", text(&files.key))
-        .set("discovery.seeds", seeds.join(","))
-        .set("timing.settle_ms", "200")
-        .load()
-        .unwrap()
+    let settings = loopback_settings(&ca.node(node).unwrap(), SHARDS, &seeds.join(","));
+    node_config(settings, node, &dir.join(format!("node-{node}")))
+}
+
+/// Waits until a member that runs no entities is ready.
+async fn ready(started: Result<Cluster, ClusterError>) -> Cluster {
+    let cluster = started.unwrap();
+    cluster.without_entities();
+    cluster.wait_ready(TIMEOUT).await.unwrap();
+    cluster
 }
 
 async fn until(what: &str, clusters: &[&Cluster], done: impl Fn() -> bool) {
@@ -46,7 +26,7 @@ async fn until(what: &str, clusters: &[&Cluster], done: impl Fn() -> bool) {
         if done() {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(millis(10)).await;
     }
     let statuses: Vec<_> = clusters.iter().map(|cluster| cluster.status()).collect();
     panic!("timed out waiting for {what}: {statuses:#?}");
@@ -77,38 +57,27 @@ async fn append(clusters: &[&Cluster], entity: &EntityId, seq: u64) {
                     continue;
                 }
             };
-            match journal.append(batch(entity, epoch, seq)).await {
+            let event = NewEvent::new("placed", 1, seq.to_string());
+            match journal.append(batch(entity, epoch, Seq(seq - 1), event)).await {
                 Ok(_) => return,
                 Err(error) => last = Some(error),
             }
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep(millis(20)).await;
     }
     panic!("append did not succeed on any node: {last:?}");
-}
-
-fn batch(entity: &EntityId, epoch: Term, seq: u64) -> AppendBatch {
-    AppendBatch {
-        entity: entity.clone(),
-        epoch,
-        expected_seq: Seq(seq - 1),
-        timestamp: Timestamp(0),
-        request: None,
-        events: vec![NewEvent::new("placed", 1, seq.to_string())],
-    }
 }
 
 async fn replay(cluster: &Cluster, entity: &EntityId) -> Vec<String> {
     let pieces: Vec<_> = cluster.journal().replay(entity, ReplayRange::ALL).collect().await;
     let records = pieces.into_iter().collect::<Result<Vec<_>, JournalError>>().unwrap().concat();
-    let text = |r: &duractor_journal::EventRecord| String::from_utf8_lossy(&r.event.payload).into();
+    let text = |r: &EventRecord| String::from_utf8_lossy(&r.event.payload).into();
     records.iter().map(text).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_lifecycle() {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     // The other nodes get a new port at each start.
     let third_listens = free_addresses(1).unwrap()[0].to_string();
     let start = async |node: u32, seeds: &[String]| {
@@ -116,15 +85,10 @@ async fn cluster_lifecycle() {
         if node == 3 {
             config.net.listen.clone_from(&third_listens);
         }
-        let cluster = Cluster::start(config, Env::production()).await.unwrap();
-        cluster.without_entities();
-        cluster.wait_ready(TIMEOUT).await.unwrap();
-        cluster
+        ready(Cluster::start(config, Env::production()).await).await
     };
     let first =
-        Cluster::bootstrap(config(home.path(), &ca, 1, &[]), Env::production()).await.unwrap();
-    first.without_entities();
-    first.wait_ready(TIMEOUT).await.unwrap();
+        ready(Cluster::bootstrap(config(home.path(), &ca, 1, &[]), Env::production()).await).await;
     let seed = [first.address().to_owned()];
     let rejected = Cluster::bootstrap(config(home.path(), &ca, 2, &seed), Env::production()).await;
     assert!(matches!(rejected, Err(ClusterError::ClusterExists { .. })));
@@ -158,7 +122,7 @@ async fn cluster_lifecycle() {
             if barrier.is_ok() {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            sleep(millis(20)).await;
             barrier = second.journal().barrier(shard).await;
         }
         barrier.unwrap();
@@ -178,11 +142,11 @@ async fn cluster_lifecycle() {
     second.step_down(TIMEOUT).await;
     second.shutdown().await;
     until("the node to report that it is not ready", &[&third], || !third.status().ready).await;
-    assert!(third.wait_ready(Duration::from_millis(100)).await.is_err());
+    assert!(third.wait_ready(millis(100)).await.is_err());
     third.shutdown().await;
 }
 
-async fn snapshots(config: &Config) -> std::sync::Arc<RedbSnapshots> {
+async fn snapshots(config: &Config) -> Arc<RedbSnapshots> {
     let path = config.node.data_dir.join("snapshots.redb");
     RedbSnapshots::open(path, SnapshotOptions::default(), Env::production()).await.unwrap()
 }
@@ -193,12 +157,9 @@ async fn snapshots(config: &Config) -> std::sync::Arc<RedbSnapshots> {
 /// snapshots are deleted along with the lost data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_of_lost_events_are_deleted() {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     let config = config(home.path(), &ca, 1, &[]);
-    let cluster = Cluster::bootstrap(config.clone(), Env::production()).await.unwrap();
-    cluster.without_entities();
-    cluster.wait_ready(TIMEOUT).await.unwrap();
+    let cluster = ready(Cluster::bootstrap(config.clone(), Env::production()).await).await;
     let [kept, gone] = ["kept", "gone"].map(|key| EntityId::new("order", key).unwrap());
     for seq in 1..=3 {
         append(&[&cluster], &kept, seq).await;
@@ -225,9 +186,7 @@ async fn snapshots_of_lost_events_are_deleted() {
     store.shutdown().await;
     let audit = std::fs::read_to_string(config.node.data_dir.join("audit.log")).unwrap();
     assert!(audit.contains("snapshots of 2 entities dropped"), "{audit}");
-    let cluster = Cluster::start(config, Env::production()).await.unwrap();
-    cluster.without_entities();
-    cluster.wait_ready(TIMEOUT).await.unwrap();
+    let cluster = ready(Cluster::start(config, Env::production()).await).await;
     append(&[&cluster], &kept, 4).await;
     cluster.shutdown().await;
 }
@@ -237,12 +196,9 @@ async fn snapshots_of_lost_events_are_deleted() {
 /// at its next start. Fix: the log must be unlocked first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_cluster_cannot_be_forced_on_running_node() {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     let config = config(home.path(), &ca, 1, &[]);
-    let cluster = Cluster::bootstrap(config.clone(), Env::production()).await.unwrap();
-    cluster.without_entities();
-    cluster.wait_ready(TIMEOUT).await.unwrap();
+    let cluster = ready(Cluster::bootstrap(config.clone(), Env::production()).await).await;
     let rejected = Cluster::force_new_cluster(config.clone(), Env::production(), "test/1").await;
     let is_locked = matches!(&rejected, Err(ClusterError::Journal(JournalError::Locked { .. })));
     assert!(is_locked, "{rejected:?}");
@@ -251,26 +207,16 @@ async fn new_cluster_cannot_be_forced_on_running_node() {
     cluster.shutdown().await;
 }
 
-/// A clock that always returns the same time.
-struct FixedClock(Timestamp);
-
-impl Clock for FixedClock {
-    fn now(&self) -> Timestamp {
-        self.0
-    }
-}
-
 /// Cause: certificate expiry was not checked. Consequence: established links kept working, and a
 /// node restarted weeks after the expiry could not reconnect. Fix: expiry is reported as a problem
 /// 30 days in advance.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expiring_certificate_is_reported_as_problem() {
-    let home = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+    let (home, ca) = home_with_ca();
     // Development certificates expire at the end of the year 4095. This is ten days and one hour
     // earlier.
     let now = Timestamp((67_090_118_400 - 10 * 86_400 - 3_600) * 1_000);
-    let env = Env { clock: Arc::new(FixedClock(now)), ..Env::production() };
+    let env = env_with(Arc::new(ManualClock(AtomicU64::new(now.0))));
     let cluster = Cluster::bootstrap(config(home.path(), &ca, 1, &[]), env).await.unwrap();
     let what = "the certificate: it expires in 10 days".to_owned();
     let of_ca = "the certificate of the CA: it expires in 10 days".to_owned();

@@ -1,14 +1,12 @@
 //! Properties of shard placement that must hold for any set of nodes, weights and locations.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use duractor::cluster::{
-    Affinity,
     placement::{Place, Placement, Site, place},
     properties::Properties,
 };
-use duractor_journal::{NodeId, ShardId};
 use proptest::prelude::*;
+
+use crate::common::*;
 
 fn site(zone: u8, rack: u8, weight: u32) -> Site {
     let (zone, rack) = (format!("z{zone}"), format!("r{rack}"));

@@ -1,25 +1,23 @@
 //! Tests of the planner in isolation: plans for random clusters are executed step by step, and
 //! invariants are checked at every step.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use duractor::cluster::{
-    ClusterState, DrainMode, Phase, RejectReason, WhatIf,
+    Phase,
     checks::{check_drain, drain_status},
-    event::{ClusterEvent, LEVEL},
+    event::LEVEL,
     forecast::forecast,
     placement::place,
     plan::{GroupReport, Step, View, check_removal, plan},
     properties::{MemberReport, Properties},
 };
-use duractor_journal::{Member, NodeId, Seq, ShardId, Term, Timestamp};
 use proptest::prelude::*;
 
-const SHARDS: u16 = 8;
+use crate::{
+    cluster_world::model::{formed, member, record, report},
+    common::*,
+};
 
-fn member(node: u32) -> Member {
-    Member::new(node, 1)
-}
+const SHARDS: u16 = 8;
 
 fn members(nodes: &[u32]) -> BTreeSet<Member> {
     nodes.iter().copied().map(member).collect()
@@ -33,38 +31,18 @@ struct Model {
 impl Model {
     /// Creates a single-node cluster.
     fn new() -> Self {
-        let mut model = Self { state: ClusterState::default(), view: View::default() };
-        model.record(&ClusterEvent::Formed {
-            cluster_id: 1,
-            name: "c".into(),
-            shards: SHARDS,
-            replication: 3,
-            member: member(1),
-            address: String::new(),
-            reason: String::new(),
-        });
+        let mut model = Self { state: formed(SHARDS), view: View::default() };
+
         model.view.replace_after_ms = 1_000;
         for shard in (0..SHARDS).map(ShardId) {
-            let group = GroupReport {
-                shard,
-                leader: member(1),
-                term: Term(1),
-                voters: members(&[1]),
-                learners: BTreeSet::new(),
-                changing: false,
-                executing: false,
-                last_index: Some(1_000),
-                replicated: Vec::new(),
-                copied: Vec::new(),
-            };
-            model.view.groups.insert(shard, group);
+            model.view.groups.insert(shard, report(shard, member(1), 1_000));
         }
         model.set_up(member(1), true);
         model
     }
 
     fn record(&mut self, event: &ClusterEvent) {
-        self.state.apply(event, Seq(self.state.revision + 1), Timestamp(0));
+        record(&mut self.state, event);
     }
 
     fn join(&mut self, member: Member) {
@@ -128,13 +106,17 @@ impl Model {
         }
     }
 
+    fn plan(&self) -> Vec<Step> {
+        plan(&self.state, &self.view)
+    }
+
     fn has_quorum(&self, voters: &BTreeSet<Member>) -> bool {
         voters.iter().filter(|voter| self.view.up.contains_key(voter)).count() * 2 > voters.len()
     }
 
     /// Executes and checks one round of planned steps. Returns `false` if there was nothing to do.
     fn step(&mut self) -> bool {
-        let steps = plan(&self.state, &self.view);
+        let steps = self.plan();
         let mut transferring = BTreeSet::new();
         for step in &steps {
             match step.clone() {
@@ -160,10 +142,8 @@ impl Model {
                     let group = self.view.groups.get_mut(&shard).expect("there");
                     assert_eq!(leader, group.leader);
                     assert!(group.voters.contains(&to) && self.view.up.contains_key(&to));
-                    assert!(
-                        transferring.insert(leader) && transferring.insert(to),
-                        "a node takes part in at most one transfer at a time"
-                    );
+                    let are_free = transferring.insert(leader) && transferring.insert(to);
+                    assert!(are_free, "a node takes part in at most one transfer at a time");
                     group.leader = to;
                 }
             }
@@ -179,7 +159,7 @@ impl Model {
                 return;
             }
         }
-        panic!("planning does not converge: {:?}", plan(&self.state, &self.view));
+        panic!("planning does not converge: {:?}", self.plan());
     }
 
     /// Asserts that all groups match the desired placement.
@@ -315,8 +295,7 @@ proptest! {
         for what in &history {
             perform(&mut model, what);
         }
-        let present: Vec<_> = model.state.in_phase(&[Phase::Joined, Phase::Joining, Phase::Leaving]).collect();
-        for member in present {
+        for member in present(&model) {
             model.set_up(member, true);
             model.record(&ClusterEvent::Resumed { member, reason: String::new() });
         }
@@ -342,9 +321,7 @@ proptest! {
         for what in &history {
             perform(&mut model, what);
         }
-        let present: Vec<_> =
-            model.state.in_phase(&[Phase::Joined, Phase::Joining, Phase::Leaving]).collect();
-        for member in present {
+        for member in present(&model) {
             model.set_up(member, true);
         }
         model.record(&ClusterEvent::Unpaused { reason: String::new() });
@@ -377,6 +354,10 @@ proptest! {
     }
 }
 
+fn present(model: &Model) -> Vec<Member> {
+    model.state.in_phase(&[Phase::Joined, Phase::Joining, Phase::Leaving]).collect()
+}
+
 fn settled(nodes: u32) -> Model {
     let mut model = Model::new();
     (2..=nodes).for_each(|node| model.join(member(node)));
@@ -388,7 +369,7 @@ fn settled(nodes: u32) -> Model {
 #[test]
 fn settled_cluster_has_empty_plan() {
     let model = settled(5);
-    assert_eq!(plan(&model.state, &model.view), []);
+    assert_eq!(model.plan(), []);
 }
 
 #[test]
@@ -405,9 +386,9 @@ fn briefly_down_node_keeps_its_replicas() {
     model.set_up(member(2), true);
     model.view.settle_ms = 5_000;
     model.view.up.insert(member(2), 4_999);
-    assert_eq!(plan(&model.state, &model.view), []);
+    assert_eq!(model.plan(), []);
     model.view.up.insert(member(2), 5_000);
-    let steps = plan(&model.state, &model.view);
+    let steps = model.plan();
     assert!(!steps.is_empty());
     assert!(steps.iter().all(|step| matches!(step, Step::Transfer { to, .. } if *to == member(2))));
 }
@@ -421,7 +402,7 @@ fn lagging_replica_does_not_get_leadership() {
     for group in model.view.groups.values_mut() {
         group.last_index = Some(1_000_000);
     }
-    let steps = plan(&model.state, &model.view);
+    let steps = model.plan();
     assert_eq!(steps, [], "leadership must not go to a node that cannot serve immediately");
 }
 
@@ -443,7 +424,7 @@ fn with_a_new_node() -> Model {
 
 /// Returns the shards in which the current plan makes node 4 a voter.
 fn shards_for_node_4(model: &Model) -> BTreeSet<ShardId> {
-    let steps = plan(&model.state, &model.view).into_iter();
+    let steps = model.plan().into_iter();
     let given = steps.filter_map(|step| match step {
         Step::Members { shard, voters, .. } => voters.contains(&member(4)).then_some(shard),
         _ => None,
@@ -567,7 +548,7 @@ fn interrupted_membership_change_is_reissued() {
     let mut model = settled(3);
     let shard = ShardId(5);
     model.view.groups.get_mut(&shard).unwrap().changing = true;
-    let steps = plan(&model.state, &model.view);
+    let steps = model.plan();
     let group = &model.view.groups[&shard];
     let (leader, voters, learners) = (group.leader, group.voters.clone(), group.learners.clone());
     assert_eq!(steps, [Step::Members { shard, leader, voters, learners }]);
@@ -654,8 +635,7 @@ fn replacement_that_never_starts_loses_its_share() {
 
 /// Returns whether the next plan marks a member as absent.
 fn marks_absent(model: &Model) -> bool {
-    let steps = plan(&model.state, &model.view);
-    steps.iter().any(|step| matches!(step, Step::Record(ClusterEvent::Absent { .. })))
+    model.plan().iter().any(|step| matches!(step, Step::Record(ClusterEvent::Absent { .. })))
 }
 
 /// Cause: a new leader of shard 0 decided before the other nodes had reported which nodes they can
@@ -681,8 +661,7 @@ fn member_receiving_replica_is_not_removed() {
     model.join(member(4));
     model.record(&ClusterEvent::Leaving { member: member(4), reason: String::new() });
     let removed = |model: &Model| {
-        let steps = plan(&model.state, &model.view);
-        steps.iter().any(|step| matches!(step, Step::Record(ClusterEvent::Removed { .. })))
+        model.plan().iter().any(|step| matches!(step, Step::Record(ClusterEvent::Removed { .. })))
     };
     model.view.receiving = members(&[4]);
     assert!(!removed(&model));
@@ -701,7 +680,7 @@ fn events_unknown_to_a_member_are_not_recorded() {
     // Node 3 was started with an older release.
     model.view.about.get_mut(&member(3)).expect("node 3 is up").level = 1;
     assert!(!marks_absent(&model));
-    let steps = plan(&model.state, &model.view);
+    let steps = model.plan();
     assert!(steps.iter().all(|step| !matches!(step, Step::Record(_))), "{steps:?}");
 }
 
@@ -729,9 +708,7 @@ fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
     ] {
         perform(&mut model, &what);
     }
-    let all = [Phase::Joined, Phase::Joining, Phase::Leaving];
-    let present: Vec<_> = model.state.in_phase(&all).collect();
-    present.into_iter().for_each(|member| model.set_up(member, true));
+    present(&model).into_iter().for_each(|member| model.set_up(member, true));
     model.settle();
 }
 
@@ -740,8 +717,7 @@ fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
 #[test]
 fn impaired_leader_gives_up_all_shards_in_one_round() {
     let transfers = |model: &Model| {
-        let steps = plan(&model.state, &model.view);
-        steps.iter().filter(|step| matches!(step, Step::Transfer { .. })).count()
+        model.plan().iter().filter(|step| matches!(step, Step::Transfer { .. })).count()
     };
     let (mut model, node) = (settled(3), member(2));
     let led = model.view.groups.values().filter(|group| group.leader == node).count();

@@ -1,25 +1,17 @@
 //! Tests of clusters whose nodes run different releases.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor::cluster::event::state_entity;
 
-use std::time::Duration;
-
-use duractor::{
-    Context, Effect, EntitySettings, Event, EventSourced, Handle,
-    cluster::{
-        Cluster, ClusterError, RejectReason,
-        event::{ClusterEvent, state_entity},
-    },
+use crate::{
+    cluster_world::{Place, new_cluster, stop_all},
+    common::*,
 };
-use duractor_journal::{AppendBatch, Member, NewEvent, NodeId, Seq, ShardId, Term, Timestamp};
-
-use crate::cluster_world::Place;
 
 #[derive(duractor::Event)]
 enum Sent {
     Once,
 }
 
-#[derive(duractor::Command)]
+#[derive(Command)]
 #[command(reply = ())]
 struct Send;
 
@@ -43,46 +35,7 @@ impl EventSourced for Sender {
 
 impl Handle<Send> for Sender {
     fn handle(&self, _: &u64, _: Send, _: &Context) -> Effect<Self, ()> {
-        Effect::persist(Sent::Once).deliver::<Letters, Put>("box", Put).no_reply()
-    }
-}
-
-#[derive(duractor::Event)]
-enum Kept {
-    Once,
-}
-
-#[derive(duractor::Command)]
-#[command(reply = u64)]
-struct Put;
-
-#[derive(duractor::Command)]
-#[command(reply = u64)]
-struct Look;
-
-/// A kind that was added in the newer release.
-struct Letters;
-
-impl EventSourced for Letters {
-    const KIND: &'static str = "letters";
-    type State = u64;
-    type Event = Kept;
-    type Commands = (Put, Look);
-
-    fn apply(state: &mut u64, _: &Kept) {
-        *state += 1;
-    }
-}
-
-impl Handle<Put> for Letters {
-    fn handle(&self, _: &u64, _: Put, _: &Context) -> Effect<Self, u64> {
-        Effect::persist(Kept::Once).reply(|state| *state)
-    }
-}
-
-impl Handle<Look> for Letters {
-    fn handle(&self, state: &u64, _: Look, _: &Context) -> Effect<Self, u64> {
-        Effect::reply(*state)
+        Effect::persist(Sent::Once).deliver::<Counter, _>("box", Add { by: 1 }).no_reply()
     }
 }
 
@@ -95,7 +48,7 @@ async fn cluster(place: &Place, node: u32, version: &str) -> Cluster {
         _ => Cluster::start_with(parts).await,
     };
     let cluster = started.unwrap();
-    cluster.wait_ready(Duration::from_secs(20)).await.unwrap();
+    cluster.wait_ready(secs(20)).await.unwrap();
     cluster
 }
 
@@ -103,7 +56,7 @@ async fn cluster(place: &Place, node: u32, version: &str) -> Cluster {
 /// node 2, which knows the kind, takes over.
 ///
 /// Returns the numbers of delivered and dead-lettered letters.
-async fn sent_to_an_older_node(older: &str, newer: &str) -> (u64, u64) {
+async fn sent_to_an_older_node(older: &str, newer: &str) -> (i64, u64) {
     let place = Place::new(1);
     let clusters = [
         cluster(&place, 1, older).await,
@@ -113,7 +66,7 @@ async fn sent_to_an_older_node(older: &str, newer: &str) -> (u64, u64) {
     place.settled(3).await;
     let mut nodes = vec![place.entities(&clusters[0]).register(Sender).start().await.unwrap()];
     for cluster in &clusters[1..] {
-        let builder = place.entities(cluster).register(Sender).register(Letters);
+        let builder = place.entities(cluster).register(Sender).register(Counter);
         nodes.push(builder.start().await.unwrap());
     }
     clusters[0].rebalance_pause("a test").await.unwrap();
@@ -126,10 +79,10 @@ async fn sent_to_an_older_node(older: &str, newer: &str) -> (u64, u64) {
     };
     leads(1).await;
     nodes[0].entity::<Sender>("a").unwrap().ask(Send).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(600)).await;
+    sleep(secs(600)).await;
     leads(2).await;
-    tokio::time::sleep(Duration::from_secs(60)).await;
-    let letters = nodes[1].entity::<Letters>("box").unwrap().ask(Look).await.unwrap();
+    sleep(secs(60)).await;
+    let letters = nodes[1].entity::<Counter>("box").unwrap().ask(Get {}).await.unwrap();
     let dead = nodes[1].entity::<Sender>("a").unwrap().pending_work().await.unwrap().dead;
     for (node, cluster) in nodes.into_iter().zip(clusters) {
         node.shutdown().await;
@@ -154,37 +107,26 @@ async fn delivery_unknown_to_every_release_is_dead_lettered() {
 
 #[tokio::test(start_paused = true)]
 async fn replication_factor_is_fixed_while_a_member_has_an_older_release() {
-    let place = Place::new(1);
-    let mut clusters = place.cluster(3).await;
+    let (place, mut clusters) = new_cluster(1, 3).await;
     clusters[2].shutdown().await;
     // Let the node's last report expire, and record that it last ran a release of level 2.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(secs(5)).await;
     let (roles, zone, rack, version, reason) = Default::default();
     let (member, weight, level) = (Member::new(3, 1), 100, 2);
     let event =
         ClusterEvent::Described { member, roles, zone, rack, version, weight, level, reason };
     let leader = &clusters[place.world.group_of(0).leader.unwrap().node.0 as usize - 1];
-    let batch = AppendBatch {
-        entity: state_entity(1).unwrap(),
-        epoch: Term(0),
-        expected_seq: Seq(leader.state().revision),
-        timestamp: Timestamp(0),
-        request: None,
-        events: vec![NewEvent::new(event.schema().name, 1, event.encode().unwrap())],
-    };
+    let event = NewEvent::new(event.schema().name, 1, event.encode().unwrap());
+    let batch = batch(&state_entity(1).unwrap(), Term(0), Seq(leader.state().revision), event);
     leader.journal().append(batch).await.unwrap();
 
-    let error = clusters[0].set_replication(5, "a test").await.unwrap_err();
-    let is_older =
-        matches!(error, ClusterError::Refused(RejectReason::OlderRelease { node: NodeId(3) }));
-    assert!(is_older, "{error}");
+    let result = clusters[0].set_replication(5, "a test").await;
+    assert_err!(result, ClusterError::Refused(RejectReason::OlderRelease { node: NodeId(3) }));
     assert_eq!(clusters[0].state().level, 2);
 
     clusters[2] = place.start(3).await.unwrap();
     place.until("the upgrade", || clusters[0].state().members[&member].level > level).await;
     clusters[0].set_replication(5, "a test").await.unwrap();
     place.until("the new factor", || clusters[2].state().replication == 5).await;
-    for cluster in clusters {
-        cluster.shutdown().await;
-    }
+    stop_all(clusters).await;
 }

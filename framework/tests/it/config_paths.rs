@@ -1,19 +1,9 @@
 //! Tests of relative paths in the configuration. They leave the working directory unchanged, and
 //! reach their temporary directories from it through `..`.
-#![allow(clippy::unwrap_used, reason = "test code")]
-
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
+use crate::{
+    cluster_world::{new_cluster, stop_all},
+    common::*,
 };
-
-use duractor::{
-    cluster::Cluster,
-    config::{Config, Loader},
-};
-
-use crate::cluster_world::Place;
 
 /// Returns the path that leads from the working directory to an absolute one.
 fn relative(path: &Path) -> PathBuf {
@@ -91,15 +81,14 @@ fn data_in_a_literal_directory_is_still_found() {
 /// the directory only if its number is new.
 #[tokio::test(start_paused = true)]
 async fn node_that_cannot_find_its_data_does_not_replace_its_disk() {
-    let place = Place::new(3);
-    let mut others = place.cluster(2).await;
+    let (place, mut others) = new_cluster(3, 2).await;
     let start = |dir: &Path| {
         let mut config = place.config(3);
         config.node.data_dir = relative(dir);
         Cluster::start_with(place.parts_of(config))
     };
     let first = start(&place.data(3)).await.expect("a new node creates its directory");
-    first.wait_ready(Duration::from_secs(20)).await.unwrap();
+    first.wait_ready(secs(20)).await.unwrap();
     place.settled(3).await;
     let member = first.me();
     first.shutdown().await;
@@ -113,7 +102,5 @@ async fn node_that_cannot_find_its_data_does_not_replace_its_disk() {
     fs::create_dir(&elsewhere).unwrap();
     others.push(start(&elsewhere).await.expect("an existing directory confirms the replacement"));
     assert_eq!(others[2].me().incarnation, member.incarnation + 1);
-    for cluster in others {
-        cluster.shutdown().await;
-    }
+    stop_all(others).await;
 }

@@ -1,12 +1,5 @@
 //! Tests of the ways in which people write configuration values, and of reloading them.
-#![allow(clippy::unwrap_used, reason = "test code")]
-
-use std::fs;
-
-use duractor::{
-    config::{Config, Loader},
-    link::dev::DevCa,
-};
+use crate::common::*;
 
 fn toml(text: &str) -> Loader {
     Loader::new().text("a.toml", text)
@@ -193,7 +186,7 @@ fn variables_are_expanded() {
 fn node_number_comes_from_the_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let ca = DevCa::create(dir.path(), "shop").unwrap();
-    let loader = |files: duractor::link::TlsFiles| {
+    let loader = |files: TlsFiles| {
         toml(&format!(
             "node.number = \"certificate\"\n[tls]\nca = {:?}\ncert = {:?}\nkey = {:?}",
             files.ca, files.certificate, files.key

@@ -1,25 +1,11 @@
 //! Tests of durable-state entities, which keep only their latest state.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use crate::common::*;
 
-use std::{future::IntoFuture, time::Duration};
-
-use duractor::{
-    AskError, Command, Context, DurableState, Effect, EntitySettings, Handle, Journal, Node,
-    Replace,
-};
-
-use crate::common::{World, finish, request, seq};
-
-#[derive(Command)]
-#[command(reply = u64)]
-struct Rename {
-    to: String,
+commands! {
+    struct Rename { to: String } -> u64;
+    struct Name -> String;
 }
-
-#[derive(Command)]
-#[command(reply = String)]
-struct Name;
 
 /// The entity as defined in a release with state version `V`.
 struct Profile<const V: u16 = 1>(EntitySettings);
@@ -64,7 +50,7 @@ async fn latest_state_is_kept_and_older_states_are_deleted() {
     for n in 1..=7 {
         let renamed = one.ask(Rename { to: format!("n{n}") }).request_id(request(&format!("r{n}")));
         assert_eq!(renamed.await.unwrap(), n);
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        sleep(millis(1)).await;
     }
     assert_eq!(world.journal.head(one.id()).await.unwrap().deleted_to, seq(5));
     node.kill().await;
@@ -82,13 +68,13 @@ async fn latest_state_is_kept_and_older_states_are_deleted() {
 #[tokio::test(start_paused = true)]
 async fn older_states_are_deleted_with_custom_settings() {
     let world = World::new();
-    let settings = EntitySettings::default().idle_timeout(Duration::from_secs(60));
+    let settings = EntitySettings::default().idle_timeout(secs(60));
     let node = world.builder().register(Profile::<1>(settings)).start().await.unwrap();
     let one = node.entity::<Profile>("one").unwrap();
     for n in 1..=100 {
         assert_eq!(one.ask(Rename { to: format!("n{n}") }).await.unwrap(), n);
     }
-    tokio::time::sleep(Duration::from_millis(1)).await;
+    sleep(millis(1)).await;
     assert_eq!(world.journal.head(one.id()).await.unwrap().deleted_to, seq(99));
     finish(node).await;
 }
@@ -122,12 +108,11 @@ async fn state_from_newer_release_is_not_read() {
         let node = world.builder().register(newer).start().await.unwrap();
         let one = node.entity::<Profile<2>>("one").unwrap();
         one.ask(Rename { to: "new".into() }).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(millis(10)).await;
         node.kill().await;
         let node = world.builder().register(Profile::<1>(settings)).start().await.unwrap();
         let one = node.entity::<Profile<1>>("one").unwrap();
-        let error = one.ask(Name).await.unwrap_err();
-        assert!(matches!(error, AskError::Quarantined { .. }), "{error}");
+        assert_err!(one.ask(Name).await, AskError::Quarantined { .. });
         finish(node).await;
     }
 }

@@ -1,27 +1,16 @@
 //! Tests of the basic command path: ask, persist, commit, reply and recover.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::future::IntoFuture;
-
-use duractor::{AskError, CommitStatus, EntityId, EntitySettings, Journal, NodeError};
-use duractor_journal::{AppendBatch, NewEvent, Term, Timestamp};
-
 use crate::common::*;
 
 #[tokio::test(start_paused = true)]
 async fn commands_get_replies_and_events_are_recovered() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (world, node, one) = one_account().await;
     assert_eq!(one.ask(Add { by: 2 }).await.unwrap(), 2);
     assert_eq!(one.ask(Add { by: 3 }).await.unwrap(), 5);
     assert_eq!(one.ask(AddMany { each: vec![1, 1] }).await.unwrap(), Ok(7));
     assert_eq!(one.ask(Revision {}).await.unwrap(), 4);
-    assert_eq!(account(&node, "two").ask(Get {}).await.unwrap(), 0);
-    node.kill().await;
-
-    let node = world.start().await;
+    assert_eq!(total(&node, "two").await, 0);
+    let node = world.restart(&node).await;
     let one = account(&node, "one");
     assert_eq!(one.ask(Get {}).await.unwrap(), 7);
     assert_eq!(one.ask(Revision {}).await.unwrap(), 4);
@@ -31,9 +20,7 @@ async fn commands_get_replies_and_events_are_recovered() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_requests_fail_with_typed_errors() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     let error = one.ask(NotTaken).await.unwrap_err();
     assert!(matches!(&error, AskError::UnknownCommand { command, .. } if command == "NotTaken"));
     assert_eq!(error.commit_status(), CommitStatus::None);
@@ -54,14 +41,8 @@ async fn invalid_requests_fail_with_typed_errors() {
 async fn all_entities_of_a_kind_are_listed() {
     let world = World::new();
     for n in 0..6000 {
-        let batch = AppendBatch {
-            entity: EntityId::new("other", &n.to_string()).unwrap(),
-            epoch: Term(0),
-            expected_seq: seq(0),
-            timestamp: Timestamp(0),
-            request: None,
-            events: vec![NewEvent::new("written", 1, "")],
-        };
+        let entity = EntityId::new("other", &n.to_string()).unwrap();
+        let batch = batch(&entity, Term(0), seq(0), NewEvent::new("written", 1, ""));
         world.journal.append(batch).await.unwrap();
     }
     let node = world.start().await;
@@ -71,7 +52,7 @@ async fn all_entities_of_a_kind_are_listed() {
     for key in &keys {
         account(&node, key).ask(Add { by: 1 }).await.unwrap();
     }
-    account(&node, "only asked").ask(Get {}).await.unwrap();
+    total(&node, "only asked").await;
     for max in [1, 7, 20, 99] {
         let mut found: Vec<String> = Vec::new();
         while found.len() <= keys.len() {
@@ -85,15 +66,13 @@ async fn all_entities_of_a_kind_are_listed() {
         found.sort();
         assert_eq!(found, keys, "{max} at a time");
     }
-    let error = node.keys::<Account>(Some(""), 9).await.unwrap_err();
-    assert!(matches!(error, AskError::InvalidId(_)), "{error}");
+    assert_err!(node.keys::<Account>(Some(""), 9).await, AskError::InvalidId(_));
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn tell_executes_the_command() {
-    let node = World::new().start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     one.tell(Add { by: 4 }).unwrap();
     assert_eq!(one.ask(Get {}).await.unwrap(), 4);
     finish(node).await;
@@ -101,23 +80,18 @@ async fn tell_executes_the_command() {
 
 #[tokio::test(start_paused = true)]
 async fn expected_revision_is_checked() {
-    let node = World::new().start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     one.ask(Add { by: 4 }).expected_revision(seq(0)).await.unwrap();
-    let error = one.ask(Add { by: 4 }).expected_revision(seq(0)).await.unwrap_err();
-    assert!(matches!(error, AskError::RevisionMismatch { expected, actual }
-        if (expected, actual) == (seq(0), seq(1))));
+    let result = one.ask(Add { by: 4 }).expected_revision(seq(0)).await;
+    assert_err!(result, AskError::RevisionMismatch { expected: Seq(0), actual: Seq(1) });
     assert_eq!(one.ask(Add { by: 4 }).expected_revision(seq(1)).await.unwrap(), 8);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn stashed_commands_wait_and_then_go_first() {
-    let world = World::new();
-    let node = world.start_with(EntitySettings::default().stash(2)).await;
-    let one = account(&node, "one");
-    let asks: Vec<_> =
-        (0..3).map(|_| tokio::spawn(one.ask(WhenPositive {}).into_future())).collect();
+    let (_, node, one) = one_account_with(EntitySettings::default().stash(2)).await;
+    let asks: Vec<_> = (0..3).map(|_| spawn_ask(one.ask(WhenPositive {}))).collect();
     one.ask(Get {}).await.unwrap();
     one.ask(Add { by: 7 }).await.unwrap();
     let mut replies = Vec::new();
@@ -131,12 +105,11 @@ async fn stashed_commands_wait_and_then_go_first() {
 
 #[tokio::test(start_paused = true)]
 async fn side_effects_and_messages_run_after_commit() {
-    let world = World::new();
-    let node = world.start().await;
-    let (one, two) = (account(&node, "one"), account(&node, "two"));
+    let (world, node, one) = one_account().await;
+    let two = account(&node, "two");
     world.journal.hold();
     let forward = one.ask(Forward { key: "two".into(), by: 5 }).into_future();
-    let send = one.ask(Send { key: "two".into(), by: 6 }).into_future();
+    let send = one.ask(Transfer { key: "two".into(), by: 6 }).into_future();
     tokio::task::yield_now().await;
     assert_eq!(two.ask(Get {}).await.unwrap(), 0, "nothing is committed yet");
     world.journal.release();
@@ -144,20 +117,18 @@ async fn side_effects_and_messages_run_after_commit() {
     send.await.unwrap();
     // Shutdown waits for side effects.
     let kinds = account(&node, "two");
-    tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    sleep(millis(1)).await;
     assert_eq!(kinds.ask(Get {}).await.unwrap(), 11);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn side_effect_of_rejected_command_does_not_run() {
-    let world = World::new();
-    let node = world.start().await;
-    let (one, two) = (account(&node, "one"), account(&node, "two"));
-    world.journal.fail_appends(1, duractor_journal::JournalError::DiskFull { message: "x".into() });
-    let error = one.ask(Forward { key: "two".into(), by: 5 }).await.unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::None);
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let (world, node, one) = one_account().await;
+    let two = account(&node, "two");
+    world.journal.fail_appends(1, disk_full());
+    assert_commit_status!(one.ask(Forward { key: "two".into(), by: 5 }).await, None);
+    sleep(secs(1)).await;
     assert_eq!(two.ask(Get {}).await.unwrap(), 0);
     assert_eq!(one.ask(Get {}).await.unwrap(), 0);
     finish(node).await;
@@ -165,9 +136,7 @@ async fn side_effect_of_rejected_command_does_not_run() {
 
 #[tokio::test(start_paused = true)]
 async fn timers_fire_are_replaced_and_cancelled() {
-    let world = World::new();
-    let node = world.start_with(EntitySettings::default().timers(2)).await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account_with(EntitySettings::default().timers(2)).await;
     let later = |name: &str, after_ms, by| AddLater { name: name.into(), after_ms, by };
     one.ask(later("a", 1000, 1)).await.unwrap();
     one.ask(later("b", 1000, 10)).await.unwrap();
@@ -175,7 +144,7 @@ async fn timers_fire_are_replaced_and_cancelled() {
     assert!(matches!(&third, AskError::LimitReached { what, .. } if what == "timers"), "{third}");
     one.ask(CancelLater { name: "b".into() }).await.unwrap();
     one.ask(later("a", 3000, 2)).await.unwrap();
-    let wait = |ms| tokio::time::sleep(std::time::Duration::from_millis(ms));
+    let wait = |ms| sleep(millis(ms));
     wait(2000).await;
     assert_eq!(one.ask(Get {}).await.unwrap(), 0, "one timer was cancelled and the other replaced");
     wait(1001).await;
@@ -188,12 +157,8 @@ async fn timers_fire_are_replaced_and_cancelled() {
 
 #[tokio::test(start_paused = true)]
 async fn oversized_batch_is_rejected_and_entity_continues() {
-    let limits = duractor_journal::Limits { max_batch_events: 3, ..Default::default() };
-    let world = World {
-        journal: duractor_journal::MemoryJournal::new(1, limits),
-        snapshots: Default::default(),
-    };
-    let node = world.start().await;
+    let limits = Limits { max_batch_events: 3, ..Default::default() };
+    let node = World::with(1, limits).start().await;
     let one = account(&node, "one");
     let error = one.ask(AddMany { each: vec![1; 4] }).await.unwrap_err();
     assert!(matches!(error, AskError::Journal(_)), "{error}");
@@ -209,7 +174,7 @@ async fn data_directory_survives_restarts() {
     let settings = EntitySettings::default().snapshot_every(10).delete_events(true);
     let start = || {
         let account = Account { settings: settings.clone() };
-        duractor::Node::builder(dir.path()).register(account).start()
+        Node::builder(dir.path()).register(account).start()
     };
     for round in 0..3i64 {
         let node = start().await.unwrap();
@@ -220,7 +185,7 @@ async fn data_directory_survives_restarts() {
             assert_eq!(entity.ask(Get {}).await.unwrap(), round * 15);
             for n in 0..15 {
                 let id = request(&format!("{round}-{n}"));
-                asks.push(tokio::spawn(entity.ask(Add { by: 1 }).request_id(id).into_future()));
+                asks.push(spawn_ask(entity.ask(Add { by: 1 }).request_id(id)));
             }
             let again = entity.ask(Add { by: 1 }).request_id(request("0-3")).await.unwrap();
             assert_eq!(
@@ -228,9 +193,7 @@ async fn data_directory_survives_restarts() {
                 "a duplicate gets the original reply, even after events were deleted"
             );
         }
-        for ask in asks {
-            ask.await.unwrap().unwrap();
-        }
+        all_succeed(asks).await;
         finish(node).await;
     }
 }
@@ -242,15 +205,12 @@ async fn data_directory_survives_restarts() {
 async fn node_that_cannot_start_forms_no_cluster() {
     let data = tempfile::tempdir().unwrap();
     let node_dir = data.path().join("node");
-    let config = duractor::config::Loader::new()
+    let config = Loader::new()
         .set("node.data_dir", node_dir.display().to_string())
         .set("net.listen", "127.0.0.1:0")
         .set("net.insecure", "true");
-    let twice = duractor::Node::clustered(config.load().unwrap())
-        .bootstrap(true)
-        .register(Account::default())
-        .register(Account::default());
-    let rejected = twice.start().await.err().unwrap();
-    assert!(matches!(rejected, NodeError::DuplicateKind { kind: "account" }), "{rejected}");
+    let builder = Node::clustered(config.load().unwrap()).bootstrap(true);
+    let twice = builder.register(Account::default()).register(Account::default());
+    assert_err!(twice.start().await, NodeError::DuplicateKind { kind: "account" });
     assert!(!node_dir.exists(), "nothing was written");
 }

@@ -1,38 +1,18 @@
 //! Tests that commands with a request ID take effect exactly once.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{
-    future::IntoFuture,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
-    time::Duration,
-};
-
-use duractor::{
-    AskError, Command, CommitStatus, Context, Effect, EntitySettings, Env, EventSourced, Handle,
-    Node, Payload, Persist, Timestamp,
-};
-use duractor_journal::{JournalError, env::Clock};
+use duractor::Payload;
 
 use crate::common::*;
 
 #[tokio::test(start_paused = true)]
 async fn duplicate_gets_original_reply_even_after_restart() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
-    let add =
-        |one: &duractor::EntityRef<Account>, by, id| one.ask(Add { by }).request_id(request(id));
+    let (world, node, one) = one_account().await;
+    let add = |one: &EntityRef<Account>, by, id| one.ask(Add { by }).request_id(request(id));
     assert_eq!(add(&one, 2, "a").await.unwrap(), 2);
     assert_eq!(add(&one, 3, "b").await.unwrap(), 5);
     assert_eq!(add(&one, 2, "a").await.unwrap(), 2, "a duplicate gets the original reply");
     assert_eq!(one.ask(Revision {}).await.unwrap(), 2);
-    node.kill().await;
-
-    let node = world.start().await;
+    let node = world.restart(&node).await;
     let one = account(&node, "one");
     assert_eq!(add(&one, 2, "a").await.unwrap(), 2);
     assert_eq!(add(&one, 99, "b").await.unwrap(), 5, "the duplicate's content is ignored");
@@ -98,17 +78,12 @@ async fn duplicate_after_upgrade_gets_original_reply() {
 
 #[tokio::test(start_paused = true)]
 async fn duplicate_of_in_flight_command_waits_for_its_commit() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (world, node, one) = one_account().await;
     one.ask(Get {}).await.unwrap();
     world.journal.hold();
-    let asks: Vec<_> = (0..3)
-        .map(|_| tokio::spawn(one.ask(Add { by: 1 }).request_id(request("a")).into_future()))
-        .collect();
-    for _ in 0..100 {
-        tokio::task::yield_now().await;
-    }
+    let asks: Vec<_> =
+        (0..3).map(|_| spawn_ask(one.ask(Add { by: 1 }).request_id(request("a")))).collect();
+    yield_times(100).await;
     assert_eq!(world.journal.held(), 1);
     assert!(asks.iter().all(|ask| !ask.is_finished()));
     world.journal.release();
@@ -121,10 +96,8 @@ async fn duplicate_of_in_flight_command_waits_for_its_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn retry_of_rejected_command_is_executed() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
-    world.journal.fail_appends(1, JournalError::DiskFull { message: "planted".into() });
+    let (world, node, one) = one_account().await;
+    world.journal.fail_appends(1, disk_full());
     let add = || one.ask(Add { by: 1 }).request_id(request("a"));
     assert_eq!(add().await.unwrap_err().commit_status(), CommitStatus::None);
     assert_eq!(add().await.unwrap(), 1);
@@ -134,8 +107,7 @@ async fn retry_of_rejected_command_is_executed() {
 
 #[tokio::test(start_paused = true)]
 async fn request_id_cannot_be_reused_for_another_command() {
-    let node = World::new().start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     one.ask(Add { by: 1 }).request_id(request("a")).await.unwrap();
     let error = one.ask(AddMany { each: vec![1] }).request_id(request("a")).await.unwrap_err();
     assert!(matches!(error, AskError::RequestIdReused(_)), "{error}");
@@ -146,40 +118,28 @@ async fn request_id_cannot_be_reused_for_another_command() {
 
 #[tokio::test(start_paused = true)]
 async fn request_that_wrote_nothing_is_not_remembered() {
-    let node = World::new().start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     let none = || one.ask(AddMany { each: vec![] }).request_id(request("a"));
     assert!(none().await.unwrap().is_err());
     let some = one.ask(AddMany { each: vec![1] }).request_id(request("a"));
-    assert_eq!(
-        some.await.unwrap(),
-        Ok(1),
-        "the first request had no effect, so this one is not a duplicate"
-    );
+    let reply = some.await.unwrap();
+    assert_eq!(reply, Ok(1), "the first request had no effect, so this one is not a duplicate");
     assert_eq!(none().await.unwrap(), Ok(1));
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn dedup_window_survives_event_deletion_in_snapshots() {
-    let world = World::new();
-    let settings = EntitySettings::default()
-        .snapshot_every(5)
-        .keep_snapshots(1)
-        .delete_events(true)
-        .dedup_count(4)
-        .dedup_min_age(Duration::ZERO);
-    let node = world.start_with(settings.clone()).await;
-    let one = account(&node, "one");
+    let settings =
+        EntitySettings::default().snapshot_every(5).keep_snapshots(1).delete_events(true);
+    let settings = settings.dedup_count(4).dedup_min_age(Duration::ZERO);
+    let (world, node, one) = one_account_with(settings.clone()).await;
     for n in 1..=5 {
         one.ask(Add { by: 1 }).request_id(request(&format!("r{n}"))).await.unwrap();
     }
-    tokio::time::sleep(Duration::from_millis(10)).await;
+    sleep(millis(10)).await;
     node.kill().await;
-    let head = {
-        use duractor::Journal;
-        world.journal.head(one.id()).await.unwrap()
-    };
+    let head = world.journal.head(one.id()).await.unwrap();
     assert_eq!(head.deleted_to, seq(5), "the events are deleted");
 
     let node = world.start_with(settings).await;
@@ -193,15 +153,6 @@ async fn dedup_window_survives_event_deletion_in_snapshots() {
     finish(node).await;
 }
 
-/// A wall clock that moves only when it is set.
-struct SetClock(AtomicU64);
-
-impl Clock for SetClock {
-    fn now(&self) -> Timestamp {
-        Timestamp(self.0.load(SeqCst))
-    }
-}
-
 /// Cause: a request id was forgotten as soon as `dedup_count` newer ones had arrived. Consequence:
 /// a duplicate that was delayed by a few seconds took effect again. Fix: ids are also kept for a
 /// minimum age, and new ones are rejected if there are too many.
@@ -210,9 +161,9 @@ async fn request_is_remembered_for_minimum_age_however_many_follow() {
     let base = EntitySettings::default().dedup_count(100).dedup_max_ids(111);
     let from_snapshot = base.clone().snapshot_every(1).keep_snapshots(1).delete_events(true);
     for settings in [base, from_snapshot] {
-        let (world, clock) = (World::new(), Arc::new(SetClock(AtomicU64::new(1_000_000))));
+        let (world, clock) = (World::new(), Arc::new(ManualClock(AtomicU64::new(1_000_000))));
         let start = async || {
-            let builder = world.builder().env(Env { clock: clock.clone(), ..Env::production() });
+            let builder = world.builder().env(env_with(clock.clone()));
             builder.register(Account { settings: settings.clone() }).start().await.unwrap()
         };
         let add = async |node: &Node, n: i64| {
@@ -228,8 +179,7 @@ async fn request_is_remembered_for_minimum_age_however_many_follow() {
 
         let node = start().await;
         assert_eq!(add(&node, 1).await.unwrap(), 1);
-        let full = add(&node, 112).await.unwrap_err();
-        assert!(matches!(full, AskError::Busy { waiting: 111, .. }), "{full}");
+        assert_err!(add(&node, 112).await, AskError::Busy { waiting: 111, .. });
         let one = account(&node, "one");
         assert_eq!(one.ask(Get {}).request_id(request("read")).await.unwrap(), 111);
         assert_eq!(one.ask(Add { by: 0 }).await.unwrap(), 111, "it needs no request id");
@@ -244,7 +194,7 @@ async fn request_is_remembered_for_minimum_age_however_many_follow() {
 struct Verbose;
 
 #[derive(Command)]
-#[command(reply = bytes::Bytes)]
+#[command(reply = Bytes)]
 struct Talk;
 
 impl EventSourced for Verbose {
@@ -262,14 +212,13 @@ impl EventSourced for Verbose {
 }
 
 impl Handle<Talk> for Verbose {
-    fn handle(&self, (): &(), _: Talk, _: &Context) -> Effect<Self, bytes::Bytes> {
+    fn handle(&self, (): &(), _: Talk, _: &Context) -> Effect<Self, Bytes> {
         Self::persist(Moved::Added { by: 1 }).reply_with(vec![7; 900_000].into())
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn request_whose_reply_was_dropped_is_not_executed_again() {
-    use duractor::Journal;
     let world = World::new();
     let talk = async |node: &Node, n: u32| {
         let verbose = node.entity::<Verbose>("one").unwrap();
@@ -285,12 +234,11 @@ async fn request_whose_reply_was_dropped_is_not_executed_again() {
     for n in 2..=7 {
         talk(&node, n).await.unwrap();
     }
-    tokio::time::sleep(Duration::from_millis(10)).await;
+    sleep(millis(10)).await;
     node.kill().await;
 
     let node = world.builder().register(Verbose).start().await.unwrap();
-    let error = talk(&node, 2).await.unwrap_err();
-    assert!(matches!(error, AskError::AlreadyExecuted { .. }), "{error}");
+    let error = assert_err!(talk(&node, 2).await, AskError::AlreadyExecuted { .. });
     assert_eq!((error.is_transient(), error.commit_status()), (false, CommitStatus::Unknown));
     assert_eq!(talk(&node, 6).await.unwrap(), 900_000);
     assert!(!transact(&node).await, "the transaction is reported as done, without its reply");

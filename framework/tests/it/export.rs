@@ -1,32 +1,16 @@
 //! Exporting events as JSON lines, and importing them.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{
-    collections::{BTreeMap, HashSet},
-    io::{self, Cursor, Read},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashSet, io::Read};
 
 use duractor::{
-    CommitStatus, EntityId, Journal, Json, Metadata, Seq, SnapshotStore, Timestamp,
-    export::{Import, ImportError, ImportReport, ImportStep, MAX_LINE_BYTES, Selection},
-    prelude::*,
+    Json, Metadata,
+    export::{ImportReport, ImportStep, MAX_LINE_BYTES},
 };
-use duractor_journal::{Limits, Member, MemoryJournal, ShardId};
-use duractor_snapshot::{Criteria, MemorySnapshots};
-use futures_util::{TryStreamExt, future::join_all};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::common::{
-    Account, Add, Get, World, account, finish,
-    group::{Group, View, Wires},
-    request,
-};
+use crate::common::*;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = secs(3600);
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Unit {
@@ -43,17 +27,11 @@ enum Sampled {
     Single(char),
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Record {}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Remind {}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Pay {}
+commands! {
+    struct Record {} -> ();
+    struct Remind {} -> ();
+    struct Pay {} -> ();
+}
 
 struct Samples;
 
@@ -104,8 +82,7 @@ fn deleting() -> EntitySettings {
 }
 
 fn world(shards: u16) -> World {
-    let journal = MemoryJournal::new(shards, Limits::default());
-    World { journal, snapshots: Arc::new(MemorySnapshots::new()) }
+    World::with(shards, Limits::default())
 }
 
 async fn start(world: &World, settings: EntitySettings) -> Node {
@@ -150,12 +127,8 @@ fn numbered(key: &str, seq: u64, by: i64) -> String {
 async fn add(node: &Node, key: &str, times: usize) {
     for _ in 0..times {
         account(node, key).ask(Add { by: 1 }).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        sleep(millis(5)).await;
     }
-}
-
-async fn total(node: &Node, key: &str) -> i64 {
-    account(node, key).ask(Get {}).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -191,8 +164,7 @@ async fn round_trip_keeps_everything_with_another_number_of_shards() {
 
     let other = fresh().await;
     add(&other, "long", 2).await;
-    let error = import(&other, &text).await.unwrap_err().to_string();
-    assert!(error.contains("cannot be compared with this snapshot"), "{error}");
+    assert_err_contains(import(&other, &text).await, "cannot be compared with this snapshot");
     let edited = text.replace("\"total\":5", "\"total\":6");
     let error = import(&fresh().await, edited).await.unwrap_err().to_string();
     assert!(error.contains("`state` and `snapshot_hex` disagree"), "{error}");
@@ -253,7 +225,7 @@ async fn json_is_encoded_exactly_as_the_application_encodes_it() {
     assert_eq!(import(&node, &text).await.unwrap().events, 4);
     assert_eq!(import(&node, &text).await.unwrap().skipped, 4);
     let id = EntityId::new("sample", "17").unwrap();
-    let stored = node.journal().replay(&id, duractor_journal::ReplayRange::ALL);
+    let stored = node.journal().replay(&id, ReplayRange::ALL);
     let stored: Vec<_> = stored.try_concat().await.unwrap();
     for (record, sample) in stored.iter().zip(&samples()[..3]) {
         assert_eq!(record.event.payload, sample.encode().unwrap(), "{sample:?}");
@@ -331,8 +303,7 @@ async fn incomplete_export_is_rejected() {
     let text = export(&source, Selection::default()).await;
     let lines: Vec<_> = text.lines().collect();
     for part in [&lines[..4], &[lines[0], lines[1], lines[2], lines[4]]] {
-        let error = import(&target, part.join("\n")).await.unwrap_err().to_string();
-        assert!(error.contains("the export is incomplete"), "{error}");
+        assert_err_contains(import(&target, part.join("\n")).await, "the export is incomplete");
     }
     assert_eq!(import(&target, text.repeat(2)).await.unwrap().events, 3);
 }
@@ -369,11 +340,9 @@ async fn entity_in_memory_sees_imported_events_and_loses_no_command() {
         let write = import.next_batch().unwrap().unwrap();
         assert_eq!(write.step, ImportStep::Write);
         let command = async {
-            for _ in 0..yields * yields {
-                tokio::task::yield_now().await;
-            }
+            yield_times(yields * yields).await;
             if yields % 10 == 9 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                sleep(millis(1)).await;
             }
             account(&node, "a").ask(Add { by: 1 }).await.unwrap();
         };
@@ -400,10 +369,10 @@ async fn pending_work_runs_after_the_import() {
     (line["payload"]["due"], line["payload_hex"]) = (json!(0), Value::Null);
     text = format!("{line}\n{}", added("paid", 1));
     assert_eq!(import(&target, &text).await.unwrap().events, 2);
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    sleep(secs(10)).await;
     assert_eq!(total(&target, "paid").await, 8);
     assert_eq!(import(&target, &text).await.unwrap().skipped, 2);
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    sleep(secs(10)).await;
     assert_eq!(total(&target, "paid").await, 8);
 }
 
@@ -437,28 +406,17 @@ async fn snapshot_reaches_a_quorum_before_its_events_are_skipped() {
     let error = read(text.lines().nth(1).unwrap().as_bytes()).unwrap_err().to_string();
     assert!(error.contains("needs the events of account/a up to 10"), "{error}");
 
-    let (group, wires) = (Group::new(), Wires::new());
-    let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
-    let mut nodes = Vec::new();
-    for view in &views {
-        let voters = |_: ShardId| (1..=3).map(|n| Member::new(n, 1)).collect();
-        let builder = view.builder().replicas(wires.end(view.me), voters);
-        nodes.push(builder.register(Account { settings: deleting() }).start().await.unwrap());
-    }
-    let elect = async |leader: usize| {
-        group.elect(Some(&views[leader]), &views.iter().collect::<Vec<_>>());
-        tokio::time::sleep(Duration::from_secs(5)).await;
-    };
-    elect(0).await;
+    let app = |node: NodeBuilder, _| node.register(Account { settings: deleting() });
+    let three = MockCluster::start(3, secs(5), app).await.led().await;
+    let MockCluster { group, wires, views, nodes, .. } = &three;
     assert_eq!(account(&nodes[1], "a").ask(Get {}).stale().await.unwrap().reply, 0);
     views[1..].iter().for_each(|view| wires.cut(views[0].me, view.me));
-    let error = import(&nodes[0], &text).await.unwrap_err();
-    assert!(matches!(error, ImportError::Interrupted(_)), "{error}");
+    assert_err!(import(&nodes[0], &text).await, ImportError::Interrupted(_));
     assert_eq!(group.memory.head(&id).await.unwrap().last_seq, Seq::ZERO);
     wires.heal();
     assert_eq!(import(&nodes[0], &text).await.unwrap().snapshots, 1);
     assert_eq!(account(&nodes[1], "a").ask(Get {}).stale().await.unwrap().reply, 12);
-    elect(2).await;
+    three.elect(2).await;
     assert_eq!(total(&nodes[2], "a").await, 12);
-    join_all(nodes.into_iter().map(finish)).await;
+    join_all(three.nodes.into_iter().map(finish)).await;
 }

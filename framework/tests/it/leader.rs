@@ -1,46 +1,48 @@
 //! Tests of the cluster leader: discovering it, running work on it, and forwarding calls to it.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use std::future::pending;
 
-use std::{
-    future::pending,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
-    time::Duration,
-};
+use duractor::{Forward, Leader, LeaderCall, LeaderInfo};
 
-use duractor::{
-    Command, CommitStatus, Forward, Leader, LeaderCall, LeaderError, LeaderInfo, Leadership, Node,
-    NodeError,
-};
-use duractor_journal::{EntityId, Member, ShardId};
-use futures_util::{FutureExt, StreamExt, future::BoxFuture};
-use tokio::time::sleep;
+use crate::common::{group::SHARDS, *};
 
-use crate::common::group::{Group, SHARDS, View, Wires};
-
-/// Replies with its number, the node that handled it, and the fencing token.
-#[derive(Command)]
-#[command(reply = (u32, u32, u64))]
-struct Which {
-    number: u32,
+commands! {
+    /// Replies with its number, the node that handled it, and the fencing token.
+    struct Which { number: u32 } -> (u32, u32, u64);
+    /// Never replies.
+    struct Hang {} -> ();
 }
 
-/// Never replies.
-#[derive(Command)]
-#[command(reply = ())]
-struct Hang {}
+const TIMEOUT: Duration = secs(5);
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+async fn start() -> MockCluster {
+    start_counting(&Arc::default()).await
+}
 
-struct ThreeNodes {
-    group: Arc<Group>,
-    wires: Arc<Wires>,
-    views: Vec<Arc<View>>,
-    nodes: Vec<Node>,
-    hanging: Arc<AtomicUsize>,
+/// Starts three nodes without a leader. `hanging` counts the running handlers of `Hang`.
+async fn start_counting(hanging: &Arc<AtomicUsize>) -> MockCluster {
+    let app = |builder: NodeBuilder, node: u32| {
+        let hanging = hanging.clone();
+        builder
+            .leader_handler(move |leadership: Leadership, which: Which| async move {
+                (which.number, node, leadership.token())
+            })
+            .leader_handler(move |_: Leadership, _: Hang| {
+                let hanging = hanging.clone();
+                async move {
+                    hanging.fetch_add(1, SeqCst);
+                    let _counted = Counted(hanging);
+                    pending().await
+                }
+            })
+    };
+    MockCluster::start(3, millis(20), app).await
+}
+
+impl MockCluster {
+    fn leader(&self, node: usize) -> Leader {
+        self.nodes[node].leader().clone()
+    }
 }
 
 struct Counted(Arc<AtomicUsize>);
@@ -51,59 +53,14 @@ impl Drop for Counted {
     }
 }
 
-impl ThreeNodes {
-    async fn start() -> Self {
-        let (group, wires) = (Group::new(), Wires::new());
-        let hanging: Arc<AtomicUsize> = Arc::default();
-        let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
-        let mut nodes = Vec::new();
-        for view in &views {
-            let voters = |_: ShardId| (1..=3).map(|n| Member::new(n, 1)).collect();
-            let builder = view.builder().replicas(wires.end(view.me), voters);
-            let (node, hanging) = (view.me.node.0, Arc::clone(&hanging));
-            let builder = builder
-                .leader_handler(move |leadership: Leadership, which: Which| async move {
-                    (which.number, node, leadership.token())
-                })
-                .leader_handler(move |_: Leadership, _: Hang| {
-                    let hanging = hanging.clone();
-                    async move {
-                        hanging.fetch_add(1, SeqCst);
-                        let _counted = Counted(hanging);
-                        pending().await
-                    }
-                });
-            nodes.push(builder.start().await.unwrap());
-        }
-        Self { group, wires, views, nodes, hanging }
-    }
-
-    async fn elect(&self, leader: usize) {
-        self.group.elect(Some(&self.views[leader]), &self.views.iter().collect::<Vec<_>>());
-        sleep(Duration::from_millis(20)).await;
-    }
-
-    fn leader(&self, node: usize) -> Leader {
-        self.nodes[node].leader().clone()
-    }
-
-    async fn finish(self) {
-        for node in self.nodes {
-            node.shutdown().await;
-        }
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn calls_from_any_node_run_on_the_leader() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     let error = three.leader(0).call(Which { number: 1 }).await.unwrap_err();
     assert!(matches!(error, LeaderError::NotLeader { leader: None }), "{error}");
-    let waiting = tokio::spawn({
-        let leader = three.leader(2);
-        async move { leader.forward(Which { number: 1 }, TIMEOUT).await }
-    });
-    sleep(Duration::from_millis(200)).await;
+    let leader = three.leader(2);
+    let waiting = tokio::spawn(async move { leader.forward(Which { number: 1 }, TIMEOUT).await });
+    sleep(millis(200)).await;
     three.elect(1).await;
     let (number, node, token) = waiting.await.unwrap().unwrap();
     assert_eq!((number, node), (1, 2));
@@ -118,46 +75,40 @@ async fn calls_from_any_node_run_on_the_leader() {
             three.leader(node).forward(Which { number: 4 }, TIMEOUT).await.unwrap();
         assert!(by == 3 && later > token, "node {by}, token {later}");
     }
-    three.finish().await;
+    three.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn work_is_cancelled_when_leadership_ends() {
-    let three = ThreeNodes::start().await;
+    let hanging = Arc::default();
+    let three = start_counting(&hanging).await;
     three.elect(0).await;
-    let here = tokio::spawn({
-        let leader = three.leader(0);
-        async move { leader.run_if_leader(|_| pending::<()>()).await }
-    });
-    let there = tokio::spawn({
-        let leader = three.leader(1);
-        async move { leader.forward(Hang {}, TIMEOUT).await }
-    });
-    sleep(Duration::from_millis(100)).await;
-    assert_eq!(three.hanging.load(SeqCst), 1);
+    let leader = three.leader(0);
+    let here = tokio::spawn(async move { leader.run_if_leader(|_| pending::<()>()).await });
+    let leader = three.leader(1);
+    let there = tokio::spawn(async move { leader.forward(Hang {}, TIMEOUT).await });
+    sleep(millis(100)).await;
+    assert_eq!(hanging.load(SeqCst), 1);
     let error = three.leader(1).run_if_leader(async |_| ()).await.unwrap_err();
     assert!(matches!(error, LeaderError::NotLeader { leader: Some(_) }), "{error}");
     three.elect(1).await;
-    assert_eq!(three.hanging.load(SeqCst), 0, "the handler was dropped");
+    assert_eq!(hanging.load(SeqCst), 0, "the handler was dropped");
     assert!(matches!(here.await.unwrap().unwrap_err(), LeaderError::LeadershipLost));
-    let error = there.await.unwrap().unwrap_err();
-    assert!(matches!(error, LeaderError::LeadershipLost), "{error}");
+    let error = assert_err!(there.await.unwrap(), LeaderError::LeadershipLost);
     assert_eq!(error.commit_status(), CommitStatus::Unknown);
     // If the reply is lost, the error must not claim that nothing happened.
-    let lost = tokio::spawn({
-        let leader = three.leader(0);
-        async move { leader.forward(Hang {}, TIMEOUT).await }
-    });
-    sleep(Duration::from_millis(100)).await;
-    three.wires.cut(three.views[0].me, three.views[1].me);
+    let leader = three.leader(0);
+    let lost = tokio::spawn(async move { leader.forward(Hang {}, TIMEOUT).await });
+    sleep(millis(100)).await;
+    three.cut(0, 1);
     assert_eq!(lost.await.unwrap().unwrap_err().commit_status(), CommitStatus::Unknown);
     three.wires.heal();
-    three.finish().await;
+    three.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_changes_are_streamed() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     let mut changes = three.leader(0).changes().boxed();
     let mut next = async || changes.next().await.unwrap().map(|leader| leader.member.node.0);
     assert_eq!(next().await, None);
@@ -168,12 +119,9 @@ async fn leader_changes_are_streamed() {
     while seen != Some(1) {
         seen = next().await;
     }
-    three.finish().await;
-    assert_eq!(
-        changes.next().now_or_never(),
-        Some(None),
-        "the stream ends when the node shuts down"
-    );
+    three.shutdown().await;
+    let last = changes.next().now_or_never();
+    assert_eq!(last, Some(None), "the stream ends when the node shuts down");
 }
 
 /// Cause: while there was no leader, the last node to reply for an entity of the leader's shard was
@@ -181,7 +129,7 @@ async fn leader_changes_are_streamed() {
 /// replica of the shard relies on that replica.
 #[tokio::test(start_paused = true)]
 async fn no_leader_is_reported_while_there_is_none() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     three.elect(2).await;
     let lock = |n: u32| EntityId::new("duractor.lock", &n.to_string()).unwrap();
     let lock = (0..).map(lock).find(|lock| lock.shard(SHARDS) == ShardId(0)).unwrap();
@@ -189,10 +137,10 @@ async fn no_leader_is_reported_while_there_is_none() {
     assert_eq!(three.nodes[0].lock(lock.key()).unwrap().holder().await.unwrap(), None);
     three.elect(1).await;
     assert_eq!(three.leader(0).current().unwrap().member, Member::new(2, 1));
-    three.group.elect(None, &three.views.iter().collect::<Vec<_>>());
-    sleep(Duration::from_millis(20)).await;
+    three.elect_now(None);
+    sleep(millis(20)).await;
     assert_eq!(three.leader(0).current(), None);
-    three.finish().await;
+    three.shutdown().await;
 }
 
 /// An application-defined forwarder that passes calls to another node in this process.
@@ -204,7 +152,7 @@ impl Forward for LocalForwarder {
         to: LeaderInfo,
         call: LeaderCall,
         _: Duration,
-    ) -> BoxFuture<'static, Result<bytes::Bytes, LeaderError>> {
+    ) -> BoxFuture<'static, Result<Bytes, LeaderError>> {
         let leader = self.0.clone();
         Box::pin(async move {
             assert_eq!(to.member, Member::new(1, 1));
@@ -215,7 +163,7 @@ impl Forward for LocalForwarder {
 
 #[tokio::test(start_paused = true)]
 async fn application_can_supply_its_own_forwarder() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     three.elect(0).await;
     let view = View::new(&three.group, 4);
     let voters = |_: ShardId| (1..=3).map(|n| Member::new(n, 1)).collect();
@@ -226,7 +174,7 @@ async fn application_can_supply_its_own_forwarder() {
     let (_, by, _) = node.leader().forward(Which { number: 1 }, TIMEOUT).await.unwrap();
     assert_eq!(by, 1);
     node.shutdown().await;
-    three.finish().await;
+    three.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -237,19 +185,16 @@ async fn failures_have_typed_errors() {
     #[derive(Command)]
     #[command(reply = ())]
     struct Panics {}
-    let view = View::new(&Group::new(), 1);
-    view.group.elect(Some(&view), &[&view]);
+    let view = View::leading();
     let handler = |_: Leadership, _: Panics| async { panic!("injected panic") };
     let twice = view.builder().leader_handler(handler).leader_handler(handler).start().await;
     assert!(matches!(twice.err().unwrap(), NodeError::DuplicateHandler { name: "Panics" }));
     let node = view.builder().leader_handler(handler).start().await.unwrap();
     let error = node.leader().forward(Unknown {}, TIMEOUT).await.unwrap_err();
     assert!(matches!(error, LeaderError::UnknownHandler { .. }), "{error}");
-    let error = node.leader().call(Panics {}).await.unwrap_err();
-    assert!(error.to_string().contains("injected panic"), "{error}");
+    assert_err_contains(node.leader().call(Panics {}).await, "injected panic");
     node.shutdown().await;
-    let error = node.leader().forward(Panics {}, TIMEOUT).await.unwrap_err();
-    assert!(matches!(error, LeaderError::ShuttingDown), "{error}");
+    assert_err!(node.leader().forward(Panics {}, TIMEOUT).await, LeaderError::ShuttingDown);
 }
 
 /// Cause: a reply that failed to encode was reported as an error with no effect. Consequence: the
@@ -257,9 +202,9 @@ async fn failures_have_typed_errors() {
 /// is unknown.
 #[tokio::test(start_paused = true)]
 async fn unencodable_reply_has_unknown_effect() {
-    #[derive(Debug, serde::Deserialize)]
+    #[derive(Debug, Deserialize)]
     struct Unencodable;
-    impl serde::Serialize for Unencodable {
+    impl Serialize for Unencodable {
         fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
             Err(serde::ser::Error::custom("injected encoding failure"))
         }
@@ -267,8 +212,7 @@ async fn unencodable_reply_has_unknown_effect() {
     #[derive(Command)]
     #[command(reply = Unencodable)]
     struct Ask {}
-    let view = View::new(&Group::new(), 1);
-    view.group.elect(Some(&view), &[&view]);
+    let view = View::leading();
     let builder = view.builder().leader_handler(async |_: Leadership, _: Ask| Unencodable);
     let node = builder.start().await.unwrap();
     let error = node.leader().forward(Ask {}, TIMEOUT).await.unwrap_err();

@@ -1,43 +1,27 @@
 //! Tests that no command is lost through passivation, restarts, quarantine or shutdown.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::{
-    AskError, CommitStatus, EntityId, EntitySettings, Eviction, Journal, Node, Seq, SnapshotStore,
-};
-use duractor_journal::{AppendBatch, JournalError, NewEvent, Timestamp};
-use duractor_snapshot::{Criteria, MemorySnapshots, Retention, Saved, Snapshot, SnapshotError};
-use futures_util::future::BoxFuture;
+use duractor::Eviction;
 
 use crate::common::*;
 
-async fn wait(millis: u64) {
-    tokio::time::sleep(Duration::from_millis(millis)).await;
-}
-
-async fn settle() {
-    for _ in 0..1000 {
-        tokio::task::yield_now().await;
-    }
+async fn wait(ms: u64) {
+    sleep(millis(ms)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_entities_are_passivated_and_recover() {
-    let world = World::new();
-    let settings = EntitySettings::default().idle_timeout(Duration::from_secs(10));
-    let node = world.start_with(settings).await;
-    let (one, two) = (account(&node, "one"), account(&node, "two"));
+    let settings = EntitySettings::default().idle_timeout(secs(10));
+    let (_, node, one) = one_account_with(settings).await;
+    let two = account(&node, "two");
     one.ask(Add { by: 1 }).await.unwrap();
     two.ask(Add { by: 2 }).await.unwrap();
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 2);
+    assert_eq!(active::<Account>(&node), 2);
     wait(7_000).await;
     two.ask(Get {}).await.unwrap();
     wait(5_000).await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 1, "entity two was used in between");
+    assert_eq!(active::<Account>(&node), 1, "entity two was used in between");
     wait(20_000).await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+    assert_eq!(active::<Account>(&node), 0);
     assert_eq!(one.ask(Get {}).await.unwrap(), 1);
     assert_eq!(two.ask(Add { by: 1 }).await.unwrap(), 3);
     finish(node).await;
@@ -45,36 +29,30 @@ async fn idle_entities_are_passivated_and_recover() {
 
 #[tokio::test(start_paused = true)]
 async fn entities_with_timers_or_stashed_commands_are_not_idle() {
-    let world = World::new();
-    let settings = EntitySettings::default()
-        .idle_timeout(Duration::from_secs(1))
-        .ask_timeout(Duration::from_secs(3600));
-    let node = world.start_with(settings).await;
-    let (one, two) = (account(&node, "one"), account(&node, "two"));
+    let settings = EntitySettings::default().idle_timeout(secs(1)).ask_timeout(secs(3600));
+    let (_, node, one) = one_account_with(settings).await;
+    let two = account(&node, "two");
     one.ask(AddLater { name: "a".into(), after_ms: 60_000, by: 5 }).await.unwrap();
-    let stashed = tokio::spawn(two.ask(WhenPositive {}).into_future());
+    let stashed = spawn_ask(two.ask(WhenPositive {}));
     wait(50_000).await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 2);
+    assert_eq!(active::<Account>(&node), 2);
     two.ask(Add { by: 1 }).await.unwrap();
     assert_eq!(stashed.await.unwrap().unwrap(), 1);
     wait(15_000).await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+    assert_eq!(active::<Account>(&node), 0);
     assert_eq!(one.ask(Get {}).await.unwrap(), 5, "the timer fired before passivation");
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn entities_with_work_in_flight_are_not_idle() {
-    let world = World::new();
-    let settings = EntitySettings::default()
-        .idle_timeout(Duration::from_secs(1))
-        .ask_timeout(Duration::from_secs(3600));
-    let node = world.start_with(settings).await;
-    let (one, two) = (account(&node, "one"), account(&node, "two"));
+    let settings = EntitySettings::default().idle_timeout(secs(1)).ask_timeout(secs(3600));
+    let (world, node, one) = one_account_with(settings).await;
+    let two = account(&node, "two");
     world.journal.hold();
-    let forward = tokio::spawn(one.ask(Forward { key: "two".into(), by: 5 }).into_future());
+    let forward = spawn_ask(one.ask(Forward { key: "two".into(), by: 5 }));
     wait(10_000).await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 1, "its commit is in flight");
+    assert_eq!(active::<Account>(&node), 1, "its commit is in flight");
     assert!(!forward.is_finished());
     // Let the first commit through, but hold the one that its side effect causes.
     world.journal.release();
@@ -82,33 +60,32 @@ async fn entities_with_work_in_flight_are_not_idle() {
     forward.await.unwrap().unwrap();
     wait(10_000).await;
     assert_eq!(world.journal.held(), 1);
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 2, "its side effect is in flight");
+    assert_eq!(active::<Account>(&node), 2, "its side effect is in flight");
     world.journal.release();
     wait(10_000).await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+    assert_eq!(active::<Account>(&node), 0);
     assert_eq!((one.ask(Get {}).await.unwrap(), two.ask(Get {}).await.unwrap()), (-5, 5));
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn active_limit_evicts_longest_idle_entity() {
-    let world = World::new();
-    let node = world.start_with(EntitySettings::default().active_limit(3)).await;
+    let node = World::new().start_with(EntitySettings::default().active_limit(3)).await;
     for key in ["a", "b", "c"] {
         account(&node, key).ask(Add { by: 1 }).await.unwrap();
         wait(10).await;
     }
-    account(&node, "a").ask(Get {}).await.unwrap();
+    total(&node, "a").await;
     wait(10).await;
     let recovered = |key: &'static str| {
         let node = node.clone();
         async move {
             // Check the active count: a stashed command would keep the entity in memory, and the
             // revision does not reveal an eviction.
-            let before = node.active_entity_count::<Account>().unwrap();
-            account(&node, key).ask(Get {}).await.unwrap();
-            settle().await;
-            (before, node.active_entity_count::<Account>().unwrap())
+            let before = active::<Account>(&node);
+            total(&node, key).await;
+            run_ready_tasks().await;
+            (before, active::<Account>(&node))
         }
     };
     assert_eq!(recovered("d").await, (3, 3), "one entity was activated and one evicted");
@@ -116,8 +93,8 @@ async fn active_limit_evicts_longest_idle_entity() {
     for n in 0..100 {
         account(&node, &format!("k{n}")).ask(Add { by: 1 }).await.unwrap();
     }
-    settle().await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 3);
+    run_ready_tasks().await;
+    assert_eq!(active::<Account>(&node), 3);
     finish(node).await;
 }
 
@@ -135,16 +112,9 @@ async fn least_recently_used_entity_is_evicted_first() {
     wait(10).await;
     world.journal.fail_reads(0, JournalError::Closed);
     c.ask(Get {}).await.unwrap();
-    settle().await;
+    run_ready_tasks().await;
     // `a` is still in memory and replies without a journal read. `b` needs one.
-    world.journal.fail_reads(
-        1,
-        JournalError::Corrupt(duractor_journal::Corruption {
-            file: "planted".into(),
-            offset: 0,
-            what: "planted".into(),
-        }),
-    );
+    world.journal.fail_reads(1, corruption());
     assert_eq!(a.ask(Get {}).await.unwrap(), 0);
     assert!(matches!(b.ask(Get {}).await, Err(AskError::Quarantined { .. })));
     finish(node).await;
@@ -158,7 +128,7 @@ async fn lfu_keeps_hot_entity_during_burst_of_new_entities() {
         let settings = EntitySettings::default().active_limit(3).eviction(eviction);
         let node = World::new().start_with(settings).await;
         for key in ["hot"; 10].into_iter().chain(["a", "b", "c", "d", "e"]) {
-            account(&node, key).ask(Get {}).await.unwrap();
+            total(&node, key).await;
             wait(10).await;
         }
         assert_eq!(duractor::testing::is_active(&account(&node, "hot")), stays, "{eviction:?}");
@@ -168,9 +138,7 @@ async fn lfu_keeps_hot_entity_during_burst_of_new_entities() {
 
 #[tokio::test(start_paused = true)]
 async fn explicit_passivation_loses_no_command() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     let mut asks = Vec::new();
     for n in 0..500 {
         let leave = n % 7 == 0;
@@ -188,17 +156,16 @@ async fn explicit_passivation_loses_no_command() {
     }
     assert_eq!(one.ask(Revision {}).await.unwrap(), 500);
     one.ask(Leave {}).await.unwrap();
-    settle().await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+    run_ready_tasks().await;
+    assert_eq!(active::<Account>(&node), 0);
     finish(node).await;
 }
 
 /// Uses real threads, so that commands arrive at every point of passivation and recovery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn commands_that_race_with_passivation_are_not_lost() {
-    let world = World::new();
     let settings = EntitySettings::default().idle_timeout(Duration::ZERO).mailbox(10_000);
-    let node = world.start_with(settings).await;
+    let node = World::new().start_with(settings).await;
     let callers: Vec<_> = (0..8)
         .map(|caller| {
             let node = node.clone();
@@ -227,22 +194,18 @@ async fn commands_that_race_with_passivation_are_not_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn panic_fails_only_one_command() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     one.ask(Add { by: 1 }).await.unwrap();
     let mut asks = Vec::new();
     for n in 0..40 {
         if n % 10 == 5 {
             asks.push(tokio::spawn(async { Ok(0) }));
-            let error = one.ask(Panic {}).into_future();
-            let error = tokio::spawn(error).await.unwrap().unwrap_err();
-            assert!(
-                matches!(&error, AskError::Crashed { reason, .. } if reason == "injected panic")
-            );
+            let result = spawn_ask(one.ask(Panic {})).await.unwrap();
+            let error =
+                assert_err!(result, AskError::Crashed { reason, .. } if reason == "injected panic");
             assert_eq!(error.commit_status(), CommitStatus::None);
         } else {
-            asks.push(tokio::spawn(one.ask(Add { by: 1 }).into_future()));
+            asks.push(spawn_ask(one.ask(Add { by: 1 })));
         }
     }
     let mut added = 0;
@@ -256,14 +219,12 @@ async fn panic_fails_only_one_command() {
 
 #[tokio::test(start_paused = true)]
 async fn panic_in_apply_writes_nothing() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (world, node, one) = one_account().await;
     world.journal.hold();
-    let before = tokio::spawn(one.ask(Add { by: 1 }).into_future());
-    let crash = tokio::spawn(one.ask(PanicInApply {}).into_future());
-    let after = tokio::spawn(one.ask(Add { by: 1 }).into_future());
-    settle().await;
+    let before = spawn_ask(one.ask(Add { by: 1 }));
+    let crash = spawn_ask(one.ask(PanicInApply {}));
+    let after = spawn_ask(one.ask(Add { by: 1 }));
+    run_ready_tasks().await;
     assert!(!before.is_finished(), "the first command is not committed yet");
     assert!(matches!(crash.await.unwrap(), Err(AskError::Crashed { .. })));
     world.journal.release();
@@ -275,20 +236,14 @@ async fn panic_in_apply_writes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn restarts_back_off() {
-    let world = World::new();
-    let settings = EntitySettings::default()
-        .restart_backoff(Duration::from_secs(1), Duration::from_secs(8))
-        .ask_timeout(Duration::from_secs(1000));
-    let node = world.start_with(settings).await;
-    let one = account(&node, "one");
+    let settings =
+        EntitySettings::default().restart_backoff(secs(1), secs(8)).ask_timeout(secs(1000));
+    let (world, node, one) = one_account_with(settings).await;
     let failure = JournalError::Read { path: "x".into(), message: "planted".into() };
     world.journal.fail_reads(6, failure);
-    let begun = tokio::time::Instant::now();
-    assert_eq!(
-        one.ask(Get {}).await.unwrap(),
-        0,
-        "the command waits in the mailbox during the restarts"
-    );
+    let begun = Instant::now();
+    let total = one.ask(Get {}).await.unwrap();
+    assert_eq!(total, 0, "the command waits in the mailbox during the restarts");
     let took = begun.elapsed().as_millis();
     // Six delays of 1, 2, 4, 8, 8 and 8 seconds, each jittered by a factor of 0.5 to 1.5 and capped
     // at 8 seconds.
@@ -298,21 +253,18 @@ async fn restarts_back_off() {
 
 #[tokio::test(start_paused = true)]
 async fn commands_are_not_lost_in_crash_loop() {
-    let world = World::new();
-    let settings = EntitySettings::default()
-        .restart_backoff(Duration::from_millis(10), Duration::from_millis(50))
-        .ask_timeout(Duration::from_secs(1000));
-    let node = world.start_with(settings).await;
-    let one = account(&node, "one");
+    let settings =
+        EntitySettings::default().restart_backoff(millis(10), millis(50)).ask_timeout(secs(1000));
+    let (world, node, one) = one_account_with(settings).await;
     let mut asks = Vec::new();
     for n in 0..300u64 {
         if n % 20 == 19 {
-            world.journal.fail_appends(1, JournalError::DiskFull { message: "planted".into() });
+            world.journal.fail_appends(1, disk_full());
         }
         if n % 31 == 30 {
             one.tell(Panic {}).unwrap();
         }
-        asks.push(tokio::spawn(one.ask(Add { by: 1 }).into_future()));
+        asks.push(spawn_ask(one.ask(Add { by: 1 })));
         if n % 3 == 0 {
             wait(1).await;
         }
@@ -328,85 +280,52 @@ async fn commands_are_not_lost_in_crash_loop() {
         }
     }
     assert!(rejected > 0, "some commands hit the injected faults");
-    assert_eq!(
-        one.ask(Get {}).await.unwrap(),
-        done,
-        "exactly the acknowledged commands were executed"
-    );
+    let total = one.ask(Get {}).await.unwrap();
+    assert_eq!(total, done, "exactly the acknowledged commands were executed");
     assert_eq!(done + rejected, 300);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn full_mailbox_returns_busy_and_late_commands_expire() {
-    let world = World::new();
     let settings = EntitySettings::default().mailbox(10).max_in_flight(1);
-    let node = world.start_with(settings).await;
-    let one = account(&node, "one");
+    let (world, node, one) = one_account_with(settings).await;
     one.ask(Get {}).await.unwrap();
     world.journal.hold();
-    let asks: Vec<_> = (0..10)
-        .map(|_| one.ask(Add { by: 1 }).timeout(Duration::from_millis(100)).into_future())
-        .map(tokio::spawn)
-        .collect();
-    settle().await;
-    let busy = one.ask(Add { by: 1 }).await.unwrap_err();
-    assert!(matches!(busy, AskError::Busy { waiting: 10, .. }), "{busy}");
+    let asks: Vec<_> =
+        (0..10).map(|_| spawn_ask(one.ask(Add { by: 1 }).timeout(millis(100)))).collect();
+    run_ready_tasks().await;
+    let busy = assert_err!(one.ask(Add { by: 1 }).await, AskError::Busy { waiting: 10, .. });
     assert_eq!(busy.commit_status(), CommitStatus::None);
     wait(200).await;
     world.journal.release();
-    settle().await;
+    run_ready_tasks().await;
     for ask in asks {
-        let error = ask.await.unwrap().unwrap_err();
-        assert!(matches!(error, AskError::Timeout { .. }), "{error}");
+        let error = assert_err!(ask.await.unwrap(), AskError::Timeout { .. });
         assert_eq!(error.commit_status(), CommitStatus::Unknown);
     }
     assert_eq!(one.ask(Get {}).await.unwrap(), 1, "only the in-flight command was executed");
     finish(node).await;
 }
 
-/// Writes a record that this release does not know.
-async fn plant(world: &World, key: &str, name: &str) -> EntityId {
-    let entity = EntityId::new("account", key).unwrap();
-    let epoch = world.journal.claim(entity.shard(world.journal.shards())).await.unwrap();
-    let expected_seq = world.journal.head(&entity).await.unwrap().last_seq;
-    let events = vec![NewEvent::new(name, 1, vec![2u8])];
-    let batch = AppendBatch {
-        entity: entity.clone(),
-        epoch,
-        expected_seq,
-        timestamp: Timestamp(0),
-        request: None,
-        events,
-    };
-    world.journal.append(batch).await.unwrap();
-    entity
-}
-
 #[tokio::test(start_paused = true)]
 async fn unknown_event_quarantines_only_its_entity() {
     let world = World::new();
-    plant(&world, "bad", "from-the-future").await;
-    plant(&world, "poisoned", "Poison").await;
+    world.write("account", "bad", NewEvent::new("from-the-future", 1, vec![2u8])).await;
+    world.write("account", "poisoned", NewEvent::new("Poison", 1, vec![2u8])).await;
     let node = world.start().await;
     let bad = account(&node, "bad");
-    let asks: Vec<_> = (0..3).map(|_| tokio::spawn(bad.ask(Get {}).into_future())).collect();
+    let asks: Vec<_> = (0..3).map(|_| spawn_ask(bad.ask(Get {}))).collect();
     for ask in asks {
         let error = ask.await.unwrap().unwrap_err();
         let AskError::Quarantined { reason, .. } = &error else { panic!("{error}") };
         assert!(reason.contains("from-the-future"), "{reason}");
         assert_eq!(error.commit_status(), CommitStatus::None);
     }
-    assert!(
-        matches!(bad.ask(Get {}).await, Err(AskError::Quarantined { .. })),
-        "the entity stays quarantined"
-    );
+    let again = bad.ask(Get {}).await;
+    assert!(matches!(again, Err(AskError::Quarantined { .. })), "the entity stays quarantined");
     assert_eq!(account(&node, "good").ask(Add { by: 1 }).await.unwrap(), 1);
-    assert_eq!(
-        node.active_entity_count::<Account>().unwrap(),
-        1,
-        "a quarantined entity has no actor"
-    );
+    assert_eq!(active::<Account>(&node), 1, "a quarantined entity has no actor");
     finish(node).await;
 }
 
@@ -414,25 +333,13 @@ async fn unknown_event_quarantines_only_its_entity() {
 async fn replay_panic_and_missing_events_cause_quarantine() {
     let world = World::new();
     // An empty payload decodes as the unit variant, so it reaches `apply`.
-    let entity = EntityId::new("account", "poisoned").unwrap();
-    let epoch = world.journal.claim(entity.shard(4)).await.unwrap();
-    let batch = AppendBatch {
-        entity: entity.clone(),
-        epoch,
-        expected_seq: Seq::ZERO,
-        timestamp: Timestamp(0),
-        request: None,
-        events: vec![NewEvent::new("Poison", 1, vec![])],
-    };
-    world.journal.append(batch).await.unwrap();
+    world.write("account", "poisoned", NewEvent::new("Poison", 1, vec![])).await;
     let node = world.start().await;
     account(&node, "holed").ask(AddMany { each: vec![1; 5] }).await.unwrap().unwrap();
     account(&node, "emptied").ask(AddMany { each: vec![1; 5] }).await.unwrap().unwrap();
     node.kill().await;
     for (key, to) in [("holed", 2), ("emptied", 5)] {
-        let entity = EntityId::new("account", key).unwrap();
-        let epoch = world.journal.claim(entity.shard(4)).await.unwrap();
-        world.journal.delete_to(&entity, seq(to), epoch).await.unwrap();
+        world.delete_to(&EntityId::new("account", key).unwrap(), to).await;
     }
     let node = world.start().await;
     for (key, what) in [("poisoned", "poison"), ("holed", "missing"), ("emptied", "deleted")] {
@@ -445,12 +352,8 @@ async fn replay_panic_and_missing_events_cause_quarantine() {
 
 #[tokio::test(start_paused = true)]
 async fn quarantine_can_be_cleared() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
-    let corrupt =
-        duractor_journal::Corruption { file: "planted".into(), offset: 0, what: "planted".into() };
-    world.journal.fail_reads(1, JournalError::Corrupt(corrupt));
+    let (world, node, one) = one_account().await;
+    world.journal.fail_reads(1, corruption());
     assert!(matches!(one.ask(Get {}).await, Err(AskError::Quarantined { .. })));
     assert!(matches!(one.ask(Get {}).await, Err(AskError::Quarantined { .. })));
     assert!(one.clear_quarantine().await.unwrap());
@@ -461,26 +364,20 @@ async fn quarantine_can_be_cleared() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_finishes_accepted_commands() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (world, node, one) = one_account().await;
     world.journal.hold();
-    let asks: Vec<_> =
-        (0..20).map(|_| tokio::spawn(one.ask(Add { by: 1 }).into_future())).collect();
-    let stashed = tokio::spawn(account(&node, "two").ask(WhenPositive {}).into_future());
-    settle().await;
+    let asks: Vec<_> = (0..20).map(|_| spawn_ask(one.ask(Add { by: 1 }))).collect();
+    let stashed = spawn_ask(account(&node, "two").ask(WhenPositive {}));
+    run_ready_tasks().await;
     let shutdown = tokio::spawn({
         let node = node.clone();
         async move { node.shutdown().await }
     });
-    settle().await;
+    run_ready_tasks().await;
     assert!(!shutdown.is_finished(), "shutdown waits for the commits");
-    let late = one.ask(Add { by: 1 }).await.unwrap_err();
-    assert!(matches!(late, AskError::ShuttingDown), "{late}");
+    assert_err!(one.ask(Add { by: 1 }).await, AskError::ShuttingDown);
     world.journal.release();
-    for ask in asks {
-        ask.await.unwrap().unwrap();
-    }
+    all_succeed(asks).await;
     let stashed = stashed.await.unwrap();
     assert!(matches!(stashed, Err(AskError::ShuttingDown)), "{stashed:?}");
     shutdown.await.unwrap();
@@ -490,24 +387,18 @@ async fn shutdown_finishes_accepted_commands() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_timeout_rejects_remaining_commands() {
     let world = World::new();
-    let node = world
-        .builder()
-        .register(Account { settings: EntitySettings::default().max_in_flight(1) })
-        .shutdown_timeout(Duration::from_secs(1))
-        .start()
-        .await
-        .unwrap();
+    let settings = EntitySettings::default().max_in_flight(1);
+    let builder = world.builder().register(Account { settings }).shutdown_timeout(secs(1));
+    let node = builder.start().await.unwrap();
     let one = account(&node, "one");
     one.ask(Get {}).await.unwrap();
     world.journal.hold();
-    let ask = || tokio::spawn(one.ask(Add { by: 1 }).into_future());
+    let ask = || spawn_ask(one.ask(Add { by: 1 }));
     let (in_flight, waiting) = (ask(), ask());
-    settle().await;
+    run_ready_tasks().await;
     node.shutdown().await;
-    let error = in_flight.await.unwrap().unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
-    let error = waiting.await.unwrap().unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+    assert_commit_status!(in_flight.await.unwrap(), Unknown);
+    assert_commit_status!(waiting.await.unwrap(), None);
     finish(node).await;
     drop(one);
     wait(1000).await;
@@ -516,9 +407,7 @@ async fn shutdown_timeout_rejects_remaining_commands() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_side_effects() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     // The side effect asks another entity and may find the node shutting down. It still ends, and
     // shutdown waits for it.
     one.ask(Forward { key: "two".into(), by: 1 }).await.unwrap();
@@ -527,17 +416,10 @@ async fn shutdown_waits_for_side_effects() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_recoveries_are_limited() {
-    let world = World::new();
-    let node = world
-        .builder()
-        .register(Account::default())
-        .max_concurrent_recoveries(1)
-        .start()
-        .await
-        .unwrap();
-    let asks: Vec<_> = (0..100)
-        .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Add { by: n }).into_future()))
-        .collect();
+    let builder = World::new().builder().register(Account::default());
+    let node = builder.max_concurrent_recoveries(1).start().await.unwrap();
+    let asks: Vec<_> =
+        (0..100).map(|n| spawn_ask(account(&node, &format!("k{n}")).ask(Add { by: n }))).collect();
     for (n, ask) in (0..).zip(asks) {
         assert_eq!(ask.await.unwrap().unwrap(), n);
     }
@@ -583,6 +465,10 @@ impl SnapshotStore for Slow {
     }
 }
 
+fn read_accounts(node: &Node, count: u32) -> Vec<JoinHandle<Result<i64, AskError>>> {
+    (0..count).map(|n| spawn_ask(account(node, &format!("k{n}")).ask(Get {}))).collect()
+}
+
 /// Starts a node that recovers one account per second.
 async fn start_slow(world: &World, settings: EntitySettings) -> Node {
     let builder = world.builder().snapshots(Arc::new(Slow(world.snapshots.clone())));
@@ -596,11 +482,9 @@ async fn start_slow(world: &World, settings: EntitySettings) -> Node {
 #[tokio::test(start_paused = true)]
 async fn past_recovery_burst_does_not_delay_new_commands() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
-    let burst: Vec<_> = (0..100)
-        .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Get {}).into_future()))
-        .collect();
+    let burst = read_accounts(&node, 100);
     wait(6_000).await;
-    assert_eq!(account(&node, "late").ask(Get {}).await.unwrap(), 0);
+    assert_eq!(total(&node, "late").await, 0);
     for ask in burst {
         let result = ask.await.unwrap();
         assert!(matches!(result, Ok(0) | Err(AskError::Unavailable { .. })), "{result:?}");
@@ -616,7 +500,7 @@ async fn caller_with_long_timeout_gets_reply_after_recovery_burst() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
     let ask_with_long_timeout = |n: u32| {
         let ask = account(&node, &format!("k{n}")).ask(Get {});
-        tokio::spawn(ask.timeout(Duration::from_secs(60)).into_future())
+        spawn_ask(ask.timeout(secs(60)))
     };
     for ask in (0..20).map(ask_with_long_timeout).collect::<Vec<_>>() {
         assert_eq!(ask.await.unwrap().unwrap(), 0);
@@ -632,12 +516,12 @@ async fn woken_entity_without_recovery_permit_is_woken_again() {
     let (world, settings) = (World::new(), EntitySettings::default().remember(true));
     let node = world.start_with(settings.clone()).await;
     for n in 0..20 {
-        account(&node, &format!("k{n}")).ask(Get {}).await.unwrap();
+        total(&node, &format!("k{n}")).await;
     }
     node.kill().await;
     let node = start_slow(&world, settings).await;
     wait(25_000).await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 20);
+    assert_eq!(active::<Account>(&node), 20);
     node.shutdown().await;
 }
 
@@ -646,11 +530,9 @@ async fn woken_entity_without_recovery_permit_is_woken_again() {
 #[tokio::test(start_paused = true)]
 async fn lock_does_not_wait_for_user_entity_recoveries() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
-    let burst: Vec<_> = (0..20)
-        .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Get {}).into_future()))
-        .collect();
-    settle().await;
-    let less_than_one = Duration::from_millis(900);
+    let burst = read_accounts(&node, 20);
+    run_ready_tasks().await;
+    let less_than_one = millis(900);
     let guard = node.lock("x").unwrap().try_acquire(less_than_one).await.unwrap();
     guard.release().await.unwrap();
     burst.iter().for_each(|ask| ask.abort());
@@ -663,17 +545,13 @@ async fn pending_commands_are_bounded_per_node() {
     let node =
         world.builder().register(Account::default()).max_pending_commands(3).start().await.unwrap();
     world.journal.hold();
-    let asks: Vec<_> = (0..3)
-        .map(|n| tokio::spawn(account(&node, &format!("k{n}")).ask(Add { by: 1 }).into_future()))
-        .collect();
-    settle().await;
-    let error = account(&node, "other").ask(Get {}).await.unwrap_err();
-    assert!(matches!(error, AskError::NodeBusy { open: 3 }), "{error}");
+    let asks: Vec<_> =
+        (0..3).map(|n| spawn_ask(account(&node, &format!("k{n}")).ask(Add { by: 1 }))).collect();
+    run_ready_tasks().await;
+    assert_err!(account(&node, "other").ask(Get {}).await, AskError::NodeBusy { open: 3 });
     world.journal.release();
-    for ask in asks {
-        ask.await.unwrap().unwrap();
-    }
-    assert_eq!(account(&node, "other").ask(Get {}).await.unwrap(), 0);
+    all_succeed(asks).await;
+    assert_eq!(total(&node, "other").await, 0);
     finish(node).await;
 }
 
@@ -690,8 +568,7 @@ async fn expired_commands_do_not_fill_the_node() {
     let failure = JournalError::Read { path: "x".into(), message: "planted".into() };
     world.journal.fail_reads(1000, failure);
     for n in 0..3 {
-        let ask =
-            account(&node, &format!("k{n}")).ask(Add { by: 1 }).timeout(Duration::from_secs(1));
+        let ask = account(&node, &format!("k{n}")).ask(Add { by: 1 }).timeout(secs(1));
         assert!(matches!(ask.await, Err(AskError::Timeout { .. })));
     }
     wait(20_000).await;
@@ -701,10 +578,9 @@ async fn expired_commands_do_not_fill_the_node() {
 
 #[tokio::test(start_paused = true)]
 async fn stashed_commands_survive_a_crash() {
-    let node = World::new().start().await;
-    let one = account(&node, "one");
-    let stashed = tokio::spawn(one.ask(WhenPositive {}).into_future());
-    settle().await;
+    let (_, node, one) = one_account().await;
+    let stashed = spawn_ask(one.ask(WhenPositive {}));
+    run_ready_tasks().await;
     assert!(matches!(one.ask(Panic {}).await, Err(AskError::Crashed { .. })));
     one.ask(Add { by: 3 }).await.unwrap();
     assert_eq!(stashed.await.unwrap().unwrap(), 3);
@@ -721,7 +597,7 @@ async fn shutdown_releases_the_stores() {
     account(&node, "one").ask(Add { by: 1 }).await.unwrap();
     assert!(Arc::strong_count(&world.journal) > before);
     finish(node).await;
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(Arc::strong_count(&world.journal), before);
 }
 
@@ -743,12 +619,12 @@ async fn command_and_entity_counts_are_exported_as_metrics() {
             };
             (name.join(" ").replace("duractor_", ""), number)
         });
-        all.collect::<std::collections::BTreeMap<_, _>>()
+        all.collect::<BTreeMap<_, _>>()
     };
     let world = World::new();
     let node = world.start().await;
     account(&node, "one").ask(Add { by: 1 }).await.unwrap();
-    let waiting = tokio::spawn(account(&node, "two").ask(WhenPositive {}).into_future());
+    let waiting = spawn_ask(account(&node, "two").ask(WhenPositive {}));
     wait(2_000).await;
     let seen = read_metrics();
     assert_eq!((seen["commands_accepted_total"], seen["commands_replied_total"]), (2, 1));
@@ -778,19 +654,13 @@ async fn command_and_entity_counts_are_exported_as_metrics() {
 /// stashed commands without a waiting caller are dropped.
 #[tokio::test(start_paused = true)]
 async fn stashed_commands_are_dropped_after_caller_timeout() {
-    let world = World::new();
-    let settings = EntitySettings::default().stash(2).idle_timeout(Duration::from_secs(1));
-    let node = world.start_with(settings).await;
-    let one = account(&node, "one");
+    let settings = EntitySettings::default().stash(2).idle_timeout(secs(1));
+    let (_, node, one) = one_account_with(settings).await;
     for _ in 0..5 {
-        let asked = one.ask(WhenPositive {}).timeout(Duration::from_millis(100)).await;
-        assert!(matches!(asked, Err(AskError::Timeout { .. })), "{asked:?}");
+        assert_err!(one.ask(WhenPositive {}).timeout(millis(100)).await, AskError::Timeout { .. });
     }
     wait(5_000).await;
-    assert_eq!(
-        (node.active_entity_count::<Account>().unwrap(), node.command_stats().open()),
-        (0, 0)
-    );
+    assert_eq!((active::<Account>(&node), node.command_stats().open()), (0, 0));
     finish(node).await;
 }
 
@@ -799,13 +669,10 @@ async fn stashed_commands_are_dropped_after_caller_timeout() {
 /// always kept free.
 #[tokio::test(start_paused = true)]
 async fn stashed_commands_cannot_fill_the_mailbox() {
-    let world = World::new();
-    let node = world.start_with(EntitySettings::default().mailbox(2)).await;
-    let one = account(&node, "one");
-    let waiting = tokio::spawn(one.ask(WhenPositive {}).into_future());
-    settle().await;
-    let full = one.ask(WhenPositive {}).await.unwrap_err();
-    assert!(matches!(full, AskError::LimitReached { limit: 1, .. }), "{full}");
+    let (_, node, one) = one_account_with(EntitySettings::default().mailbox(2)).await;
+    let waiting = spawn_ask(one.ask(WhenPositive {}));
+    run_ready_tasks().await;
+    assert_err!(one.ask(WhenPositive {}).await, AskError::LimitReached { limit: 1, .. });
     one.ask(Add { by: 1 }).await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap(), 1);
     finish(node).await;
@@ -816,18 +683,14 @@ async fn stashed_commands_cannot_fill_the_mailbox() {
 /// apply.
 #[tokio::test(start_paused = true)]
 async fn timer_is_not_lost_when_mailbox_is_full() {
-    let world = World::new();
-    let node = world.start_with(EntitySettings::default().mailbox(10).max_in_flight(1)).await;
-    let one = account(&node, "one");
+    let (world, node, one) =
+        one_account_with(EntitySettings::default().mailbox(10).max_in_flight(1)).await;
     one.ask(AddLater { name: "a".into(), after_ms: 100, by: 5 }).await.unwrap();
     world.journal.hold();
-    let asks: Vec<_> =
-        (0..10).map(|_| tokio::spawn(one.ask(Add { by: 1 }).into_future())).collect();
+    let asks: Vec<_> = (0..10).map(|_| spawn_ask(one.ask(Add { by: 1 }))).collect();
     wait(200).await;
     world.journal.release();
-    for ask in asks {
-        ask.await.unwrap().unwrap();
-    }
+    all_succeed(asks).await;
     wait(1_000).await;
     assert_eq!(one.ask(Get {}).await.unwrap(), 15);
     finish(node).await;
@@ -838,13 +701,12 @@ async fn timer_is_not_lost_when_mailbox_is_full() {
 /// it keeps waiting, as its sender does.
 #[tokio::test(start_paused = true)]
 async fn stashed_delivery_keeps_its_position() {
-    let world = World::new();
-    let node = world.start().await;
-    let (one, two) = (account(&node, "one"), account(&node, "two"));
+    let (_, node, one) = one_account().await;
+    let two = account(&node, "two");
     two.ask(DeliverWhen { key: "one".into() }).await.unwrap();
     wait(61_000).await;
     one.ask(Add { by: 1 }).await.unwrap();
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(one.ask(Revision {}).await.unwrap(), 2, "the receipt is persisted immediately");
     wait(11_000).await;
     assert!(two.pending_work().await.unwrap().deliveries.is_empty());
@@ -856,12 +718,10 @@ async fn stashed_delivery_keeps_its_position() {
 /// reminder. Fix: the reply is stored only once there is one.
 #[tokio::test(start_paused = true)]
 async fn stashed_command_with_request_id_can_set_reminder() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     let asked = one.ask(WhenPositiveSoon {}).request_id(request("r")).into_future();
     let waiting = tokio::spawn(asked);
-    settle().await;
+    run_ready_tasks().await;
     one.ask(Add { by: 1 }).await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap(), 1);
     finish(node).await;
@@ -871,9 +731,7 @@ async fn stashed_command_with_request_id_can_set_reminder() {
 /// entity restarted and lost its timers. Fix: the command is rejected with no effect.
 #[tokio::test(start_paused = true)]
 async fn oversized_delivery_is_rejected() {
-    let world = World::new();
-    let node = world.start().await;
-    let one = account(&node, "one");
+    let (_, node, one) = one_account().await;
     one.ask(AddLater { name: "a".into(), after_ms: 100, by: 5 }).await.unwrap();
     let rejected = one.ask(DeliverLarge { bytes: 2 << 20 }).await.unwrap_err();
     assert!(matches!(rejected, AskError::Journal(JournalError::TooLarge { .. })), "{rejected}");

@@ -1,18 +1,13 @@
 //! Runs the transport contract suite on links, with and without mutual TLS.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use std::{io::ErrorKind, net::SocketAddr};
 
-use std::{
-    collections::BTreeMap,
-    io::ErrorKind,
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
+use duractor::link::LinkError;
+use duractor_journal::transport::contract::Provider;
+
+use crate::{
+    common::*,
+    link_kit::{Proxy, Site},
 };
-
-use duractor::link::{LinkConfig, LinkError, Links};
-use duractor_journal::{Transport, transport::contract::Provider};
-
-use crate::link_kit::{Proxy, Site};
 
 /// Nodes on loopback, each behind a proxy that can stop reading.
 struct Nodes {
@@ -34,7 +29,7 @@ async fn listening(config: LinkConfig) -> Arc<Links> {
         match Links::start(config.clone()).await {
             Ok(links) => return links,
             Err(LinkError::Listen { error, .. }) if error.kind() == ErrorKind::AddrInUse => {
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                sleep(millis(20)).await;
             }
             Err(error) => panic!("{error}"),
         }

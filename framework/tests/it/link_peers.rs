@@ -1,25 +1,34 @@
 //! Tests of peers connecting, disconnecting and reconnecting: which notifications supervisors and
 //! subscribers get, and how quickly.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{sync::Arc, time::Duration};
-
-use bytes::Bytes;
-use duractor::link::{LinkConfig, Links, Membership};
-use duractor_journal::{
-    Member, Transport,
-    transport::{Channel, Event, Priority, Receiver},
-};
-use futures_util::StreamExt;
+use duractor_journal::transport::{Event, Receiver};
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
-use tokio::{sync::mpsc, time::Instant};
 
-use crate::link_kit::{EventRecorder, Proxy, Site, wait_until};
+use crate::{
+    common::*,
+    link_kit::{EventRecorder, Proxy, Site, wait_until},
+};
 
 async fn record_events(links: &Links) -> Arc<EventRecorder> {
     let recorder = Arc::new(EventRecorder::default());
     links.listen(Channel::Cluster, recorder.clone());
     recorder
+}
+
+/// Starts two nodes that are not linked yet. Their certificates last as long as the site.
+async fn two_nodes(site: Site) -> (Site, Arc<Links>, Arc<Links>) {
+    let one = site.start(1).await;
+    let two = site.start(2).await;
+    (site, one, two)
+}
+
+async fn stop(all: impl IntoIterator<Item = Arc<Links>>) {
+    for links in all {
+        links.shutdown().await;
+    }
+}
+
+async fn until_down(recorder: &EventRecorder, peer: Member, session: u64) {
+    recorder.until(|events| events.contains(&Event::Down { peer, session }).then_some(())).await;
 }
 
 /// An actor that forwards the terminations it is notified of.
@@ -54,8 +63,7 @@ impl Actor for Supervisor {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn supervisor_is_notified_of_peer_loss() {
-    let site = Site::tls();
-    let (one, two) = (site.start(1).await, site.start(2).await);
+    let (_site, one, two) = two_nodes(Site::tls()).await;
     let (sender, mut ends) = mpsc::unbounded_channel();
     let (supervisor, _) = Actor::spawn(None, Supervisor(sender), ()).await.unwrap();
     assert!(one.monitor(two.me(), &supervisor.get_cell()).is_none(), "there is no link yet");
@@ -67,16 +75,14 @@ async fn supervisor_is_notified_of_peer_loss() {
     assert!(!gateway.get_id().is_local(), "the gateway belongs to the peer");
     two.shutdown().await;
     assert_eq!(ends.recv().await, Some(gateway.get_id()));
-    let down = Event::Down { peer: two.me(), session };
-    recorder.until(|events| events.contains(&down).then_some(())).await;
+    until_down(&recorder, two.me(), session).await;
     supervisor.stop(None);
     one.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_see_peer_up_unreachable_and_back() {
-    let site = Site::tls();
-    let (one, two) = (site.start(1).await, site.start(2).await);
+    let (site, one, two) = two_nodes(Site::tls()).await;
     let (peer, address) = (two.me(), two.address());
     let mut membership = one.membership();
     one.reach(&address.to_string());
@@ -98,34 +104,30 @@ async fn subscribers_see_peer_up_unreachable_and_back() {
 /// The peer is silent, but its connections stay open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_peer_is_marked_down_within_timeout() {
-    let site = Site::tls();
-    let (one, two) = (site.start(1).await, site.start(2).await);
+    let (_site, one, two) = two_nodes(Site::tls()).await;
     let recorder = record_events(&two).await;
     let proxy = Proxy::start(two.address()).await;
     one.reach(&proxy.address.to_string());
     let session = recorder.up(one.me()).await;
     // Wait longer than the silence limit: a live link stays up.
-    tokio::time::sleep(Duration::from_millis(1500)).await;
+    sleep(millis(1500)).await;
     assert_eq!(recorder.events.lock().unwrap().len(), 1, "the link went down");
     proxy.hold(true);
     let begun = Instant::now();
-    let down = Event::Down { peer: one.me(), session };
-    recorder.until(|events| events.contains(&down).then_some(())).await;
+    until_down(&recorder, one.me(), session).await;
     let took = begun.elapsed();
     println!("silence was detected after {took:?}");
-    assert!(took >= Duration::from_millis(300), "{took:?}");
-    assert!(took < Duration::from_secs(3), "{took:?}");
+    assert!(took >= millis(300), "{took:?}");
+    assert!(took < secs(3), "{took:?}");
     proxy.hold(false);
     wait_until("the peer has reconnected", || two.peers() == [one.me()]).await;
-    one.shutdown().await;
-    two.shutdown().await;
+    stop([one, two]).await;
 }
 
 /// A link goes down if any of its connections breaks, and reconnects automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_link_reconnects() {
-    let site = Site::tls();
-    let (one, two) = (site.start(1).await, site.start(2).await);
+    let (_site, one, two) = two_nodes(Site::tls()).await;
     let recorder = record_events(&one).await;
     let proxy = Proxy::start(two.address()).await;
     one.reach(&proxy.address.to_string());
@@ -140,8 +142,7 @@ async fn broken_link_reconnects() {
             })
             .await;
     }
-    one.shutdown().await;
-    two.shutdown().await;
+    stop([one, two]).await;
 }
 
 /// A node that restarts while its peer still holds the old session replaces that session
@@ -175,9 +176,7 @@ async fn restarted_peer_replaces_its_stale_session() {
     println!("replaced after {:?}", begun.elapsed());
     assert_ne!(fresh, stale);
     assert_eq!(one.peers(), [two.me()]);
-    for links in [again, two, one] {
-        links.shutdown().await;
-    }
+    stop([again, two, one]).await;
 }
 
 /// Cause: a process with an empty disk that tried to join under the number of a live member took
@@ -202,9 +201,7 @@ async fn joining_process_does_not_take_over_member_link() {
     assert_eq!(one.peers(), [two.me(), newcomer.me()]);
     let down = |event: &Event| matches!(event, Event::Down { .. });
     assert!(!recorder.events.lock().unwrap().iter().any(down));
-    for links in [newcomer, two, one] {
-        links.shutdown().await;
-    }
+    stop([newcomer, two, one]).await;
 }
 
 /// Cause: there was one link per node, regardless of incarnation. Consequence: an old disk that
@@ -230,9 +227,7 @@ async fn old_incarnation_does_not_take_over_member_link() {
     assert_eq!(one.peers(), [old.me(), new.me()]);
     let down = |event: &Event| matches!(event, Event::Down { .. });
     assert!(!recorder.events.lock().unwrap().iter().any(down));
-    for links in [old, new, one] {
-        links.shutdown().await;
-    }
+    stop([old, new, one]).await;
 }
 
 /// The node's own address is among its seeds.
@@ -250,14 +245,12 @@ async fn node_does_not_link_to_itself() {
 /// the address is dialed again after the maximum backoff.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn address_that_resolved_to_self_is_redialed() {
-    let site = Site::tls();
-    let (one, two) = (site.start(1).await, site.start(2).await);
+    let (_site, one, two) = two_nodes(Site::tls()).await;
     let recorder = record_events(&one).await;
     let name = Proxy::switching(one.address(), two.address()).await;
     one.reach(&name.address.to_string());
     recorder.up(two.me()).await;
-    one.shutdown().await;
-    two.shutdown().await;
+    stop([one, two]).await;
 }
 
 /// Cause: the reason why a peer was unreachable appeared only in the log. Consequence: the status
@@ -298,8 +291,7 @@ impl Actor for Newcomer {
 /// unsubscribes once it has announced the gateway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn links_are_not_notified_of_every_actor() {
-    let site = Site::insecure();
-    let (one, two) = (site.start(1).await, site.start(2).await);
+    let (_site, one, two) = two_nodes(Site::insecure()).await;
     let (recorder_of_one, recorder) = (record_events(&one).await, record_events(&two).await);
     one.reach(&two.address().to_string());
     recorder_of_one.up(two.me()).await;
@@ -313,8 +305,7 @@ async fn links_are_not_notified_of_every_actor() {
     let known = gateway.try_get_supervisor().unwrap().get_children();
     assert!(known.iter().all(|actor| actor.get_id().pid() != newcomer.get_id().pid()));
     newcomer.stop(None);
-    one.shutdown().await;
-    two.shutdown().await;
+    stop([one, two]).await;
 }
 
 /// A receiver that panics on every frame.
@@ -329,16 +320,13 @@ impl Receiver for Faulty {
 /// A node that no longer receives Control frames must not count as up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_failed_gateway_is_down() {
-    let site = Site::insecure();
-    let (one, two) = (site.start(1).await, site.start(2).await);
+    let (_site, one, two) = two_nodes(Site::insecure()).await;
     let recorder = record_events(&one).await;
     two.listen(Channel::Leader, Arc::new(Faulty));
     one.reach(&two.address().to_string());
     let session = recorder.up(two.me()).await;
     wait_until("the link is up on both sides", || two.peers() == [one.me()]).await;
     one.send(two.me(), Channel::Leader, Priority::Control, Bytes::new()).unwrap();
-    let down = Event::Down { peer: two.me(), session };
-    recorder.until(|events| events.contains(&down).then_some(())).await;
-    one.shutdown().await;
-    two.shutdown().await;
+    until_down(&recorder, two.me(), session).await;
+    stop([one, two]).await;
 }

@@ -1,27 +1,12 @@
 //! Tests of locks and semaphores: acquisition order, lease duration, and the effect of shard moves.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor::Session;
+use tokio::runtime::Builder;
 
-use std::{sync::Arc, time::Duration};
+use crate::common::*;
 
-use duractor::{
-    CommitStatus, CoordinationError, Env, Guard, Node, NodeError, Session, SessionOptions,
-};
-use duractor_journal::{Member, ShardId, Timestamp, env::Clock};
-use futures_util::FutureExt;
-use tokio::{
-    runtime::Builder,
-    time::{Instant, sleep, timeout},
-};
-
-use crate::common::group::{Group, View, Wires};
-
-const TTL: Duration = Duration::from_secs(3);
+const TTL: Duration = secs(3);
 const NOW: Duration = Duration::ZERO;
-
-fn secs(secs: u64) -> Duration {
-    Duration::from_secs(secs)
-}
 
 fn session(node: &Node, label: &str) -> Session {
     node.open_session(SessionOptions::default().ttl(TTL).label(label))
@@ -31,11 +16,12 @@ async fn take(session: &Session, wait: Duration) -> Result<Guard, CoordinationEr
     session.lock("a").unwrap().try_acquire(wait).await
 }
 
+fn spawn_take(session: Session, wait: Duration) -> JoinHandle<Result<Guard, CoordinationError>> {
+    tokio::spawn(async move { take(&session, wait).await })
+}
+
 async fn single_node() -> Node {
-    let group = Group::new();
-    let view = View::new(&group, 1);
-    group.elect(Some(&view), &[&view]);
-    view.builder().start().await.unwrap()
+    View::leading().builder().start().await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -66,15 +52,14 @@ async fn waiters_acquire_in_order_and_cancelled_waiters_are_skipped() {
     let held = take(&sessions[0], NOW).await.unwrap();
     let mut waiting = Vec::new();
     for session in &sessions[1..] {
-        let session = session.clone();
-        waiting.push(tokio::spawn(async move { take(&session, secs(60)).await }));
-        sleep(Duration::from_millis(50)).await;
+        waiting.push(spawn_take(session.clone(), secs(60)));
+        sleep(millis(50)).await;
     }
     let lock = sessions[0].lock("a").unwrap();
     assert_eq!(lock.waiting().await.unwrap(), 3);
     // The first waiter is cancelled.
     waiting.remove(0).abort();
-    sleep(Duration::from_millis(50)).await;
+    sleep(millis(50)).await;
     assert_eq!(lock.waiting().await.unwrap(), 2);
     drop(held);
     let second = waiting.remove(0).await.unwrap().unwrap();
@@ -98,8 +83,7 @@ async fn waiting_for_a_long_lease_does_not_fail() {
     let held = take(&sessions[0], NOW).await.unwrap();
     let mut waiting = Vec::new();
     for session in &sessions[1..] {
-        let session = session.clone();
-        waiting.push(tokio::spawn(async move { take(&session, Duration::MAX).await }));
+        waiting.push(spawn_take(session.clone(), Duration::MAX));
     }
     sleep(secs(800)).await;
     assert!(waiting.iter().all(|waiting| !waiting.is_finished()));
@@ -115,17 +99,14 @@ async fn ended_session_releases_its_locks() {
     let node = single_node().await;
     let (one, two) = (session(&node, "one"), session(&node, "two"));
     let held = take(&one, NOW).await.unwrap();
-    let waiting = tokio::spawn({
-        let two = two.clone();
-        async move { take(&two, secs(60)).await }
-    });
-    sleep(Duration::from_millis(100)).await;
+    let waiting = spawn_take(two.clone(), secs(60));
+    sleep(millis(100)).await;
     let ended = Instant::now();
     one.end().await;
     assert!(!held.is_held());
     held.lost().await;
     let second = waiting.await.unwrap().unwrap();
-    assert!(ended.elapsed() < Duration::from_millis(500), "the waiter is notified without polling");
+    assert!(ended.elapsed() < millis(500), "the waiter is notified without polling");
     assert!(second.token() > held.token());
     assert!(matches!(take(&one, NOW).await, Err(CoordinationError::SessionEnded)));
     assert!(matches!(held.release().await, Err(CoordinationError::Lost { .. })));
@@ -172,57 +153,18 @@ fn locks_work_after_caller_runtime_shuts_down() {
     });
 }
 
-/// A wall clock that follows Tokio's paused clock.
-struct PausedClock(Instant);
-
-impl Clock for PausedClock {
-    fn now(&self) -> Timestamp {
-        Timestamp(1_000 + self.0.elapsed().as_millis() as u64)
-    }
-}
-
 /// Two connected nodes that share one journal. The first is the initial leader.
-struct Pair {
-    group: Arc<Group>,
-    wires: Arc<Wires>,
-    views: Vec<Arc<View>>,
-    nodes: Vec<Node>,
-}
-
-impl Pair {
-    async fn start() -> Self {
-        let (group, wires) = (Group::new(), Wires::new());
-        let views: Vec<_> = (1..=2).map(|n| View::new(&group, n)).collect();
-        let mut nodes = Vec::new();
-        for view in &views {
-            let voters = |_: ShardId| (1..=2).map(|n| Member::new(n, 1)).collect();
-            let clock = Arc::new(PausedClock(Instant::now()));
-            let builder = view.builder().env(Env { clock, ..Env::production() });
-            nodes.push(builder.replicas(wires.end(view.me), voters).start().await.unwrap());
-        }
-        let pair = Self { group, wires, views, nodes };
-        pair.elect(0).await;
-        pair
-    }
-
-    async fn elect(&self, leader: usize) {
-        self.group.elect(Some(&self.views[leader]), &self.views.iter().collect::<Vec<_>>());
-        sleep(Duration::from_millis(20)).await;
-    }
-
-    async fn finish(self) {
-        for node in self.nodes {
-            node.shutdown().await;
-        }
-    }
+async fn start_pair() -> MockCluster {
+    let app = |node: NodeBuilder, _| node.env(env_with(WallClock::starting_at(1_000)));
+    MockCluster::start(2, millis(20), app).await.led().await
 }
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_kept_when_its_shard_moves() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let (one, two) = (session(&pair.nodes[0], "one"), session(&pair.nodes[1], "two"));
     let held = take(&two, NOW).await.unwrap();
-    let waiting = tokio::spawn(async move { take(&one, secs(120)).await });
+    let waiting = spawn_take(one, secs(120));
     for leader in [1, 0, 1, 0] {
         pair.elect(leader).await;
         sleep(TTL).await;
@@ -231,7 +173,7 @@ async fn lock_is_kept_when_its_shard_moves() {
     let token = held.token();
     held.release().await.unwrap();
     assert!(waiting.await.unwrap().unwrap().token() > token);
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 /// Cause: a shard's new owner had no lease for a session that ended before renewing there.
@@ -239,7 +181,7 @@ async fn lock_is_kept_when_its_shard_moves() {
 /// the session has ended.
 #[tokio::test(start_paused = true)]
 async fn session_ending_right_after_move_releases_its_locks() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let options = SessionOptions::default().ttl(secs(3_600));
     let [one, two] = [0, 1].map(|n: usize| pair.nodes[n].open_session(options.clone()));
     let held = take(&two, NOW).await.unwrap();
@@ -247,7 +189,7 @@ async fn session_ending_right_after_move_releases_its_locks() {
     two.end().await;
     let second = take(&one, secs(5)).await.unwrap();
     assert!(second.token() > held.token());
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 /// Cause: a lock holder on a node that was shutting down was notified too late to release the lock.
@@ -255,7 +197,7 @@ async fn session_ending_right_after_move_releases_its_locks() {
 /// shutdown waits for it.
 #[tokio::test(start_paused = true)]
 async fn holder_can_release_during_node_shutdown() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let options = SessionOptions::default().ttl(secs(3_600));
     let [one, two] = [0, 1].map(|n: usize| pair.nodes[n].open_session(options.clone()));
     let held = take(&two, NOW).await.unwrap();
@@ -274,10 +216,10 @@ async fn holder_can_release_during_node_shutdown() {
 /// the node stops.
 #[tokio::test(start_paused = true)]
 async fn waiter_leaves_queue_on_node_shutdown() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let (one, two) = (session(&pair.nodes[0], "one"), session(&pair.nodes[1], "two"));
     let held = take(&one, NOW).await.unwrap();
-    let waiting = tokio::spawn(async move { take(&two, secs(60)).await });
+    let waiting = spawn_take(two, secs(60));
     sleep(secs(1)).await;
     pair.nodes[1].shutdown().await;
     assert!(matches!(waiting.await.unwrap(), Err(CoordinationError::SessionEnded)));
@@ -308,19 +250,19 @@ async fn nothing_is_acquired_during_node_shutdown() {
 /// retry, as after a request that timed out.
 #[tokio::test(start_paused = true)]
 async fn waiter_keeps_waiting_while_shard_has_no_leader() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let options = SessionOptions::default().ttl(secs(60));
     let [one, two] = [0, 1].map(|n: usize| pair.nodes[n].open_session(options.clone()));
     let held = take(&one, NOW).await.unwrap();
-    let waiting = tokio::spawn(async move { take(&two, secs(600)).await });
+    let waiting = spawn_take(two, secs(600));
     sleep(secs(1)).await;
-    pair.group.elect(None, &pair.views.iter().collect::<Vec<_>>());
+    pair.elect_now(None);
     sleep(secs(12)).await;
     assert!(!waiting.is_finished());
     pair.elect(1).await;
     held.release().await.unwrap();
     assert!(waiting.await.unwrap().unwrap().is_held());
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 /// Cause: a position in a lock's queue was kept for the waiter's whole timeout. Consequence: a dead
@@ -328,44 +270,44 @@ async fn waiter_keeps_waiting_while_shard_has_no_leader() {
 /// request keeps the position for only a few seconds.
 #[tokio::test(start_paused = true)]
 async fn dead_waiter_does_not_block_others_for_long() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let one = session(&pair.nodes[0], "one");
     let two = pair.nodes[1].open_session(SessionOptions::default().ttl(secs(60)));
     let held = take(&one, NOW).await.unwrap();
-    let waiting = tokio::spawn(async move { take(&two, secs(600)).await });
+    let waiting = spawn_take(two, secs(600));
     sleep(secs(1)).await;
-    pair.wires.cut(pair.views[0].me, pair.views[1].me);
+    pair.cut(0, 1);
     sleep(secs(15)).await;
     held.release().await.unwrap();
     assert!(take(&one, secs(5)).await.unwrap().is_held());
     waiting.abort();
     pair.wires.heal();
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 /// Cause: a release was abandoned if its caller stopped waiting. Consequence: if the first attempt
 /// failed, the lock stayed held for a full lease. Fix: a separate task performs the release.
 #[tokio::test(start_paused = true)]
 async fn release_continues_after_caller_stops_waiting() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let one = session(&pair.nodes[0], "one");
     let two = pair.nodes[1].open_session(SessionOptions::default().ttl(secs(3_600)));
     let held = take(&two, NOW).await.unwrap();
-    pair.wires.cut(pair.views[0].me, pair.views[1].me);
+    pair.cut(0, 1);
     assert!(timeout(secs(1), held.release()).await.is_err());
     pair.wires.heal();
     assert!(take(&one, secs(9)).await.unwrap().is_held());
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 /// A partitioned holder receives no messages. It must consider the lock lost before another session
 /// acquires it, and a late reply must not reverse that.
 #[tokio::test(start_paused = true)]
 async fn partitioned_holder_loses_lock_before_another_acquires_it() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let (one, two) = (session(&pair.nodes[0], "one"), session(&pair.nodes[1], "two"));
     let held = Arc::new(take(&two, NOW).await.unwrap());
-    pair.wires.cut(pair.views[0].me, pair.views[1].me);
+    pair.cut(0, 1);
     let lost = tokio::spawn({
         let held = held.clone();
         async move {
@@ -382,18 +324,18 @@ async fn partitioned_holder_loses_lock_before_another_acquires_it() {
     sleep(TTL).await;
     assert!(second.is_held() && !held.is_held());
     assert!(matches!(take(&two, NOW).await, Err(CoordinationError::Timeout { .. })));
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 /// An owner that does not know it was deposed still receives renewals. It must not acknowledge
 /// them, because the new owner counts leases from its own start.
 #[tokio::test(start_paused = true)]
 async fn deposed_owner_acknowledges_no_renewal() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let one = session(&pair.nodes[0], "one");
     let held = take(&one, NOW).await.unwrap();
     pair.views[0].cut();
-    pair.wires.cut(pair.views[0].me, pair.views[1].me);
+    pair.cut(0, 1);
     pair.elect(1).await;
     let two = session(&pair.nodes[1], "two");
     let second = take(&two, TTL * 3).await.unwrap();
@@ -401,7 +343,7 @@ async fn deposed_owner_acknowledges_no_renewal() {
     assert!(second.token() > held.token());
     pair.views[0].heal();
     pair.wires.heal();
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -415,10 +357,9 @@ async fn permits_are_granted_in_order_and_within_capacity() {
         let semaphore = semaphore(1);
         async move { semaphore.try_acquire(3, secs(60)).await }
     });
-    sleep(Duration::from_millis(50)).await;
+    sleep(millis(50)).await;
     // One permit is free, but the earlier request for all three goes first.
-    let error = semaphore(2).try_acquire(1, NOW).await.unwrap_err();
-    assert!(matches!(error, CoordinationError::Timeout { .. }), "{error}");
+    assert_err!(semaphore(2).try_acquire(1, NOW).await, CoordinationError::Timeout { .. });
     drop(first);
     let all = all.await.unwrap().unwrap();
     assert_eq!(semaphore(0).holders().await.unwrap().len(), 1);
@@ -428,8 +369,7 @@ async fn permits_are_granted_in_order_and_within_capacity() {
     let five = sessions[3].semaphore("s", 5).unwrap().try_acquire(5, NOW).await.unwrap();
     assert_eq!(five.permits(), 5);
     for wanted in [0, 4] {
-        let error = semaphore(0).try_acquire(wanted, NOW).await.unwrap_err();
-        assert!(matches!(error, CoordinationError::Invalid { .. }), "{error}");
+        assert_err!(semaphore(0).try_acquire(wanted, NOW).await, CoordinationError::Invalid { .. });
     }
     node.shutdown().await;
 }
@@ -437,23 +377,7 @@ async fn permits_are_granted_in_order_and_within_capacity() {
 #[tokio::test(start_paused = true)]
 async fn framework_kinds_are_reserved() {
     struct Own;
-    impl duractor::EventSourced for Own {
-        const KIND: &'static str = "duractor.own";
-        type State = ();
-        type Event = Nothing;
-        type Commands = (Poke,);
-        fn apply((): &mut (), _: &Nothing) {}
-    }
-    impl duractor::Handle<Poke> for Own {
-        fn handle(&self, (): &(), _: Poke, _: &duractor::Context) -> duractor::Effect<Self, ()> {
-            duractor::Effect::reply(())
-        }
-    }
-    #[derive(duractor::Event)]
-    struct Nothing {}
-    #[derive(duractor::Command)]
-    #[command(reply = ())]
-    struct Poke {}
+    stub_entity!(Own, kind = "duractor.own", state = (), event = Counted, command = Get);
     let view = View::new(&Group::new(), 1);
     let error = view.builder().register(Own).start().await.err().unwrap();
     assert!(matches!(error, NodeError::ReservedKind { kind: "duractor.own" }), "{error}");
@@ -461,7 +385,7 @@ async fn framework_kinds_are_reserved() {
 
 #[tokio::test(start_paused = true)]
 async fn barrier_parties_wait_for_each_other_across_a_move() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let parties = |n: usize| {
         let session = session(&pair.nodes[n % 2], &n.to_string());
         tokio::spawn(async move { session.barrier("b", 3).unwrap().wait(secs(60)).await })
@@ -476,7 +400,7 @@ async fn barrier_parties_wait_for_each_other_across_a_move() {
             assert_eq!(party.await.unwrap().unwrap(), generation as u64);
         }
     }
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 /// Cause: a party announced its arrival once and polled for the result every half minute.
@@ -484,7 +408,7 @@ async fn barrier_parties_wait_for_each_other_across_a_move() {
 /// Fix: both messages are repeated after a few seconds.
 #[tokio::test(start_paused = true)]
 async fn lost_message_does_not_block_barrier_for_long() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let (near, far) = (session(&pair.nodes[0], "near"), session(&pair.nodes[1], "far"));
     let arrive = |session: &Session| {
         let barrier = session.barrier("b", 2).unwrap();
@@ -494,7 +418,7 @@ async fn lost_message_does_not_block_barrier_for_long() {
     far.barrier("b", 1).unwrap().wait(secs(1)).await.unwrap();
     pair.wires.lose();
     let waiting = arrive(&far);
-    sleep(Duration::from_millis(10)).await;
+    sleep(millis(10)).await;
     pair.wires.heal();
     assert_eq!(timeout(secs(10), arrive(&near)).await.unwrap().unwrap().unwrap(), 1);
     assert_eq!(waiting.await.unwrap().unwrap(), 1);
@@ -505,7 +429,7 @@ async fn lost_message_does_not_block_barrier_for_long() {
     assert_eq!(arrive(&near).await.unwrap().unwrap(), 2);
     pair.wires.heal();
     assert_eq!(timeout(secs(10), waiting).await.unwrap().unwrap().unwrap(), 2);
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 /// Cause: a party that timed out treated a missing reply from the barrier as a rejection.
@@ -513,7 +437,7 @@ async fn lost_message_does_not_block_barrier_for_long() {
 /// others had passed. Fix: the error reports an unknown outcome.
 #[tokio::test(start_paused = true)]
 async fn barrier_timeout_without_reply_has_unknown_outcome() {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let arrive = |n: usize, wait| {
         let barrier = session(&pair.nodes[n], "party").barrier("b", 2).unwrap();
         tokio::spawn(async move { barrier.wait(wait).await })
@@ -522,11 +446,10 @@ async fn barrier_timeout_without_reply_has_unknown_outcome() {
     sleep(secs(1)).await;
     // The owner's writes commit, but it never gets the acknowledgements.
     pair.views[0].mute_writes();
-    let error = arrive(0, secs(2)).await.unwrap().unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+    assert_commit_status!(arrive(0, secs(2)).await.unwrap(), Unknown);
     pair.elect(1).await;
     assert_eq!(first.await.unwrap().unwrap(), 0);
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -542,8 +465,7 @@ async fn late_cancelled_or_dead_party_breaks_the_barrier() {
         error => panic!("{error}"),
     };
     let (waits, late) = (wait(&one, secs(60)), wait(&two, secs(2)));
-    let error = late.await.unwrap().unwrap_err();
-    assert!(matches!(error, CoordinationError::Timeout { .. }), "{error}");
+    assert_err!(late.await.unwrap(), CoordinationError::Timeout { .. });
     broken(waits.await.unwrap().unwrap_err(), 0);
     // A party whose future is dropped.
     let (waits, dropped) = (wait(&one, secs(60)), wait(&two, secs(60)));
@@ -579,8 +501,7 @@ async fn ended_session_breaks_barrier_promptly_with_long_lease() {
     let (waits, _ends) = (wait(&one), wait(&two));
     sleep(secs(1)).await;
     two.end().await;
-    let error = timeout(secs(5), waits).await.unwrap().unwrap().unwrap_err();
-    assert!(matches!(error, CoordinationError::Broken { .. }), "{error}");
+    assert_err!(timeout(secs(5), waits).await.unwrap().unwrap(), CoordinationError::Broken { .. });
     node.shutdown().await;
 }
 
@@ -598,7 +519,7 @@ async fn deadlock_is_detected_with_long_leases() {
 }
 
 async fn check_deadlock_detection(ttl: Duration) {
-    let pair = Pair::start().await;
+    let pair = start_pair().await;
     let names = ["a", "b", "c"];
     let options = SessionOptions::default().ttl(ttl);
     let open = |n: usize| pair.nodes[n % 2].open_session(options.clone().label(names[n]));
@@ -624,7 +545,7 @@ async fn check_deadlock_detection(ttl: Duration) {
     drop(holding.remove(2));
     let second = waiting.remove(1).await.unwrap().unwrap();
     assert_eq!(second.name(), "c");
-    pair.finish().await;
+    pair.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

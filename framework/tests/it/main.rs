@@ -1,6 +1,8 @@
 //! All integration tests in one binary, so that it is built once and the tests of all files run in
 //! parallel.
 
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
 mod backpressure;
 mod certificates;
 mod clients;

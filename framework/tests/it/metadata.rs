@@ -1,46 +1,22 @@
 //! Metadata and trace contexts on commands, events and deliveries.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
-use duractor::{
-    BoxError, Chunk, EntityId, Metadata, Outcome, Projection, Seq, Singleton, TraceContext, Tracer,
-    prelude::*,
-};
-use tokio::{sync::mpsc, time::timeout};
+use duractor::{Metadata, TraceContext, Tracer};
 use tracing::{Instrument, Span};
 
-use crate::common::{
-    World,
-    group::{Group, View, Wires},
-};
+use crate::common::*;
 
 /// The correlation id that the handler saw.
 #[derive(Debug, PartialEq, Event)]
 struct Saw(Option<String>);
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Write;
+commands! {
+    struct Write -> ();
+    /// Writes, delivers `Write` to another entity, and writes again on the outcome.
+    struct Pass(String) -> ();
+}
 
-/// Writes, delivers `Write` to another entity, and writes again on the outcome.
-#[derive(Command)]
-#[command(reply = ())]
-struct Pass(String);
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Written(Outcome<Write>);
-
-impl From<Outcome<Write>> for Written {
-    fn from(outcome: Outcome<Write>) -> Self {
-        Self(outcome)
-    }
+outcomes! {
+    struct Written(Outcome<Write>) -> ();
 }
 
 struct Log;
@@ -111,17 +87,17 @@ async fn stored<E: EventSourced<Event = Saw>>(
             if events.len() >= count {
                 return events;
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            sleep(millis(50)).await;
         }
     };
-    let events = timeout(Duration::from_secs(600), read).await.unwrap();
+    let events = timeout(secs(600), read).await.unwrap();
     for (recorded, metadata) in &events {
         assert_eq!(recorded.event.0.as_deref(), metadata.get("correlation_id"));
     }
     events.into_iter().map(|(_, metadata)| metadata).collect()
 }
 
-fn shard<E: EventSourced>(key: &str) -> duractor::ShardId {
+fn shard<E: EventSourced>(key: &str) -> ShardId {
     EntityId::new(E::KIND, key).unwrap().shard(4)
 }
 
@@ -133,19 +109,13 @@ fn key<E: EventSourced>(same_shard: bool) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn metadata_crosses_nodes_with_commands_deliveries_and_history() {
-    let (group, wires) = (Group::new(), Wires::new());
-    let views = [1, 2, 3].map(|n| View::new(&group, n));
-    let mut nodes = Vec::new();
-    for view in &views {
-        let voters = |_| (1..=3).map(|n| duractor::Member::new(n, 1)).collect();
-        let builder = view.builder().replicas(wires.end(view.me), voters);
-        nodes.push(builder.register(Log).register(Sink).start().await.unwrap());
-    }
+    let app = |node: NodeBuilder, _| node.register(Log).register(Sink);
+    let three = MockCluster::start(3, Duration::ZERO, app).await;
     let to = key::<Sink>(false);
-    group.elect(Some(&views[0]), &views.each_ref());
-    group.move_shard(shard::<Sink>(&to), &views[1], &views.each_ref());
-    views[2].leave();
-    let (outside, metadata) = (&nodes[2], correlated("c"));
+    three.elect_now(Some(0));
+    three.move_shard(shard::<Sink>(&to), 1);
+    three.views[2].leave();
+    let (outside, metadata) = (&three.nodes[2], correlated("c"));
     let log = outside.entity::<Log>("a").unwrap();
     log.ask(Pass(to.clone())).metadata(metadata.clone()).await.unwrap();
     assert_eq!(stored::<Sink>(outside, &to, 1).await, [correlated("c")]);
@@ -208,7 +178,7 @@ async fn projections_read_each_events_metadata() {
         node.entity::<Log>("a").unwrap().ask(Write).metadata(metadata.clone()).await.unwrap();
     }
     for metadata in sent {
-        assert_eq!(timeout(Duration::from_secs(60), projected.recv()).await, Ok(Some(metadata)));
+        assert_eq!(timeout(secs(60), projected.recv()).await, Ok(Some(metadata)));
     }
 }
 

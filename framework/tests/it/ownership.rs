@@ -1,20 +1,6 @@
 //! Tests of what happens to commands when shard leadership, and with it entity ownership, changes.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{
-    future::IntoFuture,
-    sync::{Arc, atomic::Ordering::SeqCst},
-    time::Duration,
-};
-
-use duractor::{AskError, CommitStatus, EntitySettings, Node};
-use duractor_journal::{JournalError, ShardId};
-
-use crate::common::{
-    group::{Group, SHARDS, View},
-    *,
-};
+use crate::common::{group::SHARDS, *};
 
 /// Two nodes that share one journal, initially without a leader.
 struct Pair {
@@ -58,18 +44,16 @@ async fn start(view: &Arc<View>) -> Node {
 /// Runs every task that can make progress, advancing time by only 2 ms.
 async fn settle() {
     // Claims start with a zero-length sleep, which the clock rounds up.
-    tokio::time::sleep(Duration::from_millis(2)).await;
-    for _ in 0..1000 {
-        tokio::task::yield_now().await;
-    }
+    sleep(millis(2)).await;
+    run_ready_tasks().await;
 }
 
-fn add(node: &Node, key: &str, by: i64) -> tokio::task::JoinHandle<Result<i64, AskError>> {
-    tokio::spawn(account(node, key).ask(Add { by }).into_future())
+fn add(node: &Node, key: &str, by: i64) -> JoinHandle<Result<i64, AskError>> {
+    spawn_ask(account(node, key).ask(Add { by }))
 }
 
-fn get(node: &Node, key: &str) -> tokio::task::JoinHandle<Result<i64, AskError>> {
-    tokio::spawn(account(node, key).ask(Get {}).into_future())
+fn get(node: &Node, key: &str) -> JoinHandle<Result<i64, AskError>> {
+    spawn_ask(account(node, key).ask(Get {}))
 }
 
 #[track_caller]
@@ -88,30 +72,16 @@ async fn only_shard_leader_accepts_commands() {
     pair.elect(0).await;
     assert_eq!(add(one, "a", 5).await.unwrap().unwrap(), 5);
     assert_not_owner(add(two, "a", 1).await.unwrap(), Some(&pair.views[0]));
-    assert_eq!(
-        two.active_entity_count::<Account>().unwrap(),
-        0,
-        "a rejected command activates no entity"
-    );
+    assert_eq!(active::<Account>(two), 0, "a rejected command activates no entity");
     assert_eq!(two.command_stats().accepted, 0);
     pair.elect(1).await;
-    assert_eq!(
-        add(two, "a", 1).await.unwrap().unwrap(),
-        6,
-        "the new owner recovers from the same events"
-    );
+    let total = add(two, "a", 1).await.unwrap().unwrap();
+    assert_eq!(total, 6, "the new owner recovers from the same events");
     assert_not_owner(add(one, "a", 1).await.unwrap(), Some(&pair.views[1]));
-    assert_eq!(
-        one.active_entity_count::<Account>().unwrap(),
-        0,
-        "the old owner's entities were evicted"
-    );
+    assert_eq!(active::<Account>(one), 0, "the old owner's entities were evicted");
     pair.elect(0).await;
-    assert_eq!(
-        get(one, "a").await.unwrap().unwrap(),
-        6,
-        "no state from the first ownership epoch remains"
-    );
+    let total = get(one, "a").await.unwrap().unwrap();
+    assert_eq!(total, 6, "no state from the first ownership epoch remains");
     pair.finish().await;
 }
 
@@ -139,14 +109,12 @@ async fn ownership_loss_rejects_queued_commands_and_completes_in_flight_ones() {
     pair.elect(1).await;
     assert_not_owner(queued.await.unwrap(), Some(&pair.views[1]));
     assert_not_owner(read.await.unwrap(), Some(&pair.views[1]));
-    assert!(
-        !first.is_finished() && !second.is_finished(),
-        "the journal has not reported the outcome yet"
-    );
+    let are_waiting = !first.is_finished() && !second.is_finished();
+    assert!(are_waiting, "the journal has not reported the outcome yet");
     pair.group.memory.release();
     assert_eq!((first.await.unwrap().unwrap(), second.await.unwrap().unwrap()), (11, 31));
     settle().await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+    assert_eq!(active::<Account>(&node), 0);
     assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 31);
     finish(node).await;
     pair.finish().await;
@@ -164,8 +132,7 @@ async fn unknown_journal_outcome_is_reported_as_unknown() {
     let lost = |shard| JournalError::OutcomeUnknown { shard, reason: "planted".into() };
     let shard = account(node, "a").id().shard(SHARDS);
     pair.views[0].fail_writes(Some(lost(shard)));
-    let error = add(node, "a", 1).await.unwrap().unwrap_err();
-    assert!(matches!(error, AskError::OutcomeUnknown { .. }), "{error}");
+    let error = assert_err!(add(node, "a", 1).await.unwrap(), AskError::OutcomeUnknown { .. });
     assert_eq!(error.commit_status(), CommitStatus::Unknown);
     // The node remains the owner, so the entity recovers and continues.
     pair.views[0].fail_writes(None);
@@ -180,18 +147,17 @@ async fn unreported_journal_outcome_becomes_unknown_after_timeout() {
     let node = &pair.nodes[0];
     add(node, "a", 1).await.unwrap().unwrap();
     pair.views[0].mute_writes();
-    let one = account(node, "a").ask(Add { by: 1 }).timeout(Duration::from_secs(60));
-    let one = tokio::spawn(one.into_future());
+    let one = account(node, "a").ask(Add { by: 1 }).timeout(secs(60));
+    let one = spawn_ask(one);
     settle().await;
-    let begun = tokio::time::Instant::now();
+    let begun = Instant::now();
     pair.elect(1).await;
     assert!(!one.is_finished());
-    let error = one.await.unwrap().unwrap_err();
-    assert!(matches!(error, AskError::OutcomeUnknown { .. }), "{error}");
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    assert_err!(one.await.unwrap(), AskError::OutcomeUnknown { .. });
+    assert!(begun.elapsed() < secs(2), "{:?}", begun.elapsed());
     assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 2, "the write did take effect");
     settle().await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+    assert_eq!(active::<Account>(&node), 0);
     pair.finish().await;
 }
 
@@ -208,7 +174,7 @@ async fn write_rejected_by_journal_names_new_leader() {
     assert_not_owner(second.await.unwrap(), Some(&pair.views[1]));
     pair.views[0].heal();
     settle().await;
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+    assert_eq!(active::<Account>(&node), 0);
     assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 1);
     pair.finish().await;
 }
@@ -233,9 +199,8 @@ async fn wait_for_claim_is_bounded() {
     pair.views[0].fail_claims(usize::MAX);
     let node = &pair.nodes[0];
     pair.elect(0).await;
-    let begun = tokio::time::Instant::now();
-    let error = get(node, "a").await.unwrap().unwrap_err();
-    assert!(matches!(error, AskError::Unavailable { .. }), "{error}");
+    let begun = Instant::now();
+    let error = assert_err!(get(node, "a").await.unwrap(), AskError::Unavailable { .. });
     assert_eq!(error.commit_status(), CommitStatus::None);
     assert_eq!(begun.elapsed().as_secs(), 2);
     // Leadership is lost while a command is waiting.
@@ -243,7 +208,7 @@ async fn wait_for_claim_is_bounded() {
     settle().await;
     pair.elect(1).await;
     assert_not_owner(waiting.await.unwrap(), Some(&pair.views[1]));
-    assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+    assert_eq!(active::<Account>(&node), 0);
     pair.finish().await;
 }
 
@@ -260,20 +225,17 @@ async fn partitioned_owner_serves_no_reads() {
     add(new, "a", 1).await.unwrap().unwrap();
     let stale = get(old, "a");
     let mismatch = account(old, "a").ask(Get {}).expected_revision(seq(7));
-    let mismatch = tokio::spawn(mismatch.into_future());
+    let mismatch = spawn_ask(mismatch);
     settle().await;
-    assert!(
-        !stale.is_finished() && !mismatch.is_finished(),
-        "the old owner cannot confirm its ownership"
-    );
+    let are_waiting = !stale.is_finished() && !mismatch.is_finished();
+    assert!(are_waiting, "the old owner cannot confirm its ownership");
     pair.views[0].confirm_now();
     assert_not_owner(stale.await.unwrap(), Some(&pair.views[1]));
     assert_not_owner(mismatch.await.unwrap(), Some(&pair.views[1]));
     // Nor does it return its local history as if it were complete.
     pair.views[0].heal();
     settle().await;
-    let error = account(old, "a").history(seq(1), 10).await.err().unwrap();
-    assert!(matches!(error, AskError::NotOwner { .. }), "{error}");
+    assert_err!(account(old, "a").history(seq(1), 10).await, AskError::NotOwner { .. });
     assert_eq!(account(old, "a").local_history(seq(1), 10).await.unwrap().len(), 2);
     assert_eq!(account(new, "a").history(seq(1), 10).await.unwrap().len(), 2);
     pair.finish().await;
@@ -296,7 +258,7 @@ async fn owner_that_unknowingly_regained_shard_sees_intervening_writes() {
     pair.views[0].confirm_now();
     // Its epoch is stale, so the read is rejected and the shard is claimed again.
     assert_not_owner(read.await.unwrap(), None);
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    sleep(millis(50)).await;
     let read = get(old, "a");
     settle().await;
     pair.views[0].confirm_now();
@@ -320,11 +282,8 @@ async fn reads_of_a_shard_share_their_confirmations() {
     pair.views[0].cut();
     let reads: Vec<_> = (0..100).map(|n| get(node, &keys[n % keys.len()])).collect();
     settle().await;
-    assert_eq!(
-        pair.views[0].confirms.load(SeqCst),
-        1,
-        "the other reads wait for the next confirmation"
-    );
+    let confirms = pair.views[0].confirms.load(SeqCst);
+    assert_eq!(confirms, 1, "the other reads wait for the next confirmation");
     assert!(reads.iter().all(|read| !read.is_finished()));
     pair.views[0].heal();
     for read in reads {
@@ -396,13 +355,13 @@ async fn in_memory_state_does_not_outlive_ownership_epoch() {
     let node = &pair.nodes[0];
     account(node, "a").ask(PanicInApply {}).await.unwrap_err();
     account(node, "a").ask(AddLater { name: "t".into(), after_ms: 1000, by: 7 }).await.unwrap();
-    let stashed = account(node, "a").ask(WhenPositive {}).timeout(Duration::from_secs(60));
-    let stashed = tokio::spawn(stashed.into_future());
+    let stashed = account(node, "a").ask(WhenPositive {}).timeout(secs(60));
+    let stashed = spawn_ask(stashed);
     settle().await;
     pair.elect(1).await;
     assert_not_owner(stashed.await.unwrap(), Some(&pair.views[1]));
     pair.elect(0).await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    sleep(secs(3)).await;
     assert_eq!(get(node, "a").await.unwrap().unwrap(), 0, "the timer was not left running");
     pair.finish().await;
 }
@@ -451,7 +410,7 @@ async fn elections(seed: u64) {
             4 => pair.views.iter().for_each(|view| view.confirm_now()),
             5 => pair.group.memory.hold(),
             6 => pair.group.memory.release(),
-            _ => tokio::time::sleep(Duration::from_millis(rng.below(30))).await,
+            _ => sleep(millis(rng.below(30))).await,
         }
         let asks: Vec<_> = (0..rng.below(12))
             .map(|_| {
@@ -462,7 +421,7 @@ async fn elections(seed: u64) {
                 (account, read, floor, if read { get(node, &key) } else { add(node, &key, 1) })
             })
             .collect();
-        tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
+        sleep(millis(rng.below(20))).await;
         pair.views.iter().for_each(|view| view.confirm_now());
         pair.group.memory.release();
         for (account, read, floor, ask) in asks {

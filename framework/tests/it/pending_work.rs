@@ -1,53 +1,14 @@
 //! Tests of background work: deliveries, reminders and remembered entities.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{
-    future::IntoFuture,
-    marker::PhantomData,
-    sync::{
-        Arc,
-        atomic::{AtomicI64, Ordering::SeqCst},
-    },
-    time::Duration,
-};
-
-use duractor::{
-    AskError, Command, Context, Effect, EntityRef, EntitySettings, Env, Event, EventSourced,
-    Handle, Node, NodeBuilder, NodeError, Outcome, Persist, Timestamp,
-};
-use duractor_journal::{JournalError, Limits, Member, MemoryJournal, ShardId, env::Clock};
-use tokio::time::{Instant, sleep};
+use std::marker::PhantomData;
 
 use crate::common::{
-    self, World, finish,
-    group::{Group, View, Wires},
     saga::{Count, Depot, Look, Order, Place, Refund, Stage, Wallet},
+    *,
 };
 
-const SECOND: Duration = Duration::from_secs(1);
-
-/// An adjustable wall clock that advances with Tokio's clock.
-struct WallClock {
-    start: Instant,
-    ahead_ms: AtomicI64,
-}
-
-impl WallClock {
-    fn new() -> Arc<Self> {
-        Arc::new(Self { start: Instant::now(), ahead_ms: AtomicI64::new(1_000_000_000_000) })
-    }
-}
-
-impl Clock for WallClock {
-    fn now(&self) -> Timestamp {
-        let since = self.start.elapsed().as_millis() as i64;
-        Timestamp((since + self.ahead_ms.load(SeqCst)) as u64)
-    }
-}
-
-fn env(wall: &Arc<WallClock>) -> Env {
-    Env { clock: wall.clone(), ..Env::production() }
+fn wall_clock() -> Arc<WallClock> {
+    WallClock::starting_at(1_000_000_000_000)
 }
 
 /// An entity that sets reminders for itself and records the notes it receives.
@@ -62,76 +23,25 @@ enum Rung {
     Heard { note: String, at: u64 },
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Wait {
-    name: String,
-    after_ms: u64,
-    every: bool,
+commands! {
+    struct Wait { name: String, after_ms: u64, every: bool } -> ();
+    struct Forget { name: String } -> ();
+    struct Ring { note: String } -> ();
+    struct All {} -> Vec<(String, u64)>;
+    /// Delivers to `times` entities of a kind that no node has registered.
+    struct Misdeliver { times: u32 } -> ();
+    /// Uses a command that `Bell` handles but does not list in `Commands`. `how` selects a
+    /// delivery, an outcome or a reminder.
+    struct Mislead { how: u8 } -> ();
+    struct Unlisted {} -> ();
+    /// Delivers a note to another bell.
+    struct Tell { to: String, note: String } -> ();
+    /// Delivers notes to the bell itself.
+    struct Echo { notes: Vec<String> } -> ();
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Forget {
-    name: String,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Ring {
-    note: String,
-}
-
-#[derive(Command)]
-#[command(reply = Vec<(String, u64)>)]
-struct All {}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Leave {}
-
-/// Delivers to `times` entities of a kind that no node has registered.
-#[derive(Command)]
-#[command(reply = ())]
-struct Misdeliver {
-    times: u32,
-}
-
-/// Uses a command that `Bell` handles but does not list in `Commands`. `how` selects a delivery, an
-/// outcome or a reminder.
-#[derive(Command)]
-#[command(reply = ())]
-struct Mislead {
-    how: u8,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Unlisted {}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Unheard(Outcome<Shout>);
-
-impl From<Outcome<Shout>> for Unheard {
-    fn from(outcome: Outcome<Shout>) -> Self {
-        Self(outcome)
-    }
-}
-
-/// Delivers a note to another bell.
-#[derive(Command)]
-#[command(reply = ())]
-struct Tell {
-    to: String,
-    note: String,
-}
-
-/// Delivers notes to the bell itself.
-#[derive(Command)]
-#[command(reply = ())]
-struct Echo {
-    notes: Vec<String>,
+outcomes! {
+    struct Unheard(Outcome<Shout>) -> ();
 }
 
 impl EventSourced for Bell {
@@ -155,8 +65,7 @@ type Heard = Vec<(String, u64)>;
 
 impl Handle<Wait> for Bell {
     fn handle(&self, _: &Heard, wait: Wait, _: &Context) -> Effect<Self, ()> {
-        let (ring, after) =
-            (Ring { note: wait.name.clone() }, Duration::from_millis(wait.after_ms));
+        let (ring, after) = (Ring { note: wait.name.clone() }, millis(wait.after_ms));
         let effect = Self::persist(Rung::Set);
         if wait.every {
             return effect.remind_every(wait.name, after, ring).no_reply();
@@ -175,12 +84,8 @@ impl Handle<Ring> for Bell {
     fn handle(&self, received: &Heard, ring: Ring, cx: &Context) -> Effect<Self, ()> {
         assert_ne!(ring.note, "panic", "injected panic");
         if ring.note == "many" {
-            return Handle::<Echo>::handle(
-                self,
-                received,
-                Echo { notes: vec!["x".into(); 60] },
-                cx,
-            );
+            let echo = Echo { notes: vec!["x".into(); 60] };
+            return Handle::<Echo>::handle(self, received, echo, cx);
         }
         let next = ring.note.strip_prefix("then ").map(str::to_owned);
         let effect = Self::persist(Rung::Heard { note: ring.note, at: cx.now().0 });
@@ -260,20 +165,7 @@ struct Quiet;
 #[command(reply = ())]
 struct Shout {}
 
-impl EventSourced for Quiet {
-    const KIND: &'static str = "quiet";
-    type State = ();
-    type Event = Rung;
-    type Commands = (Shout,);
-
-    fn apply(_: &mut (), _: &Rung) {}
-}
-
-impl Handle<Shout> for Quiet {
-    fn handle(&self, (): &(), _: Shout, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().no_reply()
-    }
-}
+stub_entity!(Quiet, kind = "quiet", state = (), event = Rung, command = Shout);
 
 /// A kind as defined in an older release, which accepts none of the current commands.
 struct Older<E>(PhantomData<E>);
@@ -300,7 +192,8 @@ impl<E: EventSourced> Handle<Leave> for Older<E> {
 }
 
 fn all_kinds(builder: NodeBuilder, wall: &Arc<WallClock>, settings: EntitySettings) -> NodeBuilder {
-    let builder = builder.env(env(wall)).register(Order).register(Wallet).register(Depot);
+    let builder =
+        builder.env(env_with(wall.clone())).register(Order).register(Wallet).register(Depot);
     builder.register(Bell { settings })
 }
 
@@ -308,8 +201,24 @@ async fn start(world: &World, wall: &Arc<WallClock>, settings: EntitySettings) -
     all_kinds(world.builder(), wall, settings).start().await.unwrap()
 }
 
+/// Starts a node with a new world and a new clock.
+async fn fresh() -> (World, Arc<WallClock>, Node) {
+    fresh_with(EntitySettings::default()).await
+}
+
+async fn fresh_with(settings: EntitySettings) -> (World, Arc<WallClock>, Node) {
+    let world = World::new();
+    let wall = wall_clock();
+    let node = start(&world, &wall, settings).await;
+    (world, wall, node)
+}
+
 fn bell(node: &Node, key: &str) -> EntityRef<Bell> {
     node.entity(key).unwrap()
+}
+
+async fn heard(node: &Node, key: &str) -> Heard {
+    bell(node, key).ask(All {}).await.unwrap()
 }
 
 fn notes(received: &Heard) -> Vec<&str> {
@@ -335,22 +244,21 @@ async fn wallet(node: &Node) -> (i64, u64) {
 
 #[tokio::test(start_paused = true)]
 async fn saga_completes_or_compensates() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (_, _, node) = fresh().await;
     node.entity::<Wallet>("w").unwrap().ask(Refund { cents: 100 }).await.unwrap();
     place(&node, "one", 60).await;
-    sleep(Duration::from_secs(1)).await;
+    sleep(secs(1)).await;
     assert_eq!(stage(&node, "one").await, Stage::Done);
     place(&node, "two", 60).await;
-    sleep(Duration::from_secs(1)).await;
+    sleep(secs(1)).await;
     assert_eq!(stage(&node, "two").await, Stage::Refused("40 is too little".into()));
     place(&node, "odd", 30).await;
-    sleep(Duration::from_secs(1)).await;
+    sleep(secs(1)).await;
     assert_eq!(stage(&node, "odd").await, Stage::Refused("it does not fit".into()));
     assert_eq!(wallet(&node).await, (40, 4));
     // Framework events are omitted from the history but count toward the revision.
     let order = node.entity::<Order>("one").unwrap();
-    let history = order.history(common::seq(1), 100).await.unwrap();
+    let history = order.history(seq(1), 100).await.unwrap();
     assert_eq!(history.len(), 3);
     assert_eq!(history.last().unwrap().seq.0, 6);
     finish(node).await;
@@ -361,14 +269,13 @@ async fn saga_completes_or_compensates() {
 /// followed. Fix: only returned events count.
 #[tokio::test(start_paused = true)]
 async fn history_continues_past_framework_events() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (_, _, node) = fresh().await;
     let one = bell(&node, "one");
     one.ask(Ring { note: "a".into() }).await.unwrap();
     one.ask(Misdeliver { times: 300 }).await.unwrap();
     one.ask(Ring { note: "b".into() }).await.unwrap();
     one.ask(Ring { note: "c".into() }).await.unwrap();
-    let (mut from, mut pages) = (common::seq(1), Vec::new());
+    let (mut from, mut pages) = (seq(1), Vec::new());
     loop {
         let page = one.history(from, 2).await.unwrap();
         let Some(last) = page.last() else { break };
@@ -389,17 +296,16 @@ async fn history_continues_past_framework_events() {
 /// attached to the last preceding user event.
 #[tokio::test(start_paused = true)]
 async fn history_has_request_id_of_command_that_sets_reminder() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (_, _, node) = fresh().await;
     let one = bell(&node, "one");
-    one.ask(wait("x", 60_000)).request_id(common::request("r")).await.unwrap();
+    one.ask(wait("x", 60_000)).request_id(request("r")).await.unwrap();
     one.ask(wait("y", 60_000)).await.unwrap();
     let requests = async |max: u64| {
-        let page = one.history(common::seq(1), max).await.unwrap();
+        let page = one.history(seq(1), max).await.unwrap();
         page.into_iter().map(|recorded| recorded.request_id).collect::<Vec<_>>()
     };
-    assert_eq!(requests(1).await, [Some(common::request("r"))]);
-    assert_eq!(requests(9).await, [Some(common::request("r")), None]);
+    assert_eq!(requests(1).await, [Some(request("r"))]);
+    assert_eq!(requests(9).await, [Some(request("r")), None]);
     finish(node).await;
 }
 
@@ -408,18 +314,18 @@ async fn history_has_request_id_of_command_that_sets_reminder() {
 /// command's request ID. Fix: an event that has a request ID keeps it.
 #[tokio::test]
 async fn history_distinguishes_commands_written_together() {
-    let (dir, wall) = (tempfile::tempdir().unwrap(), WallClock::new());
+    let (dir, wall) = (tempfile::tempdir().unwrap(), wall_clock());
     let builder = all_kinds(Node::builder(dir.path()), &wall, EntitySettings::default());
     let node = builder.start().await.unwrap();
     let one = bell(&node, "one");
     one.ask(wait("x", 3_600_000)).await.unwrap();
     // Both commands are in the mailbox before the entity runs.
-    let ring = one.ask(Ring { note: "y".into() }).request_id(common::request("ring")).into_future();
-    let forget = one.ask(Forget { name: "x".into() }).request_id(common::request("forget"));
+    let ring = one.ask(Ring { note: "y".into() }).request_id(request("ring")).into_future();
+    let forget = one.ask(Forget { name: "x".into() }).request_id(request("forget"));
     forget.await.unwrap();
     ring.await.unwrap();
-    let rung = one.history(common::seq(1), 9).await.unwrap().pop().unwrap();
-    assert_eq!(rung.request_id, Some(common::request("ring")));
+    let rung = one.history(seq(1), 9).await.unwrap().pop().unwrap();
+    assert_eq!(rung.request_id, Some(request("ring")));
     finish(node).await;
 }
 
@@ -427,19 +333,16 @@ async fn history_distinguishes_commands_written_together() {
 /// charged exactly once.
 #[tokio::test(start_paused = true)]
 async fn deliveries_take_effect_once_through_crashes() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let mut node = start(&world, &wall, EntitySettings::default()).await;
+    let (world, wall, mut node) = fresh().await;
     node.entity::<Wallet>("w").unwrap().ask(Refund { cents: 1000 }).await.unwrap();
     for n in 0..40_u32 {
         place(&node, &format!("o{n}"), 1).await;
         // Let the running tasks advance by a varying number of steps.
-        for _ in 0..n % 13 {
-            tokio::task::yield_now().await;
-        }
+        yield_times(n as usize % 13).await;
         node.kill().await;
         node = start(&world, &wall, EntitySettings::default()).await;
     }
-    sleep(Duration::from_secs(20)).await;
+    sleep(secs(20)).await;
     for n in 0..40 {
         assert_eq!(stage(&node, &format!("o{n}")).await, Stage::Done, "order {n}");
     }
@@ -450,51 +353,34 @@ async fn deliveries_take_effect_once_through_crashes() {
 /// Like the previous test, but on three nodes whose leader changes while deliveries are in flight.
 #[tokio::test(start_paused = true)]
 async fn deliveries_take_effect_once_through_moves() {
-    let (group, wires, wall) = (Group::new(), Wires::new(), WallClock::new());
-    let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
-    let mut nodes = Vec::new();
-    for view in &views {
-        let voters = |_: ShardId| (1..=3).map(|n| Member::new(n, 1)).collect();
-        let builder = view.builder().replicas(wires.end(view.me), voters);
-        let builder = all_kinds(builder, &wall, EntitySettings::default());
-        nodes.push(builder.start().await.unwrap());
-    }
-    let elect =
-        |leader: usize| group.elect(Some(&views[leader]), &views.iter().collect::<Vec<_>>());
-    elect(0);
-    sleep(Duration::from_millis(50)).await;
+    let wall = wall_clock();
+    let app = |node, _| all_kinds(node, &wall, EntitySettings::default());
+    let three = MockCluster::start(3, millis(50), app).await.led().await;
+    let nodes = &three.nodes;
     nodes[1].entity::<Wallet>("w").unwrap().ask(Refund { cents: 1000 }).await.unwrap();
     for n in 0..30_usize {
         place(&nodes[n % 3], &format!("o{n}"), 1).await;
-        for _ in 0..n % 17 {
-            tokio::task::yield_now().await;
-        }
-        elect((n + 1) % 3);
+        yield_times(n % 17).await;
+        three.elect_now(Some((n + 1) % 3));
     }
-    sleep(Duration::from_secs(20)).await;
+    sleep(secs(20)).await;
     for n in 0..30 {
         assert_eq!(stage(&nodes[0], &format!("o{n}")).await, Stage::Done, "order {n}");
     }
     assert_eq!(wallet(&nodes[2]).await, (970, 31));
-    for node in nodes {
-        finish(node).await;
-    }
+    three.finish().await;
 }
 
 /// Runs for `how_long` a release that charges the order's wallet but cannot report the outcome to
 /// the order.
 async fn charge_without_outcome(world: &World, wall: &Arc<WallClock>, how_long: Duration) {
-    let node = world.builder().env(env(wall)).register(Order).start().await.unwrap();
+    let node = world.builder().env(env_with(wall.clone())).register(Order).start().await.unwrap();
     place(&node, "one", 0).await;
     node.kill().await;
-    let builder = world.builder().env(env(wall)).register(Older::<Order>(PhantomData));
+    let builder = world.builder().env(env_with(wall.clone())).register(Older::<Order>(PhantomData));
     let node = builder.register(Wallet).start().await.unwrap();
     sleep(how_long).await;
-    assert_eq!(
-        node.active_entity_count::<Older<Order>>().unwrap(),
-        0,
-        "the order should not wait in memory"
-    );
+    assert_eq!(active::<Older<Order>>(&node), 0, "the order should not wait in memory");
     node.kill().await;
 }
 
@@ -503,7 +389,7 @@ async fn charge_without_outcome(world: &World, wall: &Arc<WallClock>, how_long: 
 /// the process stalled forever. Fix: it is kept for a release that knows the command.
 #[tokio::test(start_paused = true)]
 async fn outcome_waits_for_release_that_knows_it() {
-    let (world, wall) = (World::new(), WallClock::new());
+    let (world, wall) = (World::new(), wall_clock());
     charge_without_outcome(&world, &wall, 300 * SECOND).await;
     let node = start(&world, &wall, EntitySettings::default()).await;
     sleep(20 * SECOND).await;
@@ -517,9 +403,9 @@ async fn outcome_waits_for_release_that_knows_it() {
 /// dead-lettered although it had been charged. Fix: the sender gets the original reply.
 #[tokio::test(start_paused = true)]
 async fn undecodable_delivery_is_still_deduplicated() {
-    let (world, wall) = (World::new(), WallClock::new());
+    let (world, wall) = (World::new(), wall_clock());
     charge_without_outcome(&world, &wall, 20 * SECOND).await;
-    let builder = world.builder().env(env(&wall)).register(Order).register(Depot);
+    let builder = world.builder().env(env_with(wall.clone())).register(Order).register(Depot);
     let node = builder.register(Older::<Wallet>(PhantomData)).start().await.unwrap();
     sleep(600 * SECOND).await;
     assert_eq!(stage(&node, "one").await, Stage::Done);
@@ -528,33 +414,27 @@ async fn undecodable_delivery_is_still_deduplicated() {
 
 #[tokio::test(start_paused = true)]
 async fn deliveries_to_one_receiver_keep_their_order() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (_, _, node) = fresh().await;
     let all: Vec<String> = (0..50).map(|n| n.to_string()).collect();
     bell(&node, "a").ask(Echo { notes: all.clone() }).await.unwrap();
-    sleep(Duration::from_secs(5)).await;
-    let received = bell(&node, "a").ask(All {}).await.unwrap();
+    sleep(secs(5)).await;
+    let received = heard(&node, "a").await;
     assert_eq!(notes(&received), all);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
-    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().delivery_attempts(3).outbox(4);
-    let node = start(&world, &wall, settings).await;
+    let (_, _, node) = fresh_with(settings).await;
     let sender = bell(&node, "a");
-    let error = sender.ask(Misdeliver { times: 5 }).await.unwrap_err();
-    assert!(matches!(error, AskError::LimitReached { limit: 4, .. }), "{error}");
+    assert_err!(sender.ask(Misdeliver { times: 5 }).await, AskError::LimitReached { limit: 4, .. });
     sender.ask(Misdeliver { times: 1 }).await.unwrap();
     sender.ask(Echo { notes: vec!["x".into()] }).await.unwrap();
-    sleep(Duration::from_millis(60)).await;
-    assert_eq!(
-        sender.pending_work().await.unwrap().deliveries.len(),
-        1,
-        "the other delivery has completed"
-    );
-    sleep(Duration::from_secs(10)).await;
+    sleep(millis(60)).await;
+    let pending = sender.pending_work().await.unwrap().deliveries.len();
+    assert_eq!(pending, 1, "the other delivery has completed");
+    sleep(secs(10)).await;
     let left = sender.pending_work().await.unwrap();
     assert_eq!((left.deliveries.len(), left.dead), (0, 1));
     let (encoded, reason) = &left.dead_letters[0];
@@ -568,14 +448,13 @@ async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
 /// originating command is rejected.
 #[tokio::test(start_paused = true)]
 async fn command_not_listed_by_receiver_is_rejected_immediately() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (_, _, node) = fresh().await;
     let sender = bell(&node, "a");
     for how in 0..3 {
         let error = sender.ask(Mislead { how }).await.unwrap_err();
         assert!(matches!(error, AskError::UnknownCommand { .. }), "{how}: {error}");
     }
-    assert!(sender.history(common::seq(1), 10).await.unwrap().is_empty(), "nothing happened");
+    assert!(sender.history(seq(1), 10).await.unwrap().is_empty(), "nothing happened");
     finish(node).await;
 }
 
@@ -583,13 +462,12 @@ async fn command_not_listed_by_receiver_is_rejected_immediately() {
 /// Consequence: 16 unreachable receivers blocked all others. Fix: only running attempts count.
 #[tokio::test(start_paused = true)]
 async fn many_undeliverable_commands_do_not_block_others() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (_, _, node) = fresh().await;
     let sender = bell(&node, "a");
     sender.ask(Misdeliver { times: 40 }).await.unwrap();
     sender.ask(Echo { notes: vec!["x".into()] }).await.unwrap();
     sender.ask(wait("y", 100)).await.unwrap();
-    sleep(Duration::from_secs(1)).await;
+    sleep(secs(1)).await;
     assert_eq!(notes(&sender.ask(All {}).await.unwrap()), ["x", "y"]);
     assert_eq!(sender.pending_work().await.unwrap().deliveries.len(), 40);
     finish(node).await;
@@ -600,8 +478,7 @@ async fn many_undeliverable_commands_do_not_block_others() {
 /// senders until it can evict some.
 #[tokio::test(start_paused = true)]
 async fn deliveries_beyond_sender_limit_are_executed() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default().senders(2)).await;
+    let (_, wall, node) = fresh_with(EntitySettings::default().senders(2)).await;
     for key in ["a", "b", "c", "d", "a"] {
         if key == "d" {
             // The earlier senders can now be evicted.
@@ -610,7 +487,7 @@ async fn deliveries_beyond_sender_limit_are_executed() {
         bell(&node, key).ask(Tell { to: "all".into(), note: key.into() }).await.unwrap();
         sleep(SECOND).await;
     }
-    assert_eq!(notes(&bell(&node, "all").ask(All {}).await.unwrap()), ["a", "b", "c", "d", "a"]);
+    assert_eq!(notes(&heard(&node, "all").await), ["a", "b", "c", "d", "a"]);
     finish(node).await;
 }
 
@@ -623,45 +500,40 @@ async fn sender_to_unavailable_receiver_is_passivated() {
     let node = World::new().start_with(EntitySettings::default().active_limit(5)).await;
     for key in (0..50).map(|n| n.to_string()) {
         // The receiver stashes the command until its total is positive.
-        let deliver = common::DeliverWhen { key: "all".into() };
-        common::account(&node, &key).ask(deliver).await.unwrap();
+        let deliver = DeliverWhen { key: "all".into() };
+        account(&node, &key).ask(deliver).await.unwrap();
     }
     sleep(60 * SECOND).await;
     let mut least = usize::MAX;
     for _ in 0..40 {
         sleep(SECOND / 2).await;
-        least = least.min(node.active_entity_count::<common::Account>().unwrap());
+        least = least.min(active::<Account>(&node));
     }
     assert!(least < 20, "at least {least} entities stayed active");
-    let all = common::account(&node, "all");
-    all.ask(common::Add { by: 1 }).await.unwrap();
+    let all = account(&node, "all");
+    all.ask(Add { by: 1 }).await.unwrap();
     sleep(30 * SECOND).await;
-    assert_eq!(all.ask(common::Revision {}).await.unwrap(), 51, "one event per delivery");
+    assert_eq!(all.ask(Revision {}).await.unwrap(), 51, "one event per delivery");
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reminder_fires_once_when_due_across_restarts() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let settings = EntitySettings::default().idle_timeout(Duration::from_secs(2));
-    let node = start(&world, &wall, settings.clone()).await;
+    let settings = EntitySettings::default().idle_timeout(secs(2));
+    let (world, wall, node) = fresh_with(settings.clone()).await;
     let set = wall.now().0;
     bell(&node, "a").ask(wait("soon", 10_000)).await.unwrap();
     bell(&node, "a").ask(wait("late", 60_000)).await.unwrap();
     bell(&node, "a").ask(wait("never", 20_000)).await.unwrap();
     bell(&node, "a").ask(Forget { name: "never".into() }).await.unwrap();
-    sleep(Duration::from_secs(5)).await;
-    assert_eq!(
-        node.active_entity_count::<Bell>().unwrap(),
-        0,
-        "a reminder does not keep the entity in memory"
-    );
-    sleep(Duration::from_secs(6)).await;
-    assert_eq!(node.active_entity_count::<Bell>().unwrap(), 1, "the reminder woke the entity");
+    sleep(secs(5)).await;
+    assert_eq!(active::<Bell>(&node), 0, "a reminder does not keep the entity in memory");
+    sleep(secs(6)).await;
+    assert_eq!(active::<Bell>(&node), 1, "the reminder woke the entity");
     node.kill().await;
     let node = start(&world, &wall, settings.clone()).await;
-    sleep(Duration::from_secs(60)).await;
-    let received = bell(&node, "a").ask(All {}).await.unwrap();
+    sleep(secs(60)).await;
+    let received = heard(&node, "a").await;
     assert_eq!(notes(&received), ["soon", "late"]);
     let after: Vec<u64> = received.iter().map(|(_, at)| at - set).collect();
     assert!((10_000..10_100).contains(&after[0]), "{after:?}");
@@ -669,8 +541,8 @@ async fn reminder_fires_once_when_due_across_restarts() {
     node.kill().await;
     // No reminder is left to wake the entity.
     let node = start(&world, &wall, settings).await;
-    sleep(Duration::from_secs(120)).await;
-    assert_eq!(node.active_entity_count::<Bell>().unwrap(), 0);
+    sleep(secs(120)).await;
+    assert_eq!(active::<Bell>(&node), 0);
     finish(node).await;
 }
 
@@ -680,18 +552,14 @@ async fn reminder_fires_once_when_due_across_restarts() {
 /// only committed reminders fire.
 #[tokio::test(start_paused = true)]
 async fn reminder_does_not_fire_before_it_is_committed() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (world, _, node) = fresh().await;
     let one = bell(&node, "a");
     one.ask(wait("first", 1_000)).await.unwrap();
     world.journal.hold();
-    let second = tokio::spawn(one.ask(wait("second", 1_000)).into_future());
-    sleep(Duration::from_millis(1_500)).await;
-    assert_eq!(
-        world.journal.held(),
-        2,
-        "one batch sets the second reminder and one handles the first"
-    );
+    let second = spawn_ask(one.ask(wait("second", 1_000)));
+    sleep(millis(1_500)).await;
+    let held = world.journal.held();
+    assert_eq!(held, 2, "one batch sets the second reminder and one handles the first");
     world.journal.release();
     second.await.unwrap().unwrap();
     sleep(SECOND).await;
@@ -703,12 +571,11 @@ async fn reminder_does_not_fire_before_it_is_committed() {
 /// was not woken for half a minute. Fix: it restarts and checks its reminders.
 #[tokio::test(start_paused = true)]
 async fn reminder_is_retried_soon_after_rejected_write() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (world, _, node) = fresh().await;
     bell(&node, "a").ask(wait("x", 1_000)).await.unwrap();
     world.journal.fail_appends(1, JournalError::Busy { queued_bytes: 1 });
     sleep(2 * SECOND).await;
-    assert_eq!(notes(&bell(&node, "a").ask(All {}).await.unwrap()), ["x"]);
+    assert_eq!(notes(&heard(&node, "a").await), ["x"]);
     finish(node).await;
 }
 
@@ -716,51 +583,44 @@ async fn reminder_is_retried_soon_after_rejected_write() {
 /// reminder, exactly once.
 #[tokio::test(start_paused = true)]
 async fn reminders_follow_the_wall_clock() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (_, wall, node) = fresh().await;
     bell(&node, "a").ask(wait("x", 3_600_000)).await.unwrap();
     wall.ahead_ms.fetch_sub(1_800_000, SeqCst);
-    sleep(Duration::from_secs(3_700)).await;
-    assert!(bell(&node, "a").ask(All {}).await.unwrap().is_empty());
+    sleep(secs(3_700)).await;
+    assert!(heard(&node, "a").await.is_empty());
     wall.ahead_ms.fetch_add(3_600_000, SeqCst);
-    sleep(Duration::from_secs(6)).await;
-    assert_eq!(notes(&bell(&node, "a").ask(All {}).await.unwrap()), ["x"]);
+    sleep(secs(6)).await;
+    assert_eq!(notes(&heard(&node, "a").await), ["x"]);
     wall.ahead_ms.fetch_sub(3_600_000, SeqCst);
-    sleep(Duration::from_secs(7_200)).await;
-    assert_eq!(notes(&bell(&node, "a").ask(All {}).await.unwrap()), ["x"]);
+    sleep(secs(7_200)).await;
+    assert_eq!(notes(&heard(&node, "a").await), ["x"]);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn periodic_reminder_skips_missed_occurrences() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (world, wall, node) = fresh().await;
     bell(&node, "a").ask(Wait { name: "x".into(), after_ms: 10_000, every: true }).await.unwrap();
-    sleep(Duration::from_secs(35)).await;
-    assert_eq!(bell(&node, "a").ask(All {}).await.unwrap().len(), 3);
+    sleep(secs(35)).await;
+    assert_eq!(heard(&node, "a").await.len(), 3);
     node.kill().await;
-    sleep(Duration::from_secs(100)).await;
+    sleep(secs(100)).await;
     let node = start(&world, &wall, EntitySettings::default()).await;
-    sleep(Duration::from_secs(1)).await;
-    assert_eq!(
-        bell(&node, "a").ask(All {}).await.unwrap().len(),
-        4,
-        "it fires once for all missed occurrences"
-    );
-    sleep(Duration::from_secs(10)).await;
-    assert_eq!(bell(&node, "a").ask(All {}).await.unwrap().len(), 5);
+    sleep(secs(1)).await;
+    assert_eq!(heard(&node, "a").await.len(), 4, "it fires once for all missed occurrences");
+    sleep(secs(10)).await;
+    assert_eq!(heard(&node, "a").await.len(), 5);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reminder_with_failing_handler_is_abandoned() {
-    let (world, wall) = (World::new(), WallClock::new());
     let settings = EntitySettings::default().delivery_attempts(3);
-    let node = start(&world, &wall, settings).await;
+    let (_, _, node) = fresh_with(settings).await;
     bell(&node, "a").ask(wait("panic", 1_000)).await.unwrap();
     bell(&node, "a").ask(wait("well", 2_000)).await.unwrap();
-    sleep(Duration::from_secs(120)).await;
-    assert_eq!(notes(&bell(&node, "a").ask(All {}).await.unwrap()), ["well"]);
+    sleep(secs(120)).await;
+    assert_eq!(notes(&heard(&node, "a").await), ["well"]);
     assert!(bell(&node, "a").pending_work().await.unwrap().reminders.is_empty());
     finish(node).await;
 }
@@ -772,19 +632,18 @@ async fn reminder_with_failing_handler_is_abandoned() {
 #[tokio::test(start_paused = true)]
 async fn oversized_command_is_rejected_alone_and_abandoned() {
     let limits = Limits { max_batch_bytes: 4096, ..Limits::default() };
-    let world = World { journal: MemoryJournal::new(4, limits), ..World::new() };
-    let wall = WallClock::new();
+    let world = World::with(4, limits);
+    let wall = wall_clock();
     let node = start(&world, &wall, EntitySettings::default().delivery_attempts(3)).await;
-    let large = tokio::spawn(bell(&node, "a").ask(Misdeliver { times: 500 }).into_future());
-    let other = tokio::spawn(bell(&node, "a").ask(All {}).into_future());
-    let error = large.await.unwrap().unwrap_err();
-    assert!(matches!(error, AskError::Journal(JournalError::TooLarge { .. })), "{error}");
+    let large = spawn_ask(bell(&node, "a").ask(Misdeliver { times: 500 }));
+    let other = spawn_ask(bell(&node, "a").ask(All {}));
+    assert_err!(large.await.unwrap(), AskError::Journal(JournalError::TooLarge { .. }));
     assert!(other.await.unwrap().unwrap().is_empty());
     // Sixty payloads fit in a batch, but not with the journal's per-event overhead.
     bell(&node, "a").ask(wait("many", 1_000)).await.unwrap();
     sleep(60 * SECOND).await;
     assert!(bell(&node, "a").pending_work().await.unwrap().reminders.is_empty());
-    assert!(bell(&node, "a").ask(All {}).await.unwrap().is_empty());
+    assert!(heard(&node, "a").await.is_empty());
     finish(node).await;
 }
 
@@ -793,24 +652,23 @@ async fn oversized_command_is_rejected_alone_and_abandoned() {
 /// accepted, and its entity restarted. Fix: framework entities are exempt from the limit.
 #[tokio::test(start_paused = true)]
 async fn command_accepted_by_full_node_can_set_reminder() {
-    let (world, wall) = (World::new(), WallClock::new());
+    let (world, wall) = (World::new(), wall_clock());
     let builder =
         all_kinds(world.builder().max_pending_commands(1), &wall, EntitySettings::default());
     let node = builder.start().await.unwrap();
     bell(&node, "a").ask(wait("x", 1_000)).await.unwrap();
     sleep(2 * SECOND).await;
-    assert_eq!(notes(&bell(&node, "a").ask(All {}).await.unwrap()), ["x"]);
+    assert_eq!(notes(&heard(&node, "a").await), ["x"]);
     finish(node).await;
 }
 
 /// The entity may have only one pending reminder, and each reminder sets the next.
 #[tokio::test(start_paused = true)]
 async fn reminder_can_set_next_reminder_at_the_limit() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default().reminders(1)).await;
+    let (_, _, node) = fresh_with(EntitySettings::default().reminders(1)).await;
     bell(&node, "a").ask(wait("then then x", 1_000)).await.unwrap();
     sleep(5 * SECOND).await;
-    let received = bell(&node, "a").ask(All {}).await.unwrap();
+    let received = heard(&node, "a").await;
     assert_eq!(notes(&received), ["then then x", "then x", "x"]);
     finish(node).await;
 }
@@ -820,15 +678,14 @@ async fn reminder_can_set_next_reminder_at_the_limit() {
 /// entity may keep as many reminders as it has.
 #[tokio::test(start_paused = true)]
 async fn reminders_continue_after_limit_is_lowered() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default()).await;
+    let (world, wall, node) = fresh().await;
     for name in ["then a", "then b", "then c"] {
         bell(&node, "a").ask(wait(name, 1_000)).await.unwrap();
     }
     node.kill().await;
     let node = start(&world, &wall, EntitySettings::default().reminders(1)).await;
     sleep(10 * SECOND).await;
-    assert_eq!(bell(&node, "a").ask(All {}).await.unwrap().len(), 6);
+    assert_eq!(heard(&node, "a").await.len(), 6);
     finish(node).await;
 }
 
@@ -836,35 +693,29 @@ async fn reminders_continue_after_limit_is_lowered() {
 /// or was abandoned, although it had been acknowledged. Fix: the limit applies only to callers.
 #[tokio::test(start_paused = true)]
 async fn reminder_may_exceed_outbox_limit() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let node = start(&world, &wall, EntitySettings::default().delivery_attempts(3).outbox(4)).await;
+    let (_, _, node) = fresh_with(EntitySettings::default().delivery_attempts(3).outbox(4)).await;
     // This reminder delivers sixty commands.
     bell(&node, "a").ask(wait("many", 1_000)).await.unwrap();
     sleep(2 * SECOND).await;
-    assert_eq!(bell(&node, "a").ask(All {}).await.unwrap().len(), 60);
+    assert_eq!(heard(&node, "a").await.len(), 60);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn remembered_entities_restart_until_explicitly_passivated() {
-    let (world, wall) = (World::new(), WallClock::new());
-    let settings = EntitySettings::default().remember(true).idle_timeout(Duration::from_secs(2));
-    let node = start(&world, &wall, settings.clone()).await;
+    let settings = EntitySettings::default().remember(true).idle_timeout(secs(2));
+    let (world, wall, node) = fresh_with(settings.clone()).await;
     for key in ["a", "b", "c"] {
         bell(&node, key).ask(All {}).await.unwrap();
     }
-    sleep(Duration::from_secs(10)).await;
-    assert_eq!(
-        node.active_entity_count::<Bell>().unwrap(),
-        3,
-        "remembered entities are not passivated when idle"
-    );
+    sleep(secs(10)).await;
+    assert_eq!(active::<Bell>(&node), 3, "remembered entities are not passivated when idle");
     bell(&node, "b").ask(Leave {}).await.unwrap();
-    sleep(Duration::from_millis(50)).await;
+    sleep(millis(50)).await;
     node.kill().await;
     let node = start(&world, &wall, settings.clone()).await;
-    sleep(Duration::from_secs(1)).await;
-    assert_eq!(node.active_entity_count::<Bell>().unwrap(), 2);
+    sleep(secs(1)).await;
+    assert_eq!(active::<Bell>(&node), 2);
     node.shutdown().await;
 }
 
@@ -874,20 +725,7 @@ struct Taken;
 
 struct Greedy;
 
-impl EventSourced for Greedy {
-    const KIND: &'static str = "greedy";
-    type State = ();
-    type Event = Taken;
-    type Commands = (Leave,);
-
-    fn apply((): &mut (), _: &Taken) {}
-}
-
-impl Handle<Leave> for Greedy {
-    fn handle(&self, (): &(), _: Leave, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Taken).no_reply()
-    }
-}
+stub_entity!(Greedy, kind = "greedy", state = (), event = Taken, command = Leave);
 
 #[tokio::test(start_paused = true)]
 async fn framework_event_names_are_reserved() {

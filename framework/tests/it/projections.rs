@@ -1,30 +1,12 @@
 //! Tests of projections: which events they receive, where they resume, and which configurations are
 //! rejected.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
-
-use duractor::{
-    BoxError, Chunk, EntityId, Journal, Node, NodeError, Position, Projection, Resume, ShardId,
-    Singleton,
-};
-use duractor_journal::{AppendBatch, NewEvent, Timestamp};
-use tokio::time::sleep;
-
-use crate::common::{
-    group::{Group, View},
-    *,
-};
+use crate::common::*;
 
 /// Delays that are shorter and longer, respectively, than a worker waits before persisting its
 /// cursor.
-const SHORT_DELAY: Duration = Duration::from_millis(50);
-const LONG_DELAY: Duration = Duration::from_secs(2);
+const SHORT_DELAY: Duration = millis(50);
+const LONG_DELAY: Duration = secs(2);
 
 #[derive(Default)]
 struct Model {
@@ -103,16 +85,6 @@ async fn add(node: &Node, key: &str, by: i64) {
     sleep(SHORT_DELAY).await;
 }
 
-/// Writes events while no node is running.
-async fn write(world: &World, kind: &str, key: &str, events: Vec<NewEvent>) {
-    let entity = EntityId::new(kind, key).unwrap();
-    let epoch = world.journal.claim(entity.shard(world.journal.shards())).await.unwrap();
-    let expected_seq = world.journal.head(&entity).await.unwrap().last_seq;
-    let (timestamp, request) = (Timestamp(0), None);
-    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request, events };
-    world.journal.append(batch).await.unwrap();
-}
-
 #[tokio::test(start_paused = true)]
 async fn projection_receives_all_events_of_its_kind_in_order() {
     let (world, added) = (World::new(), Added::default());
@@ -122,7 +94,7 @@ async fn projection_receives_all_events_of_its_kind_in_order() {
         account(&before, key).ask(AddMany { each: vec![1, 2] }).await.unwrap().unwrap();
     }
     before.kill().await;
-    write(&world, "other", "a", vec![NewEvent::new("unknown", 1, "?")]).await;
+    world.write("other", "a", NewEvent::new("unknown", 1, "?")).await;
     let node = added.start(&world).await;
     for key in keys {
         // The delivery is a framework event in the account's stream.
@@ -195,16 +167,14 @@ async fn projection_resumes_on_next_owner() {
         sleep(LONG_DELAY).await;
     }
     assert_eq!((added[0].of("a"), added[1].of("a")), (vec![1, 3], vec![2]));
-    for node in nodes {
-        finish(node).await;
-    }
+    finish_all(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn projection_skips_other_kinds_and_becomes_idle() {
     let (world, added) = (World::new(), Added::default());
     for _ in 0..550 {
-        write(&world, "other", "a", vec![NewEvent::new("unknown", 1, "")]).await;
+        world.write("other", "a", NewEvent::new("unknown", 1, "")).await;
     }
     let node = added.start(&world).await;
     sleep(30 * LONG_DELAY).await;
@@ -219,8 +189,8 @@ async fn projection_skips_other_kinds_and_becomes_idle() {
 #[tokio::test(start_paused = true)]
 async fn undecodable_event_is_never_skipped() {
     let (world, added) = (World::new(), Added::with_positions());
-    write(&world, "account", "a", vec![NewEvent::new("OfANewerRelease", 1, "")]).await;
-    write(&world, "account", "a", vec![NewEvent::new("Added", 1, vec![2])]).await;
+    world.write("account", "a", NewEvent::new("OfANewerRelease", 1, "")).await;
+    world.write("account", "a", NewEvent::new("Added", 1, vec![2])).await;
     let node = added.start(&world).await;
     sleep(30 * LONG_DELAY).await;
     assert_eq!(added.model().chunks, 0);

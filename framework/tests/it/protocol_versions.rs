@@ -1,28 +1,13 @@
 //! Tests of what lets releases work together: version negotiation, and messages that a node does
 //! not know.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor::link::FIRST_CLIENT;
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
+use crate::{
+    common::*,
+    link_kit::{Site, wait_until},
 };
 
-use bytes::Bytes;
-use duractor::{
-    Command, Env, Leadership, Node,
-    cluster::{Cluster, ClusterComponents, ClusterError, connect::Connect},
-    config::Loader,
-    link::{FIRST_CLIENT, LinkConfig, Links, Membership},
-};
-use duractor_journal::{
-    Member, Transport,
-    transport::{Channel, Priority, ProtocolVersion},
-};
-use futures_util::{FutureExt, StreamExt, future::BoxFuture};
-
-use crate::link_kit::{Site, wait_until};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = secs(30);
 
 #[tokio::test]
 async fn nodes_and_clients_agree_on_current_version() {
@@ -32,7 +17,7 @@ async fn nodes_and_clients_agree_on_current_version() {
         let peer = Links::start(site.config(number)).await.unwrap();
         let mut events = peer.membership();
         peer.reach(&node.address().to_string());
-        tokio::time::timeout(TIMEOUT, events.next()).await.unwrap();
+        timeout(TIMEOUT, events.next()).await.unwrap();
         assert_eq!(peer.version(node.me()), ProtocolVersion::CURRENT);
         assert_eq!(node.version(Member::new(number, 1)), ProtocolVersion::CURRENT);
         peer.shutdown().await;

@@ -1,60 +1,20 @@
 //! Tests of snapshot replication and the event deletion that depends on it.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{sync::Arc, time::Duration};
-
-use bytes::Bytes;
-use duractor::{AskError, EntitySettings, Journal, Node, SnapshotStore};
-use duractor_journal::{Member, ShardId};
-use duractor_snapshot::{Criteria, Retention, Snapshot};
-
-use crate::common::{
-    group::{Group, View, Wires},
-    *,
-};
+use crate::common::*;
 
 /// Three nodes that share one journal. The first is the leader.
-struct ThreeNodes {
-    group: Arc<Group>,
-    wires: Arc<Wires>,
-    views: Vec<Arc<View>>,
-    nodes: Vec<Node>,
+async fn start() -> MockCluster {
+    let settings =
+        EntitySettings::default().snapshot_every(5).keep_snapshots(2).delete_events(true);
+    let app = |node: NodeBuilder, _| node.register(Account { settings: settings.clone() });
+    MockCluster::start(3, millis(5), app).await.led().await
 }
 
-impl ThreeNodes {
-    async fn start() -> Self {
-        let (group, wires) = (Group::new(), Wires::new());
-        let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
-        let mut three = Self { group, wires, views, nodes: Vec::new() };
-        for view in &three.views {
-            let settings =
-                EntitySettings::default().snapshot_every(5).keep_snapshots(2).delete_events(true);
-            let node = view
-                .builder()
-                .replicas(three.wires.end(view.me), |_: ShardId| {
-                    (1..=3).map(|n| Member::new(n, 1)).collect()
-                })
-                .register(Account { settings })
-                .start()
-                .await
-                .unwrap();
-            three.nodes.push(node);
-        }
-        three.elect(0).await;
-        three
-    }
-
-    async fn elect(&self, leader: usize) {
-        let views: Vec<_> = self.views.iter().collect();
-        self.group.elect(Some(views[leader]), &views);
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-
+impl MockCluster {
     async fn add(&self, node: usize, times: usize) {
         for _ in 0..times {
             account(&self.nodes[node], "a").ask(Add { by: 1 }).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            sleep(millis(5)).await;
         }
     }
 
@@ -68,29 +28,20 @@ impl ThreeNodes {
         let id = account(&self.nodes[0], "a").id().clone();
         self.group.memory.head(&id).await.unwrap().deleted_to.0
     }
-
-    async fn finish(self) {
-        for node in self.nodes {
-            finish(node).await;
-        }
-    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_replicate_to_other_nodes() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     three.add(0, 12).await;
     for node in 0..3 {
         assert_eq!(three.newest(node).await, Some(10), "node {node}");
     }
-    assert_eq!(
-        three.deleted_to().await,
-        5,
-        "events are deleted up to the older of the two kept snapshots"
-    );
+    let deleted_to = three.deleted_to().await;
+    assert_eq!(deleted_to, 5, "events are deleted up to the older of the two kept snapshots");
     three.elect(1).await;
     three.add(1, 1).await;
-    assert_eq!(account(&three.nodes[1], "a").ask(Get {}).await.unwrap(), 13);
+    assert_eq!(total(&three.nodes[1], "a").await, 13);
     three.finish().await;
 }
 
@@ -99,12 +50,12 @@ async fn snapshots_replicate_to_other_nodes() {
 /// first.
 #[tokio::test(start_paused = true)]
 async fn events_are_kept_until_quorum_has_snapshot() {
-    let three = ThreeNodes::start().await;
-    let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
-    three.wires.cut(one, two);
-    three.wires.cut(one, third);
+    let three = start().await;
+
+    three.cut(0, 1);
+    three.cut(0, 2);
     three.add(0, 12).await;
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    sleep(secs(30)).await;
     assert_eq!(three.newest(0).await, Some(5), "no new snapshot is taken while one is replicating");
     assert_eq!((three.newest(1).await, three.deleted_to().await), (None, 0));
     three.wires.heal();
@@ -119,12 +70,12 @@ async fn events_are_kept_until_quorum_has_snapshot() {
 /// fetched state is used directly.
 #[tokio::test(start_paused = true)]
 async fn owner_with_failed_store_recovers_from_peer_snapshot() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     three.views[2].snapshots.shutdown().await;
     three.add(0, 12).await;
     assert_eq!(three.deleted_to().await, 5);
     three.elect(2).await;
-    let get = account(&three.nodes[2], "a").ask(Get {}).timeout(Duration::from_secs(20)).await;
+    let get = account(&three.nodes[2], "a").ask(Get {}).timeout(secs(20)).await;
     assert_eq!(get.unwrap(), 12);
     three.finish().await;
 }
@@ -132,18 +83,18 @@ async fn owner_with_failed_store_recovers_from_peer_snapshot() {
 /// Deletion depends on which snapshots the quorum holds, not on how many acknowledgements arrive.
 #[tokio::test(start_paused = true)]
 async fn events_needed_by_older_replica_snapshot_are_kept() {
-    let three = ThreeNodes::start().await;
-    let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
-    three.wires.cut(one, third);
+    let three = start().await;
+
+    three.cut(0, 2);
     three.add(0, 5).await;
     assert_eq!((three.newest(1).await, three.newest(2).await), (Some(5), None));
-    three.wires.cut(one, two);
+    three.cut(0, 1);
     three.add(0, 5).await;
     assert_eq!(three.newest(0).await, Some(10));
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    sleep(secs(30)).await;
     assert_eq!(three.deleted_to().await, 5, "events are deleted only up to the first snapshot");
     three.wires.heal();
-    three.wires.cut(one, third);
+    three.cut(0, 2);
     three.add(0, 5).await;
     // This node keeps snapshots 10 and 15, and the second node keeps 5 and 15.
     assert_eq!((three.newest(0).await, three.newest(1).await), (Some(15), Some(15)));
@@ -156,19 +107,19 @@ async fn events_needed_by_older_replica_snapshot_are_kept() {
 /// owner fetches the snapshot from them.
 #[tokio::test(start_paused = true)]
 async fn owner_fetches_missing_snapshot_from_peer() {
-    let three = ThreeNodes::start().await;
-    let [one, two, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
-    three.wires.cut(one, third);
+    let three = start().await;
+
+    three.cut(0, 2);
     three.add(0, 12).await;
     assert_eq!((three.newest(2).await, three.deleted_to().await), (None, 5));
     // With no reachable peer it waits, because it cannot determine whether a snapshot exists.
-    three.wires.cut(two, third);
+    three.cut(1, 2);
     three.elect(2).await;
-    let asked = account(&three.nodes[2], "a").ask(Get {}).timeout(Duration::from_secs(20)).await;
+    let asked = account(&three.nodes[2], "a").ask(Get {}).timeout(secs(20)).await;
     assert!(matches!(asked, Err(AskError::Timeout { .. })), "{asked:?}");
     three.wires.heal();
-    three.wires.cut(one, third);
-    let get = account(&three.nodes[2], "a").ask(Get {}).timeout(Duration::from_secs(20)).await;
+    three.cut(0, 2);
+    let get = account(&three.nodes[2], "a").ask(Get {}).timeout(secs(20)).await;
     assert_eq!(get.unwrap(), 12);
     assert_eq!(three.newest(2).await, Some(10));
     three.finish().await;
@@ -176,26 +127,24 @@ async fn owner_fetches_missing_snapshot_from_peer() {
 
 #[tokio::test(start_paused = true)]
 async fn entity_without_snapshot_on_any_node_is_quarantined() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     three.add(0, 12).await;
     let id = account(&three.nodes[0], "a").id().clone();
     for view in &three.views {
         view.snapshots.delete(&id, Criteria::ALL).await.unwrap();
     }
     three.elect(1).await;
-    let error = account(&three.nodes[1], "a").ask(Get {}).await.unwrap_err();
-    assert!(matches!(error, AskError::Quarantined { .. }), "{error}");
+    assert_err!(account(&three.nodes[1], "a").ask(Get {}).await, AskError::Quarantined { .. });
     // A snapshot older than the deleted events does not help.
     let old = Snapshot {
         entity: id,
         seq: seq(3),
-        timestamp: duractor::Timestamp(0),
+        timestamp: Timestamp(0),
         schema_version: 1,
         state: Bytes::new(),
     };
     three.views[0].snapshots.save(vec![old], Retention::All).await.unwrap();
     three.elect(2).await;
-    let error = account(&three.nodes[2], "a").ask(Get {}).await.unwrap_err();
-    assert!(matches!(error, AskError::Quarantined { .. }), "{error}");
+    assert_err!(account(&three.nodes[2], "a").ask(Get {}).await, AskError::Quarantined { .. });
     three.finish().await;
 }

@@ -1,111 +1,63 @@
 //! Tests that commands are routed to their entity from any node of a cluster.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor::{PendingWork, Stale};
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::{AskError, CommitStatus, EntitySettings, Node, PendingWork, Stale};
-use duractor_journal::{Corruption, JournalError, Member, ShardId};
-
-use crate::common::{
-    group::{Group, View, Wires},
-    *,
-};
+use crate::common::*;
 
 /// Three connected nodes that share one journal, initially without a leader.
-struct ThreeNodes {
-    group: Arc<Group>,
-    wires: Arc<Wires>,
-    views: Vec<Arc<View>>,
-    nodes: Vec<Node>,
+async fn start_with(settings: EntitySettings) -> MockCluster {
+    let app = |node: NodeBuilder, _| node.register(Account { settings: settings.clone() });
+    MockCluster::start(3, millis(5), app).await
 }
 
-impl ThreeNodes {
-    async fn start() -> Self {
-        Self::start_with(EntitySettings::default()).await
-    }
+async fn start() -> MockCluster {
+    start_with(EntitySettings::default()).await
+}
 
-    async fn start_with(settings: EntitySettings) -> Self {
-        let (group, wires) = (Group::new(), Wires::new());
-        let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
-        let mut nodes = Vec::new();
-        for view in &views {
-            let voters = |_: ShardId| (1..=3).map(|n| Member::new(n, 1)).collect();
-            let builder = view.builder().replicas(wires.end(view.me), voters);
-            let account = Account { settings: settings.clone() };
-            nodes.push(builder.register(account).start().await.unwrap());
-        }
-        Self { group, wires, views, nodes }
-    }
+/// Starts the nodes and elects the first.
+async fn led() -> MockCluster {
+    start().await.led().await
+}
 
-    /// Starts the nodes and elects the first.
-    async fn led() -> Self {
-        let three = Self::start().await;
-        three.elect(0).await;
-        three
-    }
-
-    async fn elect(&self, leader: usize) {
-        self.group.elect(Some(&self.views[leader]), &self.views.iter().collect::<Vec<_>>());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-
-    fn add(&self, node: usize, by: i64) -> tokio::task::JoinHandle<Result<i64, AskError>> {
-        tokio::spawn(account(&self.nodes[node], "a").ask(Add { by }).into_future())
-    }
-
-    async fn finish(self) {
-        for node in self.nodes {
-            finish(node).await;
-        }
-    }
+fn add(three: &MockCluster, node: usize, by: i64) -> JoinHandle<Result<i64, AskError>> {
+    spawn_ask(account(&three.nodes[node], "a").ask(Add { by }))
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_node_accepts_commands_for_every_entity() {
-    let three = ThreeNodes::led().await;
+    let three = led().await;
     for (node, total) in [(0, 1), (1, 2), (2, 3)] {
-        assert_eq!(three.add(node, 1).await.unwrap().unwrap(), total);
+        assert_eq!(add(&three, node, 1).await.unwrap().unwrap(), total);
     }
-    assert_eq!(account(&three.nodes[2], "a").ask(Get {}).await.unwrap(), 3);
-    assert_eq!(
-        three.nodes[1].active_entity_count::<Account>().unwrap(),
-        0,
-        "the entity runs on its shard's leader"
-    );
+    assert_eq!(total(&three.nodes[2], "a").await, 3);
+    assert_eq!(active::<Account>(&three.nodes[1]), 0, "the entity runs on its shard's leader");
     account(&three.nodes[1], "a").tell(Add { by: 4 }).unwrap();
-    tokio::time::sleep(Duration::from_millis(5)).await;
-    assert_eq!(account(&three.nodes[0], "a").ask(Get {}).await.unwrap(), 7);
+    sleep(millis(5)).await;
+    assert_eq!(total(&three.nodes[0], "a").await, 7);
     three.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn remote_errors_are_returned_unchanged() {
-    let three = ThreeNodes::led().await;
+    let three = led().await;
     let remote = account(&three.nodes[1], "a");
-    let error = remote.ask(Add { by: 1 }).expected_revision(seq(5)).await.unwrap_err();
-    assert!(
-        matches!(error, AskError::RevisionMismatch { expected, actual }
-            if (expected, actual) == (seq(5), seq(0))),
-        "{error}"
-    );
+    let result = remote.ask(Add { by: 1 }).expected_revision(seq(5)).await;
+    assert_err!(result, AskError::RevisionMismatch { expected: Seq(5), actual: Seq(0) });
     remote.ask(Add { by: 1 }).request_id(request("r")).await.unwrap();
     let error = remote.ask(AddMany { each: vec![1] }).request_id(request("r")).await.unwrap_err();
     assert!(matches!(error, AskError::RequestIdReused(_)), "{error}");
-    let error = remote.ask(Panic {}).await.unwrap_err();
-    assert!(matches!(error, AskError::Crashed { .. }), "{error}");
-    let error = remote.ask(NotTaken).await.unwrap_err();
-    assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
+    assert_err!(remote.ask(Panic {}).await, AskError::Crashed { .. });
+    assert_err!(remote.ask(NotTaken).await, AskError::UnknownCommand { .. });
     three.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn commands_follow_the_shard_when_it_moves() {
-    let three = ThreeNodes::led().await;
-    assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
+    let three = led().await;
+    assert_eq!(add(&three, 2, 1).await.unwrap().unwrap(), 1);
     for (leader, total) in [(1, 2), (2, 3), (0, 4)] {
         three.elect(leader).await;
-        assert_eq!(three.add(1, 1).await.unwrap().unwrap(), total);
+        assert_eq!(add(&three, 1, 1).await.unwrap().unwrap(), total);
     }
     three.finish().await;
 }
@@ -113,12 +65,12 @@ async fn commands_follow_the_shard_when_it_moves() {
 /// A node that was cut off from the journal still routes to the old leader, which redirects it.
 #[tokio::test(start_paused = true)]
 async fn node_with_stale_leader_is_redirected() {
-    let three = ThreeNodes::led().await;
-    assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
+    let three = led().await;
+    assert_eq!(add(&three, 2, 1).await.unwrap().unwrap(), 1);
     three.views[2].cut();
     three.elect(1).await;
-    assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 2);
-    assert_eq!(three.nodes[1].active_entity_count::<Account>().unwrap(), 1);
+    assert_eq!(add(&three, 2, 1).await.unwrap().unwrap(), 2);
+    assert_eq!(active::<Account>(&three.nodes[1]), 1);
     three.views[2].heal();
     three.finish().await;
 }
@@ -128,18 +80,18 @@ async fn node_with_stale_leader_is_redirected() {
 /// the real owner was never tried. Fix: ownership is checked first.
 #[tokio::test(start_paused = true)]
 async fn older_node_redirects_unknown_command_to_owner() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     // This node does not know the account kind yet.
     let older = View::new(&three.group, 4);
     let builder = older.builder().replicas(three.wires.end(older.me), |_| [].into());
     let node = builder.start().await.unwrap();
     let all: Vec<_> = three.views.iter().chain([&older]).collect();
     three.group.elect(Some(&older), &all);
-    tokio::time::sleep(Duration::from_millis(5)).await;
+    sleep(millis(5)).await;
     three.views[2].cut();
     three.group.elect(Some(&three.views[1]), &all);
-    tokio::time::sleep(Duration::from_millis(5)).await;
-    assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
+    sleep(millis(5)).await;
+    assert_eq!(add(&three, 2, 1).await.unwrap().unwrap(), 1);
     three.views[2].heal();
     finish(node).await;
     three.finish().await;
@@ -151,14 +103,14 @@ async fn older_node_redirects_unknown_command_to_owner() {
 /// leader was never tried. Fix: no node is tried twice before all have been tried once.
 #[tokio::test(start_paused = true)]
 async fn leader_is_found_despite_peers_that_believe_in_dead_leader() {
-    let three = ThreeNodes::start().await;
+    let three = start().await;
     let dead = View::new(&three.group, 9);
     three.views.iter().for_each(|view| three.wires.cut(view.me, dead.me));
     three.group.elect(Some(&dead), &three.views.iter().collect::<Vec<_>>());
     three.group.elect(Some(&three.views[2]), &[&three.views[2]]);
-    tokio::time::sleep(Duration::from_millis(5)).await;
+    sleep(millis(5)).await;
     for (node, total) in [(0, 1), (1, 2), (2, 3)] {
-        assert_eq!(three.add(node, 1).await.unwrap().unwrap(), total);
+        assert_eq!(add(&three, node, 1).await.unwrap().unwrap(), total);
     }
     three.finish().await;
 }
@@ -167,64 +119,58 @@ async fn leader_is_found_despite_peers_that_believe_in_dead_leader() {
 /// read-only.
 #[tokio::test(start_paused = true)]
 async fn replica_serves_stale_reads() {
-    let three = ThreeNodes::led().await;
-    assert_eq!(three.add(0, 2).await.unwrap().unwrap(), 2);
+    let three = led().await;
+    assert_eq!(add(&three, 0, 2).await.unwrap().unwrap(), 2);
     let remote = account(&three.nodes[1], "a");
-    three.wires.cut(three.views[0].me, three.views[1].me);
+    three.cut(0, 1);
     three.views[1].cut();
     let Stale { reply, revision } = remote.ask(Get {}).stale().await.unwrap();
     assert_eq!((reply, revision), (2, seq(1)));
-    let error = remote.ask(Add { by: 1 }).stale().await.unwrap_err();
-    assert!(matches!(error, AskError::NotARead { .. }), "{error}");
+    let error = assert_err!(remote.ask(Add { by: 1 }).stale().await, AskError::NotARead { .. });
     assert_eq!(error.commit_status(), CommitStatus::None);
-    let error = remote.ask(Panic {}).stale().await.unwrap_err();
-    assert!(matches!(error, AskError::Crashed { .. }), "{error}");
+    assert_err!(remote.ask(Panic {}).stale().await, AskError::Crashed { .. });
     // The replica state follows the log, reading only new events.
-    assert_eq!(three.add(0, 3).await.unwrap().unwrap(), 5);
+    assert_eq!(add(&three, 0, 3).await.unwrap().unwrap(), 5);
     let Stale { reply, revision } = remote.ask(Get {}).stale().await.unwrap();
     assert_eq!((reply, revision), (5, seq(2)));
-    assert_eq!(
-        three.nodes[1].active_entity_count::<Account>().unwrap(),
-        0,
-        "no entity is active on this node"
-    );
+    assert_eq!(active::<Account>(&three.nodes[1]), 0, "no entity is active on this node");
     // If the shard moves here, the entity continues from that state.
     three.views[1].heal();
     three.wires.heal();
     three.elect(1).await;
-    assert_eq!(three.add(1, 1).await.unwrap().unwrap(), 6);
+    assert_eq!(add(&three, 1, 1).await.unwrap().unwrap(), 6);
     three.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn lease_reads_need_no_confirmation() {
-    let three = ThreeNodes::led().await;
-    assert_eq!(three.add(0, 2).await.unwrap().unwrap(), 2);
-    let confirms = || three.views[0].confirms.load(std::sync::atomic::Ordering::SeqCst);
+    let three = led().await;
+    assert_eq!(add(&three, 0, 2).await.unwrap().unwrap(), 2);
+    let confirms = || three.views[0].confirms.load(SeqCst);
     let before = confirms();
     for node in &three.nodes {
         assert_eq!(account(node, "a").ask(Get {}).lease_read().await.unwrap(), 2);
     }
     assert_eq!(confirms(), before);
-    assert_eq!(account(&three.nodes[2], "a").ask(Get {}).await.unwrap(), 2);
+    assert_eq!(total(&three.nodes[2], "a").await, 2);
     assert_eq!(confirms(), before + 1);
     three.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn commands_wait_for_leader_until_their_deadline() {
-    let three = ThreeNodes::start().await;
-    let waiting = three.add(2, 1);
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    let three = start().await;
+    let waiting = add(&three, 2, 1);
+    sleep(secs(1)).await;
     assert!(!waiting.is_finished());
     three.elect(0).await;
     assert_eq!(waiting.await.unwrap().unwrap(), 1);
 
-    three.group.elect(None, &three.views.iter().collect::<Vec<_>>());
-    let begun = tokio::time::Instant::now();
-    let ask = account(&three.nodes[1], "a").ask(Add { by: 1 }).timeout(Duration::from_secs(2));
+    three.elect_now(None);
+    let begun = Instant::now();
+    let ask = account(&three.nodes[1], "a").ask(Add { by: 1 }).timeout(secs(2));
     let error = ask.await.unwrap_err();
-    assert!(begun.elapsed() <= Duration::from_secs(2));
+    assert!(begun.elapsed() <= secs(2));
     assert!(matches!(error, AskError::NotOwner { leader: None, .. }), "{error}");
     assert_eq!(error.commit_status(), CommitStatus::None);
     three.elect(0).await;
@@ -236,20 +182,20 @@ async fn commands_wait_for_leader_until_their_deadline() {
 /// in three of them. Fix: a caller whose deadline has passed counts as no longer waiting.
 #[tokio::test(start_paused = true)]
 async fn late_replies_are_counted_for_local_and_remote_callers() {
-    let three = ThreeNodes::led().await;
+    let three = led().await;
     let dead_lettered = || three.nodes[0].command_stats().dead_lettered;
     let before = dead_lettered();
     for node in 0..3 {
-        three.add(node, 1).await.unwrap().unwrap();
+        add(&three, node, 1).await.unwrap().unwrap();
     }
     assert_eq!(dead_lettered(), before);
     three.group.memory.hold();
     for node in &three.nodes {
-        let add = account(node, "a").ask(Add { by: 1 }).timeout(Duration::from_secs(1));
+        let add = account(node, "a").ask(Add { by: 1 }).timeout(secs(1));
         add.await.unwrap_err();
     }
     three.group.memory.release();
-    tokio::time::sleep(Duration::from_millis(5)).await;
+    sleep(millis(5)).await;
     assert_eq!(dead_lettered(), before + 3);
     three.finish().await;
 }
@@ -259,7 +205,7 @@ async fn late_replies_are_counted_for_local_and_remote_callers() {
 /// clearing a quarantine reported that there was none. Fix: these queries are routed like commands.
 #[tokio::test(start_paused = true)]
 async fn operator_queries_work_from_any_node() {
-    let three = ThreeNodes::led().await;
+    let three = led().await;
     let (owner, remote) = (account(&three.nodes[0], "a"), account(&three.nodes[2], "a"));
     three.views[2].leave();
     // Enough events that the history is read in several pages.
@@ -278,8 +224,7 @@ async fn operator_queries_work_from_any_node() {
     assert_eq!(remote.pending_work().await.unwrap(), PendingWork::default());
 
     let remote = account(&three.nodes[2], "b");
-    let corrupt = Corruption { file: "planted".into(), offset: 0, what: "planted".into() };
-    three.group.memory.fail_reads(1, JournalError::Corrupt(corrupt));
+    three.group.memory.fail_reads(1, corruption());
     assert!(matches!(remote.ask(Get {}).await, Err(AskError::Quarantined { .. })));
     assert!(remote.clear_quarantine().await.unwrap());
     assert!(!remote.clear_quarantine().await.unwrap());
@@ -289,7 +234,7 @@ async fn operator_queries_work_from_any_node() {
 
 #[tokio::test(start_paused = true)]
 async fn any_node_lists_entities() {
-    let three = ThreeNodes::led().await;
+    let three = led().await;
     let keys = ["a", "b", "c"];
     for key in keys {
         account(&three.nodes[0], key).ask(Add { by: 1 }).await.unwrap();
@@ -306,17 +251,22 @@ async fn any_node_lists_entities() {
     three.finish().await;
 }
 
+/// Adds 5 through the third node, with a request ID. The write commits without being acknowledged.
+async fn unacknowledged_add(three: &MockCluster) -> JoinHandle<Result<i64, AskError>> {
+    three.views[0].mute_writes();
+    let ask = spawn_ask(account(&three.nodes[2], "a").ask(Add { by: 5 }).request_id(request("r")));
+    sleep(millis(50)).await;
+    ask
+}
+
 /// A write whose reply was lost is not repeated, because the retry carries the request ID.
 #[tokio::test(start_paused = true)]
 async fn retry_with_request_id_takes_effect_once() {
-    let three = ThreeNodes::led().await;
-    three.views[0].mute_writes();
-    let ask = account(&three.nodes[2], "a").ask(Add { by: 5 });
-    let ask = tokio::spawn(ask.request_id(request("r")).into_future());
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    let three = led().await;
+    let ask = unacknowledged_add(&three).await;
     three.elect(1).await;
     assert_eq!(ask.await.unwrap().unwrap(), 5);
-    assert_eq!(account(&three.nodes[2], "a").ask(Get {}).await.unwrap(), 5);
+    assert_eq!(total(&three.nodes[2], "a").await, 5);
     assert_eq!(account(&three.nodes[2], "a").ask(Revision {}).await.unwrap(), 1);
     three.finish().await;
 }
@@ -326,12 +276,12 @@ async fn retry_with_request_id_takes_effect_once() {
 /// is in memory.
 #[tokio::test(start_paused = true)]
 async fn retry_of_eventless_command_sets_timers_once() {
-    let three = ThreeNodes::led().await;
+    let three = led().await;
     let remote = account(&three.nodes[2], "a");
     for _ in 0..2 {
         let later = AddLater { name: "x".into(), after_ms: 10, by: 5 };
         remote.ask(later).request_id(request("r")).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(millis(50)).await;
     }
     assert_eq!(remote.ask(Get {}).await.unwrap(), 5);
     three.finish().await;
@@ -339,13 +289,12 @@ async fn retry_of_eventless_command_sets_timers_once() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_reply_without_request_id_has_unknown_outcome() {
-    let three = ThreeNodes::led().await;
+    let three = led().await;
     three.views[0].mute_writes();
-    let ask = three.add(2, 5);
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    let ask = add(&three, 2, 5);
+    sleep(millis(50)).await;
     three.elect(1).await;
-    let error = ask.await.unwrap().unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+    assert_commit_status!(ask.await.unwrap(), Unknown);
     three.finish().await;
 }
 
@@ -354,16 +303,11 @@ async fn lost_reply_without_request_id_has_unknown_outcome() {
 /// command without an ID.
 #[tokio::test(start_paused = true)]
 async fn request_id_does_not_enable_retries_without_deduplication() {
-    let three = ThreeNodes::start_with(EntitySettings::default().dedup_count(0)).await;
-    three.elect(0).await;
-    three.views[0].mute_writes();
-    let ask = account(&three.nodes[2], "a").ask(Add { by: 5 });
-    let ask = tokio::spawn(ask.request_id(request("r")).into_future());
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    let three = start_with(EntitySettings::default().dedup_count(0)).await.led().await;
+    let ask = unacknowledged_add(&three).await;
     three.elect(1).await;
-    let error = ask.await.unwrap().unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
-    assert_eq!(account(&three.nodes[2], "a").ask(Get {}).await.unwrap(), 5);
+    assert_commit_status!(ask.await.unwrap(), Unknown);
+    assert_eq!(total(&three.nodes[2], "a").await, 5);
     three.finish().await;
 }
 
@@ -372,16 +316,12 @@ async fn request_id_does_not_enable_retries_without_deduplication() {
 /// write may have committed. Fix: the possible effect of earlier attempts is checked first.
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_hide_unknown_outcome() {
-    let three = ThreeNodes::led().await;
-    three.views[0].mute_writes();
-    let ask = account(&three.nodes[2], "a").ask(Add { by: 5 });
-    let ask = tokio::spawn(ask.request_id(request("r")).into_future());
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    let three = led().await;
+    let ask = unacknowledged_add(&three).await;
     let leaving = three.nodes[2].clone();
     let leaving = tokio::spawn(async move { leaving.shutdown().await });
     three.elect(1).await;
-    let error = ask.await.unwrap().unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+    assert_commit_status!(ask.await.unwrap(), Unknown);
     leaving.await.unwrap();
     three.finish().await;
 }
@@ -391,8 +331,8 @@ async fn shutdown_does_not_hide_unknown_outcome() {
 /// command for shards that the other led. Fix: a node that can reach both relays the commands.
 #[tokio::test(start_paused = true)]
 async fn third_node_relays_commands_around_broken_link() {
-    let three = ThreeNodes::led().await;
-    three.wires.cut(three.views[0].me, three.views[2].me);
+    let three = led().await;
+    three.cut(0, 2);
     let remote = account(&three.nodes[2], "a");
     for total in 1..=3 {
         let add = remote.ask(Add { by: 1 }).request_id(request(&total.to_string()));
@@ -400,11 +340,7 @@ async fn third_node_relays_commands_around_broken_link() {
     }
     let error = remote.ask(Add { by: 1 }).expected_revision(seq(7)).await.unwrap_err();
     assert!(matches!(error, AskError::RevisionMismatch { .. }), "{error}");
-    assert_eq!(
-        three.nodes[1].active_entity_count::<Account>().unwrap(),
-        0,
-        "the entity runs on its shard's leader"
-    );
+    assert_eq!(active::<Account>(&three.nodes[1]), 0, "the entity runs on its shard's leader");
     three.wires.heal();
     three.finish().await;
 }
@@ -412,12 +348,12 @@ async fn third_node_relays_commands_around_broken_link() {
 /// An unreachable leader is not a final error, because there may soon be a new one.
 #[tokio::test(start_paused = true)]
 async fn command_waits_while_leader_is_unreachable() {
-    let three = ThreeNodes::led().await;
-    let [one, second, third] = [0, 1, 2].map(|n: usize| three.views[n].me);
-    three.wires.cut(one, second);
-    three.wires.cut(one, third);
-    let waiting = three.add(2, 1);
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let three = led().await;
+
+    three.cut(0, 1);
+    three.cut(0, 2);
+    let waiting = add(&three, 2, 1);
+    sleep(millis(300)).await;
     assert!(!waiting.is_finished());
     three.wires.heal();
     assert_eq!(waiting.await.unwrap().unwrap(), 1);
@@ -426,11 +362,11 @@ async fn command_waits_while_leader_is_unreachable() {
 
 #[tokio::test(start_paused = true)]
 async fn command_waits_for_successor_of_shut_down_leader() {
-    let three = ThreeNodes::led().await;
-    assert_eq!(three.add(2, 1).await.unwrap().unwrap(), 1);
+    let three = led().await;
+    assert_eq!(add(&three, 2, 1).await.unwrap().unwrap(), 1);
     three.nodes[0].shutdown().await;
-    let waiting = three.add(2, 1);
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let waiting = add(&three, 2, 1);
+    sleep(millis(300)).await;
     three.elect(1).await;
     assert_eq!(waiting.await.unwrap().unwrap(), 2);
     three.finish().await;
@@ -441,7 +377,7 @@ async fn command_waits_for_successor_of_shut_down_leader() {
 /// are sent directly from `tell`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn fire_and_forget_commands_keep_their_order() {
-    let three = ThreeNodes::led().await;
+    let three = led().await;
     let one = account(&three.nodes[1], "a");
     let telling = async move { (1..=3).for_each(|by| one.tell(Add { by }).unwrap()) };
     tokio::spawn(telling).await.unwrap();
@@ -468,14 +404,13 @@ async fn node_listens_before_snapshot_store_is_open() {
     let builder = Node::builder(file.path()).journal(view.clone());
     let started = builder.replicas(wires.end(view.me), |_| [].into()).start().await;
     assert!(started.is_err(), "the snapshot store cannot be opened under a regular file");
-    assert!(wires.is_listening(view.me, duractor_journal::transport::Channel::Entities));
+    assert!(wires.is_listening(view.me, Channel::Entities));
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_owner_remembers_requests_beyond_dedup_count() {
     let three =
-        ThreeNodes::start_with(EntitySettings::default().dedup_count(2).snapshot_every(4)).await;
-    three.elect(0).await;
+        start_with(EntitySettings::default().dedup_count(2).snapshot_every(4)).await.led().await;
     let one = account(&three.nodes[2], "a");
     let add = |n: i64| one.ask(Add { by: 1 }).request_id(request(&format!("r{n}")));
     for n in 1..=10 {

@@ -1,37 +1,13 @@
 //! Tests of scheduled tasks: each occurrence runs once, despite node failures.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use duractor::Schedule;
 
-use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
-    },
-    time::Duration,
-};
-
-use duractor::{Env, Node, NodeBuilder, NodeError, Occurrence, Schedule, Timestamp};
-use duractor_journal::{JournalError, env::Clock};
-use tokio::time::{Instant, sleep};
-
-use crate::common::{
-    group::{Group, View},
-    *,
-};
+use crate::common::*;
 
 /// 2001-09-09 01:46:40 UTC, 20 s before the start of a minute.
 const START: u64 = 1_000_000_000_000;
 const FIRST: u64 = START + 20_000;
 const MINUTE: u64 = 60_000;
-
-/// A wall clock that follows Tokio's clock, plus an offset in milliseconds.
-struct WallClock(Instant, AtomicU64);
-
-impl Clock for WallClock {
-    fn now(&self) -> Timestamp {
-        Timestamp(START + self.0.elapsed().as_millis() as u64 + self.1.load(SeqCst))
-    }
-}
 
 /// Record of the runs.
 #[derive(Default)]
@@ -58,7 +34,7 @@ impl Seen {
         let minute = (occurrence.at().0 - FIRST) / MINUTE;
         assert_eq!(occurrence.id(), format!("each-minute@{}", FIRST + minute * MINUTE));
         self.begun.lock().unwrap().push((node, minute, occurrence.token()));
-        sleep(Duration::from_secs(10)).await;
+        sleep(secs(10)).await;
         if self.fails.load(SeqCst) {
             return Err("planted".to_owned());
         }
@@ -87,7 +63,7 @@ struct Test {
 
 impl Test {
     fn new() -> Self {
-        Self { seen: Arc::default(), clock: Arc::new(WallClock(Instant::now(), AtomicU64::new(0))) }
+        Self { seen: Arc::default(), clock: WallClock::starting_at(START) }
     }
 
     async fn start(&self, builder: NodeBuilder, node: u32, schedule: Schedule) -> Node {
@@ -96,13 +72,13 @@ impl Test {
             let seen = seen.clone();
             async move { Ok(seen.run(node, occurrence).await?) }
         };
-        let env = Env { clock: self.clock.clone(), ..Env::production() };
+        let env = env_with(self.clock.clone());
         builder.env(env).scheduled("each-minute", schedule, run).start().await.unwrap()
     }
 
     /// Waits until `seconds` after the first occurrence.
     async fn until(&self, seconds: u64) {
-        tokio::time::sleep_until(self.clock.0 + Duration::from_secs(20 + seconds)).await;
+        tokio::time::sleep_until(self.clock.start + secs(20 + seconds)).await;
     }
 }
 
@@ -138,9 +114,7 @@ async fn handoff_neither_loses_nor_duplicates_occurrences() {
     test.until(315).await;
     assert_eq!(test.seen.done(), [0, 1, 2, 3, 4, 5]);
     assert!(test.seen.tokens_rise(), "{:?}", test.seen.begun.lock().unwrap());
-    for node in nodes {
-        finish(node).await;
-    }
+    finish_all(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -194,7 +168,7 @@ async fn occurrence_finishing_during_shutdown_is_recorded() {
 #[tokio::test(start_paused = true)]
 async fn missed_occurrences_can_be_skipped() {
     let (test, world) = (Test::new(), World::new());
-    let schedule = || each_minute().skip_missed(Duration::from_secs(15));
+    let schedule = || each_minute().skip_missed(secs(15));
     let node = test.start(world.builder(), 1, schedule()).await;
     test.until(15).await;
     node.kill().await;
@@ -219,7 +193,7 @@ async fn awaited_occurrence_is_not_skipped() {
     let node = test.start(world.builder(), 1, schedule).await;
     test.until(58).await;
     // The next occurrence is already past when the clock is next read.
-    test.clock.1.store(4_000, SeqCst);
+    test.clock.ahead_ms.store(4_000, SeqCst);
     test.until(75).await;
     assert_eq!(test.seen.done(), [0, 1]);
     finish(node).await;
@@ -233,10 +207,8 @@ async fn failed_occurrence_is_retried_until_next_is_due() {
     test.until(65).await;
     let failed = test.seen.begun().iter().filter(|(_, minute)| *minute == 0).count();
     assert!(failed > 3, "{:?}", test.seen.begun());
-    assert!(
-        test.seen.tokens_rise(),
-        "tokens also increase within one run of the schedule's singleton"
-    );
+    let tokens_rise = test.seen.tokens_rise();
+    assert!(tokens_rise, "tokens also increase within one run of the schedule's singleton");
     test.seen.fails.store(false, SeqCst);
     test.until(135).await;
     assert_eq!(test.seen.done().last(), Some(&2));
@@ -266,8 +238,7 @@ async fn invalid_schedules_are_rejected() {
     let error = world.builder().scheduled("n", "0 25 * * *", idle).start().await.err().unwrap();
     assert!(matches!(&error, NodeError::InvalidSchedule { name, .. } if name == "n"), "{error}");
     let twice = world.builder().scheduled("n", "@daily", idle).scheduled("n", "@daily", idle);
-    let error = twice.start().await.err().unwrap();
-    assert!(matches!(error, NodeError::DuplicateSingleton { .. }), "{error}");
+    assert_err!(twice.start().await, NodeError::DuplicateSingleton { .. });
 }
 
 #[tokio::test(start_paused = true)]
@@ -280,8 +251,7 @@ async fn schedule_runs_in_its_time_zone() {
     finish(node).await;
     let schedule = Schedule::cron("@daily").time_zone("Asia/Atlantis");
     let builder = World::new().builder().scheduled("n", schedule, async |_: Occurrence| Ok(()));
-    let error = builder.start().await.err().unwrap();
-    assert!(matches!(&error, NodeError::UnknownTimeZone { name, .. } if name == "n"), "{error}");
+    assert_err!(builder.start().await, NodeError::UnknownTimeZone { name, .. } if name == "n");
 }
 
 /// Cause: if an occurrence's completion could not be recorded, as on a full disk, its singleton was
@@ -289,12 +259,11 @@ async fn schedule_runs_in_its_time_zone() {
 /// the completion.
 #[tokio::test(start_paused = true)]
 async fn completed_occurrence_is_not_rerun_on_full_disk() {
-    let (test, group) = (Test::new(), Group::new());
-    let view = View::new(&group, 1);
-    group.elect(Some(&view), &[&view]);
+    let test = Test::new();
+    let view = View::leading();
     let node = test.start(view.builder(), 1, each_minute()).await;
     test.until(5).await;
-    view.fail_writes(Some(JournalError::DiskFull { message: "planted".into() }));
+    view.fail_writes(Some(disk_full()));
     test.until(35).await;
     assert_eq!((test.seen.begun(), test.seen.done()), (vec![(1, 0)], vec![0]));
     view.fail_writes(None);
@@ -313,9 +282,9 @@ async fn schedule_blocked_by_clock_jump_can_be_reset() {
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(15).await;
     assert!(!node.reset_schedule("each-minute").await.unwrap(), "no reset is needed yet");
-    test.clock.1.store(60 * MINUTE, SeqCst);
+    test.clock.ahead_ms.store(60 * MINUTE as i64, SeqCst);
     test.until(45).await;
-    test.clock.1.store(0, SeqCst);
+    test.clock.ahead_ms.store(0, SeqCst);
     test.until(135).await;
     assert_eq!(test.seen.done(), [0, 60], "the second and third occurrences are blocked");
     assert!(node.reset_schedule("each-minute").await.unwrap());
@@ -333,9 +302,9 @@ async fn schedule_failing_during_clock_jump_can_be_reset() {
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(15).await;
     test.seen.fails.store(true, SeqCst);
-    test.clock.1.store(60 * MINUTE, SeqCst);
+    test.clock.ahead_ms.store(60 * MINUTE as i64, SeqCst);
     test.until(45).await;
-    test.clock.1.store(0, SeqCst);
+    test.clock.ahead_ms.store(0, SeqCst);
     test.until(75).await;
     test.seen.fails.store(false, SeqCst);
     assert!(node.reset_schedule("each-minute").await.unwrap());

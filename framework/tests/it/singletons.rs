@@ -1,24 +1,6 @@
 //! Tests of cluster singletons: where they run, and what moves or stops them.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
-    time::Duration,
-};
-
-use duractor::{Node, NodeError, Singleton};
-use duractor_journal::JournalError;
-use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep};
-
-use crate::common::{
-    group::{Group, View},
-    *,
-};
+use crate::common::*;
 
 /// Record of a singleton's runs.
 #[derive(Default)]
@@ -63,7 +45,7 @@ async fn start(view: &Arc<View>, node: u32, seen: &Arc<Seen>) -> Node {
             assert!(singleton.is_current());
             singleton.ending().await;
             // Simulate cleanup that takes a while.
-            sleep(Duration::from_secs(1)).await;
+            sleep(secs(1)).await;
             Ok(())
         }
     };
@@ -88,14 +70,14 @@ impl Pair {
 
     async fn elect(&self, leader: usize) {
         self.group.elect(Some(&self.views[leader]), &[&self.views[0], &self.views[1]]);
-        sleep(Duration::from_millis(20)).await;
+        sleep(millis(20)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn singleton_runs_on_its_shard_owner() {
     let pair = Pair::start().await;
-    sleep(Duration::from_secs(1)).await;
+    sleep(secs(1)).await;
     assert!(pair.seen.runs().is_empty(), "the shard has no owner yet");
     for leader in [0, 1, 0, 1] {
         pair.elect(leader).await;
@@ -105,9 +87,7 @@ async fn singleton_runs_on_its_shard_owner() {
     assert_eq!(pair.seen.max_concurrent.load(SeqCst), 1, "runs must not overlap");
     let tokens: Vec<u64> = pair.seen.runs().iter().map(|(_, token)| *token).collect();
     assert!(tokens.windows(2).all(|two| two[0] < two[1]), "tokens must increase: {tokens:?}");
-    for node in pair.nodes {
-        finish(node).await;
-    }
+    finish_all(pair.nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,7 +97,7 @@ async fn shutdown_waits_for_singleton_to_finish() {
     let began = Instant::now();
     pair.nodes[0].shutdown().await;
     assert_eq!(pair.seen.running.load(SeqCst), 0);
-    assert!(began.elapsed() >= Duration::from_secs(1));
+    assert!(began.elapsed() >= secs(1));
     pair.elect(1).await;
     assert_eq!(pair.seen.runs().last().unwrap().0, 2);
     assert_eq!(pair.seen.max_concurrent.load(SeqCst), 1);
@@ -129,7 +109,7 @@ async fn killed_node_drops_its_singleton() {
     let pair = Pair::start().await;
     pair.elect(0).await;
     pair.nodes[0].kill().await;
-    sleep(Duration::from_millis(20)).await;
+    sleep(millis(20)).await;
     assert_eq!(pair.seen.running.load(SeqCst), 0);
     pair.elect(1).await;
     assert_eq!((pair.seen.running.load(SeqCst), pair.seen.max_concurrent.load(SeqCst)), (1, 1));
@@ -165,14 +145,14 @@ async fn finished_singleton_is_restarted() {
     let builder = view.builder().register(Account::default());
     let node = builder.singleton("worker", run).start().await.unwrap();
     group.elect(Some(&view), &[&view]);
-    sleep(Duration::from_millis(50)).await;
+    sleep(millis(50)).await;
     assert_eq!(seen.runs().len(), 1);
     for (after, runs) in [(100, 2), (200, 3), (400, 4), (5_000, 4)] {
-        sleep(Duration::from_millis(after)).await;
+        sleep(millis(after)).await;
         assert_eq!(seen.runs().len(), runs);
     }
     assert!(seen.runs().windows(2).all(|two| two[0].1 < two[1].1), "{:?}", seen.runs());
-    assert_eq!(account(&node, "a").ask(Get {}).await.unwrap(), 1);
+    assert_eq!(total(&node, "a").await, 1);
     finish(node).await;
 }
 
@@ -182,8 +162,7 @@ async fn names_are_checked() {
     let idle = |_: Singleton| std::future::ready(Ok(()));
     let twice = world.builder().singleton("a", idle).singleton("a", idle).start().await;
     assert!(matches!(twice, Err(NodeError::DuplicateSingleton { name }) if name == "a"));
-    let nameless = world.builder().singleton("", idle).start().await;
-    assert!(matches!(nameless, Err(NodeError::InvalidId(_))));
+    assert_err!(world.builder().singleton("", idle).start().await, NodeError::InvalidId(_));
 }
 
 #[tokio::test(start_paused = true)]
@@ -199,7 +178,7 @@ async fn singleton_runs_on_single_node() {
         }
     };
     let node = world.builder().singleton("worker", run).start().await.unwrap();
-    sleep(Duration::from_millis(5)).await;
+    sleep(millis(5)).await;
     assert_eq!(seen.running.load(SeqCst), 1);
     assert!(seen.runs()[0].1 >= 1);
     finish(node).await;
@@ -224,11 +203,10 @@ async fn workers_spread_over_shards_and_shard_workers_run_once_per_shard() {
         }
     }
     let (mail, each) = (Running::default(), Running::default());
-    let view = View::new(&Group::new(), 1);
-    view.group.elect(Some(&view), &[&view]);
+    let view = View::leading();
     let builder = view.builder().workers("mail", 6, work(&mail)).shard_workers("each", work(&each));
     let node = builder.start().await.unwrap();
-    sleep(Duration::from_millis(50)).await;
+    sleep(millis(50)).await;
     let mut mail = mail.lock().unwrap().clone();
     mail.sort();
     let names: Vec<_> = mail.iter().map(|(name, index, _)| format!("{name}/{index}")).collect();
@@ -249,9 +227,8 @@ async fn workers_spread_over_shards_and_shard_workers_run_once_per_shard() {
 /// node. Fix: it is stopped as if the shard had been lost.
 #[tokio::test(start_paused = true)]
 async fn node_with_failed_log_runs_no_singleton() {
-    let (group, seen) = (Group::new(), Arc::new(Seen::default()));
-    let view = View::new(&group, 1);
-    group.elect(Some(&view), &[&view]);
+    let seen = Arc::new(Seen::default());
+    let view = View::leading();
     let runs = seen.clone();
     let run = move |singleton: Singleton| {
         let running = Running::begin(&runs, 1, &singleton);
@@ -262,11 +239,11 @@ async fn node_with_failed_log_runs_no_singleton() {
     };
     let builder = view.builder().register(Account::default()).singleton("worker", run);
     let node = builder.start().await.unwrap();
-    sleep(Duration::from_millis(20)).await;
+    sleep(millis(20)).await;
     assert_eq!(seen.running.load(SeqCst), 1);
     view.fail_writes(Some(JournalError::Failed { cause: "planted".into() }));
     account(&node, "a").ask(Add { by: 1 }).await.unwrap_err();
-    sleep(Duration::from_millis(20)).await;
+    sleep(millis(20)).await;
     assert_eq!(seen.running.load(SeqCst), 0);
     node.kill().await;
 }

@@ -1,45 +1,42 @@
 //! Tests that snapshots are taken and used, and are never trusted more than the events.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{sync::Arc, time::Duration};
-
-use duractor::{
-    AskError, Context, DurableState, Effect, EntityId, EntitySettings, Handle, Journal, Replace,
-    SnapshotStore, Timestamp,
-};
-use duractor_journal::JournalError;
-use duractor_snapshot::{Criteria, MemorySnapshots, Retention, Saved, Snapshot, SnapshotError};
-use futures_util::future::BoxFuture;
-use tokio::sync::Notify;
-
 use crate::common::*;
 
 async fn wait() {
-    tokio::time::sleep(Duration::from_millis(10)).await;
+    sleep(millis(10)).await;
 }
 
 fn every_five() -> EntitySettings {
     EntitySettings::default().snapshot_every(5)
 }
 
+async fn add(account: &EntityRef<Account>, times: usize) {
+    for _ in 0..times {
+        account.ask(Add { by: 1 }).await.unwrap();
+    }
+}
+
+/// Like [`add`], but lets the snapshots finish after each command.
+async fn add_slowly(account: &EntityRef<Account>, times: usize) {
+    for _ in 0..times {
+        add(account, 1).await;
+        wait().await;
+    }
+}
+
 async fn newest(world: &World, key: &str) -> Option<u64> {
-    let id = duractor::EntityId::new("account", key).unwrap();
+    let id = EntityId::new("account", key).unwrap();
     world.snapshots.load(&id, Criteria::ALL).await.unwrap().map(|s| s.seq.0)
 }
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_are_taken_after_commit_and_used_for_recovery() {
-    let world = World::new();
-    let node = world.start_with(every_five()).await;
-    let one = account(&node, "one");
-    for _ in 0..4 {
-        one.ask(Add { by: 1 }).await.unwrap();
-    }
+    let (world, node, one) = one_account_with(every_five()).await;
+    add(&one, 4).await;
     wait().await;
     assert_eq!(newest(&world, "one").await, None);
     world.journal.hold();
-    let add = tokio::spawn(std::future::IntoFuture::into_future(one.ask(Add { by: 1 })));
+    let add = spawn_ask(one.ask(Add { by: 1 }));
     wait().await;
     assert_eq!(newest(&world, "one").await, None, "the fifth event is not committed");
     world.journal.release();
@@ -48,18 +45,13 @@ async fn snapshots_are_taken_after_commit_and_used_for_recovery() {
     assert_eq!(newest(&world, "one").await, Some(5));
     one.ask(AddMany { each: vec![1; 7] }).await.unwrap().unwrap();
     wait().await;
-    assert_eq!(
-        newest(&world, "one").await,
-        Some(12),
-        "the snapshot is taken at the end of the batch"
-    );
+    let taken_at = newest(&world, "one").await;
+    assert_eq!(taken_at, Some(12), "the snapshot is taken at the end of the batch");
     one.ask(Add { by: 1 }).await.unwrap();
     node.kill().await;
 
     // Only events after the snapshot are replayed, so earlier ones may be deleted.
-    let id = one.id();
-    let epoch = world.journal.claim(id.shard(4)).await.unwrap();
-    world.journal.delete_to(id, seq(12), epoch).await.unwrap();
+    world.delete_to(one.id(), 12).await;
     let node = world.start_with(every_five()).await;
     let one = account(&node, "one");
     assert_eq!(one.ask(Get {}).await.unwrap(), 13);
@@ -77,15 +69,13 @@ async fn snapshot_is_taken_after_long_replay() {
     for (key, events) in [("long", 7), ("short", 4)] {
         account(&node, key).ask(AddMany { each: vec![1; events] }).await.unwrap().unwrap();
     }
-    node.kill().await;
-    let node = world.start_with(every_five().delete_events(true)).await;
+    let node = world.restart_with(&node, every_five().delete_events(true)).await;
     for (key, total, snapshot) in [("long", 7, Some(7)), ("short", 4, None)] {
         assert_eq!(account(&node, key).ask(Get {}).await.unwrap(), total);
         wait().await;
         assert_eq!(newest(&world, key).await, snapshot, "{key}");
     }
-    node.kill().await;
-    let node = world.start_with(every_five()).await;
+    let node = world.restart_with(&node, every_five()).await;
     assert_eq!(account(&node, "long").ask(Add { by: 1 }).await.unwrap(), 8);
     finish(node).await;
 }
@@ -114,13 +104,9 @@ async fn snapshot_requested_by_replayed_event_is_taken() {
 /// batch.
 #[tokio::test(start_paused = true)]
 async fn snapshot_of_rejected_batch_is_discarded() {
-    let world = World::new();
-    let node = world.start_with(every_five()).await;
-    let one = account(&node, "one");
-    for _ in 0..4 {
-        one.ask(Add { by: 1 }).await.unwrap();
-    }
-    world.journal.fail_appends(1, JournalError::DiskFull { message: "planted".into() });
+    let (world, node, one) = one_account_with(every_five()).await;
+    add(&one, 4).await;
+    world.journal.fail_appends(1, disk_full());
     one.ask(Add { by: 100 }).await.unwrap_err();
     wait().await;
     assert_eq!(newest(&world, "one").await, None);
@@ -128,53 +114,36 @@ async fn snapshot_of_rejected_batch_is_discarded() {
     assert_eq!(one.ask(Add { by: 1 }).await.unwrap(), 5);
     wait().await;
     assert_eq!(newest(&world, "one").await, Some(5));
-    node.kill().await;
-    let node = world.start_with(every_five()).await;
-    assert_eq!(account(&node, "one").ask(Get {}).await.unwrap(), 5);
+    let node = world.restart_with(&node, every_five()).await;
+    assert_eq!(total(&node, "one").await, 5);
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn undecodable_snapshot_falls_back_to_older_one() {
-    let world = World::new();
-    let node = world.start_with(every_five()).await;
-    let one = account(&node, "one");
-    for _ in 0..11 {
-        one.ask(Add { by: 1 }).await.unwrap();
-        wait().await;
-    }
+    let (world, node, one) = one_account_with(every_five()).await;
+    add_slowly(&one, 11).await;
     node.kill().await;
     let damage = |seq, state: &'static [u8]| {
         let entity = one.id().clone();
-        let bad = Snapshot {
-            entity,
-            seq,
-            timestamp: Timestamp(0),
-            schema_version: 1,
-            state: state.into(),
-        };
+        let state = state.into();
+        let bad = Snapshot { entity, seq, timestamp: Timestamp(0), schema_version: 1, state };
         world.snapshots.save(vec![bad], Retention::All)
     };
     damage(seq(10), &[1, 0, 1, 2, 3, 4, 5, 6]).await.unwrap();
     let node = world.start_with(every_five()).await;
-    assert_eq!(account(&node, "one").ask(Get {}).await.unwrap(), 11);
+    assert_eq!(total(&node, "one").await, 11);
     node.kill().await;
     damage(seq(5), &[]).await.unwrap();
     let node = world.start_with(every_five()).await;
-    assert_eq!(
-        account(&node, "one").ask(Get {}).await.unwrap(),
-        11,
-        "the entity recovers from the events alone"
-    );
+    assert_eq!(total(&node, "one").await, 11, "the entity recovers from the events alone");
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn events_are_deleted_below_oldest_kept_snapshot() {
-    let world = World::new();
     let settings = every_five().keep_snapshots(2).delete_events(true);
-    let node = world.start_with(settings.clone()).await;
-    let one = account(&node, "one");
+    let (world, node, one) = one_account_with(settings.clone()).await;
     let mut deleted = Vec::new();
     for _ in 0..16 {
         one.ask(Add { by: 1 }).await.unwrap();
@@ -182,55 +151,39 @@ async fn events_are_deleted_below_oldest_kept_snapshot() {
         deleted.push(world.journal.head(one.id()).await.unwrap().deleted_to.0);
     }
     assert_eq!(deleted, [0, 0, 0, 0, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 10, 10]);
-    node.kill().await;
-    let node = world.start_with(settings.clone()).await;
-    assert_eq!(account(&node, "one").ask(Get {}).await.unwrap(), 16);
+    let node = world.restart_with(&node, settings.clone()).await;
+    assert_eq!(total(&node, "one").await, 16);
     node.kill().await;
 
     // With all snapshots and the first ten events lost, the state cannot be rebuilt.
     world.snapshots.delete(one.id(), Criteria::ALL).await.unwrap();
     let node = world.start_with(settings).await;
-    let error = account(&node, "one").ask(Get {}).await.unwrap_err();
-    assert!(matches!(error, AskError::Quarantined { .. }), "{error}");
+    assert_err!(account(&node, "one").ask(Get {}).await, AskError::Quarantined { .. });
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn gap_right_after_snapshot_is_detected() {
-    let world = World::new();
-    let node = world.start_with(every_five()).await;
-    let one = account(&node, "one");
-    for _ in 0..7 {
-        one.ask(Add { by: 1 }).await.unwrap();
-    }
+    let (world, node, one) = one_account_with(every_five()).await;
+    add(&one, 7).await;
     wait().await;
     assert_eq!(newest(&world, "one").await, Some(5));
     node.kill().await;
-    let epoch = world.journal.claim(one.id().shard(4)).await.unwrap();
-    world.journal.delete_to(one.id(), seq(6), epoch).await.unwrap();
+    world.delete_to(one.id(), 6).await;
     let node = world.start_with(every_five()).await;
-    let error = account(&node, "one").ask(Get {}).await.unwrap_err();
-    assert!(matches!(error, AskError::Quarantined { .. }), "{error}");
+    assert_err!(account(&node, "one").ask(Get {}).await, AskError::Quarantined { .. });
     finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_event_is_deleted_if_snapshot_was_not_saved() {
-    let world = World::new();
     let settings = every_five().keep_snapshots(1).delete_events(true);
-    let node = world.start_with(settings).await;
-    let one = account(&node, "one");
+    let (world, node, one) = one_account_with(settings).await;
     world.snapshots.shutdown().await;
-    for _ in 0..7 {
-        one.ask(Add { by: 1 }).await.unwrap();
-        wait().await;
-    }
+    add_slowly(&one, 7).await;
     assert_eq!(world.journal.head(one.id()).await.unwrap().deleted_to, seq(0));
     world.snapshots.reopen();
-    for _ in 0..5 {
-        one.ask(Add { by: 1 }).await.unwrap();
-        wait().await;
-    }
+    add_slowly(&one, 5).await;
     assert_eq!(world.journal.head(one.id()).await.unwrap().deleted_to, seq(10));
     finish(node).await;
 }
@@ -298,7 +251,7 @@ async fn entity_can_recover_while_its_snapshot_is_being_saved() {
     for (before, total) in (0..3).zip(1..) {
         assert_eq!(one.ask(AddAndLeave { by: 1 }).await.unwrap(), total);
         wait().await;
-        assert_eq!(node.active_entity_count::<Account>().unwrap(), 0);
+        assert_eq!(active::<Account>(&node), 0);
         assert_eq!(deleted().await, before, "the snapshot is not saved yet");
         assert_eq!(one.ask(Get {}).await.unwrap(), total);
         assert_eq!(deleted().await, before + 1, "the snapshot was saved during recovery");
@@ -309,10 +262,8 @@ async fn entity_can_recover_while_its_snapshot_is_being_saved() {
 /// An entity that requests a snapshot whenever its state is empty.
 struct Session;
 
-#[derive(duractor::Command)]
-#[command(reply = ())]
-struct Close {
-    leave: bool,
+commands! {
+    struct Close { leave: bool } -> ();
 }
 
 impl DurableState for Session {
@@ -360,17 +311,13 @@ async fn snapshot_requested_during_save_is_taken_later() {
 
 #[tokio::test(start_paused = true)]
 async fn snapshot_of_other_state_version_is_not_decoded_as_current() {
-    let world = World::new();
-    let node = world.start_with(every_five()).await;
-    let one = account(&node, "one");
-    for _ in 0..5 {
-        one.ask(Add { by: 1 }).await.unwrap();
-    }
+    let (world, node, one) = one_account_with(every_five()).await;
+    add(&one, 5).await;
     wait().await;
     node.kill().await;
     // `upgrade_state` accepts nothing here, so the entity must recover from its events.
     let node = world.start_with(every_five().state_version(2)).await;
-    assert_eq!(account(&node, "one").ask(Get {}).await.unwrap(), 5);
+    assert_eq!(total(&node, "one").await, 5);
     finish(node).await;
 }
 
@@ -395,7 +342,6 @@ async fn lagging_replica_serves_reads_from_snapshot() {
     let error = one.ask(Get {}).expected_revision(seq(4)).stale().await.unwrap_err();
     assert!(matches!(error, AskError::RevisionMismatch { .. }), "{error}");
     // An owner must have all events.
-    let error = one.ask(Get {}).await.unwrap_err();
-    assert!(matches!(error, AskError::Quarantined { .. }), "{error}");
+    assert_err!(one.ask(Get {}).await, AskError::Quarantined { .. });
     node.kill().await;
 }

@@ -3,26 +3,12 @@
 //! Cause: leases were timed only by the monotonic clock, which stops during a suspend. Consequence:
 //! a resumed node acted on leases that other nodes had taken over. Fix: suspended time counts too.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+use std::pin::pin;
 
-use std::{
-    pin::pin,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use crate::common::*;
 
-use duractor::{CoordinationError, Env, Guard, LeaderError, Node, SessionOptions, Singleton};
-use duractor_journal::{Timestamp, env::Clock};
-use futures_util::FutureExt;
-use tokio::{
-    sync::{Notify, mpsc},
-    time::{sleep, timeout},
-};
-
-use crate::common::group::{Group, View};
-
-const TTL: Duration = Duration::from_secs(100);
-const SOON: Duration = Duration::from_secs(1);
+const TTL: Duration = secs(100);
+const SOON: Duration = secs(1);
 
 /// A clock of a machine that the test suspends. Tokio's clock does not advance meanwhile.
 #[derive(Default)]
@@ -55,8 +41,7 @@ struct Machine {
 
 impl Machine {
     async fn start() -> Self {
-        let view = View::new(&Group::new(), 1);
-        view.group.elect(Some(&view), &[&view]);
+        let view = View::leading();
         Self::on(view).await
     }
 
@@ -78,7 +63,7 @@ impl Machine {
                 }
             }
         };
-        let builder = view.builder().env(Env { clock: clock.clone(), ..Env::production() });
+        let builder = view.builder().env(env_with(clock.clone()));
         let node = builder.singleton("worker", run).start().await.unwrap();
         Self { node, view, clock, next_step, steps }
     }
@@ -186,8 +171,7 @@ async fn resumed_leader_work_takes_no_further_step() {
         machine.suspend_and_depose();
         tokio::task::yield_now().await;
     };
-    let ran = machine.node.leader().run_if_leader(work).await;
-    assert!(matches!(ran, Err(LeaderError::LeadershipLost)), "{ran:?}");
+    assert_err!(machine.node.leader().run_if_leader(work).await, LeaderError::LeadershipLost);
     machine.finish().await;
 }
 

@@ -1,64 +1,55 @@
 //! Tests of transactions: commands on several entities that are executed atomically.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{sync::Arc, time::Duration};
-
-use duractor::{
-    AskError, CommitStatus, EntityRef, EntitySettings, Node, RequestId, Transaction,
-    TransactionError, TransactionReplies,
-};
-use duractor_journal::{Journal, JournalError, Member, MemoryJournal, ShardId};
-use duractor_snapshot::MemorySnapshots;
-use tokio::{task::JoinHandle, time::Instant};
+use duractor::{Transaction, TransactionReplies};
 
 use crate::common::{
-    self,
-    group::{Group, SHARDS, View, Wires},
-    purse::*,
-    request, seq,
+    group::SHARDS,
+    purse::{Look, Move, MoveAndRemind, MoveLater, Need, Purse, UNWRITABLE_AMOUNT},
+    *,
 };
 
-const SECOND: Duration = Duration::from_secs(1);
-
-struct World {
-    journal: Arc<MemoryJournal>,
-    snapshots: Arc<MemorySnapshots>,
+async fn start(world: &World) -> Node {
+    start_with(world, EntitySettings::default()).await
 }
 
-impl World {
-    fn new() -> Self {
-        let limits = duractor_journal::Limits::default();
-        let journal = MemoryJournal::new(SHARDS, limits);
-        Self { journal, snapshots: Arc::new(MemorySnapshots::new()) }
-    }
-
-    async fn start(&self) -> Node {
-        self.start_with(EntitySettings::default()).await
-    }
-
-    async fn start_with(&self, settings: EntitySettings) -> Node {
-        let builder = Node::builder("not used").journal(self.journal.clone());
-        let builder = builder.snapshots(self.snapshots.clone());
-        builder.register(Purse { settings }).start().await.unwrap()
-    }
+async fn start_with(world: &World, settings: EntitySettings) -> Node {
+    world.builder().register(Purse { settings }).start().await.unwrap()
 }
 
-/// Returns `n` purses, all on one shard if `together`, otherwise each on a different shard.
-fn purses(node: &Node, together: bool, n: usize) -> Vec<EntityRef<Purse>> {
-    let all = (0..).map(|key| node.entity::<Purse>(&format!("p{key}")).unwrap());
-    let mut found: Vec<EntityRef<Purse>> = Vec::new();
-    for purse in all {
-        let shard = purse.id().shard(SHARDS);
-        let fits = found.iter().all(|other| (other.id().shard(SHARDS) == shard) == together);
-        if fits {
-            found.push(purse);
-        }
-        if found.len() == n {
-            break;
-        }
-    }
-    found
+/// Returns `N` purses, all on one shard if `together`, otherwise each on a different shard.
+fn purses<const N: usize>(node: &Node, together: bool) -> [EntityRef<Purse>; N] {
+    let mut all = (0..).map(|key| node.entity::<Purse>(&format!("p{key}")).unwrap());
+    let mut shards = Vec::new();
+    std::array::from_fn(|_| {
+        let fits = |shard: ShardId| shards.iter().all(|other| (*other == shard) == together);
+        let purse = all.find(|purse| fits(purse.id().shard(SHARDS))).unwrap();
+        shards.push(purse.id().shard(SHARDS));
+        purse
+    })
+}
+
+/// Returns two purses, after depositing `amount` in the first.
+async fn funded_purses(node: &Node, together: bool, amount: i64) -> [EntityRef<Purse>; 2] {
+    let [a, b] = purses(node, together);
+    a.ask(Move { by: amount }).await.unwrap().unwrap();
+    [a, b]
+}
+
+type Fixture = (World, Node, EntityRef<Purse>, EntityRef<Purse>);
+
+/// Starts a node in a new world, with two [`funded_purses`].
+async fn funded(together: bool, amount: i64) -> Fixture {
+    let world = World::new();
+    let node = start(&world).await;
+    let [a, b] = funded_purses(&node, together, amount).await;
+    (world, node, a, b)
+}
+
+/// Like [`funded`], but the second purse is in memory too.
+async fn funded_and_active(together: bool, amount: i64) -> Fixture {
+    let (world, node, a, b) = funded(together, amount).await;
+    content(&b).await;
+    (world, node, a, b)
 }
 
 fn transfer(
@@ -80,9 +71,7 @@ async fn start_with_writes_held(
 ) -> JoinHandle<Result<TransactionReplies, TransactionError>> {
     world.journal.hold();
     let running = tokio::spawn(transaction.run());
-    for _ in 0..100 {
-        tokio::task::yield_now().await;
-    }
+    yield_times(100).await;
     running
 }
 
@@ -94,8 +83,8 @@ async fn content(purse: &EntityRef<Purse>) -> i64 {
 async fn all_commands_execute_and_each_replies() {
     for together in [true, false] {
         let world = World::new();
-        let node = world.start().await;
-        let [a, b, c] = &purses(&node, together, 3)[..] else { panic!() };
+        let node = start(&world).await;
+        let [a, b, c] = &purses(&node, together);
         a.ask(Move { by: 10 }).await.unwrap().unwrap();
         let mut transaction = node.transaction();
         let (of_a, of_b) =
@@ -109,36 +98,32 @@ async fn all_commands_execute_and_each_replies() {
         node.kill().await;
 
         // After a restart, the committed state is there and the entities accept commands.
-        let node = world.start().await;
-        let [a, b, c] = &purses(&node, together, 3)[..] else { panic!() };
+        let node = start(&world).await;
+        let [a, b, c] = &purses(&node, together);
         assert_eq!((content(a).await, content(b).await, content(c).await), (6, 4, 0));
         transfer(&node, a, c, 6).run().await.unwrap();
         assert_eq!((content(a).await, content(b).await, content(c).await), (0, 4, 6));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn single_shard_transaction_is_one_log_entry() {
-    let world = World::new();
-    let node = world.start().await;
-    let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
-    a.ask(Move { by: 10 }).await.unwrap().unwrap();
-    content(b).await;
+    let (world, node, ref a, ref b) = funded_and_active(true, 10).await;
     let running = start_with_writes_held(&world, transfer(&node, a, b, 4)).await;
     assert_eq!(world.journal.held(), 1, "both entities share one write");
     world.journal.release();
     running.await.unwrap().unwrap();
     assert_eq!((content(a).await, content(b).await), (6, 4));
-    common::finish(node).await;
+    finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn veto_aborts_all_and_reports_entity_and_reply() {
     for together in [true, false] {
         let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
+        let node = start(&world).await;
+        let [a, b] = &purses(&node, together);
         b.ask(Move { by: 3 }).await.unwrap().unwrap();
         let error = transfer(&node, b, a, 5).run().await.unwrap_err();
         assert_eq!(error.commit_status(), CommitStatus::None);
@@ -149,7 +134,7 @@ async fn veto_aborts_all_and_reports_entity_and_reply() {
         assert_eq!((content(a).await, content(b).await), (0, 3));
         // Outside a transaction, the command gets the same reply.
         assert_eq!(b.ask(Move { by: -5 }).await.unwrap(), Err(3));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -158,49 +143,39 @@ async fn veto_aborts_all_and_reports_entity_and_reply() {
 #[tokio::test(start_paused = true)]
 async fn partial_transaction_is_never_visible() {
     for together in [true, false] {
-        let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
-        a.ask(Move { by: 10 }).await.unwrap().unwrap();
-        content(b).await;
+        let (world, node, ref a, ref b) = funded_and_active(together, 10).await;
         let running = start_with_writes_held(&world, transfer(&node, a, b, 4)).await;
         let (look_a, look_b) = (a.clone(), b.clone());
         let look = tokio::spawn(async move { (content(&look_a).await, content(&look_b).await) });
         let (add_b, late) = (b.clone(), b.clone());
         let add = tokio::spawn(async move { add_b.ask(Move { by: 1 }).await });
         let late = tokio::spawn(async move { late.ask(Look {}).timeout(SECOND / 100).await });
-        let late = late.await.unwrap().unwrap_err();
-        assert!(matches!(late, AskError::Timeout { .. }), "{late}");
+        assert_err!(late.await.unwrap(), AskError::Timeout { .. });
         assert!(!look.is_finished() && !add.is_finished());
         world.journal.release();
         running.await.unwrap().unwrap();
         assert_eq!(look.await.unwrap().0, 6);
         assert_eq!(add.await.unwrap().unwrap(), Ok(5));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn conflicting_transactions_do_not_wait_for_each_other() {
     for together in [true, false] {
-        let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
-        a.ask(Move { by: 10 }).await.unwrap().unwrap();
-        content(b).await;
+        let (world, node, ref a, ref b) = funded_and_active(together, 10).await;
         let first = start_with_writes_held(&world, transfer(&node, a, b, 4)).await;
         let second = transfer(&node, b, a, 1).with_generated_request_id().timeout(SECOND).run();
         let second = tokio::spawn(second);
         let third = tokio::spawn(transfer(&node, b, a, 1).run());
-        tokio::time::sleep(SECOND / 10).await;
+        sleep(SECOND / 10).await;
         world.journal.release();
-        let error = second.await.unwrap().unwrap_err();
-        assert!(matches!(error, TransactionError::Conflict { .. }), "{error}");
+        let error = assert_err!(second.await.unwrap(), TransactionError::Conflict { .. });
         assert_eq!(error.commit_status(), CommitStatus::None);
         first.await.unwrap().unwrap();
         third.await.unwrap().unwrap();
         assert_eq!((content(a).await, content(b).await), (7, 3));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -210,15 +185,11 @@ async fn conflicting_transactions_do_not_wait_for_each_other() {
 #[tokio::test(start_paused = true)]
 async fn unwritable_events_are_not_prepared() {
     for together in [true, false] {
-        let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
-        a.ask(Move { by: 1_000 }).await.unwrap().unwrap();
-        let error = transfer(&node, a, b, UNWRITABLE_AMOUNT).run().await.unwrap_err();
-        assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+        let (_world, node, ref a, ref b) = funded(together, 1_000).await;
+        assert_commit_status!(transfer(&node, a, b, UNWRITABLE_AMOUNT).run().await, None);
         transfer(&node, a, b, 400).run().await.unwrap();
         assert_eq!((content(a).await, content(b).await), (600, 400));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -228,40 +199,35 @@ async fn unwritable_events_are_not_prepared() {
 #[tokio::test(start_paused = true)]
 async fn retry_that_meets_first_attempt_has_unknown_outcome() {
     for together in [true, false] {
-        let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
-        a.ask(Move { by: 10 }).await.unwrap().unwrap();
-        content(b).await;
+        let (world, node, ref a, ref b) = funded_and_active(together, 10).await;
         let first =
             start_with_writes_held(&world, transfer(&node, a, b, 4).request_id(request("t"))).await;
         let second = transfer(&node, a, b, 4).request_id(request("t")).with_generated_request_id();
-        let error = second.timeout(SECOND / 20).run().await.unwrap_err();
-        assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+        assert_commit_status!(second.timeout(SECOND / 20).run().await, Unknown);
         world.journal.release();
         first.await.unwrap().unwrap();
         assert_eq!((content(a).await, content(b).await), (6, 4));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn timeout_can_be_unlimited() {
     let world = World::new();
-    let node = world.start().await;
-    let [a, b] = &purses(&node, false, 2)[..] else { panic!() };
+    let node = start(&world).await;
+    let [a, b] = &purses(&node, false);
     a.ask(Move { by: 10 }).timeout(Duration::MAX).await.unwrap().unwrap();
     transfer(&node, a, b, 4).timeout(Duration::MAX).run().await.unwrap();
     assert_eq!((content(a).await, content(b).await), (6, 4));
-    common::finish(node).await;
+    finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_transfers_preserve_the_total() {
     for together in [true, false] {
         let world = World::new();
-        let node = world.start().await;
-        let all = purses(&node, together, 3);
+        let node = start(&world).await;
+        let all = purses::<3>(&node, together);
         for purse in &all {
             purse.ask(Move { by: 100 }).await.unwrap().unwrap();
         }
@@ -277,27 +243,22 @@ async fn concurrent_transfers_preserve_the_total() {
             let total: i64 = tickets.iter().map(|ticket| done.reply(ticket).unwrap()).sum();
             assert_eq!(total, 300, "a partial transaction was visible");
         }
-        for running in running {
-            running.await.unwrap().unwrap();
-        }
+        all_succeed(running).await;
         let mut total = 0;
         for purse in &all {
             total += content(purse).await;
         }
         assert_eq!(total, 300);
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn retry_returns_original_replies() {
     for together in [true, false] {
-        let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
-        a.ask(Move { by: 5 }).await.unwrap().unwrap();
+        let (world, node, _, ref b) = funded(together, 5).await;
         let run = async |node: &Node, id: RequestId| {
-            let [a, b] = &purses(node, together, 2)[..] else { panic!() };
+            let [a, b] = &purses(node, together);
             let mut transfer = node.transaction().request_id(id);
             let of_a = transfer.ask(a, Move { by: -4 });
             let of_b = transfer.ask(b, Move { by: 4 });
@@ -306,22 +267,17 @@ async fn retry_returns_original_replies() {
         };
         assert_eq!(run(&node, request("t")).await.unwrap(), (Ok(1), Ok(4)));
         b.ask(Move { by: 1 }).await.unwrap().unwrap();
-        assert_eq!(
-            run(&node, request("t")).await.unwrap(),
-            (Ok(1), Ok(4)),
-            "a duplicate gets the original replies"
-        );
+        let replies = run(&node, request("t")).await.unwrap();
+        assert_eq!(replies, (Ok(1), Ok(4)), "a duplicate gets the original replies");
         node.kill().await;
-        let node = world.start().await;
+        let node = start(&world).await;
         assert_eq!(run(&node, request("t")).await.unwrap(), (Ok(1), Ok(4)));
         // An aborted transaction can be retried with the same ID.
-        let error = run(&node, request("u")).await.unwrap_err();
-        assert!(matches!(error, TransactionError::Vetoed(_)), "{error}");
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
-        a.ask(Move { by: 9 }).await.unwrap().unwrap();
+        assert_err!(run(&node, request("u")).await, TransactionError::Vetoed(_));
+        let [a, b] = &funded_purses(&node, together, 9).await;
         assert_eq!(run(&node, request("u")).await.unwrap(), (Ok(6), Ok(9)));
         assert_eq!((content(a).await, content(b).await), (6, 9));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -332,8 +288,8 @@ async fn retry_returns_original_replies() {
 async fn request_id_can_be_reused_for_other_entities() {
     for together in [true, false] {
         let world = World::new();
-        let node = world.start().await;
-        let [a, b, c, d] = &purses(&node, together, 4)[..] else { panic!() };
+        let node = start(&world).await;
+        let [a, b, c, d] = &purses(&node, together);
         for (from, to) in [(a, b), (c, d)] {
             from.ask(Move { by: 5 }).await.unwrap().unwrap();
             transfer(&node, from, to, 4).request_id(request("t")).run().await.unwrap();
@@ -347,7 +303,7 @@ async fn request_id_can_be_reused_for_other_entities() {
         let done = again.run().await.unwrap();
         assert_eq!((done.reply(&of_a).unwrap(), done.reply(&of_b).unwrap()), (Ok(1), Ok(4)));
         assert_eq!((content(a).await, content(b).await), (1, 4));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -368,18 +324,15 @@ async fn coordinators_are_passivated_quickly() {
             }
         })
     };
-    let world = World::new();
-    let node = world.start().await;
-    let [a, b] = &purses(&node, false, 2)[..] else { panic!() };
-    a.ask(Move { by: 100 }).await.unwrap().unwrap();
+    let (_world, node, ref a, ref b) = funded(false, 100).await;
     for _ in 0..100 {
         transfer(&node, a, b, 1).run().await.unwrap();
     }
-    tokio::time::sleep(2 * SECOND).await;
+    sleep(2 * SECOND).await;
     assert!(active().is_some_and(|active| active >= 1.0));
-    tokio::time::sleep(10 * SECOND).await;
+    sleep(10 * SECOND).await;
     assert!(active().is_some_and(|active| active < 1.0));
-    common::finish(node).await;
+    finish(node).await;
 }
 
 /// A transaction committed, its reply was lost, and the caller retried with the same ID. If a
@@ -388,8 +341,8 @@ async fn coordinators_are_passivated_quickly() {
 #[tokio::test(start_paused = true)]
 async fn read_only_participant_cannot_veto_committed_transaction() {
     let world = World::new();
-    let node = world.start().await;
-    let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
+    let node = start(&world).await;
+    let [a, b] = &purses(&node, true);
     b.ask(Move { by: 5 }).await.unwrap().unwrap();
     let run = async || {
         let mut buy = node.transaction().request_id(request("t"));
@@ -402,7 +355,7 @@ async fn read_only_participant_cannot_veto_committed_transaction() {
     b.ask(Move { by: -5 }).await.unwrap().unwrap();
     assert_eq!(run().await.unwrap(), (Ok(1), None), "the retry succeeds despite the veto");
     assert_eq!(content(a).await, 1);
-    common::finish(node).await;
+    finish(node).await;
 }
 
 /// Cause: on a single shard each entity remembers the request separately, and a busy one forgets it
@@ -415,9 +368,8 @@ async fn one_entity_remembering_the_request_is_enough() {
     for payer_forgets in [true, false] {
         let world = World::new();
         let settings = EntitySettings::default().dedup_count(2).dedup_min_age(Duration::ZERO);
-        let node = world.start_with(settings).await;
-        let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
-        a.ask(Move { by: 5 }).await.unwrap().unwrap();
+        let node = start_with(&world, settings).await;
+        let [a, b] = &funded_purses(&node, true, 5).await;
         let run = async || {
             let mut transfer = node.transaction().request_id(request("t"));
             let (of_a, of_b) = (transfer.ask(a, Move { by: -4 }), transfer.ask(b, Move { by: 4 }));
@@ -435,7 +387,7 @@ async fn one_entity_remembering_the_request_is_enough() {
         };
         assert_eq!(run().await.unwrap(), known);
         assert_eq!((content(a).await, content(b).await), held);
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -443,8 +395,8 @@ async fn one_entity_remembering_the_request_is_enough() {
 async fn invalid_transactions_are_rejected() {
     for together in [true, false] {
         let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
+        let node = start(&world).await;
+        let [a, b] = &purses(&node, together);
         let mut transaction = node.transaction();
         transaction.ask(a, Move { by: 1 });
         transaction.ask(b, MoveLater { by: 1 });
@@ -454,22 +406,19 @@ async fn invalid_transactions_are_rejected() {
         if !together {
             assert_eq!(&entity, b.id());
         }
-        let error = node.transaction().run().await.unwrap_err();
-        assert!(matches!(error, TransactionError::Invalid { .. }), "{error}");
+        assert_err!(node.transaction().run().await, TransactionError::Invalid { .. });
         let mut twice = node.transaction();
         twice.ask(a, Move { by: 1 });
         twice.ask(a, Look {});
-        let error = twice.run().await.unwrap_err();
-        assert!(matches!(error, TransactionError::Invalid { .. }), "{error}");
+        assert_err!(twice.run().await, TransactionError::Invalid { .. });
         assert_eq!((content(a).await, content(b).await), (0, 0));
         // A panic in a handler aborts the transaction, and the entity continues.
         let mut transaction = node.transaction();
         transaction.ask(a, Move { by: 1 });
         transaction.ask(b, Panic {});
-        let error = transaction.run().await.unwrap_err();
-        assert!(matches!(error, TransactionError::Failed { .. }), "{error}");
+        assert_err!(transaction.run().await, TransactionError::Failed { .. });
         assert_eq!((content(a).await, content(b).await), (0, 0));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -478,14 +427,14 @@ async fn invalid_transactions_are_rejected() {
 /// an unknown outcome. Fix: it is rejected before any entity is contacted.
 #[tokio::test(start_paused = true)]
 async fn unaccepted_command_is_rejected_immediately() {
-    let world = common::World::new();
+    let world = World::new();
     let node = world.start().await;
     let mut transaction = node.transaction().request_id(request("t"));
-    transaction.ask(&common::account(&node, "one"), common::NotTaken);
+    transaction.ask(&account(&node, "one"), NotTaken);
     let error = transaction.run().await.unwrap_err();
     let TransactionError::Failed { error, .. } = error else { panic!("{error}") };
     assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
-    common::finish(node).await;
+    finish(node).await;
 }
 
 /// An earlier batch of one entity is rejected while the transaction is in progress. The transaction
@@ -493,26 +442,19 @@ async fn unaccepted_command_is_rejected_immediately() {
 #[tokio::test(start_paused = true)]
 async fn rejected_earlier_batch_aborts_the_attempt() {
     for together in [true, false] {
-        let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
-        a.ask(Move { by: 3 }).await.unwrap().unwrap();
-        content(b).await;
+        let (world, node, ref a, ref b) = funded_and_active(together, 3).await;
         world.journal.hold();
-        world.journal.fail_appends(1, JournalError::DiskFull { message: "planted".into() });
+        world.journal.fail_appends(1, disk_full());
         let add_a = a.clone();
         let add = tokio::spawn(async move { add_a.ask(Move { by: 10 }).await });
-        for _ in 0..100 {
-            tokio::task::yield_now().await;
-        }
+        yield_times(100).await;
         // The transfer is covered only with the extra ten, which are never committed.
         let running = start_with_writes_held(&world, transfer(&node, a, b, 5)).await;
         world.journal.release();
         assert_eq!(add.await.unwrap().unwrap_err().commit_status(), CommitStatus::None);
-        let error = running.await.unwrap().unwrap_err();
-        assert!(matches!(error, TransactionError::Vetoed(_)), "{error}");
+        assert_err!(running.await.unwrap(), TransactionError::Vetoed(_));
         assert_eq!((content(a).await, content(b).await), (3, 0));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -522,49 +464,40 @@ async fn rejected_earlier_batch_aborts_the_attempt() {
 /// evaluated on such a state.
 #[tokio::test(start_paused = true)]
 async fn state_waiting_for_wakeup_index_is_not_read() {
-    let world = World::new();
-    let node = world.start().await;
-    let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
-    a.ask(Move { by: 3 }).await.unwrap().unwrap();
-    content(b).await;
+    let (world, node, ref a, ref b) = funded_and_active(true, 3).await;
     world.journal.hold();
     // This fails the write to the wakeup index.
-    world.journal.fail_appends(1, JournalError::DiskFull { message: "planted".into() });
+    world.journal.fail_appends(1, disk_full());
     let add_a = a.clone();
     let add = tokio::spawn(async move { add_a.ask(MoveAndRemind { by: 10 }).await });
-    tokio::time::sleep(SECOND / 10).await;
+    sleep(SECOND / 10).await;
     let mut transaction = node.transaction();
     transaction.ask(a, Need { at_least: 13 });
     transaction.ask(b, Move { by: 1 });
     let running = tokio::spawn(transaction.run());
-    tokio::time::sleep(SECOND / 10).await;
+    sleep(SECOND / 10).await;
     world.journal.release();
     assert_eq!(add.await.unwrap().unwrap_err().commit_status(), CommitStatus::None);
-    let error = running.await.unwrap().unwrap_err();
-    assert!(matches!(error, TransactionError::Vetoed(_)), "{error}");
+    assert_err!(running.await.unwrap(), TransactionError::Vetoed(_));
     assert_eq!((content(a).await, content(b).await), (3, 0));
-    common::finish(node).await;
+    finish(node).await;
 }
 
 /// A transaction that lacks disk space is aborted, and its entities keep running.
 #[tokio::test(start_paused = true)]
 async fn transaction_aborts_on_full_disk() {
     for together in [true, false] {
-        let world = World::new();
-        let node = world.start().await;
-        let [a, b] = &purses(&node, together, 2)[..] else { panic!() };
-        a.ask(Move { by: 3 }).await.unwrap().unwrap();
+        let (world, node, ref a, ref b) = funded(together, 3).await;
         assert_eq!(content(b).await, 0);
         world.journal.set_full(true);
         let begun = Instant::now();
-        let error = transfer(&node, a, b, 1).run().await.unwrap_err();
-        assert!(matches!(error, TransactionError::Failed { .. }), "{error}");
+        assert_err!(transfer(&node, a, b, 1).run().await, TransactionError::Failed { .. });
         assert_eq!((content(a).await, content(b).await), (3, 0));
         assert!(begun.elapsed() < SECOND / 20, "no command waited for a restart");
         world.journal.set_full(false);
         transfer(&node, a, b, 1).run().await.unwrap();
         assert_eq!((content(a).await, content(b).await), (2, 1));
-        common::finish(node).await;
+        finish(node).await;
     }
 }
 
@@ -580,18 +513,15 @@ async fn crash_at_any_step_is_atomic() {
             if let Some(every) = snapshots {
                 settings = settings.snapshot_every(every).delete_events(true).keep_snapshots(1);
             }
-            let node = world.start_with(settings.clone()).await;
-            let [a, b] = &purses(&node, false, 2)[..] else { panic!() };
-            a.ask(Move { by: 10 }).await.unwrap().unwrap();
+            let node = start_with(&world, settings.clone()).await;
+            let [a, b] = &funded_purses(&node, false, 10).await;
             b.ask(Move { by: 1 }).await.unwrap().unwrap();
             let running = tokio::spawn(transfer(&node, a, b, 4).run());
-            for _ in 0..steps {
-                tokio::task::yield_now().await;
-            }
+            yield_times(steps).await;
             node.kill().await;
-            let acknowledged = tokio::time::timeout(60 * SECOND, running).await.unwrap();
-            let node = world.start_with(settings).await;
-            let [a, b] = &purses(&node, false, 2)[..] else { panic!() };
+            let acknowledged = timeout(60 * SECOND, running).await.unwrap();
+            let node = start_with(&world, settings).await;
+            let [a, b] = &purses(&node, false);
             let found = (content(a).await, content(b).await);
             let sure = acknowledged.is_ok_and(|result| result.is_ok());
             match found {
@@ -604,58 +534,30 @@ async fn crash_at_any_step_is_atomic() {
             }
             // The entities are unlocked.
             transfer(&node, a, b, 1).timeout(SECOND).run().await.unwrap();
-            common::finish(node).await;
+            finish(node).await;
         }
     }
     assert!(done > 0 && undone > 0, "both outcomes should occur: {done}, {undone}");
 }
 
 /// Three nodes that share one journal. The test chooses the leader.
-struct ThreeNodes {
-    group: Arc<Group>,
-    wires: Arc<Wires>,
-    views: Vec<Arc<View>>,
-    nodes: Vec<Node>,
-}
-
-impl ThreeNodes {
-    async fn led() -> Self {
-        let (group, wires) = (Group::new(), Wires::new());
-        let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
-        let mut nodes = Vec::new();
-        for view in &views {
-            let voters = |_: ShardId| (1..=3).map(|n| Member::new(n, 1)).collect();
-            let builder = view.builder().replicas(wires.end(view.me), voters);
-            let settings = EntitySettings::default();
-            nodes.push(builder.register(Purse { settings }).start().await.unwrap());
-        }
-        let three = Self { group, wires, views, nodes };
-        three.elect(0).await;
-        three
-    }
-
-    async fn elect(&self, leader: usize) {
-        self.group.elect(Some(&self.views[leader]), &self.views.iter().collect::<Vec<_>>());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+async fn three_nodes() -> MockCluster {
+    let app = |node: NodeBuilder, _| node.register(Purse::default());
+    MockCluster::start(3, millis(5), app).await.led().await
 }
 
 #[tokio::test(start_paused = true)]
 async fn any_node_runs_a_transaction() {
     for together in [true, false] {
-        let three = ThreeNodes::led().await;
+        let three = three_nodes().await;
         for (n, node) in three.nodes.iter().enumerate() {
-            let [a, b] = &purses(node, together, 2)[..] else { panic!() };
-            a.ask(Move { by: 10 }).await.unwrap().unwrap();
+            let [a, b] = &funded_purses(node, together, 10).await;
             transfer(node, a, b, 4).run().await.unwrap();
             let n = n as i64 + 1;
             assert_eq!((content(a).await, content(b).await), (6 * n, 4 * n));
-            let error = transfer(node, b, a, 100).run().await.unwrap_err();
-            assert!(matches!(error, TransactionError::Vetoed(_)), "{error}");
+            assert_err!(transfer(node, b, a, 100).run().await, TransactionError::Vetoed(_));
         }
-        for node in three.nodes {
-            common::finish(node).await;
-        }
+        three.finish().await;
     }
 }
 
@@ -664,28 +566,25 @@ async fn any_node_runs_a_transaction() {
 /// minute or forever. Fix: each attempt is limited to a few seconds.
 #[tokio::test(start_paused = true)]
 async fn long_timeout_does_not_keep_entities_locked_without_driver() {
-    let three = ThreeNodes::led().await;
+    let three = three_nodes().await;
     let driver = &three.nodes[2];
-    let [a, b] = &purses(driver, false, 2)[..] else { panic!() };
-    a.ask(Move { by: 10 }).await.unwrap().unwrap();
+    let [a, b] = &funded_purses(driver, false, 10).await;
     three.group.memory.hold();
     let running = tokio::spawn(transfer(driver, a, b, 4).timeout(60 * SECOND).run());
-    tokio::time::sleep(SECOND / 10).await;
+    sleep(SECOND / 10).await;
     // The driver has sent the prepare requests and is then cut off.
     for other in &three.views[..2] {
         three.wires.cut(three.views[2].me, other.me);
     }
     three.group.memory.release();
-    let [near_a, near_b] = &purses(&three.nodes[0], false, 2)[..] else { panic!() };
+    let [near_a, near_b] = &purses(&three.nodes[0], false);
     for (purse, holds) in [(near_a, 10), (near_b, 0)] {
         assert_eq!(purse.ask(Look {}).timeout(10 * SECOND).await.unwrap(), holds);
     }
     three.wires.heal();
     running.await.unwrap().unwrap();
     assert_eq!((content(a).await, content(b).await), (6, 4), "the transaction was retried");
-    for node in three.nodes {
-        common::finish(node).await;
-    }
+    three.finish().await;
 }
 
 /// Cause: on a single shard, a ready entity stayed locked until the others were ready, for the
@@ -694,16 +593,15 @@ async fn long_timeout_does_not_keep_entities_locked_without_driver() {
 #[tokio::test(start_paused = true)]
 async fn long_timeout_does_not_keep_entities_locked_for_unready_participant() {
     let (world, minute) = (World::new(), 60 * SECOND);
-    let node = world.start_with(EntitySettings::default().restart_backoff(minute, minute)).await;
-    let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
-    a.ask(Move { by: 10 }).await.unwrap().unwrap();
+    let node = start_with(&world, EntitySettings::default().restart_backoff(minute, minute)).await;
+    let [a, b] = &funded_purses(&node, true, 10).await;
     b.ask(Panic {}).await.unwrap_err();
     let running = tokio::spawn(transfer(&node, a, b, 4).timeout(3 * minute).run());
-    tokio::time::sleep(10 * SECOND).await;
+    sleep(10 * SECOND).await;
     assert_eq!(a.ask(Look {}).timeout(10 * SECOND).await.unwrap(), 10);
     running.await.unwrap().unwrap();
     assert_eq!((content(a).await, content(b).await), (6, 4));
-    common::finish(node).await;
+    finish(node).await;
 }
 
 /// Cause: a node that was shutting down did not send the decision. Consequence: entities on other
@@ -711,24 +609,21 @@ async fn long_timeout_does_not_keep_entities_locked_for_unready_participant() {
 /// each of them once.
 #[tokio::test(start_paused = true)]
 async fn driver_shutdown_leaves_no_entity_locked() {
-    let three = ThreeNodes::led().await;
+    let three = three_nodes().await;
     let driver = &three.nodes[2];
-    let [a, b] = &purses(driver, false, 2)[..] else { panic!() };
-    a.ask(Move { by: 10 }).await.unwrap().unwrap();
+    let [a, b] = &funded_purses(driver, false, 10).await;
     content(b).await;
     three.group.memory.hold();
     let running = tokio::spawn(transfer(driver, a, b, 4).request_id(request("t")).run());
-    tokio::time::sleep(SECOND / 10).await;
+    sleep(SECOND / 10).await;
     driver.shutdown().await;
     three.group.memory.release();
-    let [near_a, near_b] = &purses(&three.nodes[0], false, 2)[..] else { panic!() };
+    let [near_a, near_b] = &purses(&three.nodes[0], false);
     for (purse, holds) in [(near_a, 6), (near_b, 4)] {
         assert_eq!(purse.ask(Look {}).timeout(SECOND).await.unwrap(), holds);
     }
     running.await.unwrap().unwrap();
-    for node in three.nodes {
-        common::finish(node).await;
-    }
+    three.finish().await;
 }
 
 /// Cause: after a retry was rejected, the driver queried whether an earlier attempt had committed
@@ -736,31 +631,23 @@ async fn driver_shutdown_leaves_no_entity_locked() {
 /// executed although the money had moved. Fix: the outcome is reported as unknown.
 #[tokio::test(start_paused = true)]
 async fn rejection_is_certain_only_if_no_earlier_attempt_committed() {
-    let three = ThreeNodes::led().await;
+    let three = three_nodes().await;
     let node = &three.nodes[0];
-    let [a, b] = &purses(node, false, 2)[..] else { panic!() };
-    a.ask(Move { by: 10 }).await.unwrap().unwrap();
+    let [a, b] = &funded_purses(node, false, 10).await;
     content(b).await;
     three.group.memory.hold();
-    let run = transfer(node, b, a, 1)
-        .request_id(request("t"))
-        .with_generated_request_id()
-        .timeout(SECOND)
-        .run();
-    let running = tokio::spawn(run);
-    tokio::time::sleep(SECOND / 10).await;
+    let run = transfer(node, b, a, 1).request_id(request("t")).with_generated_request_id();
+    let running = tokio::spawn(run.timeout(SECOND).run());
+    sleep(SECOND / 10).await;
     // One entity has vetoed. Let the other's write through, and block all reads.
     three.views[0].cut();
     three.group.memory.release();
-    let error = running.await.unwrap().unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+    assert_commit_status!(running.await.unwrap(), Unknown);
     three.views[0].heal();
     let again = transfer(node, b, a, 1).request_id(request("t")).run().await.unwrap_err();
     assert!(matches!(again, TransactionError::Vetoed(_)), "{again}");
     assert_eq!((content(a).await, content(b).await), (10, 0));
-    for node in three.nodes {
-        common::finish(node).await;
-    }
+    three.finish().await;
 }
 
 /// Leadership moves at every point of a transaction. With a request ID, it is executed exactly
@@ -769,25 +656,20 @@ async fn rejection_is_certain_only_if_no_earlier_attempt_committed() {
 async fn leadership_change_during_transaction() {
     for together in [true, false] {
         for moment in 0..20 {
-            let three = ThreeNodes::led().await;
+            let three = three_nodes().await;
             let node = &three.nodes[2];
-            let [a, b] = &purses(node, together, 2)[..] else { panic!() };
-            a.ask(Move { by: 10 }).await.unwrap().unwrap();
+            let [a, b] = &funded_purses(node, together, 10).await;
             content(b).await;
             let run = transfer(node, a, b, 4).request_id(request("t")).timeout(30 * SECOND).run();
             let running = tokio::spawn(run);
-            for _ in 0..moment * 3 {
-                tokio::task::yield_now().await;
-            }
+            yield_times(moment * 3).await;
             three.elect(1).await;
             let done = running.await.unwrap();
             assert!(done.is_ok(), "{together} {moment}: {:?}", done.err());
             assert_eq!((content(a).await, content(b).await), (6, 4), "{together} {moment}");
             let head = three.group.memory.head(a.id()).await.unwrap().last_seq;
             assert!(head >= seq(2));
-            for node in three.nodes {
-                common::finish(node).await;
-            }
+            three.finish().await;
         }
     }
 }
@@ -798,21 +680,17 @@ async fn leadership_change_during_transaction() {
 /// had taken effect.
 #[tokio::test(start_paused = true)]
 async fn unknown_outcome_of_earlier_attempt_is_reported() {
-    let three = ThreeNodes::led().await;
+    let three = three_nodes().await;
     let node = &three.nodes[2];
-    let [a, b] = &purses(node, true, 2)[..] else { panic!() };
-    a.ask(Move { by: 10 }).await.unwrap().unwrap();
+    let [a, b] = &funded_purses(node, true, 10).await;
     let (shard, reason) = (a.id().shard(SHARDS), "planted".to_owned());
     three.views[0].fail_writes(Some(JournalError::OutcomeUnknown { shard, reason }));
     let run = transfer(node, a, b, 4).request_id(request("t")).timeout(SECOND).run();
     let running = tokio::spawn(run);
-    tokio::time::sleep(SECOND / 10).await;
-    three.group.elect(None, &three.views.iter().collect::<Vec<_>>());
-    let error = running.await.unwrap().unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
-    for node in three.nodes {
-        common::finish(node).await;
-    }
+    sleep(SECOND / 10).await;
+    three.elect_now(None);
+    assert_commit_status!(running.await.unwrap(), Unknown);
+    three.finish().await;
 }
 
 /// Cause: on a single shard only the entities know whether a request was executed, and a run that
@@ -821,30 +699,25 @@ async fn unknown_outcome_of_earlier_attempt_is_reported() {
 /// Fix: the outcome is reported as unknown.
 #[tokio::test(start_paused = true)]
 async fn run_that_reaches_no_entity_has_unknown_outcome() {
-    let three = ThreeNodes::led().await;
+    let three = three_nodes().await;
     let node = &three.nodes[2];
-    let [a, b] = &purses(node, true, 2)[..] else { panic!() };
-    a.ask(Move { by: 10 }).await.unwrap().unwrap();
+    let [a, b] = &funded_purses(node, true, 10).await;
     let run = || transfer(node, a, b, 4).request_id(request("t")).timeout(SECOND).run();
     run().await.unwrap();
-    three.group.elect(None, &three.views.iter().collect::<Vec<_>>());
-    let error = run().await.unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+    three.elect_now(None);
+    assert_commit_status!(run().await, Unknown);
     three.elect(0).await;
     run().await.unwrap();
     assert_eq!((content(a).await, content(b).await), (6, 4));
-    for node in three.nodes {
-        common::finish(node).await;
-    }
+    three.finish().await;
 }
 
 /// Like the previous test, but the read-only participant vetoes while the writing one is busy.
 #[tokio::test(start_paused = true)]
 async fn veto_is_not_final_if_another_entity_may_remember_the_request() {
     let world = World::new();
-    let node = world.start_with(EntitySettings::default().mailbox(1)).await;
-    let [a, b] = &purses(&node, true, 2)[..] else { panic!() };
-    a.ask(Move { by: 5 }).await.unwrap().unwrap();
+    let node = start_with(&world, EntitySettings::default().mailbox(1)).await;
+    let [a, b] = &funded_purses(&node, true, 5).await;
     let run = || {
         let mut buy = node.transaction().request_id(request("t")).timeout(SECOND);
         buy.ask(a, Need { at_least: 5 });
@@ -853,16 +726,15 @@ async fn veto_is_not_final_if_another_entity_may_remember_the_request() {
     };
     run().await.unwrap();
     a.ask(Move { by: -5 }).await.unwrap().unwrap();
-    tokio::time::sleep(SECOND / 10).await;
+    sleep(SECOND / 10).await;
     let busy = b.clone();
     world.journal.hold();
     let busy = tokio::spawn(async move { busy.ask(Move { by: 1 }).await });
-    tokio::time::sleep(SECOND / 10).await;
-    let error = run().await.unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+    sleep(SECOND / 10).await;
+    assert_commit_status!(run().await, Unknown);
     world.journal.release();
     assert_eq!(busy.await.unwrap().unwrap(), Ok(2));
-    common::finish(node).await;
+    finish(node).await;
 }
 
 /// Cause: a request ID alone made a transaction retryable. Consequence: if the writing entity had
@@ -870,23 +742,22 @@ async fn veto_is_not_final_if_another_entity_may_remember_the_request() {
 /// only if all entities deduplicate.
 #[tokio::test(start_paused = true)]
 async fn transaction_is_not_retried_unless_all_entities_deduplicate() {
-    let world = common::World::new();
+    let world = World::new();
     let settings = EntitySettings::default().dedup_count(0);
     let builder = world.builder().register(Purse { settings });
-    let node = builder.register(common::Account::default()).start().await.unwrap();
+    let node = builder.register(Account::default()).start().await.unwrap();
     let purse = node.entity::<Purse>("p").unwrap();
     let shard = purse.id().shard(SHARDS);
-    let mut accounts = (0..).map(|n| common::account(&node, &format!("a{n}")));
+    let mut accounts = (0..).map(|n| account(&node, &format!("a{n}")));
     let beside = accounts.find(|account| account.id().shard(SHARDS) == shard).unwrap();
     let reason = "planted".to_owned();
     world.journal.lose_acks(1, JournalError::OutcomeUnknown { shard, reason });
     let mut transaction = node.transaction().request_id(request("t"));
     transaction.ask(&purse, Move { by: 4 });
-    transaction.ask(&beside, common::Get {});
-    let error = transaction.run().await.unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+    transaction.ask(&beside, Get {});
+    assert_commit_status!(transaction.run().await, Unknown);
     assert_eq!(content(&purse).await, 4);
-    common::finish(node).await;
+    finish(node).await;
 }
 
 /// Cause: a transaction ran on its caller's runtime. Consequence: if that runtime was paused after
@@ -900,25 +771,24 @@ fn paused_or_dropped_caller_runtime_leaves_no_entity_locked() {
         let callers = Builder::new_current_thread().enable_all().build().unwrap();
         let world = World::new();
         let (node, both) = own.block_on(async {
-            let node = world.start().await;
-            let both = purses(&node, true, 2);
+            let node = start(&world).await;
+            let both = purses::<2>(&node, true);
             both[0].ask(Move { by: 10 }).await.unwrap().unwrap();
             content(&both[1]).await;
             (node, both)
         });
         world.journal.hold();
         let moving = transfer(&node, &both[0], &both[1], 4).timeout(SECOND / 5);
-        let error = callers.block_on(moving.run()).unwrap_err();
-        assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
+        assert_commit_status!(callers.block_on(moving.run()), Unknown);
         let _callers = (!ends).then_some(callers);
         own.block_on(async {
             let early = both[0].clone();
             let early = tokio::spawn(async move { early.ask(Look {}).await });
-            tokio::time::sleep(SECOND / 2).await;
+            sleep(SECOND / 2).await;
             world.journal.release();
             assert_eq!(early.await.unwrap().unwrap(), 6);
             assert_eq!((content(&both[0]).await, content(&both[1]).await), (6, 4));
-            common::finish(node).await;
+            finish(node).await;
         });
     }
 }

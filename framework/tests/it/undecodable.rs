@@ -1,13 +1,5 @@
 //! Tests of types that encode but cannot be decoded from a format that is not self-describing.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::time::Duration;
-
-use duractor::{
-    AskError, CodecError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle,
-    Persist,
-};
 use serde_json::Value;
 
 use crate::common::*;
@@ -18,22 +10,11 @@ enum Noted {
     Untyped { what: Value },
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Note {
-    what: i64,
-    typed: bool,
-}
-
-#[derive(Command)]
-#[command(reply = String)]
-struct Read {}
-
-/// Sets a reminder whose command can be decoded only from JSON, or not at all.
-#[derive(Command)]
-#[command(reply = ())]
-struct Plan {
-    readable: bool,
+commands! {
+    struct Note { what: i64, typed: bool } -> ();
+    struct Read {} -> String;
+    /// Sets a reminder whose command can be decoded only from JSON, or not at all.
+    struct Plan { readable: bool } -> ();
 }
 
 #[derive(Command)]
@@ -109,7 +90,7 @@ async fn undecodable_values_are_not_stored() {
     let rejected = book.ask(Plan { readable: false }).await.unwrap_err();
     assert!(matches!(rejected, AskError::Codec(CodecError::Encode { .. })), "{rejected}");
     book.ask(Plan { readable: true }).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    sleep(secs(2)).await;
     assert_eq!(book.pending_work().await.unwrap().reminders.len(), 0);
     node.kill().await;
 

@@ -2,14 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::PathBuf;
 
-use duractor_journal::disk::{Disk, DiskFile};
-use duractor_testkit::{DiskFaults, Keep, Rng, Rule, SimDisk};
+use crate::common::*;
 
 fn new(seed: u64) -> Arc<SimDisk> {
     SimDisk::new(seed, DiskFaults::default())
@@ -62,17 +57,15 @@ fn keep_none_drops_and_keep_all_keeps_unsynced_data() {
 
 #[test]
 fn unsynced_writes_survive_in_any_order() {
-    let kept: BTreeSet<(bool, bool)> = (0..200)
-        .map(|seed| {
-            let disk = new(seed);
-            let file = durable(&disk, "a", &[0; 4_096]);
-            file.write_at(0, &[1; 512]).unwrap();
-            file.write_at(2_048, &[2; 512]).unwrap();
-            disk.crash();
-            let bytes = disk.peek(&path("a")).unwrap();
-            (bytes[0] == 1, bytes[2_048] == 2)
-        })
-        .collect();
+    let kept = outcomes(200, |seed| {
+        let disk = new(seed);
+        let file = durable(&disk, "a", &[0; 4_096]);
+        file.write_at(0, &[1; 512]).unwrap();
+        file.write_at(2_048, &[2; 512]).unwrap();
+        disk.crash();
+        let bytes = disk.peek(&path("a")).unwrap();
+        (bytes[0] == 1, bytes[2_048] == 2)
+    });
     assert_eq!(kept.len(), 4, "{kept:?}");
 }
 
@@ -131,19 +124,17 @@ fn kill_keeps_unsynced_data() {
 
 #[test]
 fn rename_is_atomic() {
-    let seen: BTreeSet<Vec<u8>> = (0..100)
-        .map(|seed| {
-            let disk = new(seed);
-            durable(&disk, "a", b"old");
-            durable(&disk, "new", b"new");
-            disk.rename(&path("new"), &path("a")).unwrap();
-            disk.crash();
-            let renamed = disk.peek(&path("new")).is_none();
-            let bytes = disk.peek(&path("a")).unwrap();
-            assert_eq!(renamed, bytes == b"new");
-            bytes
-        })
-        .collect();
+    let seen = outcomes(100, |seed| {
+        let disk = new(seed);
+        durable(&disk, "a", b"old");
+        durable(&disk, "new", b"new");
+        disk.rename(&path("new"), &path("a")).unwrap();
+        disk.crash();
+        let renamed = disk.peek(&path("new")).is_none();
+        let bytes = disk.peek(&path("a")).unwrap();
+        assert_eq!(renamed, bytes == b"new");
+        bytes
+    });
     assert_eq!(seen.len(), 2);
 
     let disk = new(1);
@@ -190,12 +181,9 @@ fn three_changes(faults: DiskFaults, seed: u64) -> Vec<String> {
 
 #[test]
 fn names_survive_in_order_or_in_any_combination() {
-    let ordered: BTreeSet<_> =
-        (0..200).map(|seed| three_changes(DiskFaults::default(), seed).concat()).collect();
+    let ordered = outcomes(200, |seed| three_changes(DiskFaults::default(), seed).concat());
     assert_eq!(ordered.into_iter().collect::<Vec<_>>(), ["", "1", "12", "123"]);
-    let any: BTreeSet<_> = (0..400)
-        .map(|seed| three_changes(DiskFaults::default().unordered(), seed).concat())
-        .collect();
+    let any = outcomes(400, |seed| three_changes(DiskFaults::default().unordered(), seed).concat());
     assert_eq!(any.len(), 8, "{any:?}");
 }
 
@@ -281,29 +269,25 @@ fn power_can_fail_at_every_mutating_operation() {
 
 #[test]
 fn operation_at_crash_is_kept_lost_or_torn() {
-    let lens: BTreeSet<usize> = (0..100)
-        .map(|seed| {
-            let disk = new(seed);
-            let file = durable(&disk, "a", b"");
-            disk.crash_at(1);
-            file.write_at(0, &[1; 1_024]).unwrap_err();
-            disk.restart();
-            disk.peek(&path("a")).unwrap().len()
-        })
-        .collect();
+    let lens = outcomes(100, |seed| {
+        let disk = new(seed);
+        let file = durable(&disk, "a", b"");
+        disk.crash_at(1);
+        file.write_at(0, &[1; 1_024]).unwrap_err();
+        disk.restart();
+        disk.peek(&path("a")).unwrap().len()
+    });
     assert_eq!(lens.into_iter().collect::<Vec<_>>(), [0, 512, 1_024]);
 
-    let synced: BTreeSet<Vec<u8>> = (0..100)
-        .map(|seed| {
-            let disk = new(seed);
-            let file = durable(&disk, "a", b"old");
-            file.write_at(0, b"new").unwrap();
-            disk.crash_at(1);
-            file.sync_data().unwrap_err();
-            disk.restart();
-            disk.peek(&path("a")).unwrap()
-        })
-        .collect();
+    let synced = outcomes(100, |seed| {
+        let disk = new(seed);
+        let file = durable(&disk, "a", b"old");
+        file.write_at(0, b"new").unwrap();
+        disk.crash_at(1);
+        file.sync_data().unwrap_err();
+        disk.restart();
+        disk.peek(&path("a")).unwrap()
+    });
     assert_eq!(synced.len(), 2);
 }
 
@@ -333,14 +317,12 @@ fn one_history_can_be_crashed_in_many_ways() {
     let disk = new(1);
     let file = durable(&disk, "a", &[0; 8_192]);
     file.write_at(0, &[1; 8_192]).unwrap();
-    let outcomes: BTreeSet<_> = (0..50)
-        .map(|seed| {
-            let fork = disk.fork(seed);
-            fork.crash_keeping(Keep::Sectors);
-            fork.peek(&path("a")).unwrap()
-        })
-        .collect();
-    assert!(outcomes.len() > 40);
+    let contents = outcomes(50, |seed| {
+        let fork = disk.fork(seed);
+        fork.crash_keeping(Keep::Sectors);
+        fork.peek(&path("a")).unwrap()
+    });
+    assert!(contents.len() > 40);
     // The original disk is unaffected.
     file.sync_data().unwrap();
     assert_eq!(disk.peek_durable(&path("a")).unwrap(), [1; 8_192]);

@@ -3,11 +3,12 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::{io, path::Path, sync::Arc};
+use std::io;
 
-use duractor_journal::disk::{Disk, DiskFile};
-use duractor_testkit::{DiskFaults, Fault, Op, Rng, Rule, SimDisk};
+use duractor_testkit::Fault;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::common::*;
 
 const SEEDS: u64 = 2_000;
 const HEAD: usize = 16;

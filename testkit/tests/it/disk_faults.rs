@@ -2,15 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::{
-    collections::BTreeSet,
-    io::{Error, ErrorKind},
-    path::Path,
-    sync::Arc,
-};
+use std::io::{Error, ErrorKind};
 
-use duractor_journal::disk::{Disk, DiskFile};
-use duractor_testkit::{DiskFaults, Fault, Keep, Op, Rule, SimDisk};
+use duractor_testkit::Fault;
+
+use crate::common::*;
 
 const EIO: Option<i32> = Some(5);
 
@@ -112,17 +108,15 @@ fn inapplicable_rule_panics() {
 
 #[test]
 fn failed_write_stores_leading_sectors() {
-    let landed: BTreeSet<usize> = (0..100)
-        .map(|seed| {
-            let (disk, file) = with_file(seed, &[1; 2_048]);
-            disk.inject(Rule::on(Op::Write, Fault::Eio).nth(1));
-            file.write_at(256, &[2; 1_024]).unwrap_err();
-            let bytes = peek(&disk);
-            let landed = bytes.iter().filter(|&&byte| byte == 2).count();
-            assert!(bytes[256..256 + landed].iter().all(|&byte| byte == 2));
-            landed
-        })
-        .collect();
+    let landed = outcomes(100, |seed| {
+        let (disk, file) = with_file(seed, &[1; 2_048]);
+        disk.inject(Rule::on(Op::Write, Fault::Eio).nth(1));
+        file.write_at(256, &[2; 1_024]).unwrap_err();
+        let bytes = peek(&disk);
+        let landed = bytes.iter().filter(|&&byte| byte == 2).count();
+        assert!(bytes[256..256 + landed].iter().all(|&byte| byte == 2));
+        landed
+    });
     assert_eq!(landed.into_iter().collect::<Vec<_>>(), [0, 256, 768]);
 }
 
@@ -196,17 +190,15 @@ fn failed_sync_marks_pages_clean() {
 
 #[test]
 fn failed_directory_sync_keeps_prefix_of_changes() {
-    let kept: BTreeSet<usize> = (0..100)
-        .map(|seed| {
-            let disk = SimDisk::new(seed, DiskFaults::default());
-            disk.create(Path::new("/1")).unwrap();
-            disk.create(Path::new("/2")).unwrap();
-            disk.inject(Rule::on(Op::SyncDir, Fault::Eio).nth(1));
-            disk.sync_dir(Path::new("/")).unwrap_err();
-            disk.crash_keeping(Keep::None);
-            disk.files().len()
-        })
-        .collect();
+    let kept = outcomes(100, |seed| {
+        let disk = SimDisk::new(seed, DiskFaults::default());
+        disk.create(Path::new("/1")).unwrap();
+        disk.create(Path::new("/2")).unwrap();
+        disk.inject(Rule::on(Op::SyncDir, Fault::Eio).nth(1));
+        disk.sync_dir(Path::new("/")).unwrap_err();
+        disk.crash_keeping(Keep::None);
+        disk.files().len()
+    });
     assert_eq!(kept.into_iter().collect::<Vec<_>>(), [0, 1, 2]);
 }
 

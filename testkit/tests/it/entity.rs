@@ -2,26 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
-
-use duractor::{
-    AskError, Command, CommitStatus, Context, DurableState, Effect, EntitySettings, Event,
-    EventSourced, Handle, Payload, Persist, Replace, RequestId, Seq, SideEffectContext, Upcast,
-    golden,
-};
+use duractor::{RequestId, SideEffectContext};
 use duractor_journal::JournalError;
 use duractor_testkit::{
-    entity::{EntityTestKit, Fail},
+    entity::Fail,
     recorded::{record, replay},
 };
-use serde::{Deserialize, Serialize};
-use tracing_subscriber::{filter::LevelFilter, util::SubscriberInitExt};
+use tracing_subscriber::filter::LevelFilter;
+
+use crate::common::*;
 
 #[derive(Event, Debug, PartialEq)]
 enum Moved {
@@ -63,54 +52,17 @@ enum Rejected {
     NotEnough { cents: u64 },
 }
 
-#[derive(Command)]
-#[command(reply = u64)]
-struct Deposit {
-    cents: u64,
+commands! {
+    struct Withdraw { cents: u64 } -> Result<u64, Rejected>;
+    struct SetLimit { cents: u64 } -> ();
+    struct Get -> u64;
+    /// Replies once the account has money.
+    struct WhenFunded -> u64;
+    struct DepositLater { cents: u64, after_s: u64 } -> ();
+    struct Transfer { to: String, cents: u64 } -> Result<(), Rejected>;
+    struct Leave -> ();
+    struct Panic -> ();
 }
-
-#[derive(Command)]
-#[command(reply = Result<u64, Rejected>)]
-struct Withdraw {
-    cents: u64,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct SetLimit {
-    cents: u64,
-}
-
-#[derive(Command)]
-#[command(reply = u64)]
-struct Get;
-
-/// Replies once the account has money.
-#[derive(Command)]
-#[command(reply = u64)]
-struct WhenFunded;
-
-#[derive(Command)]
-#[command(reply = ())]
-struct DepositLater {
-    cents: u64,
-    after_s: u64,
-}
-
-#[derive(Command)]
-#[command(reply = Result<(), Rejected>)]
-struct Transfer {
-    to: String,
-    cents: u64,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Leave;
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Panic;
 
 #[derive(Default)]
 struct Account {
@@ -191,7 +143,7 @@ impl Handle<WhenFunded> for Account {
 impl Handle<DepositLater> for Account {
     fn handle(&self, _: &Balance, later: DepositLater, _: &Context) -> Effect<Self, ()> {
         let DepositLater { cents, after_s } = later;
-        let after = Duration::from_secs(after_s);
+        let after = secs(after_s);
         Effect::nothing().timer("deposit", after, Deposit { cents }).no_reply()
     }
 }
@@ -226,6 +178,13 @@ impl Handle<Panic> for Account {
 
 fn kit() -> EntityTestKit<Account> {
     EntityTestKit::new(Account::default())
+}
+
+/// Returns a kit whose account has 5 cents.
+fn funded_kit() -> EntityTestKit<Account> {
+    let mut kit = kit();
+    kit.run(Deposit { cents: 5 });
+    kit
 }
 
 fn kit_with(settings: EntitySettings) -> EntityTestKit<Account> {
@@ -328,8 +287,7 @@ fn repeated_request_takes_effect_once() {
 
 #[test]
 fn expected_revision_is_checked() {
-    let mut kit = kit();
-    kit.run(Deposit { cents: 5 });
+    let mut kit = funded_kit();
     let ran = kit.run_with(Deposit { cents: 5 }, |ask| ask.expected_revision(Seq(3)));
     let error = ran.error();
     assert!(
@@ -367,23 +325,23 @@ fn time_advances_only_on_request() {
     let mut kit = kit();
     let begun = kit.now();
     kit.run(DepositLater { cents: 5, after_s: 3_600 });
-    assert_eq!(kit.advance(Duration::from_secs(3_599)).events(), []);
-    let passed = kit.advance(Duration::from_secs(1));
+    assert_eq!(kit.advance(secs(3_599)).events(), []);
+    let passed = kit.advance(secs(1));
     assert_eq!(passed.events(), [Moved::Deposited { cents: 5 }]);
     assert_eq!(passed.state().cents, 5);
     assert!((3_600_000..3_600_100).contains(&(kit.now().0 - begun.0)));
 
     kit.run(DepositLater { cents: 5, after_s: 60 });
     kit.restart();
-    assert_eq!(kit.advance(Duration::from_secs(120)).events(), [], "timers are in memory");
+    assert_eq!(kit.advance(secs(120)).events(), [], "timers are in memory");
 }
 
 #[test]
 fn idle_entity_is_passivated() {
-    let mut kit = kit_with(EntitySettings::default().idle_timeout(Duration::from_secs(60)));
+    let mut kit = kit_with(EntitySettings::default().idle_timeout(secs(60)));
     kit.run(Deposit { cents: 5 });
-    assert!(kit.advance(Duration::from_secs(55)).is_active());
-    let passed = kit.advance(Duration::from_secs(10));
+    assert!(kit.advance(secs(55)).is_active());
+    let passed = kit.advance(secs(10));
     assert!(!passed.is_active());
     assert_eq!(passed.state().cents, 5, "the next recovery produces this state");
     assert!(!kit.is_active(), "inspection does not start the entity");
@@ -394,8 +352,7 @@ fn idle_entity_is_passivated() {
 
 #[test]
 fn rejected_events_have_no_effect() {
-    let mut kit = kit();
-    kit.run(Deposit { cents: 5 });
+    let mut kit = funded_kit();
     kit.fail_next(1, Fail::Refused);
     let ran = kit.run(Deposit { cents: 7 });
     assert!(matches!(ran.error(), AskError::Journal(JournalError::DiskFull { .. })));
@@ -424,18 +381,14 @@ fn lost_write_has_unknown_outcome() {
         assert_eq!(ran.state().cents, cents, "the next recovery produces this state");
         assert!(matches!(kit.run(Get).error(), AskError::NodeFailed { .. }));
         kit.restart();
-        assert_eq!(
-            kit.run_with(Deposit { cents: 7 }, retry).reply(),
-            &7,
-            "it takes effect once in both cases"
-        );
+        let ran = kit.run_with(Deposit { cents: 7 }, retry);
+        assert_eq!(ran.reply(), &7, "it takes effect once in both cases");
     }
 }
 
 #[test]
 fn failed_reads_are_retried() {
-    let mut kit = kit();
-    kit.run(Deposit { cents: 5 });
+    let mut kit = funded_kit();
     kit.crash();
     kit.fail_next(3, Fail::Replay);
     let before = kit.now();
@@ -449,8 +402,7 @@ fn failed_reads_are_retried() {
 
 #[test]
 fn corruption_quarantines_entity() {
-    let mut kit = kit();
-    kit.run(Deposit { cents: 5 });
+    let mut kit = funded_kit();
     kit.crash();
     kit.fail_next(1, Fail::Corrupt);
     let ran = kit.run(Get);
@@ -475,11 +427,8 @@ fn snapshot_failures_lose_no_data() {
     kit.crash();
     assert_eq!(kit.run(Get).reply(), &2, "no snapshot was saved, no event deleted");
     for n in 3..=6 {
-        assert_eq!(
-            kit.run(Deposit { cents: 1 }).events().len(),
-            1,
-            "events are reported even if deleted"
-        );
+        let events = kit.run(Deposit { cents: 1 }).events().len();
+        assert_eq!(events, 1, "events are reported even if deleted");
         assert_eq!(kit.state().cents, n);
     }
     kit.crash();
@@ -489,8 +438,7 @@ fn snapshot_failures_lose_no_data() {
 
 #[test]
 fn panic_returns_error_and_entity_recovers() {
-    let mut kit = kit();
-    kit.run(Deposit { cents: 5 });
+    let mut kit = funded_kit();
     let ran = kit.run(Panic);
     assert!(matches!(ran.error(), AskError::Crashed { .. }), "{}", ran.error());
     assert_eq!(ran.state().cents, 5);
@@ -499,19 +447,15 @@ fn panic_returns_error_and_entity_recovers() {
 
 #[test]
 fn messages_to_other_entities_arrive_after_commit() {
-    let mut kit = kit();
-    kit.run(Deposit { cents: 5 });
+    let mut kit = funded_kit();
     kit.run(Transfer { to: "savings".into(), cents: 2 }).reply().as_ref().expect("enough");
     assert_eq!(kit.events_of::<Account>("savings"), [Moved::Deposited { cents: 2 }]);
     assert_eq!(kit.state_of::<Account>("savings").cents, 2);
 
     let back = Transfer { to: "test".into(), cents: 1 };
     let ran = kit.run_on::<Account, _>("savings", back);
-    assert_eq!(
-        ran.events(),
-        [Moved::Deposited { cents: 1 }],
-        "these are the events of the entity under test"
-    );
+    let expected = [Moved::Deposited { cents: 1 }];
+    assert_eq!(ran.events(), expected, "these are the events of the entity under test");
     assert_eq!(ran.state().cents, 4);
 
     kit.fail_next(1, Fail::Refused);
@@ -521,12 +465,8 @@ fn messages_to_other_entities_arrive_after_commit() {
 
 #[test]
 fn recover_each_time_runs_handlers_on_recovered_state() {
-    let mut kit = EntityTestKit::builder(Account::default())
-        .recover_each_time()
-        .compare_states()
-        .key("other")
-        .seed(3)
-        .start();
+    let builder = EntityTestKit::builder(Account::default()).recover_each_time();
+    let mut kit = builder.compare_states().key("other").seed(3).start();
     for n in 1..=5 {
         assert_eq!(kit.run(Deposit { cents: 1 }).reply(), &n);
     }
@@ -551,7 +491,7 @@ impl Handle<Leave> for Caller {
         let calls = self.calls.clone();
         Effect::nothing()
             .then(async move |_: SideEffectContext| {
-                tokio::time::sleep(Duration::from_secs(1)).await;
+                tokio::time::sleep(secs(1)).await;
                 calls.fetch_add(1, Ordering::Relaxed);
                 Ok(())
             })
@@ -573,18 +513,11 @@ impl Handle<Panic> for Caller {
 /// command and its request.
 #[test]
 fn command_logs_include_request_id() {
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let file = Mutex::new(log.reopen().unwrap());
-    // Install two subscribers. With only one, the first thread to reach a callsite decides for all
-    // threads whether it is enabled, and other tests have no subscriber.
-    let none = tracing_subscriber::fmt().with_max_level(LevelFilter::OFF).finish();
-    let _none = none.set_default();
-    let all = tracing_subscriber::fmt().with_max_level(LevelFilter::DEBUG).with_ansi(false);
-    let _all = all.with_writer(file).finish().set_default();
+    let log = CapturedLog::start(LevelFilter::DEBUG);
 
     let mut kit = EntityTestKit::new(Caller { calls: Arc::default() });
     kit.run_with(Panic, |ask| ask.request_id(request("trace/1")));
-    let text = std::fs::read_to_string(log.path()).unwrap();
+    let text = log.text();
     for line in ["handling", "a side effect failed"] {
         let named = |it: &str| it.contains(line) && it.contains("request=\"trace/1\"");
         assert!(text.lines().any(named), "{line}: {text}");
@@ -599,17 +532,15 @@ fn crash_cancels_side_effects() {
     let mut kit = EntityTestKit::new(Caller { calls: calls.clone() });
     kit.run(Leave);
     kit.crash();
-    kit.advance(Duration::from_secs(5));
+    kit.advance(secs(5));
     assert_eq!(calls.load(Ordering::Relaxed), 0);
     kit.run(Leave);
     kit.restart();
     assert_eq!(calls.load(Ordering::Relaxed), 1);
 }
 
-#[derive(Command)]
-#[command(reply = u64)]
-struct Rename {
-    to: String,
+commands! {
+    struct Rename { to: String } -> u64;
 }
 
 struct Profile;
@@ -660,7 +591,7 @@ fn async_code_runs_on_kit_runtime() {
 
 /// The account of an older release, with deposits in whole euros and no limits.
 mod older {
-    use duractor::{Command, Context, Effect, Event, EventSourced, Handle, Persist};
+    use duractor::prelude::*;
 
     #[derive(Event)]
     pub(super) enum Moved {
@@ -668,13 +599,10 @@ mod older {
         Closed,
     }
 
-    #[derive(Command)]
-    #[command(reply = ())]
-    pub(super) struct Deposit(pub(super) u32);
-
-    #[derive(Command)]
-    #[command(reply = ())]
-    pub(super) struct Close;
+    crate::common::commands! {
+        pub(super) struct Deposit(pub(super) u32) -> ();
+        pub(super) struct Close -> ();
+    }
 
     pub(super) struct Account;
 
@@ -737,14 +665,12 @@ fn recording_of_older_release_is_replayed() {
     assert_eq!(states["alice"], Balance { cents: 700, limit: None });
 
     let both = alice.clone() + &bob;
-    let unread = std::panic::catch_unwind(|| replay::<Account>(&both)).unwrap_err();
-    let text = unread.downcast_ref::<String>().unwrap();
+    let text = failure_message(|| replay::<Account>(&both));
     assert!(text.contains("account/bob, event 2") && text.contains("Closed"), "{text}");
 
     let mut kit = EntityTestKit::builder(Account::default()).given_recorded(&alice).start();
     assert_eq!(kit.run(Withdraw { cents: 1 }).reply(), &Ok(699));
 
     let (_, second) = both.split_once('\n').unwrap();
-    let gap = std::panic::catch_unwind(|| replay::<Account>(second)).unwrap_err();
-    assert!(gap.downcast_ref::<String>().unwrap().contains("event 2 follows event 0"));
+    assert_mentions(&failure_message(|| replay::<Account>(second)), &["event 2 follows event 0"]);
 }

@@ -1,43 +1,16 @@
 //! Entities with one deliberate bug each, which the entity test kit must detect and describe.
 
-use std::{
-    cell::Cell,
-    collections::{BTreeMap, HashMap, HashSet},
-    panic::{AssertUnwindSafe, catch_unwind},
-};
+use std::{cell::Cell, collections::HashSet};
 
 use bytes::Bytes;
-use duractor::{
-    CodecError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Payload,
-    Persist, Schema, Upcast, golden,
-};
-use duractor_testkit::entity::{Check, EntityTestKit};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use duractor::{CodecError, Schema};
+use duractor_testkit::entity::Check;
+use serde::{Deserializer, Serializer};
 
-/// Returns a test's panic message, or an empty string if it passes.
-fn failure(test: impl FnOnce()) -> String {
-    match catch_unwind(AssertUnwindSafe(test)) {
-        Ok(()) => String::new(),
-        Err(panic) => match panic.downcast::<String>() {
-            Ok(text) => *text,
-            Err(panic) => {
-                panic.downcast_ref::<&str>().expect("the panic payload is a string").to_string()
-            }
-        },
-    }
-}
+use crate::common::*;
 
-#[track_caller]
-fn assert_contains_all(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "{part:?} is not in: {text}");
-    }
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Add {
-    by: u64,
+commands! {
+    struct Add { by: u64 } -> ();
 }
 
 /// Defines an entity that handles only `Add` and persists one event for it.
@@ -101,11 +74,10 @@ entity!(
 
 #[test]
 fn apply_must_not_read_handler_side_channel() {
-    let message = failure(|| drop(EntityTestKit::new(Speculative::default()).run(Add { by: 2 })));
-    assert_contains_all(
-        &message,
-        &["does not reproduce the in-memory state", "`.total`: in memory 3, replayed 2", "`apply`"],
-    );
+    let message = failure_message(|| EntityTestKit::new(Speculative::default()).run(Add { by: 2 }));
+    let parts =
+        ["does not reproduce the in-memory state", "`.total`: in memory 3, replayed 2", "`apply`"];
+    assert_mentions(&message, &parts);
     let mut kit = EntityTestKit::builder(Speculative::default()).without(Check::Replay).start();
     assert_eq!(kit.run(Add { by: 2 }).state().total, 3);
 }
@@ -120,8 +92,8 @@ entity!(
 
 #[test]
 fn apply_must_be_deterministic() {
-    let message = failure(|| drop(EntityTestKit::new(Unsteady::default()).run(Add { by: 2 })));
-    assert_contains_all(&message, &["`.total`: in memory 0, replayed 1", "statics"]);
+    let message = failure_message(|| EntityTestKit::new(Unsteady::default()).run(Add { by: 2 }));
+    assert_mentions(&message, &["`.total`: in memory 0, replayed 1", "statics"]);
 }
 
 /// An amount whose encoding drops the cents.
@@ -199,11 +171,9 @@ entity!(HandMade, Total, Forgetful, |_, _| {}, |add| Forgetful { by: add.by });
 fn event_must_decode_to_itself() {
     let mut kit = EntityTestKit::new(HandMade::default());
     kit.run(Add { by: 1 });
-    let message = failure(|| drop(kit.run(Add { by: 2 })));
-    assert_contains_all(
-        &message,
-        &["event 2 (\"Forgetful\" version 1) does not decode to itself", "\"02\"", "\"01\""],
-    );
+    let message = failure_message(|| kit.run(Add { by: 2 }));
+    let parts = ["event 2 (\"Forgetful\" version 1) does not decode to itself", "\"02\"", "\"01\""];
+    assert_mentions(&message, &parts);
     // An event that decodes to other events, or not at all, is not written.
     let mut kit = EntityTestKit::new(HandMade::default());
     let rejected = kit.run(Add { by: 9 }).error().to_string();
@@ -233,11 +203,9 @@ entity!(
 #[test]
 fn state_must_not_lose_a_field() {
     let mut kit = EntityTestKit::builder(Skips::default()).compare_states().start();
-    let message = failure(|| drop(kit.run(Add { by: 2 })));
-    assert_contains_all(
-        &message,
-        &["the state at revision 1 does not survive", "`==`", "serde(skip)"],
-    );
+    let message = failure_message(|| kit.run(Add { by: 2 }));
+    let parts = ["the state at revision 1 does not survive", "`==`", "serde(skip)"];
+    assert_mentions(&message, &parts);
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -268,8 +236,8 @@ entity!(
 
 #[test]
 fn state_must_decode() {
-    let message = failure(|| drop(EntityTestKit::new(Unreadable::default())));
-    assert_contains_all(&message, &["the state at revision 0 does not survive", "`untagged`"]);
+    let message = failure_message(|| EntityTestKit::new(Unreadable::default()));
+    assert_mentions(&message, &["the state at revision 0 does not survive", "`untagged`"]);
 }
 
 /// A state whose encoded total is one too high.
@@ -289,8 +257,8 @@ entity!(Shifts, Shifting, Added, |state, event| state.total += event.by, |add| A
 
 #[test]
 fn state_must_decode_to_itself() {
-    let message = failure(|| drop(EntityTestKit::new(Shifts::default())));
-    assert_contains_all(&message, &["`.total`: before 1, after 2"]);
+    let message = failure_message(|| EntityTestKit::new(Shifts::default()));
+    assert_mentions(&message, &["`.total`: before 1, after 2"]);
 }
 
 #[test]
@@ -300,11 +268,9 @@ fn snapshot_must_agree_with_events() {
         || EntityTestKit::builder(Shifts { settings: settings.clone() }).without(Check::Snapshot);
     let mut kit = builder().start();
     kit.run(Add { by: 1 });
-    let message = failure(|| drop(kit.run(Add { by: 1 })));
-    assert_contains_all(
-        &message,
-        &["the newest snapshot", "`.total`: from all events 3, from the snapshot 4"],
-    );
+    let message = failure_message(|| kit.run(Add { by: 1 }));
+    let parts = ["the newest snapshot", "`.total`: from all events 3, from the snapshot 4"];
+    assert_mentions(&message, &parts);
 }
 
 /// Version 1 stored euros, but the upcast does not convert them.
@@ -333,38 +299,29 @@ entity!(Misread, Total, Charged, |state, event| state.total += event.cents, |add
 #[test]
 fn upcast_must_preserve_meaning() {
     // Detected by the older version's golden bytes.
-    let message = failure(|| {
+    let message = failure_message(|| {
         golden(&[
             (&[Charged { cents: 300 }], "Charged", 2, "ac02"),
             (&[Charged { cents: 300 }], "Charged", 1, "03"),
         ]);
     });
-    assert_contains_all(&message, &["Correct the upcast"]);
+    assert_mentions(&message, &["Correct the upcast"]);
     // Detected by a snapshot from the older release.
     let builder = EntityTestKit::builder(Misread::default());
     let given =
         builder.given_stored("Charged", 1, vec![3]).given_snapshot(1, &Total { total: 300 });
-    let message = failure(|| drop(given.start()));
-    assert_contains_all(
-        &message,
-        &["`.total`: from all events 3, from the snapshot 300", "`Upcast`"],
-    );
+    let message = failure_message(|| given.start());
+    let parts = ["`.total`: from all events 3, from the snapshot 300", "`Upcast`"];
+    assert_mentions(&message, &parts);
     // Visible to a test's own assertion.
     let builder = EntityTestKit::builder(Misread::default());
     let mut kit = builder.given_stored("Charged", 1, vec![3]).start();
     assert_eq!(kit.state().total, 3);
 }
 
-#[derive(Command)]
-#[command(reply = Amount)]
-struct Price {
-    amount: Amount,
-}
-
-#[derive(Command)]
-#[command(reply = HashMap<u64, Half>)]
-struct Ask {
-    by: Half,
+commands! {
+    struct Price { amount: Amount } -> Amount;
+    struct Ask { by: Half } -> HashMap<u64, Half>;
 }
 
 /// A value that is doubled when encoded, but not halved when decoded.
@@ -410,21 +367,17 @@ fn commands_and_replies_are_round_tripped() {
 
 #[test]
 fn command_must_survive_encoding() {
-    let message = failure(|| drop(EntityTestKit::new(Wire).run(Ask { by: Half(1) })));
-    assert_contains_all(
-        &message,
-        &["the command \"Ask\" version 1 does not survive", "\"02\"", "\"04\""],
-    );
+    let message = failure_message(|| EntityTestKit::new(Wire).run(Ask { by: Half(1) }));
+    let parts = ["the command \"Ask\" version 1 does not survive", "\"02\"", "\"04\""];
+    assert_mentions(&message, &parts);
 }
 
 #[test]
 fn reply_must_survive_encoding() {
     let mut kit = EntityTestKit::builder(Wire).without(Check::Commands).start();
-    let message = failure(|| drop(kit.run(Ask { by: Half(1) })));
-    assert_contains_all(
-        &message,
-        &["the reply to \"Ask\" version 1 does not survive", "replied 2, decoded 4"],
-    );
+    let message = failure_message(|| kit.run(Ask { by: Half(1) }));
+    let parts = ["the reply to \"Ask\" version 1 does not survive", "replied 2, decoded 4"];
+    assert_mentions(&message, &parts);
     let mut kit = EntityTestKit::builder(Wire).without_checks().start();
     assert_eq!(kit.run(Ask { by: Half(1) }).reply()[&1], Half(1));
 }
@@ -447,30 +400,26 @@ fn map_order_is_ignored_and_set_order_is_reported() {
     for by in 0..10 {
         kit.run(Add { by });
     }
-    let message = failure(|| drop(EntityTestKit::new(Sets::default()).run(Add { by: 50 })));
-    assert_contains_all(&message, &["in a different order", "`BTreeSet`"]);
+    let message = failure_message(|| EntityTestKit::new(Sets::default()).run(Add { by: 50 }));
+    assert_mentions(&message, &["in a different order", "`BTreeSet`"]);
 }
 
 #[test]
 fn misuse_is_reported() {
     let mut kit = EntityTestKit::new(Wire);
     let ran = kit.run(Price { amount: Amount::default() });
-    assert_contains_all(
-        &failure(|| drop(ran.error().clone())),
-        &["returned a reply, not an error"],
-    );
-    let message = failure(|| drop(kit.run_on::<Lossy, _>("x", Add { by: 1 })));
-    assert_contains_all(&message, &["\"faulty\" is not registered"]);
+    let message = failure_message(|| ran.error().clone());
+    assert_mentions(&message, &["returned a reply, not an error"]);
+    let message = failure_message(|| kit.run_on::<Lossy, _>("x", Add { by: 1 }));
+    assert_mentions(&message, &["\"faulty\" is not registered"]);
     let builder = EntityTestKit::builder(Lossy::default())
         .given_events([Priced { amount: Amount::default() }])
         .given_snapshot(3, &Total::default());
-    assert_contains_all(
-        &failure(|| drop(builder.start())),
-        &["Give either all events up to the snapshot"],
-    );
-    let message = failure(|| {
+    let message = failure_message(|| builder.start());
+    assert_mentions(&message, &["Give either all events up to the snapshot"]);
+    let message = failure_message(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async { drop(EntityTestKit::new(Wire)) });
     });
-    assert_contains_all(&message, &["use it in a plain `#[test] fn`"]);
+    assert_mentions(&message, &["use it in a plain `#[test] fn`"]);
 }

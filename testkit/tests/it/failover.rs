@@ -2,15 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::time::Duration;
+use duractor_journal::Role;
 
-use duractor_journal::{Role, ShardId};
-use duractor_testkit::sim::{Sim, World};
-
-use crate::growing::{Count, Counter, TIMEOUT, sim};
+use crate::{
+    common::*,
+    growing::{Count, Counter, TIMEOUT, sim},
+};
 
 /// Long enough for the cluster to settle and its groups to fall asleep.
-const IDLE: Duration = Duration::from_secs(8);
+const IDLE: Duration = secs(8);
 
 fn with_default_timing(shards: u16) -> Sim {
     let sim = sim(3).shards(shards).config("timing.heartbeat_ms", 50);
@@ -32,7 +32,7 @@ async fn replace_leader(world: &World, is_asleep: bool, fault: impl Fn(u32)) -> 
     fault(old);
     while !(1..=3).any(|node| node != old && leads(world, node, 1)) {
         assert!(world.elapsed() - began < TIMEOUT);
-        world.advance(Duration::from_millis(1)).await;
+        world.advance(millis(1)).await;
     }
     world.elapsed() - began
 }
@@ -40,22 +40,20 @@ async fn replace_leader(world: &World, is_asleep: bool, fault: impl Fn(u32)) -> 
 #[test]
 fn killed_leader_is_replaced_before_the_election_timeout() {
     for is_asleep in [false, true] {
-        let outcome = with_default_timing(3).run(1, async |world: World| {
+        passes(with_default_timing(3), 1, async |world: World| {
             let took = replace_leader(&world, is_asleep, |node| world.kill(node)).await;
-            assert!(took < Duration::from_millis(150), "{took:?}");
+            assert!(took < millis(150), "{took:?}");
         });
-        outcome.passed();
     }
 }
 
 #[test]
 fn silent_leader_is_replaced_after_its_lease() {
     for is_asleep in [false, true] {
-        let outcome = with_default_timing(3).run(1, async |world: World| {
+        passes(with_default_timing(3), 1, async |world: World| {
             let took = replace_leader(&world, is_asleep, |node| world.freeze(node, IDLE)).await;
             assert!((250..700).contains(&took.as_millis()), "{took:?}");
         });
-        outcome.passed();
     }
 }
 
@@ -63,20 +61,19 @@ fn silent_leader_is_replaced_after_its_lease() {
 fn idle_shards_send_no_messages_of_their_own() {
     let frames = |shards| {
         let counted = std::sync::Mutex::new(Vec::new());
-        let outcome = with_default_timing(shards).run(1, async |world: World| {
+        passes(with_default_timing(shards), 1, async |world: World| {
             for is_dead in [false, true] {
                 if is_dead {
                     world.kill(3);
                 }
                 world.advance(IDLE).await;
                 let before = world.frames_sent();
-                world.advance(Duration::from_secs(2)).await;
+                world.advance(secs(2)).await;
                 counted.lock().unwrap().push(world.frames_sent() - before);
             }
             let ask = world.entity::<Counter>("after").at(1).ask(Count).await;
             assert_eq!(ask.unwrap(), 1, "a sleeping group accepts a write");
         });
-        outcome.passed();
         counted.into_inner().unwrap()
     };
     let (few, many) = (frames(6), frames(24));

@@ -2,21 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::time::Duration;
-
-use duractor::{
-    NodeError,
-    cluster::{ClusterError, RejectReason, event::STATE_KIND},
-    config::Loader,
-    prelude::*,
-};
+use duractor::{NodeError, cluster::event::STATE_KIND, config::Loader};
 use duractor_journal::LogJournal;
-use duractor_testkit::{
-    SimEnv, run_sim,
-    sim::{Sim, World},
-};
+use duractor_testkit::{SimEnv, run_sim};
 
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::common::*;
+
+pub(crate) const TIMEOUT: Duration = secs(60);
 
 #[derive(Event)]
 pub(crate) struct Counted;
@@ -80,7 +72,7 @@ async fn survives(world: &World, failures: u32) {
 
 #[test]
 fn replication_factor_goes_down_and_up_without_losing_data() {
-    let outcome = sim(5).run(1, async |world: World| {
+    passes(sim(5), 1, async |world: World| {
         survives(&world, 1).await;
         for round in 1..=6 {
             count(&world, round).await;
@@ -110,7 +102,6 @@ fn replication_factor_goes_down_and_up_without_losing_data() {
         let history = cluster.history(1, 1_000).await.unwrap();
         assert_eq!(history.last().unwrap().what, "the replication factor was set to 5");
     });
-    outcome.passed();
 }
 
 async fn start(sim: &SimEnv, bootstrap: Option<bool>) -> Result<Node, NodeError> {

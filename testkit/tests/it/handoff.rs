@@ -3,14 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::{cell::Cell, time::Duration};
+use std::cell::Cell;
 
-use duractor::{
-    NodeId, ShardId,
-    cluster::{Cluster, ClusterError, RejectReason},
-    prelude::*,
-};
-use duractor_testkit::sim::{Sim, World};
+use duractor::cluster::Cluster;
+
+use crate::common::*;
 
 thread_local! {
     /// Number of events applied on all nodes. A run uses a single thread.
@@ -57,7 +54,7 @@ async fn count(world: &World, times: u64) {
 /// Pauses rebalancing, and returns the counter's owner, its shard and another node.
 async fn owner(world: &World) -> (Cluster, ShardId, NodeId) {
     world.cluster(1).unwrap().rebalance_pause("a test").await.unwrap();
-    world.advance(Duration::from_secs(1)).await;
+    world.advance(secs(1)).await;
     let groups = world.cluster(1).unwrap().status().groups;
     let counter = world.node(1).unwrap().entity::<Counter>("one").unwrap();
     let shard = counter.id().shard(groups.len() as u16);
@@ -67,7 +64,7 @@ async fn owner(world: &World) -> (Cluster, ShardId, NodeId) {
 
 #[test]
 fn next_owner_preloads_active_entities() {
-    let outcome = sim().run(1, async |world: World| {
+    passes(sim(), 1, async |world: World| {
         count(&world, 20).await;
         let ((owner, shard, next), before) = (owner(&world).await, APPLIED.get());
         owner.hand_over(shard, next).await.unwrap();
@@ -75,15 +72,14 @@ fn next_owner_preloads_active_entities() {
         count(&world, 1).await;
         assert_eq!(APPLIED.get() - before, 21, "the next owner does not replay again");
     });
-    outcome.passed();
 }
 
 #[test]
 fn lagging_replica_gets_no_shard_until_caught_up() {
-    let outcome = sim().run(1, async |world: World| {
+    passes(sim(), 1, async |world: World| {
         count(&world, 1).await;
         let (owner, shard, next) = owner(&world).await;
-        world.stall_disk(next.0, Duration::from_secs(60));
+        world.stall_disk(next.0, secs(60));
         count(&world, 150).await;
         let rejected = owner.hand_over(shard, next).await;
         let lags = matches!(
@@ -93,7 +89,6 @@ fn lagging_replica_gets_no_shard_until_caught_up() {
         assert!(lags, "{rejected:?}");
         world.heal();
         let taken = async || owner.hand_over(shard, next).await.is_ok();
-        world.until("the replica takes the shard", Duration::from_secs(30), taken).await;
+        world.until("the replica takes the shard", secs(30), taken).await;
     });
-    outcome.passed();
 }

@@ -3,23 +3,20 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::time::Duration;
+use duractor::cluster::DrainMode;
 
-use duractor::{NodeId, Seq, cluster::DrainMode, prelude::*};
-use duractor_testkit::sim::{Sim, World};
+use crate::common::*;
 
 const SHARDS: u16 = 12;
-const SLOW_SYNC: Duration = Duration::from_millis(1_500);
+const SLOW_SYNC: Duration = millis(1_500);
 
 #[derive(Event)]
 struct Noted {
     text: String,
 }
 
-#[derive(Command)]
-#[command(reply = u64)]
-struct Note {
-    bytes: usize,
+commands! {
+    struct Note { bytes: usize } -> u64;
 }
 
 struct Diary;
@@ -45,10 +42,6 @@ fn run(shards: u16, script: impl AsyncFn(World) + Sync) {
     Sim::new(|node, _: &World| node.register(Diary)).shards(shards).run(1, script).passed();
 }
 
-fn secs(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
-
 /// Returns a key in each shard.
 fn keys(world: &World, shards: u16) -> Vec<String> {
     let node = world.node(1).unwrap();
@@ -60,7 +53,7 @@ fn keys(world: &World, shards: u16) -> Vec<String> {
 /// Returns how many shards a node leads, as another node sees it.
 fn led(world: &World, node: u32) -> usize {
     let groups = world.cluster(node % 3 + 1).unwrap().groups();
-    let leaders = (0..groups.shards()).map(|shard| groups.group(duractor::ShardId(shard)).leader);
+    let leaders = (0..groups.shards()).map(|shard| groups.group(ShardId(shard)).leader);
     leaders.filter(|leader| leader.is_none_or(|leader| leader.node == NodeId(node))).count()
 }
 
@@ -69,7 +62,7 @@ async fn balanced(world: &World, shards: u16) -> u32 {
     let is_balanced = async || (1..=3).all(|node| led(world, node) == usize::from(shards / 3));
     world.until("the leaderships are balanced", secs(30), is_balanced).await;
     world.advance(secs(1)).await;
-    world.cluster(1).unwrap().groups().group(duractor::ShardId(0)).leader.unwrap().node.0
+    world.cluster(1).unwrap().groups().group(ShardId(0)).leader.unwrap().node.0
 }
 
 /// Keeps writing to every shard through a node.
@@ -80,7 +73,7 @@ fn write_through(world: &World, node: u32) {
             while !client.is_ending() {
                 // Commands may time out on the slow node. The final checks cover their outcomes.
                 let _ = diary.ask(Note { bytes: 1 }).await;
-                client.advance(Duration::from_millis(300)).await;
+                client.advance(millis(300)).await;
             }
         });
     }
@@ -116,7 +109,7 @@ fn slow_node_is_drained_of_its_shards_together() {
         let leader = balanced(&world, SHARDS).await;
         let slow = leader % 3 + 1;
         write_through(&world, leader);
-        world.slow_disk(slow, Duration::from_millis(800));
+        world.slow_disk(slow, millis(800));
         world.advance(secs(2)).await;
         let (cluster, began) = (world.cluster(leader).unwrap(), world.elapsed());
         cluster.drain(NodeId(slow), DrainMode::Leaderships, "a slow disk").await.unwrap();

@@ -7,6 +7,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 mod backup;
 mod bootstrap;
 mod cluster;
+mod common;
 mod consistency;
 mod consistency_regressions;
 mod disk_contract;

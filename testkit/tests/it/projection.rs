@@ -3,32 +3,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::{
-    collections::BTreeMap,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
+use std::sync::MutexGuard;
 
-use duractor::{
-    BoxError, Chunk, Position, Projection, Resume, ShardId, Singleton, prelude::*, sometimes,
-};
-use duractor_testkit::{
-    ProjectionTestKit,
-    sim::{Nemesis, Sim, World, sim_test},
-};
+use duractor::{BoxError, Chunk, Position, Projection, Resume, Singleton};
+use duractor_testkit::ProjectionTestKit;
 use tokio::time::sleep;
 
-#[derive(Event)]
-struct Deposited {
-    cents: u64,
-}
-
-#[derive(Command)]
-#[command(reply = u64)]
-struct Deposit {
-    cents: u64,
-}
+use crate::common::*;
 
 #[derive(Command)]
 #[command(reply = u64)]
@@ -104,7 +85,7 @@ impl Projection for Totals {
 
     async fn project(&self, mut chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
         // Simulate database latency.
-        sleep(Duration::from_millis(3)).await;
+        sleep(millis(3)).await;
         let stored = self.tables().positions.get(&chunk.shard).copied().unwrap_or_default();
         match self.mistake {
             Mistake::Fails => return Err("no such table".into()),
@@ -121,7 +102,7 @@ impl Projection for Totals {
             }
         }
         if self.mistake == Mistake::TwoTransactions {
-            sleep(Duration::from_millis(3)).await;
+            sleep(millis(3)).await;
         }
         self.tables().positions.insert(chunk.shard, chunk.through);
         Ok(())
@@ -148,10 +129,8 @@ fn totals(kit: ProjectionTestKit<Totals>) -> Vec<u64> {
     kit.run(async |totals, _| totals.tables().cents.values().copied().collect())
 }
 
-fn failure_message(kit: ProjectionTestKit<Totals>) -> String {
-    let failed =
-        catch_unwind(AssertUnwindSafe(|| totals(kit))).expect_err("the mistake was not detected");
-    *failed.downcast::<String>().unwrap()
+fn rejection(kit: ProjectionTestKit<Totals>) -> String {
+    failure_message(|| totals(kit))
 }
 
 #[test]
@@ -169,7 +148,7 @@ fn mistakes_are_detected() {
         (Mistake::OrdersShards, "given alice 1"),
         (Mistake::TakesTheFirst, "given alice 1"),
     ] {
-        let text = failure_message(given(move || Totals::new(mistake)));
+        let text = rejection(given(move || Totals::new(mistake)));
         assert!(text.contains("depends on how its events are delivered"), "{mistake:?}: {text}");
         assert!(text.contains(shown), "{mistake:?}: {text}");
     }
@@ -177,10 +156,9 @@ fn mistakes_are_detected() {
 
 #[test]
 fn incomplete_projection_reports_cause() {
-    let text = failure_message(given(|| Totals::new(Mistake::Fails)));
+    let text = rejection(given(|| Totals::new(Mistake::Fails)));
     assert!(text.contains("did not complete") && text.contains("no such table"), "{text}");
-    let text =
-        failure_message(given(|| Totals::new(Mistake::None)).given_stored("bob", "Gone", 1, ""));
+    let text = rejection(given(|| Totals::new(Mistake::None)).given_stored("bob", "Gone", 1, ""));
     assert!(text.contains("a given event of account/bob"), "{text}");
 }
 
@@ -195,14 +173,9 @@ struct Taken {
     cents: u64,
 }
 
-/// Replies with the shard's resulting position.
-#[derive(Command)]
-#[command(reply = Position)]
-struct Take {
-    shard: ShardId,
-    after: Position,
-    through: Position,
-    cents: u64,
+commands! {
+    /// Replies with the shard's resulting position.
+    struct Take { shard: ShardId, after: Position, through: Position, cents: u64 } -> Position;
 }
 
 impl EventSourced for Sum {
@@ -296,10 +269,10 @@ async fn projections_survive_all_faults(world: World) {
     world.clients(2, |world, _| async move {
         let (key, cents) = (KEYS[world.rng().index(KEYS.len())], world.rng().below(50) + 1);
         let _ = world.ask::<Account, _>(key, Deposit { cents }).await;
-        world.advance(Duration::from_millis(50)).await;
+        world.advance(millis(50)).await;
     });
-    world.nemesis(Nemesis::default().every(Duration::from_millis(300)));
-    world.advance(Duration::from_secs(3)).await;
+    world.nemesis(Nemesis::default().every(millis(300)));
+    world.advance(secs(3)).await;
 }
 
 /// A read model of the amounts that it has received.
@@ -320,20 +293,14 @@ impl Projection for Amounts {
 /// are never delivered, and a worker that may have missed some logs a warning.
 #[test]
 fn projection_skips_deleted_events_and_warns() {
-    use duractor::{EntityId, Journal, Seq};
+    use duractor::{EntityId, Journal};
     use duractor_journal::{LogConfig, LogJournal};
-    use tracing_subscriber::{filter::LevelFilter, util::SubscriberInitExt};
+    use tracing_subscriber::filter::LevelFilter;
 
-    let log = tempfile::NamedTempFile::new().unwrap();
-    // With a single subscriber, the first thread to reach a callsite decides for all threads
-    // whether it is enabled.
-    let _none = tracing_subscriber::fmt().with_max_level(LevelFilter::OFF).finish().set_default();
-    let file = Mutex::new(log.reopen().unwrap());
-    let _all = tracing_subscriber::fmt().with_ansi(false).with_writer(file).finish().set_default();
+    let log = CapturedLog::start(LevelFilter::INFO);
     let warnings = || {
-        let text = std::fs::read_to_string(log.path()).unwrap();
         let is_warning = |line: &&str| line.contains("the read model may be incomplete");
-        text.lines().filter(is_warning).map(str::to_owned).collect::<Vec<_>>()
+        log.text().lines().filter(is_warning).map(str::to_owned).collect::<Vec<_>>()
     };
     duractor_testkit::run_sim(1, async |sim| {
         let mut config = LogConfig::new("/data/log");
@@ -355,7 +322,7 @@ fn projection_skips_deleted_events_and_warns() {
         let amounts = Arc::new(Mutex::new(Vec::new()));
         for _ in 0..2 {
             let node = builder().await.projection(Amounts(amounts.clone())).start().await.unwrap();
-            sleep(Duration::from_secs(2)).await;
+            sleep(secs(2)).await;
             node.shutdown().await;
             assert_eq!(*amounts.lock().unwrap(), [3, 4]);
             let warnings = warnings();

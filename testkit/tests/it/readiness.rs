@@ -2,12 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::time::Duration;
+use duractor::NotReady;
 
-use duractor::{NotReady, ShardId};
-use duractor_testkit::sim::World;
-
-use crate::growing::{Count, Counter, TIMEOUT, sim};
+use crate::{
+    common::*,
+    growing::{Count, Counter, TIMEOUT, sim},
+};
 
 const SHARDS: [ShardId; 5] = [ShardId(0), ShardId(1), ShardId(2), ShardId(3), ShardId(4)];
 
@@ -24,7 +24,7 @@ async fn stay_ready(world: &World, nodes: &[u32], time: Duration) {
     let until = world.elapsed() + time;
     while world.elapsed() < until {
         nodes.iter().for_each(|node| assert_eq!(readiness(world, *node), Ok(()), "node {node}"));
-        world.advance(Duration::from_millis(10)).await;
+        world.advance(millis(10)).await;
     }
 }
 
@@ -34,7 +34,7 @@ fn applied(world: &World, node: u32) -> [Option<u64>; 5] {
 
 #[test]
 fn restarted_node_is_ready_once_it_has_caught_up_under_load() {
-    let outcome = sim(3).run(1, async |world: World| {
+    passes(sim(3), 1, async |world: World| {
         ready(&world, &[1, 2, 3]).await;
         world.clients(2, async |world: World, _| {
             let key = world.rng().below(10).to_string();
@@ -42,32 +42,31 @@ fn restarted_node_is_ready_once_it_has_caught_up_under_load() {
         });
         for (node, others) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
             world.kill(node);
-            stay_ready(&world, &others, Duration::from_secs(2)).await;
+            stay_ready(&world, &others, secs(2)).await;
             let missed = applied(&world, others[0]);
             // The node finds its leaders long before it can store what it has missed.
-            world.slow_disk(node, Duration::from_millis(100));
+            world.slow_disk(node, millis(100));
             world.restart(node);
             ready(&world, &[node]).await;
             let has = applied(&world, node);
             assert!(has.iter().zip(&missed).all(|(has, missed)| has >= missed), "{has:?}");
             world.heal();
         }
-        stay_ready(&world, &[1, 2, 3], Duration::from_secs(1)).await;
+        stay_ready(&world, &[1, 2, 3], secs(1)).await;
     });
-    outcome.passed();
 }
 
 #[test]
 fn node_that_cannot_store_what_it_missed_is_not_ready() {
-    let outcome = sim(3).run(1, async |world: World| {
+    passes(sim(3), 1, async |world: World| {
         ready(&world, &[1, 2, 3]).await;
         world.partition(&[3], &[1, 2]);
-        stay_ready(&world, &[1, 2], Duration::from_secs(3)).await;
+        stay_ready(&world, &[1, 2], secs(3)).await;
         assert_eq!(readiness(&world, 3), Err(NotReady::CutOff));
         world.ask::<Counter, _>("one", Count).await.unwrap();
         world.heal();
         world.stall_disk(3, TIMEOUT);
-        stay_ready(&world, &[1, 2], Duration::from_secs(12)).await;
+        stay_ready(&world, &[1, 2], secs(12)).await;
         let reason = readiness(&world, 3);
         assert!(matches!(reason, Err(NotReady::CatchingUp { .. })), "{reason:?}");
         world.heal();
@@ -77,12 +76,11 @@ fn node_that_cannot_store_what_it_missed_is_not_ready() {
         world.shut_down(3).await;
         assert_eq!(node.readiness(), Err(NotReady::Stopping));
     });
-    outcome.passed();
 }
 
 #[test]
 fn node_with_an_empty_disk_is_ready_once_it_has_its_replicas() {
-    let outcome = sim(3).run(1, async |world: World| {
+    passes(sim(3), 1, async |world: World| {
         world.replace_disk(3);
         ready(&world, &[3]).await;
         let cluster = world.cluster(3).unwrap();
@@ -91,13 +89,12 @@ fn node_with_an_empty_disk_is_ready_once_it_has_its_replicas() {
             assert!(cluster.groups().group(shard).voters.contains(&cluster.me()), "{shard}");
         }
     });
-    outcome.passed();
 }
 
 #[test]
 fn unavailable_shard_makes_no_node_unready() {
     for shard in [ShardId(0), ShardId(1)] {
-        let outcome = sim(5).run(1, async move |world: World| {
+        passes(sim(5), 1, async move |world: World| {
             ready(&world, &[1, 2, 3, 4, 5]).await;
             let votes = |node: &u32| {
                 let cluster = world.cluster(*node).unwrap();
@@ -106,7 +103,7 @@ fn unavailable_shard_makes_no_node_unready() {
             let lost: Vec<u32> = (1..=5).filter(votes).take(2).collect();
             let rest: Vec<u32> = (1..=5).filter(|node| !lost.contains(node)).collect();
             lost.iter().for_each(|node| world.kill(*node));
-            stay_ready(&world, &rest, Duration::from_secs(3)).await;
+            stay_ready(&world, &rest, secs(3)).await;
             for node in &rest {
                 assert_eq!(world.cluster(*node).unwrap().status().failures_survived, 0);
             }
@@ -115,6 +112,5 @@ fn unavailable_shard_makes_no_node_unready() {
             rest.iter().for_each(|node| world.restart(*node));
             ready(&world, &rest).await;
         });
-        outcome.passed();
     }
 }

@@ -2,12 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::time::Duration;
+use crate::common::*;
 
-use duractor::prelude::*;
-use duractor_testkit::sim::{Sim, World};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = secs(30);
 /// The text of the write that is damaged, by which it is found in the log.
 const TEXT: &str = "the last acknowledged write";
 
@@ -43,7 +40,7 @@ fn sim() -> Sim {
 
 /// Writes a note as soon as that is possible, and returns the number of notes.
 async fn note(world: &World, text: &str) -> u64 {
-    world.advance(Duration::from_secs(5)).await;
+    world.advance(secs(5)).await;
     world.ask::<Notes, _>("one", Note(text.into())).await.unwrap()
 }
 
@@ -67,7 +64,7 @@ async fn damage_last_write(world: &World, idle: Duration) {
 
 /// Waits until node 1 reports that it is waiting for `absent`.
 async fn expect_waiting_for(world: &World, absent: &str) {
-    world.advance(Duration::from_secs(4)).await;
+    world.advance(secs(4)).await;
     let status = world.cluster(1).expect("node 1 has opened its log").status();
     assert!(!status.ready);
     assert!(status.groups.iter().all(|group| group.waiting_for == [absent]), "{status:?}");
@@ -80,33 +77,31 @@ async fn expect_waiting_for(world: &World, absent: &str) {
 /// the damage, so it rejoins with an empty disk.
 #[test]
 fn write_that_is_damaged_after_idle_time_survives() {
-    let outcome = sim().run(1, async |world: World| {
-        damage_last_write(&world, Duration::from_secs(3)).await;
+    passes(sim(), 1, async |world: World| {
+        damage_last_write(&world, secs(3)).await;
         world.restart(3);
-        world.advance(Duration::from_secs(4)).await;
+        world.advance(secs(4)).await;
         world.restart(2);
         world.until("node 1 rejoins", TIMEOUT, async || world.is_up(1)).await;
         assert_eq!(world.cluster(1).unwrap().me().incarnation, 2);
         assert_eq!(note(&world, "next").await, 2);
     });
-    outcome.passed();
 }
 
 #[test]
 fn write_that_is_damaged_before_its_mark_survives() {
-    let outcome = sim().run(1, async |world: World| {
+    passes(sim(), 1, async |world: World| {
         damage_last_write(&world, Duration::ZERO).await;
         world.restart(3);
         expect_waiting_for(&world, "2.1").await;
         world.restart(2);
         assert_eq!(note(&world, "next").await, 2);
     });
-    outcome.passed();
 }
 
 #[test]
 fn operator_ends_the_wait_for_an_absent_node() {
-    let outcome = sim().run(1, async |world: World| {
+    passes(sim(), 1, async |world: World| {
         damage_last_write(&world, Duration::ZERO).await;
         world.restart(2);
         expect_waiting_for(&world, "3.1").await;
@@ -114,16 +109,14 @@ fn operator_ends_the_wait_for_an_absent_node() {
         assert_eq!(cluster.skip_absent_voters().len(), cluster.status().groups.len());
         assert_eq!(note(&world, "next").await, 2);
     });
-    outcome.passed();
 }
 
 #[test]
 fn configured_limit_ends_the_wait_for_an_absent_node() {
-    let outcome = sim().config("recovery.wait_ms", 6_000).run(1, async |world: World| {
+    passes(sim().config("recovery.wait_ms", 6_000), 1, async |world: World| {
         damage_last_write(&world, Duration::ZERO).await;
         world.restart(2);
         expect_waiting_for(&world, "3.1").await;
         assert_eq!(note(&world, "next").await, 2);
     });
-    outcome.passed();
 }

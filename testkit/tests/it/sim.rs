@@ -1,24 +1,13 @@
 //! Tests of application simulation: correct applications pass, and mistakes are detected.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::atomic::AtomicBool;
+
+use duractor_testkit::{
+    Fault as DiskFault,
+    sim::{Check, Endpoint, Fault, Unreliable, app as purses},
 };
 
-use duractor::{
-    AskError, Command, CommitStatus, Context, DurableState, Effect, EntitySettings, Event,
-    EventSourced, Handle, NodeBuilder, Persist, Replace, sometimes,
-};
-use duractor_testkit::{
-    Fault as DiskFault, Op, Rule,
-    sim::{Check, Endpoint, Fault, Nemesis, Sim, Unreliable, World, app as purses, sim_test},
-};
-use serde::{Deserialize, Serialize};
+use crate::common::*;
 
 #[derive(Event, Debug, PartialEq)]
 enum Moved {
@@ -26,22 +15,11 @@ enum Moved {
     Withdrawn { cents: u64 },
 }
 
-#[derive(Command)]
-#[command(reply = u64)]
-struct Deposit {
-    cents: u64,
+commands! {
+    /// Replies whether the balance was sufficient.
+    struct Withdraw { cents: u64 } -> bool;
+    struct Balance -> u64;
 }
-
-/// Replies whether the balance was sufficient.
-#[derive(Command)]
-#[command(reply = bool)]
-struct Withdraw {
-    cents: u64,
-}
-
-#[derive(Command)]
-#[command(reply = u64)]
-struct Balance;
 
 /// A mistake that an application may make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -147,8 +125,8 @@ fn load(world: &World) {
 #[sim_test(app, nodes = 3, seeds = 60)]
 async fn accounts_under_everything(world: World) {
     load(&world);
-    world.nemesis(Nemesis::default().every(Duration::from_millis(300)));
-    world.advance(Duration::from_secs(3)).await;
+    world.nemesis(Nemesis::default().every(millis(300)));
+    world.advance(secs(3)).await;
 }
 
 #[sim_test(app, seeds = 5, shards = 1)]
@@ -158,26 +136,26 @@ async fn scripted_faults(world: World) -> Result<(), String> {
     account.ask(Deposit { cents: 5 }).await.map_err(|error| error.to_string())?;
     world.partition(&[1], &[2, 3]);
     world.skew_clock(2, 3_600_000);
-    world.slow_link(2, 3, Duration::from_millis(20));
-    let alone = account.clone().at(1).retry_timeout(Duration::from_millis(100));
+    world.slow_link(2, 3, millis(20));
+    let alone = account.clone().at(1).retry_timeout(millis(100));
     if let Ok(balance) = alone.ask(Deposit { cents: 3 }).await {
         return Err(format!("an isolated node acknowledged a deposit: {balance}"));
     }
-    world.freeze(3, Duration::from_millis(300));
-    world.stall_disk(2, Duration::from_millis(300));
-    world.advance(Duration::from_secs(1)).await;
+    world.freeze(3, millis(300));
+    world.stall_disk(2, millis(300));
+    world.advance(secs(1)).await;
     world.heal();
     world.crash(2);
     world.kill(3);
     assert!(!world.is_up(2) && !world.is_up(3) && world.is_up(1));
     world.restart(2);
     let is_up = async || world.is_up(2);
-    world.until("node 2 is up", Duration::from_secs(20), is_up).await;
+    world.until("node 2 is up", secs(20), is_up).await;
     world.shut_down(1).await;
     world.restart(1);
     world.restart(3);
     world.replace_disk(3);
-    world.advance(Duration::from_secs(2)).await;
+    world.advance(secs(2)).await;
     let balance = account.ask(Balance).await.map_err(|error| error.to_string())?;
     if balance == 5 || balance == 8 {
         Ok(())
@@ -189,9 +167,9 @@ async fn scripted_faults(world: World) -> Result<(), String> {
 #[sim_test(app, seeds = 5)]
 async fn full_disk_loses_nothing(world: World) {
     load(&world);
-    world.advance(Duration::from_millis(300)).await;
+    world.advance(millis(300)).await;
     world.fill_disk(2);
-    world.advance(Duration::from_secs(1)).await;
+    world.advance(secs(1)).await;
     world.heal();
     world.crash(2);
     world.restart(2);
@@ -201,10 +179,10 @@ async fn full_disk_loses_nothing(world: World) {
 /// for a test that continued after `heal`. Fix: healing also ends stalls.
 #[sim_test(app, seeds = 3)]
 async fn heal_ends_disk_stalls(world: World) {
-    (1..=3).for_each(|node| world.stall_disk(node, Duration::from_secs(600)));
-    world.advance(Duration::from_secs(1)).await;
+    (1..=3).for_each(|node| world.stall_disk(node, secs(600)));
+    world.advance(secs(1)).await;
     world.heal();
-    let account = world.entity::<Account>("carol").retry_timeout(Duration::from_secs(20));
+    let account = world.entity::<Account>("carol").retry_timeout(secs(20));
     let given = account.ask(Deposit { cents: 5 }).await;
     assert!(given.is_ok(), "{given:?}");
 }
@@ -215,7 +193,7 @@ async fn full_disk_is_healed_at_end_of_run(world: World) {
     load(&world);
     world.fill_disk(1);
     world.fill_disk(2);
-    world.advance(Duration::from_secs(2)).await;
+    world.advance(secs(2)).await;
 }
 
 #[derive(Event)]
@@ -223,10 +201,8 @@ struct Noted {
     text: String,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Note {
-    text: String,
+commands! {
+    struct Note { text: String } -> ();
 }
 
 struct Diary(EntitySettings);
@@ -263,10 +239,9 @@ async fn full_disk_does_not_block_shards_for_long(world: World) {
     world.fill_disk(2);
     // Write more than the log has preallocated.
     for page in 0..40 {
-        let scheduler =
-            world.entity::<Diary>(page.to_string()).retry_timeout(Duration::from_secs(3));
+        let scheduler = world.entity::<Diary>(page.to_string()).retry_timeout(secs(3));
         let written = async || scheduler.ask(Note { text: "x".repeat(8_000) }).await.is_ok();
-        world.until("a page is written", Duration::from_secs(60), written).await;
+        world.until("a page is written", secs(60), written).await;
     }
 }
 
@@ -283,9 +258,9 @@ fn disk_failures_lose_nothing() {
             let outcome = with(Mistake::None).run(seed, async |world: World| {
                 load(&world);
                 world.nemesis(Nemesis::of(kinds.clone()));
-                world.advance(Duration::from_secs(3)).await;
+                world.advance(secs(3)).await;
             });
-            outcome.clone().passed();
+            outcome.passed();
             injected.extend(outcome.faults.into_keys());
         }
         assert!(names.iter().all(|name| injected.contains(name)), "{injected:?}");
@@ -296,7 +271,7 @@ fn disk_failures_lose_nothing() {
 #[sim_test(app, seeds = 10)]
 async fn node_with_failed_disk_counts_as_down(world: World) {
     load(&world);
-    world.advance(Duration::from_millis(300)).await;
+    world.advance(millis(300)).await;
     world.disk(2).inject(Rule::on(Op::Sync, DiskFault::DropPages));
     let is_out = async || {
         let status = world.cluster(1).map(|cluster| cluster.status());
@@ -305,7 +280,7 @@ async fn node_with_failed_disk_counts_as_down(world: World) {
             others == 2 && status.groups.iter().all(|group| group.leader.as_deref() != Some("2.1"))
         })
     };
-    world.until("the other nodes continue without it", Duration::from_secs(10), is_out).await;
+    world.until("the other nodes continue without it", secs(10), is_out).await;
     let status = world.cluster(2).map(|cluster| cluster.status());
     assert!(status.is_some_and(|status| !status.ready), "the node reports that it is not ready");
     world.disk(2).heal();
@@ -318,15 +293,15 @@ async fn node_with_failed_disk_counts_as_down(world: World) {
 /// partition ended early.
 #[sim_test(app, seeds = 40, without = Check::Linearizable)]
 async fn nemesis_does_not_heal_scripted_faults(world: World) {
-    world.nemesis(Nemesis::default().every(Duration::from_millis(50)));
-    world.advance(Duration::from_millis(500)).await;
+    world.nemesis(Nemesis::default().every(millis(50)));
+    world.advance(millis(500)).await;
     world.partition(&[1], &[2, 3]);
     world.crash(3);
     for _ in 0..40 {
-        world.advance(Duration::from_millis(50)).await;
+        world.advance(millis(50)).await;
         assert!(!world.is_up(3), "node 3 was restarted");
     }
-    let alone = world.entity::<Account>("carol").at(1).retry_timeout(Duration::from_millis(100));
+    let alone = world.entity::<Account>("carol").at(1).retry_timeout(millis(100));
     assert!(alone.ask(Deposit { cents: 3 }).await.is_err(), "node 1 is not isolated");
 }
 
@@ -334,8 +309,8 @@ async fn nemesis_does_not_heal_scripted_faults(world: World) {
 /// pause got a short one. Fix: the later deadline applies.
 #[sim_test(app, seeds = 3)]
 async fn freeze_lasts_until_later_deadline(world: World) {
-    let (began, pause) = (world.elapsed(), Duration::from_secs(2));
-    world.freeze(1, Duration::from_millis(100));
+    let (began, pause) = (world.elapsed(), secs(2));
+    world.freeze(1, millis(100));
     world.freeze(1, pause);
     // The final checks verify the outcome.
     let _ = world.entity::<Account>("carol").at(1).ask(Balance).await;
@@ -348,11 +323,10 @@ async fn freeze_lasts_until_later_deadline(world: World) {
 #[test]
 fn nemesis_with_long_pauses_ends_with_run() {
     for seed in 0..3 {
-        let outcome = with(Mistake::None).run(seed, async |world: World| {
-            world.nemesis(Nemesis::of([Fault::Crash]).every(Duration::from_secs(600)));
-            world.advance(Duration::from_millis(100)).await;
+        passes(with(Mistake::None), seed, async |world: World| {
+            world.nemesis(Nemesis::of([Fault::Crash]).every(secs(600)));
+            world.advance(millis(100)).await;
         });
-        outcome.passed();
     }
 }
 
@@ -365,9 +339,9 @@ fn nemesis_crashes_single_node() {
         let outcome = with(Mistake::None).nodes(1).run(1, async |world: World| {
             load(&world);
             world.nemesis(Nemesis::of([fault]));
-            world.advance(Duration::from_secs(3)).await;
+            world.advance(secs(3)).await;
         });
-        outcome.clone().passed();
+        outcome.passed();
         outcome.faults
     };
     assert!(faults(Fault::Crash).contains_key("crash"));
@@ -380,7 +354,7 @@ fn nemesis_crashes_single_node() {
 fn panic_in_spawned_task_is_reported() {
     let outcome = with(Mistake::None).run(3, async |world: World| {
         world.spawn(async { panic!("deliberate panic") });
-        world.until("it is over", Duration::from_secs(1), async || false).await;
+        world.until("it is over", secs(1), async || false).await;
     });
     let what = outcome.violation.unwrap_or_default();
     assert!(what.starts_with("panic") && what.contains("deliberate panic"), "{what}");
@@ -390,19 +364,13 @@ fn with(mistake: Mistake) -> Sim {
     Sim::new(move |node, _| node.register(Account::new(mistake)))
 }
 
-/// Returns the panic message of a test that must fail.
-fn failure_message(test: impl FnOnce()) -> String {
-    let failed = catch_unwind(AssertUnwindSafe(test)).expect_err("the test passed");
-    failed.downcast_ref::<String>().expect("the panic payload is a string").clone()
-}
-
 /// Returns the failure message for an application with this mistake.
 fn found(mistake: Mistake) -> String {
     failure_message(|| {
         with(mistake).seeds(100).test("the_test", async |world: World| {
             load(&world);
             world.nemesis(Nemesis::of([Fault::Crash, Fault::Partition]));
-            world.advance(Duration::from_secs(3)).await;
+            world.advance(secs(3)).await;
         });
     })
 }
@@ -429,8 +397,7 @@ fn test_that_checks_nothing_fails() {
     let outcome = with(Mistake::None).run(1, async |world: World| {
         let _ = world.ask::<Account, _>("", Balance).await;
     });
-    let what = outcome.violation.unwrap_or_default();
-    assert!(what.contains("account/ cannot execute Balance"), "{what}");
+    assert_violation(&outcome, "account/ cannot execute Balance");
     let text = failure_message(|| {
         with(Mistake::None).seeds(2).test("the_test", async |world: World| {
             world.partition(&[1], &[2, 3]);
@@ -462,8 +429,7 @@ fn test_whose_transactions_never_commit_fails() {
         });
         let _ = forwarded.await;
     });
-    let what = outcome.violation.unwrap_or_default();
-    assert!(what.contains("an effect with deliveries or reminders"), "{what}");
+    assert_violation(&outcome, "an effect with deliveries or reminders");
     let text = failure_message(|| {
         pockets().seeds(1).test("the_test", async |world: World| {
             (1..=3).for_each(|node| world.crash(node));
@@ -476,11 +442,9 @@ fn test_whose_transactions_never_commit_fails() {
     assert!(text.contains("transactions were started, but none was committed"), "{text}");
 }
 
-/// Replies with the previous value.
-#[derive(Command)]
-#[command(reply = u64)]
-struct Write {
-    number: u64,
+commands! {
+    /// Replies with the previous value.
+    struct Write { number: u64 } -> u64;
 }
 
 struct Board;
@@ -513,10 +477,10 @@ fn durable_state_is_checked_from_oldest_retained_state() {
                 world.ask::<Board, _>("one", Write { number }).await?;
             }
             // Wait until superseded states are deleted.
-            world.advance(Duration::from_secs(1)).await;
+            world.advance(secs(1)).await;
             Ok::<(), AskError>(())
         });
-        outcome.clone().passed();
+        outcome.passed();
         (1..25).contains(&outcome.checked)
     };
     assert!((0..5).any(some_are_checked));
@@ -558,8 +522,7 @@ fn hash_map_in_event_is_explained() {
     let outcome = sim.run(1, async |world: World| {
         world.ask::<Basket, _>("red", Fill).await.map_err(|error| error.to_string())
     });
-    let what = outcome.violation.expect("its bytes differ");
-    assert!(what.contains("use a `BTreeMap`"), "{what}");
+    assert_violation(&outcome, "use a `BTreeMap`");
 }
 
 #[derive(Event)]
@@ -567,14 +530,11 @@ struct Numbered {
     number: u64,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Number;
-
-/// Has a reply that cannot be encoded.
-#[derive(Command)]
-#[command(reply = Receipt)]
-struct Buy;
+commands! {
+    struct Number -> ();
+    /// Has a reply that cannot be encoded.
+    struct Buy -> Receipt;
+}
 
 #[derive(Deserialize)]
 struct Receipt;
@@ -625,8 +585,7 @@ fn id_generated_in_handler_is_explained() {
     let outcome = counters().run(1, async |world: World| {
         world.ask::<Counter, _>("red", Number).await.map_err(|error| error.to_string())
     });
-    let what = outcome.violation.expect("the handler decides differently when it is re-run");
-    assert!(what.contains("random numbers or ids"), "{what}");
+    assert_violation(&outcome, "random numbers or ids");
 }
 
 /// Cause: a command that always failed counted as one without effect. Consequence: a test passed
@@ -637,8 +596,7 @@ fn always_failing_command_is_reported() {
     let outcome = counters().run(1, async |world: World| {
         let _ = world.ask::<Counter, _>("red", Buy).await;
     });
-    let what = outcome.violation.unwrap_or_default();
-    assert!(what.contains("cannot execute Buy"), "{what}");
+    assert_violation(&outcome, "cannot execute Buy");
 }
 
 #[derive(Event)]
@@ -647,15 +605,12 @@ enum Turned {
     Closed,
 }
 
-/// Opens and closes the gate.
-#[derive(Command)]
-#[command(reply = ())]
-struct Turn;
-
-/// Replies with the time.
-#[derive(Command)]
-#[command(reply = u64)]
-struct Knock;
+commands! {
+    /// Opens and closes the gate.
+    struct Turn -> ();
+    /// Replies with the time.
+    struct Knock -> u64;
+}
 
 struct Gate;
 
@@ -700,7 +655,7 @@ fn handlers_are_checked_on_states_they_saw() {
                     _ => drop(gate.ask(Knock).await),
                 }
             });
-            world.advance(Duration::from_secs(1)).await;
+            world.advance(secs(1)).await;
         });
         outcome.passed();
         assert!(outcome.checked > 20, "{} commands", outcome.checked);
@@ -712,16 +667,15 @@ fn handlers_are_checked_on_states_they_saw() {
 #[test]
 fn failing_faults_are_minimized() {
     let test = async |world: World| {
-        world.nemesis(Nemesis::default().every(Duration::from_millis(100)));
+        world.nemesis(Nemesis::default().every(millis(100)));
         for _ in 0..100 {
-            world.advance(Duration::from_millis(20)).await;
+            world.advance(millis(20)).await;
             assert!(!world.faults().contains_key("partition"), "a node was cut off");
         }
     };
     let sim = with(Mistake::None).seeds(50);
     let text = failure_message(|| sim.test("the_test", test));
-    assert!(text.contains("violation: panic: "), "{text}");
-    assert!(text.contains("a node was cut off"), "{text}");
+    assert_mentions(&text, &["violation: panic: ", "a node was cut off"]);
     assert!(text.contains("\n1 of the "), "one fault is enough: {text}");
 }
 
@@ -732,8 +686,8 @@ fn failing_faults_are_minimized() {
 fn minimization_preserves_the_failure() {
     let test = async |world: World| {
         let kinds = [Fault::Crash, Fault::Partition];
-        world.nemesis(Nemesis::of(kinds).every(Duration::from_millis(100)));
-        world.advance(Duration::from_secs(2)).await;
+        world.nemesis(Nemesis::of(kinds).every(millis(100)));
+        world.advance(secs(2)).await;
         let injected = world.faults();
         let was_cut = injected.contains_key("partition");
         assert!(!(was_cut && injected.contains_key("crash")), "both were injected");
@@ -768,11 +722,10 @@ fn always_invariant_is_checked_after_script() {
         std::future::ready(if broken { Err("it is broken".to_owned()) } else { Ok(()) })
     });
     let outcome = sim.run(1, async |world: World| {
-        world.advance(Duration::from_millis(10)).await;
+        world.advance(millis(10)).await;
         broken.store(true, Ordering::Relaxed);
     });
-    let violation = outcome.violation.expect("the violation is detected");
-    assert!(violation.contains("it is broken"), "{violation}");
+    assert_violation(&outcome, "it is broken");
 }
 
 /// Runs a test of this binary with these environment variables and returns its output.
@@ -809,13 +762,11 @@ const ORDER: &str = "the order is";
 #[sim_test(app, seeds = 3)]
 #[ignore = "run by the next test, in separate processes"]
 async fn traces_hash_map_order(world: World) {
-    world
-        .ask::<Account, _>("red", Deposit { cents: 1 })
-        .await
-        .expect("no fault has been injected yet");
+    let deposit = world.ask::<Account, _>("red", Deposit { cents: 1 });
+    deposit.await.expect("no fault has been injected yet");
     world.crash(1);
     world.restart(1);
-    world.advance(Duration::from_secs(1)).await;
+    world.advance(secs(1)).await;
     let map: HashMap<u8, ()> = (0..32).map(|key| (key, ())).collect();
     println!("{ORDER} {:?}", map.keys());
 }
@@ -830,11 +781,8 @@ fn hash_map_order_is_derived_from_seed() {
     };
     let test = "sim::traces_hash_map_order";
     let all = orders(run_with_env(test, [("SIM_THREADS", "1")]));
-    assert_eq!(
-        all.iter().collect::<BTreeSet<_>>().len(),
-        3,
-        "each seed has its own order: {all:?}"
-    );
+    let distinct = all.iter().collect::<BTreeSet<_>>().len();
+    assert_eq!(distinct, 3, "each seed has its own order: {all:?}");
     let replayed = orders(run_with_env(test, [("SIM_SEED", "2"), ("RUST_LOG", "duractor=debug")]));
     assert_eq!(replayed.first(), Some(&all[2]));
 }
@@ -847,11 +795,7 @@ fn seed_replays_with_selected_faults() {
     let test = "sim::accounts_under_everything";
     let variables = [("SIM_SEED", "3"), ("SIM_FAULTS", "none"), ("RUST_LOG", "duractor=info")];
     let printed = run_with_env(test, variables);
-    assert!(
-        printed.contains(&format!("{test}: 1 seeds, ")) && printed.contains(", faults {}, "),
-        "{printed}"
-    );
-    assert!(printed.contains("INFO"), "{printed}");
+    assert_mentions(&printed, &[&format!("{test}: 1 seeds, "), ", faults {}, ", "INFO"]);
 }
 
 /// Runs the same test as `sim --scenario app`.
@@ -872,8 +816,7 @@ fn app_scenario_passes() {
 fn cluster_that_cannot_form_is_reported() {
     let sim = with(Mistake::None).config("timing.heartbeat_ms", 0);
     let outcome = sim.run(1, async |_| ());
-    let what = outcome.violation.expect("a violation");
-    assert!(what.contains("never became fully replicated"), "{what}");
+    assert_violation(&outcome, "never became fully replicated");
     assert!(outcome.trace.iter().any(|line| line.contains("heartbeat_ms")), "{:?}", outcome.trace);
 }
 
@@ -883,12 +826,12 @@ fn runs_of_a_seed_are_equal() {
         with(Mistake::None).run(seed, async |world: World| {
             load(&world);
             world.nemesis(Nemesis::default());
-            world.advance(Duration::from_secs(2)).await;
+            world.advance(secs(2)).await;
         })
     };
     for seed in 0..5 {
         let (one, other) = (run(seed), run(seed));
-        one.clone().passed();
+        one.passed();
         assert_eq!(one, other);
         assert!(one.checked > 20, "{} commands", one.checked);
     }
@@ -903,8 +846,7 @@ fn nondeterministic_test_is_explained() {
             assert!(runs.fetch_add(1, Ordering::Relaxed) > 0, "this is the first run");
         });
     });
-    assert!(text.contains("a second run of the seed differs"), "{text}");
-    assert!(text.contains("without `biased;`"), "{text}");
+    assert_mentions(&text, &["a second run of the seed differs", "without `biased;`"]);
 }
 
 #[test]
@@ -937,7 +879,7 @@ fn always_invariant_is_checked_during_script() {
     let outcome = sim.run(1, async |world: World| {
         let alice = world.entity::<Account>("alice");
         alice.ask(Deposit { cents: 100 }).await?;
-        world.advance(Duration::from_secs(1)).await;
+        world.advance(secs(1)).await;
         alice.ask(Withdraw { cents: 100 }).await.map(drop)
     });
     assert_eq!(outcome.violation.as_deref(), Some("no account is rich: alice is"));
@@ -948,23 +890,17 @@ struct Rang {
     at: u64,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Wind;
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Ring;
-
-/// Replies with the time at which it last rang, or 0 if it never has.
-#[derive(Command)]
-#[command(reply = u64)]
-struct RangAt;
+commands! {
+    struct Wind -> ();
+    struct Ring -> ();
+    /// Replies with the time at which it last rang, or 0 if it never has.
+    struct RangAt -> u64;
+}
 
 struct Alarm;
 
 /// Delay between winding the alarm and its ringing.
-const NIGHT: Duration = Duration::from_secs(8 * 3_600);
+const NIGHT: Duration = secs(8 * 3_600);
 
 impl EventSourced for Alarm {
     const KIND: &'static str = "alarm";
@@ -1002,9 +938,9 @@ async fn reminder_fires_after_wall_clock_advances(world: World) -> Result<(), As
     alarm.ask(Wind).await?;
     world.advance_wall_clock(NIGHT);
     let rang = async || matches!(alarm.ask(RangAt).await, Ok(1..));
-    world.until("it rings", Duration::from_secs(20), rang).await;
+    world.until("it rings", secs(20), rang).await;
     assert!(alarm.ask(RangAt).await? >= set.0 + NIGHT.as_millis() as u64);
-    assert!(world.elapsed() < Duration::from_secs(60));
+    assert!(world.elapsed() < secs(60));
     Ok(())
 }
 
@@ -1013,30 +949,13 @@ struct Shifted {
     by: i64,
 }
 
-/// Withdraws money and sends it ten seconds later.
-#[derive(Command)]
-#[command(reply = ())]
-struct Pay {
-    to: String,
-    cents: i64,
+commands! {
+    /// Withdraws money and sends it ten seconds later.
+    struct Pay { to: String, cents: i64 } -> ();
+    struct Forward { to: String, cents: i64 } -> ();
+    struct Receive { cents: i64 } -> ();
+    struct Count -> i64;
 }
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Forward {
-    to: String,
-    cents: i64,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Receive {
-    cents: i64,
-}
-
-#[derive(Command)]
-#[command(reply = i64)]
-struct Count;
 
 struct Pocket;
 
@@ -1054,7 +973,7 @@ impl EventSourced for Pocket {
 impl Handle<Pay> for Pocket {
     fn handle(&self, _: &i64, Pay { to, cents }: Pay, _: &Context) -> Effect<Self, ()> {
         Self::persist(Shifted { by: -cents })
-            .remind_after("forward", Duration::from_secs(10), Forward { to, cents })
+            .remind_after("forward", secs(10), Forward { to, cents })
             .no_reply()
     }
 }
@@ -1100,8 +1019,8 @@ async fn transactions_survive_all_faults(world: World) {
         // The invariant must hold whatever the outcome.
         sometimes!(moved.await.is_ok(), "money was moved");
     });
-    world.nemesis(Nemesis::default().every(Duration::from_millis(300)));
-    world.advance(Duration::from_secs(3)).await;
+    world.nemesis(Nemesis::default().every(millis(300)));
+    world.advance(secs(3)).await;
 }
 
 /// An entity whose state no journal can reproduce: the number of `apply` calls in this process.
@@ -1140,11 +1059,8 @@ fn watched_entity_is_checked() {
         })
     };
     run(false).passed();
-    let what = run(true).violation.unwrap_or_default();
-    assert!(
-        what.contains("the in-memory state differs from the state replayed from the journal"),
-        "{what}"
-    );
+    let text = "the in-memory state differs from the state replayed from the journal";
+    assert_violation(&run(true), text);
 }
 
 /// Cause: invariants were checked once, even while deliveries were in flight. Consequence: money in
@@ -1152,18 +1068,17 @@ fn watched_entity_is_checked() {
 /// they hold.
 #[test]
 fn invariants_wait_for_deliveries() {
-    let outcome = pockets().run(1, async |world: World| {
+    passes(pockets(), 1, async |world: World| {
         let paid = world.ask::<Pocket, _>("left", Pay { to: "right".into(), cents: 5 }).await;
         paid.map_err(|error| error.to_string())
     });
-    outcome.passed();
 }
 
 /// Cause: a test and its invariants had no time limit. Consequence: a test that waited forever, for
 /// example on a lock that it held itself, hung without reporting its seed. Fix: both have a limit.
 #[test]
 fn test_that_never_ends_is_reported() {
-    let sim = with(Mistake::None).ends_within(Duration::from_secs(3));
+    let sim = with(Mistake::None).ends_within(secs(3));
     let text = failure_message(|| {
         sim.clone().seeds(1).test("the_test", async |_: World| {
             let lock = tokio::sync::Mutex::new(());
@@ -1199,7 +1114,7 @@ fn checks_can_be_disabled() {
     let run = |sim: Sim| {
         sim.run(3, async |world: World| {
             load(&world);
-            world.advance(Duration::from_secs(1)).await;
+            world.advance(secs(1)).await;
         })
     };
     assert!(run(with(Mistake::Remembers)).violation.is_some());
@@ -1211,7 +1126,7 @@ fn checks_can_be_disabled() {
 #[test]
 fn unreliable_endpoint_injects_faults() {
     let sim = with(Mistake::None);
-    let outcome = sim.run(5, async |world: World| {
+    passes(sim, 5, async |world: World| {
         let faults = Unreliable { refused: 0.2, lost: 0.2, doubled: 0.2, ..Unreliable::default() };
         let seen = Arc::new(AtomicU64::new(0));
         let count = seen.clone();
@@ -1233,7 +1148,6 @@ fn unreliable_endpoint_injects_faults() {
         mailer.set_down(true);
         assert!(mailer.call(7).await.is_err());
     });
-    outcome.passed();
 }
 
 /// A command with an unknown outcome may or may not be in the journal; both are valid.
@@ -1246,7 +1160,7 @@ fn unknown_outcomes_are_checked_too() {
             for _ in 0..20 {
                 let later = world.clone();
                 world.spawn(async move {
-                    later.advance(Duration::from_millis(1)).await;
+                    later.advance(millis(1)).await;
                     later.crash(1);
                 });
                 if let Err(error) = account.ask(Deposit { cents: 1 }).await {
@@ -1256,7 +1170,7 @@ fn unknown_outcomes_are_checked_too() {
                     );
                 }
                 world.restart(1);
-                world.advance(Duration::from_millis(400)).await;
+                world.advance(millis(400)).await;
             }
         });
         unknown += outcome.marks.get("the outcome was unknown").copied().unwrap_or(0);
@@ -1272,7 +1186,7 @@ fn unknown_outcomes_are_checked_too() {
 fn command_is_not_resent_without_deduplication() {
     let settings = EntitySettings::default().dedup_count(0);
     let sim = Sim::new(move |node, _: &World| node.register(Diary(settings.clone())));
-    let outcome = sim.nodes(1).run(1, async |world: World| {
+    passes(sim.nodes(1), 1, async |world: World| {
         // Crashes the node as soon as the script waits for a reply.
         let crash = || {
             let later = world.clone();
@@ -1282,16 +1196,15 @@ fn command_is_not_resent_without_deduplication() {
         crash();
         let noted = world.ask::<Diary, _>("red", Note { text: "x".into() }).await;
         assert_eq!(noted.map_err(|error| error.commit_status()), Err(CommitStatus::Unknown));
-        assert!(world.elapsed() - began < Duration::from_secs(1));
+        assert!(world.elapsed() - began < secs(1));
         world.restart(1);
-        world.until("it is up", Duration::from_secs(20), async || world.is_up(1)).await;
+        world.until("it is up", secs(20), async || world.is_up(1)).await;
         let began = world.elapsed();
         crash();
         let noted = world.transaction(|one| {
             one.ask::<Diary, _>("red", Note { text: "y".into() });
         });
         assert!(noted.await.is_err());
-        assert!(world.elapsed() - began < Duration::from_secs(1));
+        assert!(world.elapsed() - began < secs(1));
     });
-    outcome.passed();
 }

@@ -1,24 +1,11 @@
 //! Tests that run one script on both simulated nodes and real processes.
 
-use std::time::Duration;
-
-use duractor::{AskError, EntitySettings, NodeBuilder, prelude::*};
 use duractor_testkit::{
     process::child::NODE_OF_A_TEST,
-    sim::{World, sim_test},
     stage::{OnProcesses, Processes, Stage, process_test},
 };
 
-#[derive(Event)]
-struct Deposited {
-    cents: u64,
-}
-
-#[derive(Command)]
-#[command(reply = u64)]
-struct Deposit {
-    cents: u64,
-}
+use crate::common::*;
 
 /// Aborts the process that handles it, like a stack overflow.
 #[derive(Command)]
@@ -39,7 +26,7 @@ impl EventSourced for Account {
 
     fn settings(&self) -> EntitySettings {
         // Processes can be slow on a busy machine.
-        EntitySettings::default().ask_timeout(Duration::from_secs(20))
+        EntitySettings::default().ask_timeout(secs(20))
     }
 }
 
@@ -68,7 +55,7 @@ async fn nothing_is_lost(stage: impl Stage) -> Result<(), AskError> {
             for cents in 1..=10 {
                 let deposit = depositing.ask::<Account, _>(&account, Deposit { cents: 1 });
                 assert_eq!(deposit.await.expect("taken"), cents);
-                depositing.advance(Duration::from_millis(20)).await;
+                depositing.advance(millis(20)).await;
             }
         });
     }
@@ -76,12 +63,12 @@ async fn nothing_is_lost(stage: impl Stage) -> Result<(), AskError> {
         stage.kill(node).await;
         assert_eq!(stage.ask::<Account, _>("one", Deposit { cents: 1 }).await?, u64::from(node));
         stage.restart(node);
-        stage.advance(Duration::from_millis(500)).await;
+        stage.advance(millis(500)).await;
     }
     stage.partition(&[1], &[2, 3]);
     assert_eq!(stage.ask::<Account, _>("one", Deposit { cents: 1 }).await?, 4);
     stage.heal();
-    stage.freeze(2, Duration::from_millis(300));
+    stage.freeze(2, millis(300));
     assert_eq!(stage.ask::<Account, _>("one", Deposit { cents: 1 }).await?, 5);
     stage.shut_down(3).await;
     assert_eq!(stage.ask::<Account, _>("one", Deposit { cents: 1 }).await?, 6);
@@ -93,7 +80,7 @@ async fn nothing_is_lost(stage: impl Stage) -> Result<(), AskError> {
         let cents = stage.ask::<Account, _>("busy 1", Deposit { cents: 0 }).await;
         cents.is_ok_and(|cents| cents > 2)
     };
-    stage.until("the second client deposits", Duration::from_secs(20), grows).await;
+    stage.until("the second client deposits", secs(20), grows).await;
     Ok(())
 }
 
@@ -123,9 +110,9 @@ fn a_node_that_died_by_itself_does_not_pass_for_killed() {
     let name = "stage::a_node_that_died_by_itself_does_not_pass_for_killed";
     OnProcesses::new(app).shards(1).test(name, async |processes: Processes| {
         let account = processes.client().entity::<Account>("one").expect("it is registered");
-        account.ask(Deposit { cents: 1 }).timeout(Duration::from_secs(60)).await.expect("taken");
+        account.ask(Deposit { cents: 1 }).timeout(secs(60)).await.expect("taken");
         // No node survives to reply.
-        let _ = account.ask(Abort).timeout(Duration::from_secs(3)).await;
+        let _ = account.ask(Abort).timeout(secs(3)).await;
         for node in 1..=3 {
             processes.kill(node).await;
             processes.restart(node);
@@ -150,8 +137,8 @@ async fn cut_off(processes: Processes) -> Result<(), String> {
     processes.partition(&[2], &[3]);
     let asked = processes.client().entity::<Account>("one").map_err(|error| error.to_string())?;
     // Wait for the earlier leases to expire.
-    processes.advance(Duration::from_secs(1)).await;
-    match asked.ask(Deposit { cents: 1 }).timeout(Duration::from_secs(1)).await {
+    processes.advance(secs(1)).await;
+    match asked.ask(Deposit { cents: 1 }).timeout(secs(1)).await {
         Ok(_) => Ok(()),
         Err(_) => Err("no node accepts the write".into()),
     }

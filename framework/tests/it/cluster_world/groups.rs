@@ -1,25 +1,11 @@
 //! Mock journal groups that complete their Raft operations instantly.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
-};
-
 use duractor::cluster::{Groups, connect::OpenGroups};
-use duractor_journal::{
-    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Backpressure, Deletions, EntityId, Env,
-    GroupStatus, Head, Journal, JournalError, Limits, LogConfig, Member, MemoryJournal, Position,
-    RecordChunks, ReplayRange, Replication, Role, Seq, ShardId, Term, Transport,
-    transport::memory::MemoryNetwork,
-};
-use futures_util::{
-    future::BoxFuture,
-    stream::{self, BoxStream},
-};
+use duractor_journal::{Backpressure, GroupStatus};
+use futures_util::stream::{self, BoxStream};
+
+use super::*;
+use crate::common::group::replica_methods;
 
 #[derive(Debug, Clone, Default)]
 pub struct Group {
@@ -163,6 +149,10 @@ struct MockGroups {
 }
 
 impl MockGroups {
+    fn memory(&self) -> &MemoryJournal {
+        &self.world.journal
+    }
+
     fn check_leader(&self, shard: ShardId) -> Result<(), JournalError> {
         let group = self.world.group_of(shard.0);
         if group.leader == Some(self.me) {
@@ -267,7 +257,7 @@ impl Groups for MockGroups {
     fn catch_up(&self, _: ShardId, _: BTreeSet<Member>) -> BoxFuture<'_, Result<(), JournalError>> {
         Box::pin(async move {
             while self.world.stalled.load(Relaxed) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
+                sleep(millis(10)).await;
             }
             Ok(())
         })
@@ -321,13 +311,7 @@ impl Groups for MockGroups {
 }
 
 impl Journal for MockGroups {
-    fn limits(&self) -> Limits {
-        self.world.journal.limits()
-    }
-
-    fn shards(&self) -> u16 {
-        self.world.shards
-    }
+    replica_methods!();
 
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
         match self.check_leader(shard) {
@@ -375,36 +359,5 @@ impl Journal for MockGroups {
             return Box::pin(async { Ok(Head::default()) });
         }
         self.world.journal.head(entity)
-    }
-
-    fn delete_to(
-        &self,
-        entity: &EntityId,
-        to: Seq,
-        epoch: Term,
-    ) -> BoxFuture<'static, Result<(), JournalError>> {
-        self.world.journal.delete_to(entity, to, epoch)
-    }
-
-    fn deletions(&self, shard: ShardId) -> Deletions {
-        self.world.journal.deletions(shard)
-    }
-
-    fn entities(
-        &self,
-        shard: ShardId,
-        after: Option<&EntityId>,
-        max: usize,
-    ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
-        self.world.journal.entities(shard, after, max)
-    }
-
-    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        self.world.journal.tail(shard, after)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        // The other replicas keep running.
-        Box::pin(async {})
     }
 }

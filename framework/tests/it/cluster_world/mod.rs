@@ -2,23 +2,13 @@
 //!
 //! The network is in memory, and groups complete their Raft operations instantly. One in-memory
 //! journal stands in for all replicas, with the same rules for which nodes can write and read it.
-#![allow(unreachable_pub, clippy::unwrap_used, reason = "test support code")]
+#![allow(unreachable_pub, reason = "test support code")]
 
 mod groups;
+pub mod model;
 mod network;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
-
-use duractor::{
-    Env, Node, NodeBuilder,
-    cluster::{Cluster, ClusterComponents, ClusterError, discovery::Fixed},
-    config::{Config, Loader},
-};
-use duractor_journal::{Member, transport::memory::MemoryNetwork};
+use crate::common::*;
 
 pub use groups::{Group, Opener, World};
 pub use network::Wire;
@@ -27,7 +17,7 @@ pub use network::Wire;
 pub struct Place {
     pub world: Arc<World>,
     pub network: MemoryNetwork,
-    pub dir: tempfile::TempDir,
+    pub dir: TempDir,
     pub shards: u16,
 }
 
@@ -77,13 +67,13 @@ impl Place {
 
     pub async fn bootstrap(&self) -> Cluster {
         let cluster = Cluster::bootstrap_with(self.parts(1)).await.unwrap();
-        cluster.wait_ready(Duration::from_secs(20)).await.unwrap();
+        cluster.wait_ready(secs(20)).await.unwrap();
         cluster
     }
 
     pub async fn start(&self, node: u32) -> Result<Cluster, ClusterError> {
         let cluster = Cluster::start_with(self.parts(node)).await?;
-        cluster.wait_ready(Duration::from_secs(20)).await?;
+        cluster.wait_ready(secs(20)).await?;
         Ok(cluster)
     }
 
@@ -118,12 +108,22 @@ impl Place {
         .await;
     }
 
+    /// Returns how many shards a member leads.
+    pub fn led(&self, member: Member) -> usize {
+        self.world.groups().iter().filter(|group| group.leader == Some(member)).count()
+    }
+
+    /// Returns in how many shards a member votes.
+    pub fn kept(&self, member: Member) -> usize {
+        self.world.groups().iter().filter(|group| group.voters.contains(&member)).count()
+    }
+
     pub async fn until(&self, what: &str, done: impl Fn() -> bool) {
         for _ in 0..6_000 {
             if done() {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            sleep(millis(10)).await;
         }
         panic!("timed out waiting for {what}: {:#?}", self.world.groups());
     }
@@ -136,7 +136,7 @@ pub async fn balanced(cluster: &Cluster) {
         if plan.moves.is_empty() && plan.unknown.is_empty() {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(millis(100)).await;
     }
     panic!("the cluster did not become balanced: {:?}", cluster.plan().await);
 }
@@ -147,4 +147,35 @@ pub fn address(node: u32) -> String {
 
 pub fn wipe(dir: &Path) {
     std::fs::remove_dir_all(dir).unwrap();
+}
+
+/// Starts a settled cluster in a new place.
+pub async fn new_cluster(shards: u16, nodes: u32) -> (Place, Vec<Cluster>) {
+    let place = Place::new(shards);
+    let clusters = place.cluster(nodes).await;
+    (place, clusters)
+}
+
+/// Like [`new_cluster`], but also waits until nothing is left to move.
+pub async fn balanced_cluster(shards: u16, nodes: u32) -> (Place, Vec<Cluster>) {
+    let (place, clusters) = new_cluster(shards, nodes).await;
+    balanced(&clusters[0]).await;
+    (place, clusters)
+}
+
+/// Forms a cluster on node 1, and adds each other node once the previous one is ready.
+pub async fn start_all(nodes: u32, parts: impl Fn(u32) -> ClusterComponents) -> Vec<Cluster> {
+    let mut clusters = vec![Cluster::bootstrap_with(parts(1)).await.unwrap()];
+    for node in 2..=nodes {
+        let cluster = Cluster::start_with(parts(node)).await.unwrap();
+        cluster.wait_ready(secs(20)).await.unwrap();
+        clusters.push(cluster);
+    }
+    clusters
+}
+
+pub async fn stop_all(clusters: Vec<Cluster>) {
+    for cluster in clusters {
+        cluster.shutdown().await;
+    }
 }

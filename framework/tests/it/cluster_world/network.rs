@@ -1,13 +1,6 @@
 //! Connects nodes to the in-memory network.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
-};
-
-use duractor::cluster::{ClusterError, connect::Connect};
-use duractor_journal::{Member, Transport, transport::memory::MemoryNetwork};
-use futures_util::future::BoxFuture;
+use super::*;
 
 /// A node's connection to the in-memory network.
 pub struct Wire {

@@ -3,28 +3,17 @@
 //!
 //! Each node has its own view, which can be cut off so that the node keeps believing that it leads.
 
-#![allow(unreachable_pub, clippy::unwrap_used, reason = "test support code")]
+use std::collections::VecDeque;
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{
-        Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
-    },
-};
-
-use bytes::Bytes;
-use duractor::{Journal, Node, NodeBuilder, SnapshotStore};
 use duractor_journal::{
-    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, EntityId, Head, JournalError,
-    Limits, Member, MemoryJournal, Ownership, Ownerships, Position, RecordChunks, ReplayRange, Seq,
-    ShardId, Term, Transport,
+    Ownership, Ownerships,
     follow::{Filter, Pages},
-    transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
+    transport::{Event, Receiver, SendError},
 };
-use duractor_snapshot::MemorySnapshots;
-use futures_util::{StreamExt, future::BoxFuture, stream};
-use tokio::sync::{mpsc, oneshot};
+use futures_util::stream;
+use tokio::sync::oneshot;
+
+use super::*;
 
 pub const SHARDS: u16 = 4;
 
@@ -146,10 +135,21 @@ impl View {
         })
     }
 
+    /// Returns the view of the only node of a new group, which has elected it.
+    pub fn leading() -> Arc<Self> {
+        let view = Self::new(&Group::new(), 1);
+        view.group.elect(Some(&view), &[&view]);
+        view
+    }
+
     pub fn builder(self: &Arc<Self>) -> NodeBuilder {
         let journal: Arc<dyn Journal> = self.clone();
         let snapshots: Arc<dyn SnapshotStore> = self.snapshots.clone();
         Node::builder("not used").journal(journal).snapshots(snapshots)
+    }
+
+    fn memory(&self) -> &MemoryJournal {
+        &self.group.memory
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
@@ -238,14 +238,54 @@ impl View {
     }
 }
 
-impl Journal for View {
-    fn limits(&self) -> Limits {
-        self.group.memory.limits()
-    }
+/// Implements the methods of [`Journal`] that are the same for every mock replica of the
+/// `MemoryJournal` that `self.memory()` returns.
+macro_rules! replica_methods {
+    () => {
+        fn limits(&self) -> Limits {
+            self.memory().limits()
+        }
 
-    fn shards(&self) -> u16 {
-        SHARDS
-    }
+        fn shards(&self) -> u16 {
+            self.memory().shards()
+        }
+
+        fn delete_to(
+            &self,
+            entity: &EntityId,
+            to: Seq,
+            epoch: Term,
+        ) -> BoxFuture<'static, Result<(), JournalError>> {
+            self.memory().delete_to(entity, to, epoch)
+        }
+
+        fn deletions(&self, shard: ShardId) -> Deletions {
+            self.memory().deletions(shard)
+        }
+
+        fn entities(
+            &self,
+            shard: ShardId,
+            after: Option<&EntityId>,
+            max: usize,
+        ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
+            self.memory().entities(shard, after, max)
+        }
+
+        fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
+            self.memory().tail(shard, after)
+        }
+
+        // The other replicas keep running.
+        fn shutdown(&self) -> BoxFuture<'static, ()> {
+            Box::pin(std::future::ready(()))
+        }
+    };
+}
+pub(crate) use replica_methods;
+
+impl Journal for View {
+    replica_methods!();
 
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
         self.claims.fetch_add(1, SeqCst);
@@ -351,15 +391,6 @@ impl Journal for View {
         self.group.memory.head(entity)
     }
 
-    fn delete_to(
-        &self,
-        entity: &EntityId,
-        to: Seq,
-        epoch: Term,
-    ) -> BoxFuture<'static, Result<(), JournalError>> {
-        self.group.memory.delete_to(entity, to, epoch)
-    }
-
     fn skip_to(
         &self,
         entity: &EntityId,
@@ -367,23 +398,6 @@ impl Journal for View {
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
         self.group.memory.skip_to(entity, to, epoch)
-    }
-
-    fn deletions(&self, shard: ShardId) -> Deletions {
-        self.group.memory.deletions(shard)
-    }
-
-    fn entities(
-        &self,
-        shard: ShardId,
-        after: Option<&EntityId>,
-        max: usize,
-    ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
-        self.group.memory.entities(shard, after, max)
-    }
-
-    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        self.group.memory.tail(shard, after)
     }
 
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
@@ -402,10 +416,6 @@ impl Journal for View {
 
     fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
         self.group.memory.end(shard)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::ready(()))
     }
 }
 

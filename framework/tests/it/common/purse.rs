@@ -1,9 +1,5 @@
 //! A purse entity that cannot be overdrawn.
-#![allow(unreachable_pub, reason = "test support code")]
-
-use std::time::Duration;
-
-use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist};
+use super::*;
 
 /// An amount whose event the journal rejects.
 pub const UNWRITABLE_AMOUNT: i64 = 999;
@@ -13,42 +9,18 @@ pub enum Changed {
     Moved { by: i64 },
 }
 
-/// Deposits or withdraws. If the funds are insufficient, vetoes with the current balance.
-#[derive(Command)]
-#[command(reply = Result<i64, i64>)]
-pub struct Move {
-    pub by: i64,
+commands! {
+    /// Deposits or withdraws. If the funds are insufficient, vetoes with the current balance.
+    pub struct Move { pub by: i64 } -> Result<i64, i64>;
+    pub struct Look {} -> i64;
+    /// A read-only check that vetoes if the balance is below `at_least`.
+    pub struct Need { pub at_least: i64 } -> bool;
+    /// Sets a timer, which is not allowed in a transaction.
+    pub struct MoveLater { pub by: i64 } -> ();
+    /// Moves money and sets a reminder. The batch is written only once the purse is in its shard's
+    /// wakeup index.
+    pub struct MoveAndRemind { pub by: i64 } -> ();
 }
-
-#[derive(Command)]
-#[command(reply = i64)]
-pub struct Look {}
-
-/// A read-only check that vetoes if the balance is below `at_least`.
-#[derive(Command)]
-#[command(reply = bool)]
-pub struct Need {
-    pub at_least: i64,
-}
-
-/// Sets a timer, which is not allowed in a transaction.
-#[derive(Command)]
-#[command(reply = ())]
-pub struct MoveLater {
-    pub by: i64,
-}
-
-/// Moves money and sets a reminder. The batch is written only once the purse is in its shard's
-/// wakeup index.
-#[derive(Command)]
-#[command(reply = ())]
-pub struct MoveAndRemind {
-    pub by: i64,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-pub struct Panic {}
 
 #[derive(Default)]
 pub struct Purse {
@@ -100,14 +72,14 @@ impl Handle<Need> for Purse {
 
 impl Handle<MoveLater> for Purse {
     fn handle(&self, _: &i64, later: MoveLater, _: &Context) -> Effect<Self, ()> {
-        let after = Duration::from_secs(1);
+        let after = secs(1);
         Effect::nothing().timer("later", after, Move { by: later.by }).no_reply()
     }
 }
 
 impl Handle<MoveAndRemind> for Purse {
     fn handle(&self, _: &i64, command: MoveAndRemind, _: &Context) -> Effect<Self, ()> {
-        let hour = Duration::from_secs(3600);
+        let hour = secs(3600);
         let moved = Self::persist(Changed::Moved { by: command.by });
         moved.remind_after("look", hour, Look {}).no_reply()
     }

@@ -1,14 +1,7 @@
 //! A saga over three entity kinds: an order is charged and shipped, and refunded if it cannot be
 //! shipped.
 
-#![allow(unreachable_pub, reason = "test support code")]
-
-use std::time::Duration;
-
-use duractor::{
-    Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Outcome, Persist,
-};
-use serde::{Deserialize, Serialize};
+use super::*;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
@@ -42,35 +35,15 @@ pub struct OrderState {
     why: String,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-pub struct Place {
-    pub wallet: String,
-    pub cents: u64,
-}
-
-#[derive(Command)]
-#[command(reply = Stage)]
-pub struct Look {}
-
-macro_rules! outcomes {
-    ($($name:ident of $of:ty;)*) => {$(
-        #[derive(Command)]
-        #[command(reply = ())]
-        pub struct $name(Outcome<$of>);
-
-        impl From<Outcome<$of>> for $name {
-            fn from(outcome: Outcome<$of>) -> Self {
-                Self(outcome)
-            }
-        }
-    )*};
+commands! {
+    pub struct Place { pub wallet: String, pub cents: u64 } -> ();
+    pub struct Look {} -> Stage;
 }
 
 outcomes! {
-    Charged of Charge;
-    Shipped of Ship;
-    Refunded of Refund;
+    pub struct Charged(Outcome<Charge>) -> ();
+    pub struct Shipped(Outcome<Ship>) -> ();
+    pub struct Refunded(Outcome<Refund>) -> ();
 }
 
 impl EventSourced for Order {
@@ -154,23 +127,12 @@ pub enum WalletEvent {
     Changed { by: i64 },
 }
 
-#[derive(Command)]
-#[command(reply = Result<i64, String>)]
-pub struct Charge {
-    pub order: String,
-    pub cents: u64,
+commands! {
+    pub struct Charge { pub order: String, pub cents: u64 } -> Result<i64, String>;
+    pub struct Refund { pub cents: u64 } -> ();
+    /// Returns the balance and the number of changes to it.
+    pub struct Count {} -> (i64, u64);
 }
-
-#[derive(Command)]
-#[command(reply = ())]
-pub struct Refund {
-    pub cents: u64,
-}
-
-/// Returns the balance and the number of changes to it.
-#[derive(Command)]
-#[command(reply = (i64, u64))]
-pub struct Count {}
 
 impl EventSourced for Wallet {
     const KIND: &'static str = "wallet";
@@ -222,10 +184,8 @@ impl Handle<Count> for Wallet {
 #[derive(Default)]
 pub struct Depot;
 
-#[derive(Command)]
-#[command(reply = Result<(), String>)]
-pub struct Ship {
-    pub order: String,
+commands! {
+    pub struct Ship { pub order: String } -> Result<(), String>;
 }
 
 #[derive(Event)]
@@ -244,7 +204,7 @@ impl EventSourced for Depot {
     }
 
     fn settings(&self) -> EntitySettings {
-        EntitySettings::default().idle_timeout(Duration::from_secs(1))
+        EntitySettings::default().idle_timeout(secs(1))
     }
 }
 

@@ -1,71 +1,34 @@
 //! Tests of deleting entities.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 mod moved;
 mod projected;
 mod recovery;
 
-use std::{sync::Arc, time::Duration};
+use crate::common::*;
 
-use duractor::{
-    Command, DurableState, EntityRef, EntitySettings, Env, Journal, Outcome, Replace, Seq,
-    SnapshotStore, prelude::*,
-};
-use duractor_journal::{Head, LogConfig, LogJournal, ShardId, Timestamp, env::Clock};
-use duractor_snapshot::Criteria;
-use tokio::time::{Instant, sleep};
-
-use crate::common::{World, finish, request};
-
-const SETTLE: Duration = Duration::from_millis(100);
-const MINUTE: Duration = Duration::from_secs(60);
+const SETTLE: Duration = millis(100);
+const MINUTE: Duration = secs(60);
 
 #[derive(Event)]
 pub(crate) struct Added {
     by: i64,
 }
 
-#[derive(Command)]
-#[command(reply = i64)]
-pub(crate) struct Add(pub(crate) i64);
+commands! {
+    pub(crate) struct Add(pub(crate) i64) -> i64;
+    /// Adds 1 and handles the stashed commands.
+    pub(crate) struct Open {} -> ();
+    /// Adds an amount, replies with the total and deletes the entity.
+    pub(crate) struct Close(pub(crate) i64) -> i64;
+    /// Sets a reminder and a timer, which each add 1 after a minute.
+    pub(crate) struct AddLater {} -> ();
+    /// Delivers `AddWhenPositive` to another tally, and adds 1,000 when it has been executed.
+    pub(crate) struct Pay(String) -> ();
+    pub(crate) struct AddWhenPositive(i64) -> ();
+}
 
-#[derive(Command)]
-#[command(reply = i64)]
-pub(crate) struct Get {}
-
-/// Adds 1 and handles the stashed commands.
-#[derive(Command)]
-#[command(reply = ())]
-pub(crate) struct Open {}
-
-/// Adds an amount, replies with the total and deletes the entity.
-#[derive(Command)]
-#[command(reply = i64)]
-pub(crate) struct Close(pub(crate) i64);
-
-/// Sets a reminder and a timer, which each add 1 after a minute.
-#[derive(Command)]
-#[command(reply = ())]
-pub(crate) struct AddLater {}
-
-/// Delivers `AddWhenPositive` to another tally, and adds 1,000 when it has been executed.
-#[derive(Command)]
-#[command(reply = ())]
-pub(crate) struct Pay(String);
-
-#[derive(Command)]
-#[command(reply = ())]
-pub(crate) struct AddWhenPositive(i64);
-
-#[derive(Command)]
-#[command(reply = ())]
-pub(crate) struct Paid(Outcome<AddWhenPositive>);
-
-impl From<Outcome<AddWhenPositive>> for Paid {
-    fn from(outcome: Outcome<AddWhenPositive>) -> Self {
-        Self(outcome)
-    }
+outcomes! {
+    pub(crate) struct Paid(Outcome<AddWhenPositive>) -> ();
 }
 
 #[derive(Default)]
@@ -134,17 +97,8 @@ impl Handle<Paid> for Tally {
     }
 }
 
-/// A wall clock that advances with Tokio's clock, so that reminders become due.
-struct VirtualClock(Instant);
-
-impl Clock for VirtualClock {
-    fn now(&self) -> Timestamp {
-        Timestamp(1_000_000).plus(self.0.elapsed())
-    }
-}
-
 async fn start(world: &World, settings: EntitySettings) -> Node {
-    let env = Env { clock: Arc::new(VirtualClock(Instant::now())), ..Env::production() };
+    let env = env_with(WallClock::starting_at(1_000_000));
     world.builder().env(env).register(Tally(settings)).start().await.unwrap()
 }
 
@@ -171,7 +125,7 @@ async fn deleted_entity_is_gone_and_its_key_can_be_used_again() {
     assert_eq!(a.ask(Close(1)).request_id(request("close")).await.unwrap(), 16);
     assert_eq!(keys::<Tally>(&node).await, ["b"]);
     sleep(SETTLE).await;
-    assert_eq!(node.active_entity_count::<Tally>().unwrap(), 1);
+    assert_eq!(active::<Tally>(&node), 1);
     let head = world.journal.head(a.id()).await.unwrap();
     assert_eq!(head, Head { last_seq: Seq(6), deleted_to: Seq(5) });
     assert_eq!(world.snapshots.load(a.id(), Criteria::up_to(Seq(5))).await.unwrap(), None);

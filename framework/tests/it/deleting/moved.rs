@@ -1,30 +1,14 @@
 //! A deletion and a moving shard in a cluster of real nodes.
 
-use std::{fs, path::Path};
-
-use duractor::{cluster::Affinity, config::Loader, link::dev::DevCa};
-use duractor_journal::NodeId;
-
 use super::*;
 
 const MARKER: &str = "a-key-to-search-for";
 
 async fn start(dir: &Path, ca: &DevCa, number: u32, seed: &str) -> Node {
-    let (files, text) = (ca.node(number).unwrap(), |path: &Path| path.display().to_string());
-    let config = Loader::new()
-        .set("node.number", number.to_string())
-        .set("node.data_dir", text(&dir.join(number.to_string())))
-        .set("cluster.name", "test")
-        .set("cluster.shards", "2")
-        .set("cluster.replication", "1")
-        .set("log.segment_bytes", "65536")
-        .set("net.listen", "127.0.0.1:0")
-        .set("tls.ca", text(&files.ca))
-        .set("tls.cert", text(&files.certificate))
-        .set("tls.key", text(&files.key))
-        .set("discovery.seeds", seed)
-        .set("timing.settle_ms", "200");
-    let builder = Node::clustered(config.load().unwrap()).bootstrap(number == 1);
+    let settings = loopback_settings(&ca.node(number).unwrap(), 2, seed);
+    let settings = settings.set("cluster.replication", "1").set("log.segment_bytes", "65536");
+    let config = node_config(settings, number, &dir.join(number.to_string()));
+    let builder = Node::clustered(config).bootstrap(number == 1);
     builder.register(Tally(EntitySettings::default().snapshot_every(1))).start().await.unwrap()
 }
 
@@ -48,8 +32,7 @@ async fn until(what: &str, is_done: impl AsyncFn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shard_leaves_nothing_behind_and_returns_with_its_deletions() {
-    let dir = tempfile::tempdir().unwrap();
-    let ca = DevCa::create(dir.path().join("ca"), "test").unwrap();
+    let (dir, ca) = home_with_ca();
     let first = start(dir.path(), &ca, 1, "").await;
     let cluster = first.cluster().unwrap();
     let bind = async |node| {

@@ -1,8 +1,6 @@
 //! Deletions as projections see them.
 
-use std::{collections::BTreeMap, sync::Mutex};
-
-use duractor::{BoxError, Chunk, Deletion, Position, Projection, Resume, Singleton};
+use duractor::Deletion;
 
 use super::*;
 

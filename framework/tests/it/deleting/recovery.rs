@@ -1,19 +1,6 @@
 //! Deleted entities whose stored data is unreadable or missing.
 
-use duractor::{AskError, EntityId};
-use duractor_journal::{AppendBatch, NewEvent};
-
 use super::*;
-
-/// Appends an event that no release can decode, while no node is running.
-async fn poison(world: &World, entity: &EntityId) {
-    let epoch = world.journal.claim(entity.shard(world.journal.shards())).await.unwrap();
-    let expected_seq = world.journal.head(entity).await.unwrap().last_seq;
-    let (entity, events) = (entity.clone(), vec![NewEvent::new("unknown", 1, "?")]);
-    let (timestamp, request) = (Timestamp(0), None);
-    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request, events };
-    world.journal.append(batch).await.unwrap();
-}
 
 #[tokio::test(start_paused = true)]
 async fn quarantined_entity_is_deleted_and_its_deliveries_are_sent() {
@@ -22,7 +9,7 @@ async fn quarantined_entity_is_deleted_and_its_deliveries_are_sent() {
     tally(&node, "a").ask(Add(5)).request_id(request("add")).await.unwrap();
     tally(&node, "a").ask(Pay("b".into())).await.unwrap();
     node.kill().await;
-    poison(&world, &EntityId::new("tally", "a").unwrap()).await;
+    world.write("tally", "a", NewEvent::new("unknown", 1, "?")).await;
 
     let node = start(&world, EntitySettings::default()).await;
     let a = tally(&node, "a");

@@ -1,29 +1,6 @@
 //! Clusters in a new lineage, on real files and links.
 
-use std::{
-    sync::{Arc, atomic::Ordering::SeqCst},
-    time::Duration,
-};
-
-use duractor::{
-    Env, Member, Node, NodeBuilder, NodeError, NotReady,
-    cluster::{Cluster, ClusterError},
-    config::{Config, Loader},
-    link::{
-        TlsFiles,
-        dev::{DevCa, free_addresses},
-    },
-    restore::RestoreError,
-};
-use futures_util::future::join_all;
-use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
-
-use super::{
-    Backup, SHARDS, TIMEOUT, assert_higher, check_counters, standalone::Totals, tokens, until,
-    with_kinds,
-};
-use crate::common::{Add, account};
+use super::{standalone::Totals, *};
 
 struct Site {
     home: TempDir,
@@ -33,31 +10,20 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let home = tempfile::tempdir().unwrap();
-        let ca = DevCa::create(home.path().join("ca"), "test").unwrap();
+        let (home, ca) = home_with_ca();
         let addresses = free_addresses(3).unwrap().iter().map(ToString::to_string).collect();
         Self { home, files: [1, 2, 3].map(|node| ca.node(node).unwrap()), addresses }
     }
 
     fn config(&self, generation: &str, node: u32, expect: u32) -> Config {
-        let files = &self.files[node as usize - 1];
-        let text = |path: &std::path::Path| path.display().to_string();
-        Loader::new()
-            .set("node.number", node.to_string())
-            .set("node.data_dir", text(&self.home.path().join(format!("{generation}-{node}"))))
-            .set("cluster.name", "test")
-            .set("cluster.shards", SHARDS.to_string())
-            .set("cluster.bootstrap_expect", expect.to_string())
-            .set("cluster.hand_over_ms", "0")
-            .set("log.segment_bytes", "65536")
-            .set("timing.settle_ms", "200")
-            .set("net.listen", self.addresses[node as usize - 1].clone())
-            .set("tls.ca", text(&files.ca))
-            .set("tls.cert", text(&files.certificate))
-            .set("tls.key", text(&files.key))
-            .set("discovery.seeds", self.addresses.join(","))
-            .load()
-            .unwrap()
+        let settings =
+            tls_settings(&self.files[node as usize - 1], SHARDS, &self.addresses.join(","))
+                .set("cluster.bootstrap_expect", expect.to_string())
+                .set("cluster.hand_over_ms", "0")
+                .set("log.segment_bytes", "65536")
+                .set("timing.settle_ms", "200")
+                .set("net.listen", self.addresses[node as usize - 1].clone());
+        node_config(settings, node, &self.home.path().join(format!("{generation}-{node}")))
     }
 }
 
@@ -142,7 +108,7 @@ async fn old_nodes_prevent_the_first_start_and_do_not_disturb_later() {
     let second = start_all([patient(2)]).await.remove(0);
     for _ in 0..100 {
         assert_eq!(first.cluster().unwrap().transport().peers(), [Member::new(2, 1)]);
-        sleep(Duration::from_millis(10)).await;
+        sleep(millis(10)).await;
     }
     check_counters(&second).await;
     tokio::join!(first.shutdown(), second.shutdown(), returned.shutdown());

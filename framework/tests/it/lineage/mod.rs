@@ -1,34 +1,15 @@
 //! Tests of restored directories, and of the lineages that restores and forced clusters begin.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 mod clusters;
 mod standalone;
 mod target;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
-    time::Duration,
-};
+use duractor::Lineage;
 
-use duractor::{
-    BoxError, Env, Lineage, Seq, ShardId, Timestamp,
-    prelude::*,
-    restore::{RestorePlan, RestoreTarget, Restorer},
-};
-use duractor_journal::{EventRecord, ReplayRange};
-use duractor_snapshot::{Criteria, Retention, Snapshot};
-use futures_util::{TryStreamExt, future::BoxFuture};
-use tokio::time::{sleep, timeout};
-
-use crate::common::{Account, World};
+use crate::common::*;
 
 const SHARDS: u16 = 2;
 /// An upper bound for every wait. Only a failing test reaches it.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = secs(60);
 
 /// An entity whose old events are deleted, so that it needs its snapshot.
 struct Counter;
@@ -38,16 +19,11 @@ struct Counted {
     by: u64,
 }
 
-#[derive(Command)]
-#[command(reply = u64)]
-struct Count {
-    by: u64,
+commands! {
+    struct Count { by: u64 } -> u64;
+    /// Delivers a count of 10 to the counter `receiver`, and sets a reminder that counts 100.
+    struct StartWork -> ();
 }
-
-/// Delivers a count of 10 to the counter `receiver`, and sets a reminder that counts 100.
-#[derive(Command)]
-#[command(reply = ())]
-struct StartWork;
 
 impl EventSourced for Counter {
     const KIND: &'static str = "counter";
@@ -87,12 +63,7 @@ async fn count(node: &Node, key: &str, by: u64) -> u64 {
 }
 
 async fn until(what: &str, is_done: impl AsyncFn() -> bool) {
-    let poll = async {
-        while !is_done().await {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
+    until_within(TIMEOUT, what, is_done).await;
 }
 
 /// Returns a lock's token and the leader's token.

@@ -1,28 +1,6 @@
 //! A standalone node in a new lineage: its tokens, its projections and its paused work.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
-    time::Duration,
-};
-
-use duractor::{
-    BoxError, Chunk, Env, Node, NodeBuilder, NodeError, Occurrence, Position, Projection, Resume,
-    ShardId, Singleton,
-    restore::{RestoreError, Restorer},
-};
-use futures_util::future::BoxFuture;
-use tokio::sync::mpsc;
-
-use super::{
-    Backup, Counter, SHARDS, StartWork, assert_higher, check_counters, count, tokens, until,
-    with_kinds,
-};
-use crate::common::{Account, Add, Moved, account};
+use super::*;
 
 fn node(dir: &Path) -> NodeBuilder {
     with_kinds(Node::builder(dir))
@@ -92,7 +70,7 @@ async fn paused_work_waits_across_restarts_until_it_is_resumed() {
 
     let second = start().await;
     // This is the time in which the work would have run.
-    tokio::time::sleep(Duration::from_millis(1200)).await;
+    sleep(millis(1200)).await;
     assert_eq!((second.is_work_paused(), done(&second).await), (true, ((0, 0), false)));
     assert!(second.resume_work().await.unwrap());
     until("the work", async || done(&second).await == ((100, 10), true)).await;

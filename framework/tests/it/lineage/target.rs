@@ -1,20 +1,13 @@
 //! Which directories a restore accepts, and how it resumes.
 
-use std::{fs, path::Path, sync::Arc};
-
-use duractor::{
-    BoxError, EntityId, Env, Journal, Member, Node, NodeError, Seq, ShardId, Timestamp,
-    cluster::ADMIN_AUDIT_FILE,
-    restore::{RestoreError, RestorePlan, RestoreTarget},
-};
+use duractor::cluster::ADMIN_AUDIT_FILE;
 use duractor_journal::{
-    AppendBatch, LogConfig, LogJournal, NewEvent, Replication, Term,
     disk::crash::{CrashDisk, Fault, Keep},
     encryption::{FileKeys, Keyring},
     transport::NoPeers,
 };
 
-use super::{Backup, SHARDS, check_counters, plan, until, with_kinds};
+use super::*;
 
 async fn open(dir: &Path, plan: RestorePlan) -> Result<RestoreTarget, RestoreError> {
     RestoreTarget::open(dir, Env::production(), plan).await
@@ -28,10 +21,8 @@ fn entity() -> EntityId {
 async fn write(target: &RestoreTarget) -> Result<(), BoxError> {
     let (entity, journal) = (entity(), target.journal());
     if journal.head(&entity).await?.last_seq == Seq::ZERO {
-        let (epoch, events) = (target.epoch(entity.shard(SHARDS)), vec![NewEvent::new("a", 1, "")]);
-        let (expected_seq, timestamp) = (Seq::ZERO, Timestamp(0));
-        let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
-        journal.append(batch).await?;
+        let epoch = target.epoch(entity.shard(SHARDS));
+        journal.append(batch(&entity, epoch, Seq::ZERO, NewEvent::new("a", 1, ""))).await?;
     }
     Ok(())
 }
@@ -43,18 +34,15 @@ async fn only_an_empty_directory_is_accepted() {
         let path = dir.path().join(file);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, "mine").unwrap();
-        let error = open(dir.path(), plan(SHARDS)).await.err().unwrap();
-        assert!(matches!(error, RestoreError::NotEmpty { .. }), "{error}");
+        assert_err!(open(dir.path(), plan(SHARDS)).await, RestoreError::NotEmpty { .. });
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "{file}");
     }
     let dir = tempfile::tempdir().unwrap();
-    let error = open(&dir.path().join("new"), plan(0)).await.err().unwrap();
-    assert!(matches!(error, RestoreError::InvalidPlan { .. }), "{error}");
+    assert_err!(open(&dir.path().join("new"), plan(0)).await, RestoreError::InvalidPlan { .. });
     fs::create_dir(dir.path().join("lost+found")).unwrap();
     fs::write(dir.path().join(ADMIN_AUDIT_FILE), "").unwrap();
     open(dir.path(), plan(SHARDS)).await.unwrap().finish().await.unwrap();
-    let error = open(dir.path(), plan(SHARDS)).await.err().unwrap();
-    assert!(matches!(error, RestoreError::NotEmpty { .. }), "{error}");
+    assert_err!(open(dir.path(), plan(SHARDS)).await, RestoreError::NotEmpty { .. });
 }
 
 #[tokio::test]

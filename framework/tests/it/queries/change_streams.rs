@@ -1,19 +1,14 @@
 //! Queries of durable-state entities, whose superseded states are deleted.
 
-use duractor::{DurableState, Journal, Replace, Replaced};
-use duractor_journal::Term;
-use tokio::time::sleep;
+use duractor::Replaced;
 
 use super::*;
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Set(u64);
-
-/// Writes this many system events, and no state.
-#[derive(Command)]
-#[command(reply = ())]
-struct Remind(usize);
+commands! {
+    struct Set(u64) -> ();
+    /// Writes this many system events, and no state.
+    struct Remind(usize) -> ();
+}
 
 struct Gauge;
 
@@ -35,7 +30,7 @@ impl Handle<Set> for Gauge {
 
 impl Handle<Remind> for Gauge {
     fn handle(&self, _: &u64, Remind(count): Remind, _: &Context) -> Effect<Self, ()> {
-        let day = Duration::from_secs(86_400);
+        let day = secs(86_400);
         (0..count).fold(Effect::nothing(), |it, _| it.remind_after("r", day, Set(0))).no_reply()
     }
 }
@@ -46,7 +41,7 @@ where
 {
     node.entity::<Gauge>(key).unwrap().ask(command).await.unwrap();
     // Lets the snapshot and the deletion finish.
-    sleep(Duration::from_millis(5)).await;
+    sleep(millis(5)).await;
 }
 
 fn states(changes: Vec<Change<Replaced<Gauge>>>) -> Vec<(String, Option<u64>)> {
@@ -118,7 +113,7 @@ async fn states_that_are_only_in_snapshots_come_first() {
         ask(&node, &key, Set(value)).await;
         // An earlier release deleted the newest state too.
         let epoch = match world.journal.delete_to(&id(&key), Seq(1), Term(0)).await {
-            Err(duractor::JournalError::StaleEpoch { current, .. }) => current,
+            Err(JournalError::StaleEpoch { current, .. }) => current,
             other => panic!("{other:?}"),
         };
         world.journal.delete_to(&id(&key), Seq(1), epoch).await.unwrap();

@@ -1,9 +1,6 @@
 //! Queries on nodes that do not own the shards.
 
-use std::sync::Arc;
-
 use super::*;
-use crate::common::group::{Group, View, Wires};
 
 /// Starts three nodes, of which the first owns all shards.
 async fn three() -> (Arc<Group>, Vec<Arc<View>>, Vec<Node>) {

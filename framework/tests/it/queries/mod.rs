@@ -1,23 +1,13 @@
 //! Tests of event queries on one node, and the entities that all query tests use.
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 mod change_streams;
 mod cluster;
 mod past;
 
-use std::{collections::BTreeMap, time::Duration};
+use duractor::{Action, Change, EventCursor, Events, QueryError, Schema, Update};
 
-use bytes::Bytes;
-use duractor::{
-    Action, Change, CodecError, EventCursor, EventQuery, Events, QueryError, Schema, Seq, Update,
-    prelude::*,
-};
-use futures_util::{StreamExt, TryStreamExt};
-use tokio::time::timeout;
+use crate::common::*;
 
-use crate::common::{self, World, finish};
-
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = secs(60);
 
 #[derive(Event, Debug, PartialEq)]
 pub(crate) struct Scored(pub(crate) i64);
@@ -52,7 +42,7 @@ impl EventSourced for Player {
 impl Handle<Score> for Player {
     fn handle(&self, _: &i64, Score(all): Score, _: &Context) -> Effect<Self, ()> {
         let effect = Self::persist_all(all.into_iter().map(Scored).collect());
-        effect.remind_after("later", Duration::from_secs(86_400), Score(Vec::new())).no_reply()
+        effect.remind_after("later", secs(86_400), Score(Vec::new())).no_reply()
     }
 }
 
@@ -83,24 +73,11 @@ impl Event for Point {
 
 struct Points;
 
-impl EventSourced for Points {
-    const KIND: &'static str = "player";
-    type State = ();
-    type Event = Point;
-    type Commands = (Score,);
-
-    fn apply((): &mut (), _: &Point) {}
-}
-
-impl Handle<Score> for Points {
-    fn handle(&self, (): &(), _: Score, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(())
-    }
-}
+stub_entity!(Points, kind = "player", state = (), event = Point, command = Score);
 
 async fn start(world: &World) -> Node {
     let builder = world.builder().register(Player::default());
-    builder.register(common::Account::default()).start().await.unwrap()
+    builder.register(Account::default()).start().await.unwrap()
 }
 
 async fn score(node: &Node, key: &str, all: &[i64]) {
@@ -148,14 +125,14 @@ async fn conditions_select_events_and_deletions() {
     score(&node, "a", &[1, 100]).await;
     score(&node, "ab", &[2]).await;
     score(&node, "b", &[300]).await;
-    common::account(&node, "a").ask(common::Add { by: 7 }).await.unwrap();
+    account(&node, "a").ask(Add { by: 7 }).await.unwrap();
     score(&node, "c", &[4]).await;
     node.entity::<Player>("c").unwrap().delete().await.unwrap();
     // Lets the deletion remove the entity's events.
-    tokio::time::sleep(Duration::from_millis(5)).await;
+    sleep(millis(5)).await;
     let first = all(&mut node.events_of(players())).await;
     assert!(first.iter().any(|it| it.action == Action::Deleted && it.entity.key() == "c"));
-    let (oldest, later) = (first[0].timestamp, first[4].timestamp.plus(Duration::from_millis(1)));
+    let (oldest, later) = (first[0].timestamp, first[4].timestamp.plus(millis(1)));
     for (query, expected) in [
         (players(), "a: [1, 100], ab: [2], b: [300], c: [0]"),
         (players().tag("big"), "a: [100], b: [300], c: [0]"),
@@ -167,7 +144,7 @@ async fn conditions_select_events_and_deletions() {
     ] {
         assert_eq!(scores(all(&mut node.events_of(query)).await), expected);
     }
-    let both = EventQuery::new().kind::<Player>(|_| 'p').kind::<common::Account>(|_| 'a').key("a");
+    let both = EventQuery::new().kind::<Player>(|_| 'p').kind::<Account>(|_| 'a').key("a");
     let both = all(&mut node.events_of(both)).await;
     assert_eq!(both.iter().filter(|it| it.event() == Some(&'a')).count(), 1);
     assert_eq!(both.len(), 3);
@@ -200,8 +177,7 @@ async fn bounded_stream_ends_where_it_started_and_continues_live() {
         assert_eq!(next(events).await.unwrap().unwrap().action, Action::Event(Scored(2)));
     }
     finish(node).await;
-    let error = next(&mut events).await.unwrap().unwrap_err();
-    assert!(matches!(error, QueryError::Failed(AskError::ShuttingDown)), "{error}");
+    assert_err!(next(&mut events).await.unwrap(), QueryError::Failed(AskError::ShuttingDown));
     assert!(next(&mut events).await.is_none());
 }
 

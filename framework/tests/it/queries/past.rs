@@ -1,33 +1,18 @@
 //! States as of a sequence number or a time.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::SeqCst},
-};
-
-use duractor::{AsOf, Clock, Env, Timestamp};
-use tokio::time::sleep;
+use duractor::AsOf;
 
 use super::*;
 
-#[derive(Debug, Default)]
-struct Manual(AtomicU64);
-
-impl Clock for Manual {
-    fn now(&self) -> Timestamp {
-        Timestamp(self.0.load(SeqCst))
-    }
-}
-
 /// Scores 1 to 6 at the times 10 to 60. Score `n` is event `2n - 1`, and a system event follows it.
 async fn played(settings: EntitySettings) -> (Node, EntityRef<Player>) {
-    let clock = Arc::new(Manual::default());
-    let builder = World::new().builder().env(Env { clock: clock.clone(), ..Env::production() });
+    let clock = Arc::new(ManualClock::default());
+    let builder = World::new().builder().env(env_with(clock.clone()));
     let node = builder.register(Player(settings)).start().await.unwrap();
     for n in 1..=6 {
         clock.0.store(10 * n, SeqCst);
         score(&node, "a", &[n as i64]).await;
-        sleep(Duration::from_millis(5)).await;
+        sleep(millis(5)).await;
     }
     let player = node.entity("a").unwrap();
     (node, player)

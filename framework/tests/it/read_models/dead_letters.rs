@@ -1,8 +1,6 @@
 //! Parking events, and retrying or discarding them.
 
-use duractor::{FailurePolicy, Journal, ProjectionError, Seq};
-use duractor_journal::ReplayRange;
-use futures_util::TryStreamExt;
+use duractor::FailurePolicy;
 
 use super::*;
 
@@ -51,8 +49,7 @@ async fn parked_entity_waits_while_others_continue() {
         assert_eq!(model.of("a"), [1, 2, 4, 5]);
         assert_eq!(model.tables().live, [1, 10, 20, 30, 2, 4, 5]);
         assert_eq!(projections.dead_letters(NAME, 10).await.unwrap(), []);
-        let again = projections.discard(NAME, &id("a")).await;
-        assert!(matches!(again, Err(ProjectionError::NotParked { .. })));
+        assert_err!(projections.discard(NAME, &id("a")).await, ProjectionError::NotParked { .. });
         finish(node).await;
     }
 }

@@ -1,28 +1,18 @@
 //! Tests of projections into a [`Sink`].
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 mod dead_letters;
 mod operations;
 mod versions;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
-
 use duractor::{
-    Batch, ConsistencyToken, EntityId, EventQuery, Node, NodeBuilder, Position, ProjectionSpec,
-    ProjectionStatus, Resume, ShardId, Sink, SinkError, Worker,
+    Batch, ConsistencyToken, ProjectionSpec, ProjectionStatus, Sink, SinkError, Worker,
 };
-use tokio::time::sleep;
 
 use crate::common::*;
 
 const NAME: &str = "amounts";
 /// Longer than any backoff or periodic check.
-const LONG: Duration = Duration::from_secs(30);
+const LONG: Duration = secs(30);
 
 #[derive(Default)]
 struct Tables {
@@ -122,7 +112,7 @@ impl Sink<Moved> for Model {
 
     async fn activate(&self, worker: &Worker) -> Result<(), SinkError> {
         while self.tables().holds_activation {
-            sleep(Duration::from_secs(1)).await;
+            sleep(secs(1)).await;
         }
         self.tables().active = worker.version();
         Ok(())

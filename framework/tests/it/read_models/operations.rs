@@ -1,8 +1,6 @@
 //! Pausing, resetting, lag, tokens, and deletion that waits for projections.
 
-use duractor::{
-    EntitySettings, Journal, NodeError, ProjectionError, Seq, config::ProjectionsSection,
-};
+use duractor::config::ProjectionsSection;
 
 use super::*;
 

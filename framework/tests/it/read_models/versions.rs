@@ -21,10 +21,8 @@ async fn new_version_takes_over_once_it_has_caught_up() {
         add_all(&node, &[("a", 3), ("b", 4)]).await;
         assert_eq!(model.tables().active, 1);
         assert_eq!(model.of("b"), [2, 4]);
-        assert_eq!(
-            [status(&node, 1).await.phase, status(&node, 2).await.phase],
-            [Active, Building]
-        );
+        let phases = [status(&node, 1).await.phase, status(&node, 2).await.phase];
+        assert_eq!(phases, [Active, Building]);
 
         model.tables().rejects.clear();
         sleep(LONG).await;
@@ -82,7 +80,7 @@ async fn wait_for_includes_a_version_that_fails_while_it_takes_over() {
         model.tables().down.insert(2);
         let token = add(&node, key, 2).await;
         let waited = node.projections().wait_for(NAME, &token, LONG).await;
-        assert!(matches!(waited, Err(duractor::ProjectionError::Timeout { .. })), "{waited:?}");
+        assert!(matches!(waited, Err(ProjectionError::Timeout { .. })), "{waited:?}");
         assert_eq!((model.of(key), model.tables().active), (vec![2], 1));
 
         model.tables().holds_activation = false;

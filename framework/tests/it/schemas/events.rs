@@ -1,10 +1,6 @@
 //! Changes to event types between two releases.
 
-use duractor::{EntityId, Journal, NodeError, Seq, Timestamp};
-use duractor_journal::{AppendBatch, NewEvent};
-
-use super::{Log, assert_mentions, refusal};
-use crate::common::World;
+use super::*;
 
 macro_rules! nested {
     ($name:ident, $value:expr; $($item:item)*) => {
@@ -36,8 +32,7 @@ release!(tuple, Moved = Moved("ann".into(), "bob".into());
 #[tokio::test(start_paused = true)]
 async fn renamed_fields_are_refused_until_their_stable_names_are_given() {
     for serde in [false, true] {
-        let world = World::new();
-        run!(world, moved::Write).unwrap();
+        let world = written_by!(moved);
         let builder = match serde {
             true => world.builder().register(serde_renamed::App),
             false => world.builder().register(renamed::App),
@@ -52,19 +47,16 @@ async fn renamed_fields_are_refused_until_their_stable_names_are_given() {
         ];
         assert_mentions(&refusal(builder).await, &parts);
     }
-    let world = World::new();
-    run!(world, moved::Write).unwrap();
+    let world = written_by!(moved);
     let shown = run!(world, event_renamed::Show).unwrap();
     assert_mentions(&shown, &[r#"source: \"ann\", destination: \"bob\""#]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn tuple_may_get_names_only_if_they_sort_in_order() {
-    let world = World::new();
-    run!(world, tuple::Write).unwrap();
+    let world = written_by!(tuple);
     assert_mentions(&refusal(world.builder().register(renamed::App)).await, &["do not sort"]);
-    let world = World::new();
-    run!(world, tuple::Write).unwrap();
+    let world = written_by!(tuple);
     assert_mentions(&run!(world, moved::Show).unwrap(), &[r#"from: \"ann\""#]);
 }
 
@@ -91,29 +83,24 @@ impl Upcast for Old {
 
 #[tokio::test(start_paused = true)]
 async fn changed_number_type_needs_a_correct_upcast() {
-    let world = World::new();
-    run!(world, wide::Write).unwrap();
+    let world = written_by!(wide);
     let parts = ["in field `cents`, u64 became i64"];
     assert_mentions(&refusal(world.builder().register(signed::App)).await, &parts);
 
-    let world = World::new();
-    run!(world, wide::Write).unwrap();
+    let world = written_by!(wide);
     assert_mentions(&refusal(world.builder().register(wrong_upcast::App)).await, &parts);
 
-    let world = World::new();
-    run!(world, wide::Write).unwrap();
+    let world = written_by!(wide);
     assert_mentions(&run!(world, upcast::Show).unwrap(), &["cents: 1001"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn widening_is_free_and_can_be_rolled_back_but_narrowing_is_refused() {
-    let world = World::new();
-    run!(world, narrow::Write).unwrap();
+    let world = written_by!(narrow);
     assert_mentions(&run!(world, wide::Show).unwrap(), &["cents: 1001"]);
     assert_mentions(&run!(world, narrow::Show).unwrap(), &["cents: 1001"]);
 
-    let world = World::new();
-    run!(world, wide::Write).unwrap();
+    let world = written_by!(wide);
     assert_mentions(&refusal(world.builder().register(narrow::App)).await, &["u64 became u32"]);
 }
 
@@ -128,19 +115,14 @@ nested!(reordered, What { id: uuid::Uuid::nil(), pieces: 2, cents: 450 };
 
 #[tokio::test(start_paused = true)]
 async fn nested_changes_are_refused_except_for_a_new_last_variant() {
-    let stored = || async {
-        let world = World::new();
-        run!(world, status::Write).unwrap();
-        world
-    };
+    let stored = async || written_by!(status);
     let message = refusal(stored().await.builder().register(inserted::App)).await;
     assert_mentions(&message, &["in field `what`, variant `Paid` would be read as `Cancelled`"]);
     let message = refusal(stored().await.builder().register(replaced::App)).await;
     assert_mentions(&message, &["`Refunded`", r#"#[serde(alias = "Paid")]"#]);
     assert_mentions(&run!(stored().await, appended::Show).unwrap(), &["Paid"]);
 
-    let world = World::new();
-    run!(world, line::Write).unwrap();
+    let world = written_by!(line);
     let message = refusal(world.builder().register(reordered::App)).await;
     assert_mentions(&message, &["field `pieces` would be read as `cents`", "What { id: uuid"]);
 }
@@ -156,11 +138,7 @@ async fn event_that_was_never_stored_may_change_on_a_single_node() {
 
 /// Writes an event as a release without stored schemas did.
 async fn store_unrecorded(world: &World, kind: &str) {
-    let (entity, timestamp) = (EntityId::new(kind, "a").unwrap(), Timestamp(0));
-    let (expected_seq, events) = (Seq::ZERO, vec![NewEvent::new("Paid", 1, vec![7])]);
-    let epoch = world.journal.claim(entity.shard(4)).await.unwrap();
-    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
-    world.journal.append(batch).await.unwrap();
+    world.write(kind, "a", NewEvent::new("Paid", 1, vec![7])).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,11 +151,7 @@ async fn older_data_adopts_the_first_shape_that_opens_it() {
 
 #[tokio::test(start_paused = true)]
 async fn application_can_accept_one_shape() {
-    let stored = || async {
-        let world = World::new();
-        run!(world, status::Write).unwrap();
-        world
-    };
+    let stored = async || written_by!(status);
     let started = stored().await.builder().register(replaced::App).start().await;
     let Err(NodeError::ChangedShapes { conflicts }) = started else { panic!("no conflict") };
     let fingerprint = conflicts[0].fingerprint();

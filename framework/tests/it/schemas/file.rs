@@ -1,10 +1,8 @@
 //! The file of shapes that applications commit.
 
-use std::fs;
-
 use duractor::{SchemaFile, SchemaFileError};
 
-use super::assert_mentions;
+use super::*;
 
 release!(narrow, Paid = Paid { cents: 1 }; #[derive(Event, Debug)] pub struct Paid { cents: u32 });
 release!(wide, Paid = Paid { cents: 1 }; #[derive(Event, Debug)] pub struct Paid { cents: u64 });

@@ -1,13 +1,9 @@
 //! Rendering of stored data without the application's code.
 
-use duractor::{Command, EntityId, Journal, RenderError, SnapshotStore, StoredSchemas};
-use duractor_journal::{EventRecord, ReplayRange};
-use duractor_snapshot::Criteria;
-use futures_util::TryStreamExt;
+use duractor::{RenderError, StoredSchemas};
 use serde_json::json;
 
-use super::{messages::awkward, stop};
-use crate::common::{World, request};
+use super::{messages::awkward, *};
 
 release!(shop, "shop", EntitySettings::default().snapshot_every(1), Stock,
     Sold = Sold { line: Line { sku: "tea".into(), pieces: 2 }, by: None },

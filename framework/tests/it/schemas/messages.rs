@@ -2,39 +2,26 @@
 
 #![allow(unreachable_pub, reason = "the types of a public command must be public")]
 
-use std::collections::BTreeMap;
-
-use duractor::{AskError, CommitStatus};
 use rust_decimal::Decimal;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{assert_mentions, refusal, stop, two_nodes};
-use crate::common::{World, request};
+use super::*;
 
 /// Defines a release whose command `Pay` counts itself and replies with a function of its field.
 macro_rules! paying {
     ($name:ident, $field:ty => $reply:ty, $convert:expr) => {
         #[allow(unused, unreachable_pub, reason = "each test uses a part")]
         pub(crate) mod $name {
-            use duractor::prelude::*;
-
             use super::*;
 
             #[derive(Event)]
             pub struct Paid;
 
-            #[derive(Command)]
-            #[command(reply = $reply)]
-            pub struct Pay(pub $field);
-
-            #[derive(Command)]
-            #[command(reply = ())]
-            pub struct PayLater;
-
-            #[derive(Command)]
-            #[command(reply = u64)]
-            pub struct Count;
+            commands! {
+                pub struct Pay(pub $field) -> $reply;
+                pub struct PayLater -> ();
+                pub struct Count -> u64;
+            }
 
             pub struct App;
 
@@ -58,9 +45,8 @@ macro_rules! paying {
 
             impl Handle<PayLater> for App {
                 fn handle(&self, _: &u64, _: PayLater, _: &Context) -> Effect<Self, ()> {
-                    let (hour, pay) =
-                        (std::time::Duration::from_secs(3600), Pay(Default::default()));
-                    Effect::nothing().remind_after("pay", hour, pay).no_reply()
+                    let pay = Pay(Default::default());
+                    Effect::nothing().remind_after("pay", secs(3600), pay).no_reply()
                 }
             }
 
@@ -124,7 +110,6 @@ async fn types_that_postcard_cannot_hold_work_from_every_node() {
 
 #[test]
 fn json_payloads_are_stable_and_cannot_be_forged() {
-    use duractor::Command;
     let marker = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x9c\x4e\xd1\x27\x6b\xe3\x58\xa0\x01";
     let payload = awkward::Pay(Awkward::default()).encode().unwrap();
     assert_eq!(payload, [marker, &b"\x15[\"0\",null,\"Guest\",{}]"[..]].concat());
@@ -139,8 +124,7 @@ async fn reply_that_cannot_be_sent_fails_before_the_command_takes_effect() {
     let [owner, other] = two_nodes();
     let owner = owner.register(App).start().await.unwrap().entity::<App>("a").unwrap();
     let other = other.register(App).start().await.unwrap().entity::<App>("a").unwrap();
-    let error = other.ask(Pay(1)).await.unwrap_err();
-    assert_eq!(error.commit_status(), CommitStatus::None, "{error}");
+    assert_commit_status!(other.ask(Pay(1)).await, None);
     assert_eq!(owner.ask(Count).await.unwrap(), 0);
 
     // A caller on the owner needs no encoding, and a retry learns the truth.

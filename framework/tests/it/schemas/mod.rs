@@ -1,18 +1,7 @@
 //! Tests that stored and transmitted values keep their meaning, within a release and across
 //! releases.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::{
-    io,
-    sync::{Arc, Mutex},
-};
-
-use duractor::{Node, NodeBuilder, NodeError};
-use duractor_journal::{Member, ShardId};
-use tracing::subscriber::DefaultGuard;
-
-use crate::common::group::{Group, View, Wires};
+use crate::common::*;
 
 /// Defines one release of an application as a module with the entity `App`.
 ///
@@ -31,13 +20,10 @@ macro_rules! release {
 
             $($item)*
 
-            #[derive(Command)]
-            #[command(reply = String)]
-            pub struct Write;
-
-            #[derive(Command)]
-            #[command(reply = String)]
-            pub struct Show;
+            crate::common::commands! {
+                pub struct Write -> String;
+                pub struct Show -> String;
+            }
 
             pub struct App;
 
@@ -82,6 +68,15 @@ macro_rules! run {
     }};
 }
 
+/// Returns a new world in which a release has written its event.
+macro_rules! written_by {
+    ($release:ident) => {{
+        let world = World::new();
+        run!(world, $release::Write).unwrap();
+        world
+    }};
+}
+
 mod events;
 mod file;
 mod json;
@@ -101,13 +96,6 @@ async fn refusal(builder: NodeBuilder) -> String {
         Err(error @ NodeError::ChangedShapes { .. }) => error.to_string(),
         Err(error) => panic!("another error: {error}"),
         Ok(_) => panic!("the node started"),
-    }
-}
-
-#[track_caller]
-fn assert_mentions(message: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(message.contains(part), "no {part:?} in: {message}");
     }
 }
 

@@ -1,7 +1,6 @@
 //! Changes to state types between two releases.
 
-use super::{assert_mentions, refusal, stop};
-use crate::common::World;
+use super::*;
 
 macro_rules! totals {
     ($name:ident, $delete:literal, $($field:ident),* => $sum:ident, $count:ident) => {
@@ -38,8 +37,7 @@ async fn snapshots_with_another_shape_are_rebuilt_from_events() {
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_of_a_new_shape_are_used() {
-    let world = World::new();
-    run!(world, first::Write).unwrap();
+    let world = written_by!(first);
     // Nothing is deleted yet, so the shape may change.
     run!(world, deleting_reordered::Write).unwrap();
     assert_eq!(run!(world, deleting_reordered::Show).unwrap(), "Totals { orders: 2, cents: 1000 }");
@@ -47,11 +45,7 @@ async fn snapshots_of_a_new_shape_are_used() {
 
 #[tokio::test(start_paused = true)]
 async fn state_that_cannot_be_rebuilt_may_be_renamed_but_not_reordered() {
-    let stored = || async {
-        let world = World::new();
-        run!(world, deleting::Write).unwrap();
-        world
-    };
+    let stored = async || written_by!(deleting);
     let parts = ["state version 1", "field `cents` would be read as `orders`", "state_version(2)"];
     let message = refusal(stored().await.builder().register(deleting_reordered::App)).await;
     assert_mentions(&message, &parts);
@@ -96,8 +90,7 @@ durable!(durable_reordered, orders, cents);
 
 #[tokio::test(start_paused = true)]
 async fn reordered_durable_state_is_refused() {
-    let world = World::new();
-    run!(world, durable::Write).unwrap();
+    let world = written_by!(durable);
     stop(world.builder().register(durable::App).start().await.unwrap()).await;
     let message = refusal(world.builder().register(durable_reordered::App)).await;
     assert_mentions(&message, &["field `cents` would be read as `orders`", "set `VERSION` to 2"]);

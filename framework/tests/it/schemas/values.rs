@@ -1,9 +1,6 @@
 //! Values that would change between acknowledgement and recovery, within one release.
 
-use duractor::{AskError, CodecError, CommitStatus};
-
-use super::{Log, assert_mentions};
-use crate::common::World;
+use super::*;
 
 macro_rules! event_of {
     ($name:ident, $ty:ty = $value:expr; $($item:item)*) => {

@@ -1,21 +1,17 @@
 //! The read cache.
 
-use std::time::Duration;
+use duractor::monitoring::Value;
 
-use duractor::{Ack, monitoring::Value, store::CacheOptions};
-use futures_util::future::join;
-use tokio::time::sleep;
-
-use super::{Three, note, settle, text};
+use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn cache_serves_preloaded_keys_until_they_change() {
-    let three = Three::start().await;
+    let three = three_nodes().await;
     let writer = three.store(0);
     writer.save_many([("a/1", note("1")), ("a/2", note("2")), ("b", note("3"))]).await;
     let cached = three.store(1).cached(CacheOptions::default().preload("a/")).await.unwrap();
     let counts = || cached.cache_stats().map(|it| (it.hits, it.misses, it.entries)).unwrap();
-    sleep(Duration::from_secs(10)).await;
+    sleep(secs(10)).await;
     assert_eq!(text(&cached, "a/1").await.unwrap(), "1");
     assert_eq!(counts(), (1, 2, 2));
 
@@ -39,9 +35,9 @@ async fn cache_serves_preloaded_keys_until_they_change() {
 
 #[tokio::test(start_paused = true)]
 async fn partitioned_cache_stops_serving_at_its_bound() {
-    let three = Three::start().await;
+    let three = three_nodes().await;
     three.views[1].leave();
-    let (writer, bound) = (three.store(0), Duration::from_secs(3));
+    let (writer, bound) = (three.store(0), secs(3));
     writer.save("a", note("old")).await.unwrap();
     let cached = three.store(1).cached(CacheOptions::default().max_staleness(bound)).await.unwrap();
     assert_eq!(text(&cached, "a").await.unwrap(), "old");
@@ -54,7 +50,7 @@ async fn partitioned_cache_stops_serving_at_its_bound() {
     assert!(cached.get("a").await.unwrap_err().is_transient());
 
     three.wires.heal();
-    sleep(Duration::from_secs(30)).await;
+    sleep(secs(30)).await;
     assert_eq!(text(&cached, "a").await.unwrap(), "new");
     sleep(2 * bound).await;
     let hits = cached.cache_stats().unwrap().hits;

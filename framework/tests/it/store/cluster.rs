@@ -1,50 +1,20 @@
 //! A real client of three real nodes, over mutual TLS on loopback.
 
-use std::{path::Path, time::Duration};
+use super::*;
+use crate::common::purse::{Changed, Move, Purse};
 
-use duractor::{
-    Ack, AskError, Client, Context, Effect, EntityId, Env, EventSourced, Handle, Node,
-    TransactionError,
-    cluster::Cluster,
-    config::Loader,
-    link::{TlsFiles, dev::DevCa},
-    store::{CacheOptions, Storable, StoreError},
-};
-use duractor_journal::{Role, ShardId};
-use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
-
-use super::{Note, large, note, text};
-use crate::common::{
-    purse::{Changed, Move, Purse},
-    request,
-};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = secs(30);
 const SHARDS: u16 = 2;
 
 /// A client's imitation of one of the framework's own kinds.
 struct Internal;
 
 /// Its read-only command.
-#[derive(duractor::Command)]
+#[derive(Command)]
 #[command(reply = (), name = "look")]
 struct Look {}
 
-impl EventSourced for Internal {
-    const KIND: &'static str = "duractor.transaction";
-    type State = ();
-    type Event = Changed;
-    type Commands = (Look,);
-
-    fn apply((): &mut (), _: &Changed) {}
-}
-
-impl Handle<Look> for Internal {
-    fn handle(&self, (): &(), _: Look, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(())
-    }
-}
+stub_entity!(Internal, kind = "duractor.transaction", state = (), event = Changed, command = Look);
 
 /// A client's outdated idea of a note.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -54,36 +24,13 @@ impl Storable for Number {
     const KIND: &'static str = "note";
 }
 
-fn config(files: &TlsFiles, seed: &str) -> Loader {
-    let text = |path: &Path| path.display().to_string();
-    Loader::new()
-        .set("cluster.name", "test")
-        .set("cluster.shards", SHARDS.to_string())
-        .set("net.listen", "127.0.0.1:0")
-        .set("tls.ca", text(&files.ca))
-        .set("tls.cert", text(&files.certificate))
-        .set("tls.key", text(&files.key))
-        .set("discovery.seeds", seed)
-        .set("timing.settle_ms", "200")
-}
-
-async fn until(mut done: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !done().await {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, poll).await.unwrap();
-}
-
 async fn start(home: &Path) -> (Vec<(Cluster, Node)>, Client) {
     let (ca, mut seed) = (DevCa::create(home.join("ca"), "test").unwrap(), String::new());
     let mut members: Vec<(Cluster, Node)> = Vec::new();
     for number in 1..=3 {
         let dir = home.join(format!("node-{number}"));
-        let config =
-            config(&ca.node(number).unwrap(), &seed).set("node.number", number.to_string());
-        let config = config.set("node.data_dir", dir.display().to_string()).load().unwrap();
+        let settings = loopback_settings(&ca.node(number).unwrap(), SHARDS, &seed);
+        let config = node_config(settings, number, &dir);
         let cluster = match number {
             1 => Cluster::bootstrap(config, Env::production()).await.unwrap(),
             _ => Cluster::start(config, Env::production()).await.unwrap(),
@@ -98,8 +45,8 @@ async fn start(home: &Path) -> (Vec<(Cluster, Node)>, Client) {
         let mut groups = members.iter().map(|(cluster, _)| cluster.groups().group(ShardId(shard)));
         groups.any(|group| group.role == Role::Leader && group.voters.len() == 3 && !group.changing)
     };
-    until(async || (0..SHARDS).all(is_settled)).await;
-    let config = config(&ca.client("web").unwrap(), &seed).load().unwrap();
+    until_within(TIMEOUT, "the groups to settle", async || (0..SHARDS).all(is_settled)).await;
+    let config = loopback_settings(&ca.client("web").unwrap(), SHARDS, &seed).load().unwrap();
     (members, Client::connect(config, Env::production()).await.unwrap())
 }
 
@@ -137,8 +84,7 @@ async fn client_has_stores_batches_and_transactions() {
     let (mut members, client) = start(home.path()).await;
     transactions(&client).await;
 
-    let outdated = client.store::<Number>().get("b").await;
-    assert!(matches!(outdated, Err(StoreError::Ask(AskError::Codec(_)))), "{outdated:?}");
+    assert_err!(client.store::<Number>().get("b").await, StoreError::Ask(AskError::Codec(_)));
     let notes = client.store::<Note>().with_timeout(TIMEOUT);
     let both = notes.transaction().with(notes.save("a", large('a', 900)));
     both.with(notes.save("b", note("b"))).commit().await.unwrap();
@@ -146,18 +92,19 @@ async fn client_has_stores_batches_and_transactions() {
     assert_eq!(cached.cache_stats().unwrap().entries, 2);
 
     members[0].1.erase(&EntityId::new("note", "a").unwrap()).await.unwrap();
-    until(async || text(&cached, "a").await.is_none()).await;
+    until_within(TIMEOUT, "the erasure", async || text(&cached, "a").await.is_none()).await;
     assert_eq!(cached.cache_stats().unwrap().invalidations, 1);
 
     // The key's owner dies during the upload, or just before it.
     let shard = EntityId::new("note", "b").unwrap().shard(SHARDS);
     let leads = |(cluster, _): &(Cluster, Node)| cluster.groups().group(shard).role == Role::Leader;
     let (cluster, node) = members.remove(members.iter().position(leads).unwrap_or(0));
-    let save = tokio::spawn(notes.save("b", large('b', 3000)).into_future());
+    let save = spawn_ask(notes.save("b", large('b', 3000)));
     node.kill().await;
     cluster.shutdown().await;
     let version = save.await.unwrap().unwrap();
-    until(async || cached.get("b").await.is_ok_and(|it| it.unwrap().version == version)).await;
+    let is_cached = async || cached.get("b").await.is_ok_and(|it| it.unwrap().version == version);
+    until_within(TIMEOUT, "the new version", is_cached).await;
     assert!(text(&notes, "b").await.unwrap() == large('b', 3000).text);
 
     client.shutdown().await;

@@ -1,18 +1,8 @@
 //! Values that are stored in chunks.
 
-use std::{future::IntoFuture, time::Duration};
+use duractor::store::{MAX_VALUE_BYTES, StoreEntity};
 
-use duractor::{
-    EntityId, Journal,
-    export::{Import, Selection},
-    store::{MAX_VALUE_BYTES, Store, StoreEntity, StoreError},
-};
-use duractor_journal::ReplayRange;
-use futures_util::{TryStreamExt, future::join};
-use tokio::time::sleep;
-
-use super::{Note, env, large, note, settle, start, text};
-use crate::common::{World, finish};
+use super::*;
 
 /// Returns the number of chunks that the journal has for a key.
 async fn chunks(world: &World, key: &str) -> usize {
@@ -34,8 +24,7 @@ async fn largest_value_is_stored_in_small_events_and_freed_when_replaced() {
     assert!(notes.get("a").await.unwrap().unwrap().value == value);
     let too_large = notes.save("a", Note { text: "x".repeat(MAX_VALUE_BYTES) }).await;
     assert!(matches!(too_large, Err(StoreError::TooLarge)));
-    let conflict = notes.save("a", large('b', 600)).if_absent().await;
-    assert!(matches!(conflict, Err(StoreError::Conflict { .. })));
+    assert_err!(notes.save("a", large('b', 600)).if_absent().await, StoreError::Conflict { .. });
     assert_eq!(chunks(&world, "a").await, 257, "neither was uploaded");
 
     notes.save("a", large('b', 600)).await.unwrap();
@@ -67,7 +56,7 @@ async fn crash_during_upload_leaves_the_old_value_and_no_garbage() {
 
         let (node, notes) = start(world.builder().env(env)).await;
         assert!(chunks(&world, "a").await > kept);
-        sleep(Duration::from_secs(240)).await;
+        sleep(secs(240)).await;
         assert_eq!(chunks(&world, "a").await, kept);
         let changes: Vec<_> = node.events_of(Store::<Note>::changes()).try_collect().await.unwrap();
         assert_eq!(changes.last().unwrap().event().is_some(), old.is_some());

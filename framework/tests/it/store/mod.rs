@@ -1,28 +1,13 @@
 //! Tests of the typed store, its cache, acknowledgement modes, batches and client transactions.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 mod cache;
 mod cluster;
 mod large;
 mod sending;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use duractor::{Action, store::StoreEvent};
 
-use duractor::{
-    Action, Clock, Env, Node, NodeBuilder, NodeError, Tenant, Timestamp, TransactionError,
-    store::{Storable, Store, StoreError, StoreEvent},
-};
-use duractor_journal::{JournalError, Member, ShardId};
-use futures_util::{TryStreamExt, future::join_all};
-use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
-
-use crate::common::{
-    Account, World, finish,
-    group::{Group, View, Wires},
-    request,
-};
+use crate::common::*;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Note {
@@ -46,17 +31,8 @@ async fn text(store: &Store<Note>, key: &str) -> Option<String> {
     store.get(key).await.unwrap().map(|found| found.value.text)
 }
 
-/// A wall clock that advances with Tokio's clock, so that reminders become due.
-struct VirtualClock(Instant);
-
-impl Clock for VirtualClock {
-    fn now(&self) -> Timestamp {
-        Timestamp(1_000_000).plus(self.0.elapsed())
-    }
-}
-
 fn env() -> Env {
-    Env { clock: Arc::new(VirtualClock(Instant::now())), ..Env::production() }
+    env_with(WallClock::starting_at(1_000_000))
 }
 
 async fn start(builder: NodeBuilder) -> (Node, Store<Note>) {
@@ -66,31 +42,12 @@ async fn start(builder: NodeBuilder) -> (Node, Store<Note>) {
 }
 
 /// Three nodes on one mock journal, of which the first leads.
-struct Three {
-    group: Arc<Group>,
-    wires: Arc<Wires>,
-    views: Vec<Arc<View>>,
-    nodes: Vec<Node>,
+async fn three_nodes() -> MockCluster {
+    let app = |node: NodeBuilder, _| node.store::<Note>().register(Account::default());
+    MockCluster::start(3, millis(200), app).await.led().await
 }
 
-impl Three {
-    async fn start() -> Self {
-        let (group, wires, mut nodes) = (Group::new(), Wires::new(), Vec::new());
-        let views: Vec<_> = (1..=3).map(|n| View::new(&group, n)).collect();
-        for view in &views {
-            let voters = |_: ShardId| (1..=3).map(|n| Member::new(n, 1)).collect();
-            nodes.push(start(view.builder().replicas(wires.end(view.me), voters)).await.0);
-        }
-        let three = Self { group, wires, views, nodes };
-        three.elect(0).await;
-        three
-    }
-
-    async fn elect(&self, leader: usize) {
-        self.group.elect(Some(&self.views[leader]), &self.views.iter().collect::<Vec<_>>());
-        settle().await;
-    }
-
+impl MockCluster {
     fn store(&self, node: usize) -> Store<Note> {
         self.nodes[node].store().unwrap()
     }
@@ -98,7 +55,7 @@ impl Three {
 
 /// Lets all other tasks run until they wait. The clock is paused.
 async fn settle() {
-    sleep(Duration::from_millis(200)).await;
+    sleep(millis(200)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,8 +73,7 @@ async fn conditions_hold_across_deletion_and_restart() {
     node.kill().await;
 
     let (node, notes) = start(world.builder()).await;
-    let stale = notes.save("a", note("4")).if_version(first).await;
-    assert!(matches!(stale, Err(StoreError::Conflict { .. })), "{stale:?}");
+    assert_err!(notes.save("a", note("4")).if_version(first).await, StoreError::Conflict { .. });
     let again = notes.save("a", note("3")).if_absent().request_id(request("r")).await;
     assert_eq!(again.unwrap(), second);
     let found = notes.get("a").await.unwrap().unwrap();
@@ -193,7 +149,7 @@ async fn transaction_writes_all_keys_or_none() {
 
 #[tokio::test(start_paused = true)]
 async fn write_whose_acknowledgement_is_lost_takes_effect_once() {
-    let three = Three::start().await;
+    let three = three_nodes().await;
     let notes = three.store(1);
     let before = notes.save("a", note("1")).await.unwrap();
     let lost = JournalError::OutcomeUnknown { shard: ShardId(0), reason: "injected".into() };

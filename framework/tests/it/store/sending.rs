@@ -1,16 +1,12 @@
 //! Acknowledgement modes and batches.
 
-use std::{future::IntoFuture, sync::atomic::Ordering::SeqCst};
-
-use duractor::{Ack, AskError, CommitStatus, Node};
 use futures_util::poll;
 
-use super::{Three, settle};
-use crate::common::{Add, Forward, Get, World, account, finish, request};
+use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn leader_acknowledgement_releases_only_its_own_reply() {
-    let three = Three::start().await;
+    let three = three_nodes().await;
     for (node, key) in [(0, "local"), (1, "routed")] {
         let entity = account(&three.nodes[node], key);
         assert_eq!(entity.ask(Get {}).await.unwrap(), 0);
@@ -22,8 +18,8 @@ async fn leader_acknowledgement_releases_only_its_own_reply() {
         assert!(poll!(&mut earlier).is_pending());
         forward().request_id(request("r")).ack(Ack::Leader).await.unwrap();
 
-        let duplicate = tokio::spawn(forward().request_id(request("r")).into_future());
-        let read = tokio::spawn(entity.ask(Get {}).into_future());
+        let duplicate = spawn_ask(forward().request_id(request("r")));
+        let read = spawn_ask(entity.ask(Get {}));
         settle().await;
         assert!(poll!(&mut earlier).is_pending());
         assert!(!duplicate.is_finished() && !read.is_finished());
@@ -33,18 +29,18 @@ async fn leader_acknowledgement_releases_only_its_own_reply() {
         assert_eq!((earlier.await.unwrap(), read.await.unwrap().unwrap()), (10, 9));
         duplicate.await.unwrap().unwrap();
         settle().await;
-        assert_eq!(account(&three.nodes[0], &format!("to-{key}")).ask(Get {}).await.unwrap(), 1);
+        assert_eq!(total(&three.nodes[0], &format!("to-{key}")).await, 1);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn missing_voter_delays_only_commands_that_wait_for_all() {
-    let three = Three::start().await;
+    let three = three_nodes().await;
     for (node, key) in [(0, "local"), (1, "routed")] {
         let entity = account(&three.nodes[node], key);
         let add = || entity.ask(Add { by: 1 }).request_id(request("r")).ack(Ack::All);
         three.views[0].voter_is_down.store(true, SeqCst);
-        let first = tokio::spawn(add().into_future());
+        let first = spawn_ask(add());
         settle().await;
         assert_eq!(entity.ask(Add { by: 10 }).await.unwrap(), 11);
         assert!(!first.is_finished());
@@ -64,7 +60,7 @@ async fn batch_is_bounded_and_ordered() {
     let world = World::new();
     let node = world.start().await;
     world.journal.hold();
-    let batch = tokio::spawn(additions(&node, 10).concurrency(3).into_future());
+    let batch = spawn_ask(additions(&node, 10).concurrency(3));
     settle().await;
     assert_eq!(world.journal.held(), 3);
     world.journal.release();

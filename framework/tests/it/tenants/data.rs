@@ -1,17 +1,9 @@
 //! Exporting, importing and erasing a tenant.
 
-use std::io::Cursor;
-
-use duractor::{
-    AskError,
-    erasure::EraseError,
-    export::{Import, ImportError, Selection},
-};
-use futures_util::TryStreamExt;
-use serde_json::{Value, json};
+use duractor::erasure::EraseError;
+use serde_json::Value;
 
 use super::*;
-use crate::common::World;
 
 async fn start() -> Node {
     World::new().builder().register(Notebook).start().await.unwrap()
@@ -95,10 +87,9 @@ async fn erasure_removes_one_tenant() {
         (first.is_finished, rest.is_finished, first.erased + rest.erased),
         (false, true, 20)
     );
-    let erased = acme.entity::<Notebook>("7").unwrap().ask(Read).await;
-    assert!(matches!(erased, Err(AskError::Erased { .. })), "{erased:?}");
+    assert_err!(acme.entity::<Notebook>("7").unwrap().ask(Read).await, AskError::Erased { .. });
     assert_eq!(export(&node, Selection::default()).await.len(), 40);
     assert_eq!((read(&other, "7").await.len(), read(&default, "7").await.len()), (1, 1));
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    sleep(secs(60)).await;
     assert!(node.is_purged(rest.committed).await.unwrap());
 }

@@ -1,38 +1,15 @@
 //! What a tenant's handle and entities can reach.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
-use duractor::{
-    AskError, BoxError, Chunk, Clock, Env, EventQuery, Projection, Singleton, Timestamp,
-    TransactionError,
-    store::{Storable, StoreError},
-};
-use futures_util::TryStreamExt;
-use tokio::time::Instant;
-
 use super::*;
-use crate::common::{Account, Add, Get, World, request};
 
 async fn start(world: &World) -> Node {
     world.builder().register(Notebook).start().await.unwrap()
 }
 
-/// A wall clock that advances with Tokio's paused clock.
-struct WallClock(Instant);
-
-impl Clock for WallClock {
-    fn now(&self) -> Timestamp {
-        Timestamp(1_000_000_000_000).plus(self.0.elapsed())
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn same_key_and_request_id_are_unrelated_in_each_tenant() {
     let node = start(&World::new()).await;
-    let mut idempotency_keys = std::collections::BTreeSet::new();
+    let mut idempotency_keys = BTreeSet::new();
     for handle in tenants(&node) {
         let (name, entity) = (handle.tenant().to_string(), handle.entity::<Notebook>("k").unwrap());
         assert_eq!(entity.ask(note(&name)).request_id(request("r")).await.unwrap(), 1);
@@ -106,20 +83,19 @@ async fn queries_see_one_tenant_whatever_their_conditions_and_cursor() {
 #[tokio::test(start_paused = true)]
 async fn effects_stay_in_the_tenant_across_a_restart() {
     let world = World::new();
-    let env = Env { clock: Arc::new(WallClock(Instant::now())), ..Env::production() };
+    let env = env_with(WallClock::starting_at(1_000_000_000_000));
     let start = || world.builder().env(env.clone()).register(Notebook).start();
     let node = start().await.unwrap();
     let sender = node.tenant(tenant("acme")).entity::<Notebook>("from").unwrap();
-    let foreign = sender.ask(Spread("acme2\u{1f}to".into())).await;
-    assert!(matches!(foreign, Err(AskError::InvalidId(_))), "{foreign:?}");
+    assert_err!(sender.ask(Spread("acme2\u{1f}to".into())).await, AskError::InvalidId(_));
     sender.ask(Spread("to".into())).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    sleep(millis(100)).await;
     node.kill().await;
 
     let node = start().await.unwrap();
     settle().await;
     // The wakeup index, and not this test, has started the sender.
-    assert_eq!(sender.local_history(duractor::Seq(1), 9).await.unwrap().len(), 2);
+    assert_eq!(sender.local_history(Seq(1), 9).await.unwrap().len(), 2);
     let [acme, others @ ..] = tenants(&node);
     assert_eq!(read(&acme, "to").await, ["asked", "delivered", "sent"]);
     assert_eq!(read(&acme, "from").await, ["arrived at /acme/notebook/to", "reminded"]);
@@ -146,7 +122,7 @@ async fn transactions_and_their_request_ids_are_scoped() {
     assert!(matches!(transaction.run().await, Err(TransactionError::Invalid { .. })));
 }
 
-#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct Label(String);
 
 impl Storable for Label {
@@ -176,13 +152,13 @@ async fn each_tenant_has_its_own_locks() {
     let mut guards = Vec::new();
     for handle in tenants(&node) {
         let lock = handle.lock("door").unwrap();
-        guards.push(lock.try_acquire(Duration::from_secs(1)).await.unwrap());
+        guards.push(lock.try_acquire(secs(1)).await.unwrap());
         assert_eq!((lock.name(), guards[0].name()), ("door", "door"));
     }
     let session = node.tenant(tenant("acme")).open_session(Default::default());
-    assert!(session.lock("door").unwrap().try_acquire(Duration::from_secs(60)).await.is_err());
+    assert!(session.lock("door").unwrap().try_acquire(secs(60)).await.is_err());
     drop(guards);
-    drop(session.lock("door").unwrap().try_acquire(Duration::from_secs(1)).await.unwrap());
+    drop(session.lock("door").unwrap().try_acquire(secs(1)).await.unwrap());
 }
 
 /// Counts each notebook's events in the account with the same tenant and key.

@@ -1,13 +1,8 @@
 //! The rate limits of tenants.
 
-use duractor::{
-    AskError, CommitStatus, TransactionError,
-    config::{Loader, TenantsSection},
-    monitoring::Value,
-};
+use duractor::{config::TenantsSection, monitoring::Value};
 
 use super::*;
-use crate::common::World;
 
 async fn start(limits: TenantsSection) -> Node {
     World::new().builder().register(Notebook).tenant_limits(limits).start().await.unwrap()
@@ -17,7 +12,7 @@ async fn start(limits: TenantsSection) -> Node {
 async fn admitted(handle: &TenantNode) -> usize {
     let entity = handle.entity::<Notebook>("flood").unwrap();
     let sent: Vec<_> = (0..100).map(|_| entity.ask(Read).into_future()).collect();
-    futures_util::future::join_all(sent).await.iter().flatten().count()
+    join_all(sent).await.iter().flatten().count()
 }
 
 #[tokio::test(start_paused = true)]
@@ -35,8 +30,8 @@ async fn each_tenant_gets_its_own_rate() {
     let error = entity.tell(note("lost")).unwrap_err();
     assert!(error.is_transient() && error.commit_status() == CommitStatus::None);
     let AskError::RateLimited { tenant: limited, retry_after } = error else { panic!("{error}") };
-    assert_eq!((limited, retry_after), (tenant("acme"), Duration::from_millis(100)));
-    tokio::time::sleep(retry_after).await;
+    assert_eq!((limited, retry_after), (tenant("acme"), millis(100)));
+    sleep(retry_after).await;
     assert_eq!(admitted(&acme).await, 1);
 
     let is_acme = |it: &&duractor::monitoring::Series| it.labels == [("tenant", "acme".into())];
@@ -68,9 +63,8 @@ async fn transaction_is_admitted_as_a_whole() {
         transaction.run()
     };
     run().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let error = run().await.unwrap_err();
-    assert!(matches!(error, TransactionError::Failed { error: AskError::RateLimited { .. }, .. }));
+    sleep(secs(2)).await;
+    assert_err!(run().await, TransactionError::Failed { error: AskError::RateLimited { .. }, .. });
 }
 
 #[test]

@@ -1,47 +1,27 @@
 //! Tests of tenants.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 mod data;
 mod isolation;
 mod limits;
 
-use std::time::Duration;
+use duractor::TenantNode;
 
-use duractor::{
-    Command, Context, Effect, Event, EventSourced, Handle, Node, Outcome, Persist,
-    SideEffectContext, Tenant, TenantNode,
-};
+use crate::common::*;
 
 #[derive(Event)]
 struct Noted(String);
 
-#[derive(Command)]
-#[command(reply = usize)]
-struct Note(String);
+commands! {
+    struct Note(String) -> usize;
+    struct Read -> Vec<String>;
+    /// Replies with the tenant, the key and the idempotency key that the handler sees.
+    struct Who -> (String, String, Option<String>);
+    /// Writes to the notebook with this key in every way that an effect can.
+    struct Spread(String) -> ();
+}
 
-#[derive(Command)]
-#[command(reply = Vec<String>)]
-struct Read;
-
-/// Replies with the tenant, the key and the idempotency key that the handler sees.
-#[derive(Command)]
-#[command(reply = (String, String, Option<String>))]
-struct Who;
-
-/// Writes to the notebook with this key in every way that an effect can.
-#[derive(Command)]
-#[command(reply = ())]
-struct Spread(String);
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Arrived(Outcome<Note>);
-
-impl From<Outcome<Note>> for Arrived {
-    fn from(outcome: Outcome<Note>) -> Self {
-        Self(outcome)
-    }
+outcomes! {
+    struct Arrived(Outcome<Note>) -> ();
 }
 
 struct Notebook;
@@ -85,7 +65,7 @@ impl Handle<Spread> for Notebook {
         Effect::nothing()
             .deliver_then::<Self, _, Arrived>(&key, note("delivered"))
             .send::<Self, _>(&key, note("sent"))
-            .remind_after("later", Duration::from_secs(1), note("reminded"))
+            .remind_after("later", secs(1), note("reminded"))
             .then(async move |cx: SideEffectContext| {
                 cx.entity::<Self>(&key)?.ask(note("asked")).await?;
                 Ok(())
@@ -126,5 +106,5 @@ async fn read(tenant: &TenantNode, key: &str) -> Vec<String> {
 
 /// Lets the paused clock pass all deliveries and reminders.
 async fn settle() {
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(secs(5)).await;
 }

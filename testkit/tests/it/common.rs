@@ -1,0 +1,127 @@
+//! Shared imports, commands and helpers. Test modules begin with `use crate::common::*`.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+pub(crate) use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+pub(crate) use duractor::{
+    CommitStatus, DurableState, NodeId, Payload, Replace, Seq, ShardId, Upcast,
+    cluster::{ClusterError, RejectReason},
+    golden,
+    prelude::*,
+    sometimes,
+};
+pub(crate) use duractor_journal::disk::{Disk, DiskFile};
+use duractor_testkit::sim::{Outcome, Passes};
+pub(crate) use duractor_testkit::{
+    DiskFaults, Keep, Op, Rng, Rule, SimDisk,
+    entity::EntityTestKit,
+    sim::{Nemesis, Sim, World, sim_test},
+};
+pub(crate) use serde::{Deserialize, Serialize};
+use tracing::subscriber::DefaultGuard;
+use tracing_subscriber::{filter::LevelFilter, util::SubscriberInitExt};
+
+/// Defines commands, each as its struct followed by its reply type.
+macro_rules! commands {
+    () => {};
+    ($(#[$doc:meta])* $vis:vis struct $name:ident { $($fields:tt)* } -> $reply:ty;
+     $($rest:tt)*) => {
+        $(#[$doc])*
+        #[derive(duractor::Command)]
+        #[command(reply = $reply)]
+        $vis struct $name { $($fields)* }
+        $crate::common::commands! { $($rest)* }
+    };
+    ($(#[$doc:meta])* $vis:vis struct $name:ident $(($($types:tt)*))? -> $reply:ty;
+     $($rest:tt)*) => {
+        $(#[$doc])*
+        #[derive(duractor::Command)]
+        #[command(reply = $reply)]
+        $vis struct $name $(($($types)*))?;
+        $crate::common::commands! { $($rest)* }
+    };
+}
+pub(crate) use commands;
+
+#[derive(Event)]
+pub(crate) struct Deposited {
+    pub(crate) cents: u64,
+}
+
+commands! {
+    pub(crate) struct Deposit { pub(crate) cents: u64 } -> u64;
+}
+
+pub(crate) const fn secs(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+pub(crate) const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// Runs a script with one seed, and asserts that there is no violation.
+pub(crate) fn passes<T: Passes>(sim: Sim, seed: u64, script: impl AsyncFn(World) -> T + Sync) {
+    sim.run(seed, script).passed();
+}
+
+/// Asserts that a run ended with a violation whose description contains `text`.
+#[track_caller]
+pub(crate) fn assert_violation(outcome: &Outcome, text: &str) {
+    assert_mentions(outcome.violation.as_deref().expect("there is no violation"), &[text]);
+}
+
+#[track_caller]
+pub(crate) fn assert_mentions(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in: {text}");
+    }
+}
+
+/// Returns the panic message of a test that must fail.
+#[track_caller]
+pub(crate) fn failure_message<T>(test: impl FnOnce() -> T) -> String {
+    let Err(panic) = catch_unwind(AssertUnwindSafe(test)) else { panic!("the test passed") };
+    match panic.downcast::<String>() {
+        Ok(text) => *text,
+        Err(panic) => panic.downcast_ref::<&str>().expect("the payload is a string").to_string(),
+    }
+}
+
+/// The lines that this thread logs while the value exists.
+pub(crate) struct CapturedLog {
+    file: tempfile::NamedTempFile,
+    _subscribers: [DefaultGuard; 2],
+}
+
+impl CapturedLog {
+    pub(crate) fn start(level: LevelFilter) -> Self {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        // Install two subscribers. With only one, the first thread to reach a callsite decides for
+        // all threads whether it is enabled, and other tests have no subscriber.
+        let none =
+            tracing_subscriber::fmt().with_max_level(LevelFilter::OFF).finish().set_default();
+        let all = tracing_subscriber::fmt().with_max_level(level).with_ansi(false);
+        let all = all.with_writer(Mutex::new(file.reopen().unwrap())).finish().set_default();
+        Self { file, _subscribers: [all, none] }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        std::fs::read_to_string(self.file.path()).unwrap()
+    }
+}
+
+/// Returns the distinct results of a function over the first `seeds` seeds.
+pub(crate) fn outcomes<T: Ord>(seeds: u64, run: impl FnMut(u64) -> T) -> BTreeSet<T> {
+    (0..seeds).map(run).collect()
+}
