@@ -64,34 +64,28 @@ impl EventSourced for Relay {
     }
 }
 
-impl Handle<Hop> for Relay {
-    fn handle(&self, state: &State, hop: Hop, cx: &Context) -> Effect<Self, Vec<Step>> {
-        if state.closed && !matches!(hop.0.first(), Some(Step::Open)) {
-            return Effect::stash(hop);
+handler!(Relay, Hop, |state, hop, cx| {
+    if state.closed && !matches!(hop.0.first(), Some(Step::Open)) {
+        return Effect::stash(hop);
+    }
+    let Some((step, rest)) = hop.0.split_first() else {
+        return Self::persist(Changed::Arrived).reply_with(Vec::new());
+    };
+    let (rest, name) = (Hop(rest.to_vec()), cx.revision().to_string());
+    let effect = Self::persist(Changed::Gate { closed: false });
+    let effect = match step {
+        Step::To(keys) => {
+            keys.iter().fold(effect, |effect, key| effect.deliver::<Self, _>(key, rest.clone()))
         }
-        let Some((step, rest)) = hop.0.split_first() else {
-            return Self::persist(Changed::Arrived).reply_with(Vec::new());
-        };
-        let (rest, name) = (Hop(rest.to_vec()), cx.revision().to_string());
-        let effect = Self::persist(Changed::Gate { closed: false });
-        let effect = match step {
-            Step::To(keys) => {
-                keys.iter().fold(effect, |effect, key| effect.deliver::<Self, _>(key, rest.clone()))
-            }
-            Step::Via(key) => effect.deliver_then::<Self, _, Bounced>(key, Bounce(rest.0)),
-            Step::Reminder => effect.remind_after(name, Duration::ZERO, rest),
-            Step::Timer => effect.timer(name, SECOND, rest),
-            Step::Open => effect.unstash(),
-        };
-        effect.reply_with(Vec::new())
-    }
-}
+        Step::Via(key) => effect.deliver_then::<Self, _, Bounced>(key, Bounce(rest.0)),
+        Step::Reminder => effect.remind_after(name, Duration::ZERO, rest),
+        Step::Timer => effect.timer(name, SECOND, rest),
+        Step::Open => effect.unstash(),
+    };
+    effect.reply_with(Vec::new())
+});
 
-impl Handle<Bounce> for Relay {
-    fn handle(&self, _: &State, bounce: Bounce, _: &Context) -> Effect<Self, Vec<Step>> {
-        Effect::reply(bounce.0)
-    }
-}
+handler!(Relay, Bounce, |_, bounce, _| Effect::reply(bounce.0));
 
 impl Handle<Bounced> for Relay {
     fn handle(&self, state: &State, bounced: Bounced, cx: &Context) -> Effect<Self, Vec<Step>> {
@@ -99,21 +93,15 @@ impl Handle<Bounced> for Relay {
     }
 }
 
-impl Handle<Close> for Relay {
-    fn handle(&self, _: &State, close: Close, _: &Context) -> Effect<Self, ()> {
-        let mut effect = Self::persist(Changed::Gate { closed: true });
-        for (n, route) in close.0.into_iter().enumerate() {
-            effect = effect.remind_after(format!("{n:03}"), Duration::ZERO, Hop(route));
-        }
-        effect.no_reply()
+handler!(Relay, Close, |_, close, _| {
+    let mut effect = Self::persist(Changed::Gate { closed: true });
+    for (n, route) in close.0.into_iter().enumerate() {
+        effect = effect.remind_after(format!("{n:03}"), Duration::ZERO, Hop(route));
     }
-}
+    effect.no_reply()
+});
 
-impl Handle<Arrivals> for Relay {
-    fn handle(&self, state: &State, _: Arrivals, _: &Context) -> Effect<Self, u64> {
-        Effect::reply(state.arrivals)
-    }
-}
+handler!(Relay, Arrivals, |state, _, _| Effect::reply(state.arrivals));
 
 /// Returns a step that delivers to each entity, whose keys are the letters of `keys`.
 fn to(keys: &str) -> Step {

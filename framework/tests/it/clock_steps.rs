@@ -60,11 +60,7 @@ impl Handle<Do> for Bell {
     }
 }
 
-impl Handle<Rings> for Bell {
-    fn handle(&self, rings: &Vec<u64>, _: Rings, _: &Context) -> Effect<Self, Vec<u64>> {
-        Effect::reply(rings.clone())
-    }
-}
+handler!(Bell, Rings, |rings, _, _| Effect::reply(rings.clone()));
 
 struct Test {
     world: World,

@@ -33,11 +33,9 @@ impl EventSourced for Sender {
     }
 }
 
-impl Handle<Send> for Sender {
-    fn handle(&self, _: &u64, _: Send, _: &Context) -> Effect<Self, ()> {
-        Effect::persist(Sent::Once).deliver::<Counter, _>("box", Add { by: 1 }).no_reply()
-    }
-}
+handler!(Sender, Send, |_, _, _| {
+    Effect::persist(Sent::Once).deliver::<Counter, _>("box", Add { by: 1 }).no_reply()
+});
 
 async fn cluster(place: &Place, node: u32, version: &str) -> Cluster {
     let mut config = place.config(node);

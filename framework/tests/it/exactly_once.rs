@@ -52,11 +52,9 @@ impl EventSourced for Upgraded {
     }
 }
 
-impl Handle<AddNoted> for Upgraded {
-    fn handle(&self, _: &Balance, add: AddNoted, _: &Context) -> Effect<Self, i64> {
-        Self::persist(Moved::Added { by: add.by }).reply(|state| state.total)
-    }
-}
+handler!(Upgraded, AddNoted, |_, add, _| {
+    Self::persist(Moved::Added { by: add.by }).reply(|state| state.total)
+});
 
 /// Cause: a stored reply was tagged with its command's version. Consequence: a request retried
 /// after an upgrade that added a field was rejected until its ID expired, and was then executed a
@@ -211,11 +209,9 @@ impl EventSourced for Verbose {
     }
 }
 
-impl Handle<Talk> for Verbose {
-    fn handle(&self, (): &(), _: Talk, _: &Context) -> Effect<Self, Bytes> {
-        Self::persist(Moved::Added { by: 1 }).reply_with(vec![7; 900_000].into())
-    }
-}
+handler!(Verbose, Talk, |(), _, _| {
+    Self::persist(Moved::Added { by: 1 }).reply_with(vec![7; 900_000].into())
+});
 
 #[tokio::test(start_paused = true)]
 async fn request_whose_reply_was_dropped_is_not_executed_again() {

@@ -59,23 +59,15 @@ fn samples() -> Vec<Sampled> {
     ]
 }
 
-impl Handle<Record> for Samples {
-    fn handle(&self, (): &(), _: Record, _: &Context) -> Effect<Self, ()> {
-        Self::persist_all(samples()).no_reply()
-    }
-}
+handler!(Samples, Record, |(), _, _| Self::persist_all(samples()).no_reply());
 
-impl Handle<Remind> for Samples {
-    fn handle(&self, (): &(), _: Remind, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().remind_after("pay", HOUR, Pay {}).no_reply()
-    }
-}
+handler!(Samples, Remind, |(), _, _| {
+    Effect::nothing().remind_after("pay", HOUR, Pay {}).no_reply()
+});
 
-impl Handle<Pay> for Samples {
-    fn handle(&self, (): &(), _: Pay, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().deliver::<Account, _>("paid", Add { by: 7 }).no_reply()
-    }
-}
+handler!(Samples, Pay, |(), _, _| {
+    Effect::nothing().deliver::<Account, _>("paid", Add { by: 7 }).no_reply()
+});
 
 fn deleting() -> EntitySettings {
     EntitySettings::default().snapshot_every(5).keep_snapshots(2).delete_events(true)

@@ -45,29 +45,14 @@ fn saw(cx: &Context) -> Saw {
     Saw(cx.metadata().get("correlation_id").map(str::to_owned))
 }
 
-impl Handle<Write> for Log {
-    fn handle(&self, (): &(), _: Write, cx: &Context) -> Effect<Self, ()> {
-        Self::persist(saw(cx)).no_reply()
-    }
-}
+handler!(Log, Write, |(), _, cx| Self::persist(saw(cx)).no_reply());
+handler!(Sink, Write, |(), _, cx| Self::persist(saw(cx)).no_reply());
 
-impl Handle<Write> for Sink {
-    fn handle(&self, (): &(), _: Write, cx: &Context) -> Effect<Self, ()> {
-        Self::persist(saw(cx)).no_reply()
-    }
-}
+handler!(Log, Pass, |(), Pass(to), cx| {
+    Self::persist(saw(cx)).deliver_then::<Sink, _, Written>(to, Write).no_reply()
+});
 
-impl Handle<Pass> for Log {
-    fn handle(&self, (): &(), Pass(to): Pass, cx: &Context) -> Effect<Self, ()> {
-        Self::persist(saw(cx)).deliver_then::<Sink, _, Written>(to, Write).no_reply()
-    }
-}
-
-impl Handle<Written> for Log {
-    fn handle(&self, (): &(), _: Written, cx: &Context) -> Effect<Self, ()> {
-        Self::persist(saw(cx)).no_reply()
-    }
-}
+handler!(Log, Written, |(), _, cx| Self::persist(saw(cx)).no_reply());
 
 fn correlated(id: &str) -> Metadata {
     let trace = TraceContext::new(0xa1, 0xb2, true).unwrap().with_state("v=1");

@@ -63,22 +63,16 @@ impl EventSourced for Bell {
 
 type Heard = Vec<(String, u64)>;
 
-impl Handle<Wait> for Bell {
-    fn handle(&self, _: &Heard, wait: Wait, _: &Context) -> Effect<Self, ()> {
-        let (ring, after) = (Ring { note: wait.name.clone() }, millis(wait.after_ms));
-        let effect = Self::persist(Rung::Set);
-        if wait.every {
-            return effect.remind_every(wait.name, after, ring).no_reply();
-        }
-        effect.remind_after(wait.name, after, ring).no_reply()
+handler!(Bell, Wait, |_, wait, _| {
+    let (ring, after) = (Ring { note: wait.name.clone() }, millis(wait.after_ms));
+    let effect = Self::persist(Rung::Set);
+    if wait.every {
+        return effect.remind_every(wait.name, after, ring).no_reply();
     }
-}
+    effect.remind_after(wait.name, after, ring).no_reply()
+});
 
-impl Handle<Forget> for Bell {
-    fn handle(&self, _: &Heard, forget: Forget, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().cancel_reminder(forget.name).no_reply()
-    }
-}
+handler!(Bell, Forget, |_, forget, _| Effect::nothing().cancel_reminder(forget.name).no_reply());
 
 impl Handle<Ring> for Bell {
     fn handle(&self, received: &Heard, ring: Ring, cx: &Context) -> Effect<Self, ()> {
@@ -96,67 +90,41 @@ impl Handle<Ring> for Bell {
     }
 }
 
-impl Handle<All> for Bell {
-    fn handle(&self, state: &Heard, _: All, _: &Context) -> Effect<Self, Heard> {
-        Effect::reply(state.clone())
-    }
-}
+handler!(Bell, All, |state, _, _| Effect::reply(state.clone()));
+handler!(Bell, Leave, |_, _, _| Effect::nothing().passivate().no_reply());
 
-impl Handle<Leave> for Bell {
-    fn handle(&self, _: &Heard, _: Leave, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().passivate().no_reply()
+handler!(Bell, Misdeliver, |_, misdeliver, _| {
+    let mut effect = Effect::nothing();
+    for n in 0..misdeliver.times {
+        effect = effect.deliver::<Quiet, _>(format!("q{n}"), Shout {});
     }
-}
+    effect.no_reply()
+});
 
-impl Handle<Misdeliver> for Bell {
-    fn handle(&self, _: &Heard, misdeliver: Misdeliver, _: &Context) -> Effect<Self, ()> {
-        let mut effect = Effect::nothing();
-        for n in 0..misdeliver.times {
-            effect = effect.deliver::<Quiet, _>(format!("q{n}"), Shout {});
-        }
-        effect.no_reply()
-    }
-}
+handler!(Bell, Mislead, |_, mislead, cx| {
+    let effect = Self::persist(Rung::Set);
+    let effect = match mislead.how {
+        0 => effect.deliver::<Bell, _>(cx.key(), Unlisted {}),
+        1 => effect.deliver_then::<Quiet, Shout, Unheard>("q", Shout {}),
+        _ => effect.remind_after("soon", SECOND, Unlisted {}),
+    };
+    effect.no_reply()
+});
 
-impl Handle<Mislead> for Bell {
-    fn handle(&self, _: &Heard, mislead: Mislead, cx: &Context) -> Effect<Self, ()> {
-        let effect = Self::persist(Rung::Set);
-        let effect = match mislead.how {
-            0 => effect.deliver::<Bell, _>(cx.key(), Unlisted {}),
-            1 => effect.deliver_then::<Quiet, Shout, Unheard>("q", Shout {}),
-            _ => effect.remind_after("soon", SECOND, Unlisted {}),
-        };
-        effect.no_reply()
-    }
-}
+handler!(Bell, Unlisted, |_, _, _| Effect::reply(()));
+handler!(Bell, Unheard, |_, _, _| Effect::reply(()));
 
-impl Handle<Unlisted> for Bell {
-    fn handle(&self, _: &Heard, _: Unlisted, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(())
-    }
-}
+handler!(Bell, Tell, |_, tell, _| {
+    Effect::nothing().deliver::<Bell, _>(tell.to, Ring { note: tell.note }).no_reply()
+});
 
-impl Handle<Unheard> for Bell {
-    fn handle(&self, _: &Heard, _: Unheard, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(())
+handler!(Bell, Echo, |_, echo, cx| {
+    let mut effect = Effect::nothing();
+    for note in echo.notes {
+        effect = effect.deliver::<Bell, _>(cx.key(), Ring { note });
     }
-}
-
-impl Handle<Tell> for Bell {
-    fn handle(&self, _: &Heard, tell: Tell, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().deliver::<Bell, _>(tell.to, Ring { note: tell.note }).no_reply()
-    }
-}
-
-impl Handle<Echo> for Bell {
-    fn handle(&self, _: &Heard, echo: Echo, cx: &Context) -> Effect<Self, ()> {
-        let mut effect = Effect::nothing();
-        for note in echo.notes {
-            effect = effect.deliver::<Bell, _>(cx.key(), Ring { note });
-        }
-        effect.no_reply()
-    }
-}
+    effect.no_reply()
+});
 
 /// An entity kind that no node registers.
 struct Quiet;

@@ -276,12 +276,10 @@ impl DurableState for Session {
     }
 }
 
-impl Handle<Close> for Session {
-    fn handle(&self, _: &String, close: Close, _: &Context) -> Effect<Self, ()> {
-        let effect = Self::replace(String::new()).no_reply();
-        if close.leave { effect.passivate() } else { effect }
-    }
-}
+handler!(Session, Close, |_, close, _| {
+    let effect = Self::replace(String::new()).no_reply();
+    if close.leave { effect.passivate() } else { effect }
+});
 
 /// Cause: a snapshot requested while another was being saved was never taken. Consequence: if no
 /// event followed, as at the end of a session, the old events were kept forever. Fix: it is taken

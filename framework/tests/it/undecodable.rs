@@ -45,33 +45,21 @@ impl EventSourced for Book {
     }
 }
 
-impl Handle<Note> for Book {
-    fn handle(&self, _: &Value, Note { what, typed }: Note, _: &Context) -> Effect<Self, ()> {
-        let event =
-            if typed { Noted::Typed { what } } else { Noted::Untyped { what: what.into() } };
-        Self::persist(event).no_reply()
-    }
-}
+handler!(Book, Note, |_, Note { what, typed }, _| {
+    let event = if typed { Noted::Typed { what } } else { Noted::Untyped { what: what.into() } };
+    Self::persist(event).no_reply()
+});
 
-impl Handle<Read> for Book {
-    fn handle(&self, state: &Value, _: Read, _: &Context) -> Effect<Self, String> {
-        Effect::reply(state.to_string())
-    }
-}
+handler!(Book, Read, |state, _, _| Effect::reply(state.to_string()));
 
-impl Handle<Plan> for Book {
-    fn handle(&self, _: &Value, plan: Plan, _: &Context) -> Effect<Self, ()> {
-        let planned =
-            Planned { what: 4.into(), weight: if plan.readable { 1.0 } else { f64::NAN } };
-        Effect::nothing().remind_after("plan", Duration::ZERO, planned).no_reply()
-    }
-}
+handler!(Book, Plan, |_, plan, _| {
+    let planned = Planned { what: 4.into(), weight: if plan.readable { 1.0 } else { f64::NAN } };
+    Effect::nothing().remind_after("plan", Duration::ZERO, planned).no_reply()
+});
 
-impl Handle<Planned> for Book {
-    fn handle(&self, _: &Value, Planned { what, .. }: Planned, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted::Typed { what: what.as_i64().unwrap() }).no_reply()
-    }
-}
+handler!(Book, Planned, |_, Planned { what, .. }, _| {
+    Self::persist(Noted::Typed { what: what.as_i64().unwrap() }).no_reply()
+});
 
 /// Cause: anything that encoded was written, and events were deleted for snapshots that had never
 /// been test-decoded. Consequence: an entity containing a `serde_json::Value` was lost at recovery.

@@ -53,6 +53,28 @@ macro_rules! commands {
 }
 pub(crate) use commands;
 
+/// Implements `Handle` with a closure that gets the state, the command and the context.
+macro_rules! handler {
+    ($entity:ty, $command:ty, $handle:expr) => {
+        impl Handle<$command> for $entity {
+            fn handle(
+                &self,
+                state: &<Self as EventSourced>::State,
+                command: $command,
+                cx: &Context,
+            ) -> Effect<Self, <$command as Command>::Reply> {
+                let handle: fn(
+                    &<Self as EventSourced>::State,
+                    $command,
+                    &Context,
+                ) -> Effect<Self, _> = $handle;
+                handle(state, command, cx)
+            }
+        }
+    };
+}
+pub(crate) use handler;
+
 #[derive(Event)]
 pub(crate) struct Deposited {
     pub(crate) cents: u64,

@@ -101,80 +101,45 @@ fn check(state: &Balance, cents: u64) -> Result<(), Rejected> {
     }
 }
 
-impl Handle<Deposit> for Account {
-    fn handle(&self, _: &Balance, deposit: Deposit, _: &Context) -> Effect<Self, u64> {
-        let Deposit { cents } = deposit;
-        Self::persist(Moved::Deposited { cents }).reply(|state| state.cents).unstash()
-    }
-}
+handler!(Account, Deposit, |_, deposit, _| {
+    let Deposit { cents } = deposit;
+    Self::persist(Moved::Deposited { cents }).reply(|state| state.cents).unstash()
+});
 
-impl Handle<Withdraw> for Account {
-    fn handle(
-        &self,
-        state: &Balance,
-        Withdraw { cents }: Withdraw,
-        _: &Context,
-    ) -> Effect<Self, Result<u64, Rejected>> {
-        match check(state, cents) {
-            Ok(()) => Self::persist(Moved::Withdrawn { cents }).reply(|state| Ok(state.cents)),
-            Err(rejected) => Effect::reply(Err(rejected)),
-        }
+handler!(Account, Withdraw, |state, Withdraw { cents }, _| {
+    match check(state, cents) {
+        Ok(()) => Self::persist(Moved::Withdrawn { cents }).reply(|state| Ok(state.cents)),
+        Err(rejected) => Effect::reply(Err(rejected)),
     }
-}
+});
 
-impl Handle<SetLimit> for Account {
-    fn handle(&self, _: &Balance, set: SetLimit, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Moved::LimitSet { cents: set.cents }).no_reply()
-    }
-}
+handler!(Account, SetLimit, |_, set, _| {
+    Self::persist(Moved::LimitSet { cents: set.cents }).no_reply()
+});
 
-impl Handle<Get> for Account {
-    fn handle(&self, state: &Balance, _: Get, _: &Context) -> Effect<Self, u64> {
-        Effect::reply(state.cents)
-    }
-}
+handler!(Account, Get, |state, _, _| Effect::reply(state.cents));
 
-impl Handle<WhenFunded> for Account {
-    fn handle(&self, state: &Balance, when: WhenFunded, _: &Context) -> Effect<Self, u64> {
-        if state.cents > 0 { Effect::reply(state.cents) } else { Effect::stash(when) }
-    }
-}
+handler!(Account, WhenFunded, |state, when, _| {
+    if state.cents > 0 { Effect::reply(state.cents) } else { Effect::stash(when) }
+});
 
-impl Handle<DepositLater> for Account {
-    fn handle(&self, _: &Balance, later: DepositLater, _: &Context) -> Effect<Self, ()> {
-        let DepositLater { cents, after_s } = later;
-        let after = secs(after_s);
-        Effect::nothing().timer("deposit", after, Deposit { cents }).no_reply()
-    }
-}
+handler!(Account, DepositLater, |_, later, _| {
+    let DepositLater { cents, after_s } = later;
+    let after = secs(after_s);
+    Effect::nothing().timer("deposit", after, Deposit { cents }).no_reply()
+});
 
-impl Handle<Transfer> for Account {
-    fn handle(
-        &self,
-        state: &Balance,
-        Transfer { to, cents }: Transfer,
-        _: &Context,
-    ) -> Effect<Self, Result<(), Rejected>> {
-        match check(state, cents) {
-            Ok(()) => Self::persist(Moved::Withdrawn { cents })
-                .send::<Account, _>(to, Deposit { cents })
-                .reply_with(Ok(())),
-            Err(rejected) => Effect::reply(Err(rejected)),
-        }
+handler!(Account, Transfer, |state, Transfer { to, cents }, _| {
+    match check(state, cents) {
+        Ok(()) => Self::persist(Moved::Withdrawn { cents })
+            .send::<Account, _>(to, Deposit { cents })
+            .reply_with(Ok(())),
+        Err(rejected) => Effect::reply(Err(rejected)),
     }
-}
+});
 
-impl Handle<Leave> for Account {
-    fn handle(&self, _: &Balance, _: Leave, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().passivate().no_reply()
-    }
-}
-
-impl Handle<Panic> for Account {
-    fn handle(&self, _: &Balance, _: Panic, _: &Context) -> Effect<Self, ()> {
-        panic!("deliberate panic")
-    }
-}
+handler!(Account, Leave, |_, _, _| Effect::nothing().passivate().no_reply());
+handler!(Account, Panic, |_, _, _| panic!("deliberate panic"));
 
 fn kit() -> EntityTestKit<Account> {
     EntityTestKit::new(Account::default())
@@ -499,14 +464,12 @@ impl Handle<Leave> for Caller {
     }
 }
 
-/// The external system rejects the call.
-impl Handle<Panic> for Caller {
-    fn handle(&self, _: &u64, _: Panic, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing()
-            .then(async move |_: SideEffectContext| Err("deliberate failure".into()))
-            .no_reply()
-    }
-}
+// The external system rejects the call.
+handler!(Caller, Panic, |_, _, _| {
+    Effect::nothing()
+        .then(async move |_: SideEffectContext| Err("deliberate failure".into()))
+        .no_reply()
+});
 
 /// Cause: log lines named at most the entity. Consequence: a request could not be traced through
 /// the log. Fix: lines logged while a command is handled, including by its side effects, name the
@@ -555,12 +518,10 @@ impl DurableState for Profile {
     }
 }
 
-impl Handle<Rename> for Profile {
-    fn handle(&self, state: &String, rename: Rename, _: &Context) -> Effect<Self, u64> {
-        let before = state.len() as u64;
-        Self::replace(rename.to).reply_with(before)
-    }
-}
+handler!(Profile, Rename, |state, rename, _| {
+    let before = state.len() as u64;
+    Self::replace(rename.to).reply_with(before)
+});
 
 #[test]
 fn durable_state_entities_are_supported() {

@@ -345,19 +345,13 @@ impl EventSourced for Wire {
     fn apply(_: &mut Self::State, _: &Added) {}
 }
 
-impl Handle<Price> for Wire {
-    fn handle(&self, _: &Self::State, price: Price, _: &Context) -> Effect<Self, Amount> {
-        let Amount { euros, cents } = price.amount;
-        assert_eq!(cents, 0, "the command was decoded as if from another node");
-        Effect::reply(Amount { euros, cents: 7 })
-    }
-}
+handler!(Wire, Price, |_, price, _| {
+    let Amount { euros, cents } = price.amount;
+    assert_eq!(cents, 0, "the command was decoded as if from another node");
+    Effect::reply(Amount { euros, cents: 7 })
+});
 
-impl Handle<Ask> for Wire {
-    fn handle(&self, _: &Self::State, ask: Ask, _: &Context) -> Effect<Self, HashMap<u64, Half>> {
-        Effect::reply(HashMap::from([(1, ask.by)]))
-    }
-}
+handler!(Wire, Ask, |_, ask, _| Effect::reply(HashMap::from([(1, ask.by)])));
 
 #[test]
 fn commands_and_replies_are_round_tripped() {

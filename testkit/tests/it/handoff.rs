@@ -35,11 +35,7 @@ impl EventSourced for Counter {
     }
 }
 
-impl Handle<Count> for Counter {
-    fn handle(&self, _: &u64, _: Count, _: &Context) -> Effect<Self, u64> {
-        Self::persist(Counted).reply(|count| *count)
-    }
-}
+handler!(Counter, Count, |_, _, _| Self::persist(Counted).reply(|count| *count));
 
 fn sim() -> Sim {
     Sim::new(|node, _: &World| node.register(Counter))

@@ -32,11 +32,9 @@ impl EventSourced for Diary {
     }
 }
 
-impl Handle<Note> for Diary {
-    fn handle(&self, _: &u64, note: Note, _: &Context) -> Effect<Self, u64> {
-        Self::persist(Noted { text: "x".repeat(note.bytes) }).reply(|notes| *notes)
-    }
-}
+handler!(Diary, Note, |_, note, _| {
+    Self::persist(Noted { text: "x".repeat(note.bytes) }).reply(|notes| *notes)
+});
 
 fn run(shards: u16, script: impl AsyncFn(World) + Sync) {
     Sim::new(|node, _: &World| node.register(Diary)).shards(shards).run(1, script).passed();

@@ -28,17 +28,11 @@ impl EventSourced for Account {
     }
 }
 
-impl Handle<Deposit> for Account {
-    fn handle(&self, _: &u64, Deposit { cents }: Deposit, _: &Context) -> Effect<Self, u64> {
-        Self::persist(Deposited { cents }).reply(|cents| *cents)
-    }
-}
+handler!(Account, Deposit, |_, Deposit { cents }, _| {
+    Self::persist(Deposited { cents }).reply(|cents| *cents)
+});
 
-impl Handle<Balance> for Account {
-    fn handle(&self, cents: &u64, _: Balance, _: &Context) -> Effect<Self, u64> {
-        Effect::reply(*cents)
-    }
-}
+handler!(Account, Balance, |cents, _, _| Effect::reply(*cents));
 
 /// A mistake that a projection may make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -190,22 +184,16 @@ impl EventSourced for Sum {
     }
 }
 
-impl Handle<Take> for Sum {
-    fn handle(&self, (_, positions): &Sums, take: Take, _: &Context) -> Effect<Self, Position> {
-        let Take { shard, after, through, cents } = take;
-        let at = positions.get(&shard).copied().unwrap_or_default();
-        if at != after || at == through {
-            return Effect::reply(at);
-        }
-        Self::persist(Taken { shard, through, cents }).reply_with(through)
+handler!(Sum, Take, |(_, positions), take, _| {
+    let Take { shard, after, through, cents } = take;
+    let at = positions.get(&shard).copied().unwrap_or_default();
+    if at != after || at == through {
+        return Effect::reply(at);
     }
-}
+    Self::persist(Taken { shard, through, cents }).reply_with(through)
+});
 
-impl Handle<Balance> for Sum {
-    fn handle(&self, (cents, _): &Sums, _: Balance, _: &Context) -> Effect<Self, u64> {
-        Effect::reply(*cents)
-    }
-}
+handler!(Sum, Balance, |(cents, _), _, _| Effect::reply(*cents));
 
 struct Summed;
 

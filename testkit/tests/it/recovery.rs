@@ -28,11 +28,7 @@ impl EventSourced for Notes {
     }
 }
 
-impl Handle<Note> for Notes {
-    fn handle(&self, _: &u64, Note(text): Note, _: &Context) -> Effect<Self, u64> {
-        Self::persist(Noted(text)).reply(|count| *count)
-    }
-}
+handler!(Notes, Note, |_, Note(text), _| Self::persist(Noted(text)).reply(|count| *count));
 
 fn sim() -> Sim {
     Sim::new(|node, _: &World| node.register(Notes))

@@ -81,20 +81,13 @@ impl Handle<Deposit> for Account {
     }
 }
 
-impl Handle<Withdraw> for Account {
-    fn handle(
-        &self,
-        (cents, _): &(u64, bool),
-        withdraw: Withdraw,
-        _: &Context,
-    ) -> Effect<Self, bool> {
-        sometimes!(*cents < withdraw.cents, "the balance was insufficient");
-        if *cents < withdraw.cents {
-            return Effect::reply(false);
-        }
-        Self::persist(Moved::Withdrawn { cents: withdraw.cents }).reply_with(true)
+handler!(Account, Withdraw, |(cents, _), withdraw, _| {
+    sometimes!(*cents < withdraw.cents, "the balance was insufficient");
+    if *cents < withdraw.cents {
+        return Effect::reply(false);
     }
-}
+    Self::persist(Moved::Withdrawn { cents: withdraw.cents }).reply_with(true)
+});
 
 impl Handle<Balance> for Account {
     fn handle(&self, (cents, _): &(u64, bool), _: Balance, _: &Context) -> Effect<Self, u64> {
@@ -222,11 +215,7 @@ impl EventSourced for Diary {
     }
 }
 
-impl Handle<Note> for Diary {
-    fn handle(&self, _: &u64, note: Note, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted { text: note.text }).no_reply()
-    }
-}
+handler!(Diary, Note, |_, note, _| Self::persist(Noted { text: note.text }).no_reply());
 
 fn diaries(node: NodeBuilder, _: &World) -> NodeBuilder {
     node.register(Diary(EntitySettings::default()))
@@ -459,11 +448,7 @@ impl DurableState for Board {
     }
 }
 
-impl Handle<Write> for Board {
-    fn handle(&self, number: &u64, write: Write, _: &Context) -> Effect<Self, u64> {
-        Self::replace(write.number).reply_with(*number)
-    }
-}
+handler!(Board, Write, |number, write, _| Self::replace(write.number).reply_with(*number));
 
 /// Cause: handler states could be reconstructed only from an entity's first event. Consequence: an
 /// entity that keeps only its newest state was no longer checked after about 100 changes. Fix: the
@@ -508,11 +493,9 @@ impl EventSourced for Basket {
     }
 }
 
-impl Handle<Fill> for Basket {
-    fn handle(&self, _: &u64, _: Fill, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Filled { items: (0..50).map(|item| (item, 1)).collect() }).no_reply()
-    }
-}
+handler!(Basket, Fill, |_, _, _| {
+    Self::persist(Filled { items: (0..50).map(|item| (item, 1)).collect() }).no_reply()
+});
 
 /// Cause: events are compared by their bytes, whose order varies for a `HashMap`. Consequence: a
 /// correct application was reported as wrong. Fix: the message gives the remedy.
@@ -562,17 +545,11 @@ impl EventSourced for Counter {
     }
 }
 
-impl Handle<Number> for Counter {
-    fn handle(&self, _: &u64, _: Number, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Numbered { number: NEXT.fetch_add(1, Ordering::Relaxed) }).no_reply()
-    }
-}
+handler!(Counter, Number, |_, _, _| {
+    Self::persist(Numbered { number: NEXT.fetch_add(1, Ordering::Relaxed) }).no_reply()
+});
 
-impl Handle<Buy> for Counter {
-    fn handle(&self, _: &u64, _: Buy, _: &Context) -> Effect<Self, Receipt> {
-        Self::persist(Numbered { number: 1 }).reply(|_| Receipt)
-    }
-}
+handler!(Counter, Buy, |_, _, _| Self::persist(Numbered { number: 1 }).reply(|_| Receipt));
 
 fn counters() -> Sim {
     Sim::new(|node, _: &World| node.register(Counter))
@@ -625,19 +602,13 @@ impl EventSourced for Gate {
     }
 }
 
-impl Handle<Turn> for Gate {
-    fn handle(&self, _: &bool, _: Turn, _: &Context) -> Effect<Self, ()> {
-        Self::persist_all(vec![Turned::Opened, Turned::Closed]).no_reply()
-    }
-}
+handler!(Gate, Turn, |_, _, _| Self::persist_all(vec![Turned::Opened, Turned::Closed]).no_reply());
 
-impl Handle<Knock> for Gate {
-    fn handle(&self, open: &bool, _: Knock, context: &Context) -> Effect<Self, u64> {
-        sometimes!(*open, "the gate was open");
-        assert!(!*open, "handlers never see the gate open");
-        Effect::reply(context.now().0)
-    }
-}
+handler!(Gate, Knock, |open, _, context| {
+    sometimes!(*open, "the gate was open");
+    assert!(!*open, "handlers never see the gate open");
+    Effect::reply(context.now().0)
+});
 
 /// Cause: the revision at which a command was handled was unknown, so the check re-ran its handler
 /// after every event, even within a batch, using the previous event's time. Consequence: handlers
@@ -913,23 +884,9 @@ impl EventSourced for Alarm {
     }
 }
 
-impl Handle<Wind> for Alarm {
-    fn handle(&self, _: &u64, _: Wind, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().remind_after("ring", NIGHT, Ring).no_reply()
-    }
-}
-
-impl Handle<Ring> for Alarm {
-    fn handle(&self, _: &u64, _: Ring, context: &Context) -> Effect<Self, ()> {
-        Self::persist(Rang { at: context.now().0 }).no_reply()
-    }
-}
-
-impl Handle<RangAt> for Alarm {
-    fn handle(&self, rang: &u64, _: RangAt, _: &Context) -> Effect<Self, u64> {
-        Effect::reply(*rang)
-    }
-}
+handler!(Alarm, Wind, |_, _, _| Effect::nothing().remind_after("ring", NIGHT, Ring).no_reply());
+handler!(Alarm, Ring, |_, _, context| Self::persist(Rang { at: context.now().0 }).no_reply());
+handler!(Alarm, RangAt, |rang, _, _| Effect::reply(*rang));
 
 /// The wall clocks skip hours without the cluster being simulated for that long.
 #[sim_test(|node: NodeBuilder, _: &World| node.register(Alarm), seeds = 3)]
@@ -970,31 +927,21 @@ impl EventSourced for Pocket {
     }
 }
 
-impl Handle<Pay> for Pocket {
-    fn handle(&self, _: &i64, Pay { to, cents }: Pay, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Shifted { by: -cents })
-            .remind_after("forward", secs(10), Forward { to, cents })
-            .no_reply()
-    }
-}
+handler!(Pocket, Pay, |_, Pay { to, cents }, _| {
+    Self::persist(Shifted { by: -cents })
+        .remind_after("forward", secs(10), Forward { to, cents })
+        .no_reply()
+});
 
-impl Handle<Forward> for Pocket {
-    fn handle(&self, _: &i64, Forward { to, cents }: Forward, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().deliver::<Pocket, _>(to, Receive { cents }).no_reply()
-    }
-}
+handler!(Pocket, Forward, |_, Forward { to, cents }, _| {
+    Effect::nothing().deliver::<Pocket, _>(to, Receive { cents }).no_reply()
+});
 
-impl Handle<Receive> for Pocket {
-    fn handle(&self, _: &i64, Receive { cents }: Receive, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Shifted { by: cents }).no_reply()
-    }
-}
+handler!(Pocket, Receive, |_, Receive { cents }, _| {
+    Self::persist(Shifted { by: cents }).no_reply()
+});
 
-impl Handle<Count> for Pocket {
-    fn handle(&self, cents: &i64, _: Count, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*cents)
-    }
-}
+handler!(Pocket, Count, |cents, _, _| Effect::reply(*cents));
 
 fn pockets() -> Sim {
     let sim = Sim::new(|node, _: &World| node.register(Pocket));
@@ -1037,11 +984,7 @@ impl EventSourced for Odd {
     }
 }
 
-impl Handle<Receive> for Odd {
-    fn handle(&self, _: &u64, Receive { cents }: Receive, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Shifted { by: cents }).no_reply()
-    }
-}
+handler!(Odd, Receive, |_, Receive { cents }, _| Self::persist(Shifted { by: cents }).no_reply());
 
 /// Cause: only entities that received commands from the test were checked. Consequence: bugs in an
 /// entity that only receives deliveries went undetected. Fix: an entity can be watched.

@@ -30,17 +30,11 @@ impl EventSourced for Account {
     }
 }
 
-impl Handle<Deposit> for Account {
-    fn handle(&self, _: &u64, deposit: Deposit, _: &Context) -> Effect<Self, u64> {
-        Self::persist(Deposited { cents: deposit.cents }).reply(|cents| *cents)
-    }
-}
+handler!(Account, Deposit, |_, deposit, _| {
+    Self::persist(Deposited { cents: deposit.cents }).reply(|cents| *cents)
+});
 
-impl Handle<Abort> for Account {
-    fn handle(&self, _: &u64, _: Abort, _: &Context) -> Effect<Self, u64> {
-        std::process::abort()
-    }
-}
+handler!(Account, Abort, |_, _, _| std::process::abort());
 
 fn app(node: NodeBuilder) -> NodeBuilder {
     node.register(Account)

@@ -86,123 +86,78 @@ impl EventSourced for Account {
     }
 }
 
-impl Handle<Add> for Account {
-    fn handle(&self, _: &Balance, add: Add, _: &Context) -> Effect<Self, i64> {
-        let effect = Self::persist(Moved::Added { by: add.by }).reply(|state| state.total);
-        effect.unstash()
-    }
-}
+handler!(Account, Add, |_, add, _| {
+    let effect = Self::persist(Moved::Added { by: add.by }).reply(|state| state.total);
+    effect.unstash()
+});
 
-impl Handle<AddMany> for Account {
-    fn handle(&self, _: &Balance, add: AddMany, _: &Context) -> Effect<Self, Result<i64, String>> {
-        if add.each.is_empty() {
-            return Effect::reply(Err("nothing to add".to_owned()));
-        }
-        let events = add.each.into_iter().map(|by| Moved::Added { by }).collect();
-        Self::persist_all(events).reply(|state| Ok(state.total))
+handler!(Account, AddMany, |_, add, _| {
+    if add.each.is_empty() {
+        return Effect::reply(Err("nothing to add".to_owned()));
     }
-}
+    let events = add.each.into_iter().map(|by| Moved::Added { by }).collect();
+    Self::persist_all(events).reply(|state| Ok(state.total))
+});
 
-impl Handle<Get> for Account {
-    fn handle(&self, state: &Balance, _: Get, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(state.total)
-    }
-}
+handler!(Account, Get, |state, _, _| Effect::reply(state.total));
+handler!(Account, Revision, |_, _, cx| Effect::reply(cx.revision().0));
 
-impl Handle<Revision> for Account {
-    fn handle(&self, _: &Balance, _: Revision, cx: &Context) -> Effect<Self, u64> {
-        Effect::reply(cx.revision().0)
-    }
-}
+handler!(Account, WhenPositive, |state, when, _| {
+    if state.total > 0 { Effect::reply(state.total) } else { Effect::stash(when) }
+});
 
-impl Handle<WhenPositive> for Account {
-    fn handle(&self, state: &Balance, when: WhenPositive, _: &Context) -> Effect<Self, i64> {
-        if state.total > 0 { Effect::reply(state.total) } else { Effect::stash(when) }
+handler!(Account, WhenPositiveSoon, |state, when, _| {
+    if state.total > 0 {
+        return Effect::reply(state.total);
     }
-}
+    let hour = secs(3600);
+    Effect::stash(when).remind_after("late", hour, Add { by: 100 })
+});
 
-impl Handle<WhenPositiveSoon> for Account {
-    fn handle(&self, state: &Balance, when: WhenPositiveSoon, _: &Context) -> Effect<Self, i64> {
-        if state.total > 0 {
-            return Effect::reply(state.total);
-        }
-        let hour = secs(3600);
-        Effect::stash(when).remind_after("late", hour, Add { by: 100 })
-    }
-}
+handler!(Account, DeliverWhen, |_, deliver, _| {
+    Effect::nothing().deliver::<Account, _>(deliver.key, WhenPositive {}).no_reply()
+});
 
-impl Handle<DeliverWhen> for Account {
-    fn handle(&self, _: &Balance, deliver: DeliverWhen, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().deliver::<Account, _>(deliver.key, WhenPositive {}).no_reply()
-    }
-}
+handler!(Account, DeliverLarge, |_, deliver, _| {
+    let forward = Forward { key: "x".repeat(deliver.bytes), by: 1 };
+    Effect::nothing().deliver::<Account, _>("two", forward).no_reply()
+});
 
-impl Handle<DeliverLarge> for Account {
-    fn handle(&self, _: &Balance, deliver: DeliverLarge, _: &Context) -> Effect<Self, ()> {
-        let forward = Forward { key: "x".repeat(deliver.bytes), by: 1 };
-        Effect::nothing().deliver::<Account, _>("two", forward).no_reply()
-    }
-}
+handler!(Account, Panic, |_, _, _| panic!("injected panic"));
 
-impl Handle<Panic> for Account {
-    fn handle(&self, _: &Balance, _: Panic, _: &Context) -> Effect<Self, ()> {
-        panic!("injected panic")
-    }
-}
+handler!(Account, PanicInApply, |_, _, _| {
+    Self::persist_all(vec![Moved::Added { by: 1000 }, Moved::Poison]).no_reply()
+});
 
-impl Handle<PanicInApply> for Account {
-    fn handle(&self, _: &Balance, _: PanicInApply, _: &Context) -> Effect<Self, ()> {
-        Self::persist_all(vec![Moved::Added { by: 1000 }, Moved::Poison]).no_reply()
-    }
-}
+handler!(Account, Forward, |_, forward, _| {
+    let Forward { key, by } = forward;
+    Self::persist(Moved::Added { by: -by })
+        .then(async move |cx: SideEffectContext| {
+            cx.entity::<Account>(&key)?.ask(Add { by }).await?;
+            Ok(())
+        })
+        .no_reply()
+});
 
-impl Handle<Forward> for Account {
-    fn handle(&self, _: &Balance, forward: Forward, _: &Context) -> Effect<Self, ()> {
-        let Forward { key, by } = forward;
-        Self::persist(Moved::Added { by: -by })
-            .then(async move |cx: SideEffectContext| {
-                cx.entity::<Account>(&key)?.ask(Add { by }).await?;
-                Ok(())
-            })
-            .no_reply()
-    }
-}
+handler!(Account, Transfer, |_, send, _| {
+    Self::persist(Moved::Added { by: -send.by })
+        .send::<Account, _>(send.key, Add { by: send.by })
+        .no_reply()
+});
 
-impl Handle<Transfer> for Account {
-    fn handle(&self, _: &Balance, send: Transfer, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Moved::Added { by: -send.by })
-            .send::<Account, _>(send.key, Add { by: send.by })
-            .no_reply()
-    }
-}
+handler!(Account, AddLater, |_, add, _| {
+    let after = millis(add.after_ms);
+    Effect::nothing().timer(add.name, after, Add { by: add.by }).no_reply()
+});
 
-impl Handle<AddLater> for Account {
-    fn handle(&self, _: &Balance, add: AddLater, _: &Context) -> Effect<Self, ()> {
-        let after = millis(add.after_ms);
-        Effect::nothing().timer(add.name, after, Add { by: add.by }).no_reply()
-    }
-}
+handler!(Account, CancelLater, |_, cancel, _| {
+    Effect::nothing().cancel_timer(cancel.name).no_reply()
+});
 
-impl Handle<CancelLater> for Account {
-    fn handle(&self, _: &Balance, cancel: CancelLater, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().cancel_timer(cancel.name).no_reply()
-    }
-}
+handler!(Account, Leave, |_, _, _| Effect::nothing().passivate().no_reply());
 
-impl Handle<Leave> for Account {
-    fn handle(&self, _: &Balance, _: Leave, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().passivate().no_reply()
-    }
-}
+handler!(Account, AddAndLeave, |_, add, _| {
+    Self::persist(Moved::Added { by: add.by }).reply(|state| state.total).passivate()
+});
 
-impl Handle<AddAndLeave> for Account {
-    fn handle(&self, _: &Balance, add: AddAndLeave, _: &Context) -> Effect<Self, i64> {
-        Self::persist(Moved::Added { by: add.by }).reply(|state| state.total).passivate()
-    }
-}
-
-impl Handle<NotTaken> for Account {
-    fn handle(&self, state: &Balance, _: NotTaken, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(state.total)
-    }
-}
+handler!(Account, NotTaken, |state, _, _| Effect::reply(state.total));

@@ -22,14 +22,8 @@ impl EventSourced for Counter {
     }
 }
 
-impl Handle<Add> for Counter {
-    fn handle(&self, _: &i64, add: Add, _: &Context) -> Effect<Self, i64> {
-        Self::persist(Counted::Added { by: add.by }).reply(|total| *total)
-    }
-}
+handler!(Counter, Add, |_, add, _| {
+    Self::persist(Counted::Added { by: add.by }).reply(|total| *total)
+});
 
-impl Handle<Get> for Counter {
-    fn handle(&self, total: &i64, _: Get, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*total)
-    }
-}
+handler!(Counter, Get, |total, _, _| Effect::reply(*total));

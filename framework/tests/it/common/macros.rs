@@ -1,4 +1,4 @@
-//! Definitions of commands and stub entities, and assertions on errors.
+//! Definitions of commands, handlers and stub entities, and assertions on errors.
 
 use std::fmt::Display;
 
@@ -36,6 +36,27 @@ macro_rules! outcomes {
     )*};
 }
 
+/// Implements `Handle` with a closure that gets the state, the command and the context.
+macro_rules! handler {
+    ($entity:ty, $command:ty, $handle:expr) => {
+        impl Handle<$command> for $entity {
+            fn handle(
+                &self,
+                state: &<Self as EventSourced>::State,
+                command: $command,
+                cx: &Context,
+            ) -> Effect<Self, <$command as Command>::Reply> {
+                let handle: fn(
+                    &<Self as EventSourced>::State,
+                    $command,
+                    &Context,
+                ) -> Effect<Self, _> = $handle;
+                handle(state, command, cx)
+            }
+        }
+    };
+}
+
 /// Implements an entity of which only the kind and the types matter, because it never runs.
 macro_rules! stub_entity {
     ($name:ident, kind = $kind:literal, state = $state:ty, event = $event:ty,
@@ -49,16 +70,7 @@ macro_rules! stub_entity {
             fn apply(_: &mut $state, _: &$event) {}
         }
 
-        impl Handle<$command> for $name {
-            fn handle(
-                &self,
-                _: &$state,
-                _: $command,
-                _: &Context,
-            ) -> Effect<Self, <$command as Command>::Reply> {
-                Effect::reply(Default::default())
-            }
-        }
+        handler!($name, $command, |_, _, _| Effect::reply(Default::default()));
     };
 }
 
@@ -82,6 +94,7 @@ macro_rules! assert_commit_status {
 pub(crate) use assert_commit_status;
 pub(crate) use assert_err;
 pub(crate) use commands;
+pub(crate) use handler;
 pub(crate) use outcomes;
 pub(crate) use stub_entity;
 

@@ -49,44 +49,28 @@ impl EventSourced for Purse {
     }
 }
 
-impl Handle<Move> for Purse {
-    fn handle(&self, state: &i64, command: Move, _: &Context) -> Effect<Self, Result<i64, i64>> {
-        if state + command.by < 0 {
-            return Effect::veto(Err(*state));
-        }
-        Self::persist(Changed::Moved { by: command.by }).reply(|state| Ok(*state))
+handler!(Purse, Move, |state, command, _| {
+    if state + command.by < 0 {
+        return Effect::veto(Err(*state));
     }
-}
+    Self::persist(Changed::Moved { by: command.by }).reply(|state| Ok(*state))
+});
 
-impl Handle<Look> for Purse {
-    fn handle(&self, state: &i64, _: Look, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*state)
-    }
-}
+handler!(Purse, Look, |state, _, _| Effect::reply(*state));
 
-impl Handle<Need> for Purse {
-    fn handle(&self, state: &i64, Need { at_least }: Need, _: &Context) -> Effect<Self, bool> {
-        if *state < at_least { Effect::veto(false) } else { Effect::reply(true) }
-    }
-}
+handler!(Purse, Need, |state, Need { at_least }, _| {
+    if *state < at_least { Effect::veto(false) } else { Effect::reply(true) }
+});
 
-impl Handle<MoveLater> for Purse {
-    fn handle(&self, _: &i64, later: MoveLater, _: &Context) -> Effect<Self, ()> {
-        let after = secs(1);
-        Effect::nothing().timer("later", after, Move { by: later.by }).no_reply()
-    }
-}
+handler!(Purse, MoveLater, |_, later, _| {
+    let after = secs(1);
+    Effect::nothing().timer("later", after, Move { by: later.by }).no_reply()
+});
 
-impl Handle<MoveAndRemind> for Purse {
-    fn handle(&self, _: &i64, command: MoveAndRemind, _: &Context) -> Effect<Self, ()> {
-        let hour = secs(3600);
-        let moved = Self::persist(Changed::Moved { by: command.by });
-        moved.remind_after("look", hour, Look {}).no_reply()
-    }
-}
+handler!(Purse, MoveAndRemind, |_, command, _| {
+    let hour = secs(3600);
+    let moved = Self::persist(Changed::Moved { by: command.by });
+    moved.remind_after("look", hour, Look {}).no_reply()
+});
 
-impl Handle<Panic> for Purse {
-    fn handle(&self, _: &i64, _: Panic, _: &Context) -> Effect<Self, ()> {
-        panic!("injected panic")
-    }
-}
+handler!(Purse, Panic, |_, _, _| panic!("injected panic"));

@@ -70,53 +70,38 @@ impl EventSourced for Order {
     }
 }
 
-impl Handle<Place> for Order {
-    fn handle(&self, _: &OrderState, place: Place, cx: &Context) -> Effect<Self, ()> {
-        let Place { wallet, cents } = place;
-        let charge = Charge { order: cx.key().to_owned(), cents };
-        Self::persist(OrderEvent::Placed { wallet: wallet.clone(), cents })
-            .deliver_then::<Wallet, Charge, Charged>(wallet, charge)
-            .no_reply()
-    }
-}
+handler!(Order, Place, |_, place, cx| {
+    let Place { wallet, cents } = place;
+    let charge = Charge { order: cx.key().to_owned(), cents };
+    Self::persist(OrderEvent::Placed { wallet: wallet.clone(), cents })
+        .deliver_then::<Wallet, Charge, Charged>(wallet, charge)
+        .no_reply()
+});
 
-impl Handle<Charged> for Order {
-    fn handle(&self, _: &OrderState, charged: Charged, cx: &Context) -> Effect<Self, ()> {
-        match charged.0.reply() {
-            Ok(Ok(_)) => Self::persist(OrderEvent::Paid)
-                .deliver_then::<Depot, Ship, Shipped>("main", Ship { order: cx.key().to_owned() })
-                .no_reply(),
-            Ok(Err(reason)) => Self::persist(OrderEvent::Refused { why: reason }).no_reply(),
-            Err(error) => Self::persist(OrderEvent::Refused { why: error.to_string() }).no_reply(),
-        }
+handler!(Order, Charged, |_, charged, cx| {
+    match charged.0.reply() {
+        Ok(Ok(_)) => Self::persist(OrderEvent::Paid)
+            .deliver_then::<Depot, Ship, Shipped>("main", Ship { order: cx.key().to_owned() })
+            .no_reply(),
+        Ok(Err(reason)) => Self::persist(OrderEvent::Refused { why: reason }).no_reply(),
+        Err(error) => Self::persist(OrderEvent::Refused { why: error.to_string() }).no_reply(),
     }
-}
+});
 
-impl Handle<Shipped> for Order {
-    fn handle(&self, state: &OrderState, shipped: Shipped, _: &Context) -> Effect<Self, ()> {
-        let reason = match shipped.0.reply() {
-            Ok(Ok(())) => return Self::persist(OrderEvent::Shipped).no_reply(),
-            Ok(Err(reason)) => reason,
-            Err(error) => error.to_string(),
-        };
-        let refund = Refund { cents: state.cents };
-        Self::persist(OrderEvent::NotShipped { why: reason })
-            .deliver_then::<Wallet, Refund, Refunded>(&state.wallet, refund)
-            .no_reply()
-    }
-}
+handler!(Order, Shipped, |state, shipped, _| {
+    let reason = match shipped.0.reply() {
+        Ok(Ok(())) => return Self::persist(OrderEvent::Shipped).no_reply(),
+        Ok(Err(reason)) => reason,
+        Err(error) => error.to_string(),
+    };
+    let refund = Refund { cents: state.cents };
+    Self::persist(OrderEvent::NotShipped { why: reason })
+        .deliver_then::<Wallet, Refund, Refunded>(&state.wallet, refund)
+        .no_reply()
+});
 
-impl Handle<Refunded> for Order {
-    fn handle(&self, _: &OrderState, _: Refunded, _: &Context) -> Effect<Self, ()> {
-        Self::persist(OrderEvent::Refunded).no_reply()
-    }
-}
-
-impl Handle<Look> for Order {
-    fn handle(&self, state: &OrderState, _: Look, _: &Context) -> Effect<Self, Stage> {
-        Effect::reply(state.stage.clone())
-    }
-}
+handler!(Order, Refunded, |_, _, _| Self::persist(OrderEvent::Refunded).no_reply());
+handler!(Order, Look, |state, _, _| Effect::reply(state.stage.clone()));
 
 /// A wallet that holds a balance.
 #[derive(Default)]
@@ -152,33 +137,20 @@ impl EventSourced for Wallet {
     }
 }
 
-impl Handle<Charge> for Wallet {
-    fn handle(
-        &self,
-        state: &(i64, u64),
-        charge: Charge,
-        _: &Context,
-    ) -> Effect<Self, Result<i64, String>> {
-        let by = -i64::try_from(charge.cents).unwrap_or(i64::MAX);
-        if state.0 + by < 0 {
-            return Effect::reply(Err(format!("{} is too little", state.0)));
-        }
-        Self::persist(WalletEvent::Changed { by }).reply(|state| Ok(state.0))
+handler!(Wallet, Charge, |state, charge, _| {
+    let by = -i64::try_from(charge.cents).unwrap_or(i64::MAX);
+    if state.0 + by < 0 {
+        return Effect::reply(Err(format!("{} is too little", state.0)));
     }
-}
+    Self::persist(WalletEvent::Changed { by }).reply(|state| Ok(state.0))
+});
 
-impl Handle<Refund> for Wallet {
-    fn handle(&self, _: &(i64, u64), refund: Refund, _: &Context) -> Effect<Self, ()> {
-        let by = i64::try_from(refund.cents).unwrap_or(i64::MAX);
-        Self::persist(WalletEvent::Changed { by }).no_reply()
-    }
-}
+handler!(Wallet, Refund, |_, refund, _| {
+    let by = i64::try_from(refund.cents).unwrap_or(i64::MAX);
+    Self::persist(WalletEvent::Changed { by }).no_reply()
+});
 
-impl Handle<Count> for Wallet {
-    fn handle(&self, state: &(i64, u64), _: Count, _: &Context) -> Effect<Self, (i64, u64)> {
-        Effect::reply(*state)
-    }
-}
+handler!(Wallet, Count, |state, _, _| Effect::reply(*state));
 
 /// Ships every order except those whose key starts with `odd`.
 #[derive(Default)]
@@ -208,11 +180,9 @@ impl EventSourced for Depot {
     }
 }
 
-impl Handle<Ship> for Depot {
-    fn handle(&self, _: &Vec<String>, ship: Ship, _: &Context) -> Effect<Self, Result<(), String>> {
-        if ship.order.starts_with("odd") {
-            return Effect::reply(Err("it does not fit".to_owned()));
-        }
-        Self::persist(Sent { order: ship.order }).reply_with(Ok(()))
+handler!(Depot, Ship, |_, ship, _| {
+    if ship.order.starts_with("odd") {
+        return Effect::reply(Err("it does not fit".to_owned()));
     }
-}
+    Self::persist(Sent { order: ship.order }).reply_with(Ok(()))
+});

@@ -49,53 +49,27 @@ impl EventSourced for Tally {
     }
 }
 
-impl Handle<Add> for Tally {
-    fn handle(&self, _: &i64, Add(by): Add, _: &Context) -> Effect<Self, i64> {
-        Self::persist(Added { by }).reply(|total| *total)
-    }
-}
+handler!(Tally, Add, |_, Add(by), _| Self::persist(Added { by }).reply(|total| *total));
+handler!(Tally, Get, |total, _, _| Effect::reply(*total));
+handler!(Tally, Open, |_, _, _| Self::persist(Added { by: 1 }).unstash().no_reply());
 
-impl Handle<Get> for Tally {
-    fn handle(&self, total: &i64, _: Get, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*total)
-    }
-}
+handler!(Tally, Close, |_, Close(by), _| {
+    Self::persist(Added { by }).delete().reply(|total| *total)
+});
 
-impl Handle<Open> for Tally {
-    fn handle(&self, _: &i64, _: Open, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Added { by: 1 }).unstash().no_reply()
-    }
-}
+handler!(Tally, AddLater, |_, _, _| {
+    Effect::reply(()).remind_after("r", MINUTE, Add(1)).timer("t", MINUTE, Add(1))
+});
 
-impl Handle<Close> for Tally {
-    fn handle(&self, _: &i64, Close(by): Close, _: &Context) -> Effect<Self, i64> {
-        Self::persist(Added { by }).delete().reply(|total| *total)
-    }
-}
+handler!(Tally, Pay, |_, Pay(to), _| {
+    Effect::reply(()).deliver_then::<Tally, _, Paid>(to, AddWhenPositive(10))
+});
 
-impl Handle<AddLater> for Tally {
-    fn handle(&self, _: &i64, _: AddLater, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(()).remind_after("r", MINUTE, Add(1)).timer("t", MINUTE, Add(1))
-    }
-}
+handler!(Tally, AddWhenPositive, |total, add, _| {
+    if *total > 0 { Self::persist(Added { by: add.0 }).no_reply() } else { Effect::stash(add) }
+});
 
-impl Handle<Pay> for Tally {
-    fn handle(&self, _: &i64, Pay(to): Pay, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(()).deliver_then::<Tally, _, Paid>(to, AddWhenPositive(10))
-    }
-}
-
-impl Handle<AddWhenPositive> for Tally {
-    fn handle(&self, total: &i64, add: AddWhenPositive, _: &Context) -> Effect<Self, ()> {
-        if *total > 0 { Self::persist(Added { by: add.0 }).no_reply() } else { Effect::stash(add) }
-    }
-}
-
-impl Handle<Paid> for Tally {
-    fn handle(&self, _: &i64, _: Paid, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Added { by: 1000 }).no_reply()
-    }
-}
+handler!(Tally, Paid, |_, _, _| Self::persist(Added { by: 1000 }).no_reply());
 
 async fn start(world: &World, settings: EntitySettings) -> Node {
     let env = env_with(WallClock::starting_at(1_000_000));
@@ -227,11 +201,7 @@ impl DurableState for Setting {
     }
 }
 
-impl Handle<Add> for Setting {
-    fn handle(&self, value: &i64, Add(by): Add, _: &Context) -> Effect<Self, i64> {
-        Self::replace(value + by).reply(|value| *value)
-    }
-}
+handler!(Setting, Add, |value, Add(by), _| Self::replace(value + by).reply(|value| *value));
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn durable_state_stays_deleted_in_segments_and_in_sealed_files() {

@@ -40,18 +40,14 @@ impl EventSourced for Counter {
     }
 }
 
-impl Handle<Count> for Counter {
-    fn handle(&self, total: &u64, Count { by }: Count, _: &Context) -> Effect<Self, u64> {
-        if by == 0 { Effect::reply(*total) } else { Self::persist(Counted { by }).reply(|it| *it) }
-    }
-}
+handler!(Counter, Count, |total, Count { by }, _| {
+    if by == 0 { Effect::reply(*total) } else { Self::persist(Counted { by }).reply(|it| *it) }
+});
 
-impl Handle<StartWork> for Counter {
-    fn handle(&self, _: &u64, _: StartWork, _: &Context) -> Effect<Self, ()> {
-        let effect = Effect::nothing().deliver::<Self, _>("receiver", Count { by: 10 });
-        effect.remind_after("soon", Duration::ZERO, Count { by: 100 }).no_reply()
-    }
-}
+handler!(Counter, StartWork, |_, _, _| {
+    let effect = Effect::nothing().deliver::<Self, _>("receiver", Count { by: 10 });
+    effect.remind_after("soon", Duration::ZERO, Count { by: 100 }).no_reply()
+});
 
 fn with_kinds(builder: NodeBuilder) -> NodeBuilder {
     builder.register(Counter).register(Account::default())

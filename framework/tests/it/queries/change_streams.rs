@@ -22,18 +22,12 @@ impl DurableState for Gauge {
     }
 }
 
-impl Handle<Set> for Gauge {
-    fn handle(&self, _: &u64, Set(value): Set, _: &Context) -> Effect<Self, ()> {
-        Self::replace(value).no_reply()
-    }
-}
+handler!(Gauge, Set, |_, Set(value), _| Self::replace(value).no_reply());
 
-impl Handle<Remind> for Gauge {
-    fn handle(&self, _: &u64, Remind(count): Remind, _: &Context) -> Effect<Self, ()> {
-        let day = secs(86_400);
-        (0..count).fold(Effect::nothing(), |it, _| it.remind_after("r", day, Set(0))).no_reply()
-    }
-}
+handler!(Gauge, Remind, |_, Remind(count), _| {
+    let day = secs(86_400);
+    (0..count).fold(Effect::nothing(), |it, _| it.remind_after("r", day, Set(0))).no_reply()
+});
 
 async fn ask<C: Command>(node: &Node, key: &str, command: C)
 where

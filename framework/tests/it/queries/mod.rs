@@ -39,12 +39,10 @@ impl EventSourced for Player {
     }
 }
 
-impl Handle<Score> for Player {
-    fn handle(&self, _: &i64, Score(all): Score, _: &Context) -> Effect<Self, ()> {
-        let effect = Self::persist_all(all.into_iter().map(Scored).collect());
-        effect.remind_after("later", secs(86_400), Score(Vec::new())).no_reply()
-    }
-}
+handler!(Player, Score, |_, Score(all), _| {
+    let effect = Self::persist_all(all.into_iter().map(Scored).collect());
+    effect.remind_after("later", secs(86_400), Score(Vec::new())).no_reply()
+});
 
 /// Another release's event, which splits each score into single points and rejects negative ones.
 #[derive(Debug, PartialEq)]

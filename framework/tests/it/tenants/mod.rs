@@ -37,48 +37,28 @@ impl EventSourced for Notebook {
     }
 }
 
-impl Handle<Note> for Notebook {
-    fn handle(&self, _: &Vec<String>, Note(text): Note, _: &Context) -> Effect<Self, usize> {
-        Self::persist(Noted(text)).reply(Vec::len)
-    }
-}
+handler!(Notebook, Note, |_, Note(text), _| Self::persist(Noted(text)).reply(Vec::len));
+handler!(Notebook, Read, |notes, _, _| Effect::reply(notes.clone()));
 
-impl Handle<Read> for Notebook {
-    fn handle(&self, notes: &Vec<String>, _: Read, _: &Context) -> Effect<Self, Vec<String>> {
-        Effect::reply(notes.clone())
-    }
-}
+handler!(Notebook, Who, |_, _, cx| {
+    Effect::reply((cx.tenant().to_string(), cx.key().to_owned(), cx.idempotency_key()))
+});
 
-impl Handle<Who> for Notebook {
-    fn handle(
-        &self,
-        _: &Vec<String>,
-        _: Who,
-        cx: &Context,
-    ) -> Effect<Self, (String, String, Option<String>)> {
-        Effect::reply((cx.tenant().to_string(), cx.key().to_owned(), cx.idempotency_key()))
-    }
-}
+handler!(Notebook, Spread, |_, Spread(key), _| {
+    Effect::nothing()
+        .deliver_then::<Self, _, Arrived>(&key, note("delivered"))
+        .send::<Self, _>(&key, note("sent"))
+        .remind_after("later", secs(1), note("reminded"))
+        .then(async move |cx: SideEffectContext| {
+            cx.entity::<Self>(&key)?.ask(note("asked")).await?;
+            Ok(())
+        })
+        .no_reply()
+});
 
-impl Handle<Spread> for Notebook {
-    fn handle(&self, _: &Vec<String>, Spread(key): Spread, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing()
-            .deliver_then::<Self, _, Arrived>(&key, note("delivered"))
-            .send::<Self, _>(&key, note("sent"))
-            .remind_after("later", secs(1), note("reminded"))
-            .then(async move |cx: SideEffectContext| {
-                cx.entity::<Self>(&key)?.ask(note("asked")).await?;
-                Ok(())
-            })
-            .no_reply()
-    }
-}
-
-impl Handle<Arrived> for Notebook {
-    fn handle(&self, _: &Vec<String>, Arrived(it): Arrived, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted(format!("arrived at {}", it.by()))).no_reply()
-    }
-}
+handler!(Notebook, Arrived, |_, Arrived(it), _| {
+    Self::persist(Noted(format!("arrived at {}", it.by()))).no_reply()
+});
 
 fn note(text: &str) -> Note {
     Note(text.to_owned())
