@@ -1,4 +1,5 @@
 //! Tests of reloading certificates and settings, with real nodes over mutual TLS on loopback.
+
 use std::{os::unix::fs::symlink, sync::atomic::AtomicU32};
 
 use duractor::{link::Certificates, monitoring::Value};

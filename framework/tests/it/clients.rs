@@ -1,6 +1,7 @@
 //! Tests of clients: processes that send commands to a cluster's entities without being members.
 //!
 //! Uses real nodes and a real client, over mutual TLS on loopback.
+
 use duractor::cluster::ClusterStatus;
 
 use crate::{common::*, link_kit::wait_until};

@@ -1,4 +1,5 @@
 //! Tests of `cluster.bootstrap_expect`, and of nodes that form a cluster at the same time.
+
 use duractor::cluster::Phase;
 use futures_util::{future::try_join_all, stream};
 

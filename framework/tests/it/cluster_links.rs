@@ -1,6 +1,7 @@
 //! Tests with real nodes: file-backed journal groups over mutual TLS on loopback.
 //!
 //! A cluster is formed, grows, writes, loses a disk, stops and restarts.
+
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions};
 
 use crate::common::*;

@@ -1,4 +1,5 @@
 //! Tests of clusters whose nodes run different releases.
+
 use duractor::cluster::event::state_entity;
 
 use crate::{

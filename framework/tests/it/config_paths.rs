@@ -1,5 +1,6 @@
 //! Tests of relative paths in the configuration. They leave the working directory unchanged, and
 //! reach their temporary directories from it through `..`.
+
 use crate::{
     cluster_world::{new_cluster, stop_all},
     common::*,

@@ -1,4 +1,5 @@
 //! Tests of the ways in which people write configuration values, and of reloading them.
+
 use crate::common::*;
 
 fn toml(text: &str) -> Loader {

@@ -1,4 +1,5 @@
 //! Runs the transport contract suite on links, with and without mutual TLS.
+
 use std::{io::ErrorKind, net::SocketAddr};
 
 use duractor::link::LinkError;

@@ -1,5 +1,6 @@
 //! Tests of peers connecting, disconnecting and reconnecting: which notifications supervisors and
 //! subscribers get, and how quickly.
+
 use duractor_journal::transport::{Event, Receiver};
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 

@@ -153,7 +153,7 @@ fn locks_work_after_caller_runtime_shuts_down() {
     });
 }
 
-/// Two connected nodes that share one journal. The first is the initial leader.
+/// Starts two connected nodes that share one journal. The first is the initial leader.
 async fn start_pair() -> MockCluster {
     let app = |node: NodeBuilder, _| node.env(env_with(WallClock::starting_at(1_000)));
     MockCluster::start(2, millis(20), app).await.led().await

@@ -157,7 +157,7 @@ async fn unreported_journal_outcome_becomes_unknown_after_timeout() {
     assert!(begun.elapsed() < secs(2), "{:?}", begun.elapsed());
     assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 2, "the write did take effect");
     settle().await;
-    assert_eq!(active::<Account>(&node), 0);
+    assert_eq!(active::<Account>(node), 0);
     pair.finish().await;
 }
 
@@ -174,7 +174,7 @@ async fn write_rejected_by_journal_names_new_leader() {
     assert_not_owner(second.await.unwrap(), Some(&pair.views[1]));
     pair.views[0].heal();
     settle().await;
-    assert_eq!(active::<Account>(&node), 0);
+    assert_eq!(active::<Account>(node), 0);
     assert_eq!(get(&pair.nodes[1], "a").await.unwrap().unwrap(), 1);
     pair.finish().await;
 }
@@ -208,7 +208,7 @@ async fn wait_for_claim_is_bounded() {
     settle().await;
     pair.elect(1).await;
     assert_not_owner(waiting.await.unwrap(), Some(&pair.views[1]));
-    assert_eq!(active::<Account>(&node), 0);
+    assert_eq!(active::<Account>(node), 0);
     pair.finish().await;
 }
 

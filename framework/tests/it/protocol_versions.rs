@@ -1,5 +1,6 @@
 //! Tests of what lets releases work together: version negotiation, and messages that a node does
 //! not know.
+
 use duractor::link::FIRST_CLIENT;
 
 use crate::{

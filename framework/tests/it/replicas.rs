@@ -2,7 +2,7 @@
 
 use crate::common::*;
 
-/// Three nodes that share one journal. The first is the leader.
+/// Starts three nodes that share one journal. The first is the leader.
 async fn start() -> MockCluster {
     let settings =
         EntitySettings::default().snapshot_every(5).keep_snapshots(2).delete_events(true);

@@ -4,7 +4,7 @@ use duractor::{PendingWork, Stale};
 
 use crate::common::*;
 
-/// Three connected nodes that share one journal, initially without a leader.
+/// Starts three connected nodes that share one journal, initially without a leader.
 async fn start_with(settings: EntitySettings) -> MockCluster {
     let app = |node: NodeBuilder, _| node.register(Account { settings: settings.clone() });
     MockCluster::start(3, millis(5), app).await

@@ -540,7 +540,7 @@ async fn crash_at_any_step_is_atomic() {
     assert!(done > 0 && undone > 0, "both outcomes should occur: {done}, {undone}");
 }
 
-/// Three nodes that share one journal. The test chooses the leader.
+/// Starts three nodes that share one journal, and elects the first.
 async fn three_nodes() -> MockCluster {
     let app = |node: NodeBuilder, _| node.register(Purse::default());
     MockCluster::start(3, millis(5), app).await.led().await

@@ -8,10 +8,10 @@ mod groups;
 pub mod model;
 mod network;
 
-use crate::common::*;
-
 pub use groups::{Group, Opener, World};
 pub use network::Wire;
+
+use crate::common::*;
 
 /// The environment in which a test's nodes run.
 pub struct Place {

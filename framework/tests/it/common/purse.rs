@@ -1,4 +1,5 @@
 //! A purse entity that cannot be overdrawn.
+
 use super::*;
 
 /// An amount whose event the journal rejects.

@@ -1,4 +1,5 @@
 //! Tests of restored directories, and of the lineages that restores and forced clusters begin.
+
 mod clusters;
 mod standalone;
 mod target;

@@ -1,4 +1,5 @@
 //! Tests of event queries on one node, and the entities that all query tests use.
+
 mod change_streams;
 mod cluster;
 mod past;

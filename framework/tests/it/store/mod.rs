@@ -41,7 +41,7 @@ async fn start(builder: NodeBuilder) -> (Node, Store<Note>) {
     (node, store)
 }
 
-/// Three nodes on one mock journal, of which the first leads.
+/// Starts three nodes on one mock journal, of which the first leads.
 async fn three_nodes() -> MockCluster {
     let app = |node: NodeBuilder, _| node.store::<Note>().register(Account::default());
     MockCluster::start(3, millis(200), app).await.led().await
