@@ -1,13 +1,5 @@
 //! Tests of types that encode but cannot be decoded from a format that is not self-describing.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-use std::time::Duration;
-
-use duractor::{
-    AskError, CodecError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle,
-    Persist,
-};
 use serde_json::Value;
 
 use crate::common::*;
@@ -18,22 +10,11 @@ enum Noted {
     Untyped { what: Value },
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Note {
-    what: i64,
-    typed: bool,
-}
-
-#[derive(Command)]
-#[command(reply = String)]
-struct Read {}
-
-/// Sets a reminder whose command can be decoded only from JSON, or not at all.
-#[derive(Command)]
-#[command(reply = ())]
-struct Plan {
-    readable: bool,
+commands! {
+    struct Note { what: i64, typed: bool } -> ();
+    struct Read {} -> String;
+    /// Sets a reminder whose command can be decoded only from JSON, or not at all.
+    struct Plan { readable: bool } -> ();
 }
 
 #[derive(Command)]
@@ -64,33 +45,21 @@ impl EventSourced for Book {
     }
 }
 
-impl Handle<Note> for Book {
-    fn handle(&self, _: &Value, Note { what, typed }: Note, _: &Context) -> Effect<Self, ()> {
-        let event =
-            if typed { Noted::Typed { what } } else { Noted::Untyped { what: what.into() } };
-        Self::persist(event).no_reply()
-    }
-}
+handler!(Book, Note, |_, Note { what, typed }, _| {
+    let event = if typed { Noted::Typed { what } } else { Noted::Untyped { what: what.into() } };
+    Self::persist(event).no_reply()
+});
 
-impl Handle<Read> for Book {
-    fn handle(&self, state: &Value, _: Read, _: &Context) -> Effect<Self, String> {
-        Effect::reply(state.to_string())
-    }
-}
+handler!(Book, Read, |state, _, _| Effect::reply(state.to_string()));
 
-impl Handle<Plan> for Book {
-    fn handle(&self, _: &Value, plan: Plan, _: &Context) -> Effect<Self, ()> {
-        let planned =
-            Planned { what: 4.into(), weight: if plan.readable { 1.0 } else { f64::NAN } };
-        Effect::nothing().remind_after("plan", Duration::ZERO, planned).no_reply()
-    }
-}
+handler!(Book, Plan, |_, plan, _| {
+    let planned = Planned { what: 4.into(), weight: if plan.readable { 1.0 } else { f64::NAN } };
+    Effect::nothing().remind_after("plan", Duration::ZERO, planned).no_reply()
+});
 
-impl Handle<Planned> for Book {
-    fn handle(&self, _: &Value, Planned { what, .. }: Planned, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted::Typed { what: what.as_i64().unwrap() }).no_reply()
-    }
-}
+handler!(Book, Planned, |_, Planned { what, .. }, _| {
+    Self::persist(Noted::Typed { what: what.as_i64().unwrap() }).no_reply()
+});
 
 /// Cause: anything that encoded was written, and events were deleted for snapshots that had never
 /// been test-decoded. Consequence: an entity containing a `serde_json::Value` was lost at recovery.
@@ -109,7 +78,7 @@ async fn undecodable_values_are_not_stored() {
     let rejected = book.ask(Plan { readable: false }).await.unwrap_err();
     assert!(matches!(rejected, AskError::Codec(CodecError::Encode { .. })), "{rejected}");
     book.ask(Plan { readable: true }).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    sleep(secs(2)).await;
     assert_eq!(book.pending_work().await.unwrap().reminders.len(), 0);
     node.kill().await;
 

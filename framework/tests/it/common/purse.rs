@@ -1,9 +1,6 @@
 //! A purse entity that cannot be overdrawn.
-#![allow(unreachable_pub, reason = "test support code")]
 
-use std::time::Duration;
-
-use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist};
+use super::*;
 
 /// An amount whose event the journal rejects.
 pub const UNWRITABLE_AMOUNT: i64 = 999;
@@ -13,42 +10,18 @@ pub enum Changed {
     Moved { by: i64 },
 }
 
-/// Deposits or withdraws. If the funds are insufficient, vetoes with the current balance.
-#[derive(Command)]
-#[command(reply = Result<i64, i64>)]
-pub struct Move {
-    pub by: i64,
+commands! {
+    /// Deposits or withdraws. If the funds are insufficient, vetoes with the current balance.
+    pub struct Move { pub by: i64 } -> Result<i64, i64>;
+    pub struct Look {} -> i64;
+    /// A read-only check that vetoes if the balance is below `at_least`.
+    pub struct Need { pub at_least: i64 } -> bool;
+    /// Sets a timer, which is not allowed in a transaction.
+    pub struct MoveLater { pub by: i64 } -> ();
+    /// Moves money and sets a reminder. The batch is written only once the purse is in its shard's
+    /// wakeup index.
+    pub struct MoveAndRemind { pub by: i64 } -> ();
 }
-
-#[derive(Command)]
-#[command(reply = i64)]
-pub struct Look {}
-
-/// A read-only check that vetoes if the balance is below `at_least`.
-#[derive(Command)]
-#[command(reply = bool)]
-pub struct Need {
-    pub at_least: i64,
-}
-
-/// Sets a timer, which is not allowed in a transaction.
-#[derive(Command)]
-#[command(reply = ())]
-pub struct MoveLater {
-    pub by: i64,
-}
-
-/// Moves money and sets a reminder. The batch is written only once the purse is in its shard's
-/// wakeup index.
-#[derive(Command)]
-#[command(reply = ())]
-pub struct MoveAndRemind {
-    pub by: i64,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-pub struct Panic {}
 
 #[derive(Default)]
 pub struct Purse {
@@ -77,44 +50,28 @@ impl EventSourced for Purse {
     }
 }
 
-impl Handle<Move> for Purse {
-    fn handle(&self, state: &i64, command: Move, _: &Context) -> Effect<Self, Result<i64, i64>> {
-        if state + command.by < 0 {
-            return Effect::veto(Err(*state));
-        }
-        Self::persist(Changed::Moved { by: command.by }).reply(|state| Ok(*state))
+handler!(Purse, Move, |state, command, _| {
+    if state + command.by < 0 {
+        return Effect::veto(Err(*state));
     }
-}
+    Self::persist(Changed::Moved { by: command.by }).reply(|state| Ok(*state))
+});
 
-impl Handle<Look> for Purse {
-    fn handle(&self, state: &i64, _: Look, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*state)
-    }
-}
+handler!(Purse, Look, |state, _, _| Effect::reply(*state));
 
-impl Handle<Need> for Purse {
-    fn handle(&self, state: &i64, Need { at_least }: Need, _: &Context) -> Effect<Self, bool> {
-        if *state < at_least { Effect::veto(false) } else { Effect::reply(true) }
-    }
-}
+handler!(Purse, Need, |state, Need { at_least }, _| {
+    if *state < at_least { Effect::veto(false) } else { Effect::reply(true) }
+});
 
-impl Handle<MoveLater> for Purse {
-    fn handle(&self, _: &i64, later: MoveLater, _: &Context) -> Effect<Self, ()> {
-        let after = Duration::from_secs(1);
-        Effect::nothing().timer("later", after, Move { by: later.by }).no_reply()
-    }
-}
+handler!(Purse, MoveLater, |_, later, _| {
+    let after = secs(1);
+    Effect::nothing().timer("later", after, Move { by: later.by }).no_reply()
+});
 
-impl Handle<MoveAndRemind> for Purse {
-    fn handle(&self, _: &i64, command: MoveAndRemind, _: &Context) -> Effect<Self, ()> {
-        let hour = Duration::from_secs(3600);
-        let moved = Self::persist(Changed::Moved { by: command.by });
-        moved.remind_after("look", hour, Look {}).no_reply()
-    }
-}
+handler!(Purse, MoveAndRemind, |_, command, _| {
+    let hour = secs(3600);
+    let moved = Self::persist(Changed::Moved { by: command.by });
+    moved.remind_after("look", hour, Look {}).no_reply()
+});
 
-impl Handle<Panic> for Purse {
-    fn handle(&self, _: &i64, _: Panic, _: &Context) -> Effect<Self, ()> {
-        panic!("injected panic")
-    }
-}
+handler!(Purse, Panic, |_, _, _| panic!("injected panic"));

@@ -1,47 +1,27 @@
 //! Tests of tenants.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
 mod data;
 mod isolation;
 mod limits;
 
-use std::time::Duration;
+use duractor::TenantNode;
 
-use duractor::{
-    Command, Context, Effect, Event, EventSourced, Handle, Node, Outcome, Persist,
-    SideEffectContext, Tenant, TenantNode,
-};
+use crate::common::*;
 
 #[derive(Event)]
 struct Noted(String);
 
-#[derive(Command)]
-#[command(reply = usize)]
-struct Note(String);
+commands! {
+    struct Note(String) -> usize;
+    struct Read -> Vec<String>;
+    /// Replies with the tenant, the key and the idempotency key that the handler sees.
+    struct Who -> (String, String, Option<String>);
+    /// Writes to the notebook with this key in every way that an effect can.
+    struct Spread(String) -> ();
+}
 
-#[derive(Command)]
-#[command(reply = Vec<String>)]
-struct Read;
-
-/// Replies with the tenant, the key and the idempotency key that the handler sees.
-#[derive(Command)]
-#[command(reply = (String, String, Option<String>))]
-struct Who;
-
-/// Writes to the notebook with this key in every way that an effect can.
-#[derive(Command)]
-#[command(reply = ())]
-struct Spread(String);
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Arrived(Outcome<Note>);
-
-impl From<Outcome<Note>> for Arrived {
-    fn from(outcome: Outcome<Note>) -> Self {
-        Self(outcome)
-    }
+outcomes! {
+    struct Arrived(Outcome<Note>) -> ();
 }
 
 struct Notebook;
@@ -57,48 +37,28 @@ impl EventSourced for Notebook {
     }
 }
 
-impl Handle<Note> for Notebook {
-    fn handle(&self, _: &Vec<String>, Note(text): Note, _: &Context) -> Effect<Self, usize> {
-        Self::persist(Noted(text)).reply(Vec::len)
-    }
-}
+handler!(Notebook, Note, |_, Note(text), _| Self::persist(Noted(text)).reply(Vec::len));
+handler!(Notebook, Read, |notes, _, _| Effect::reply(notes.clone()));
 
-impl Handle<Read> for Notebook {
-    fn handle(&self, notes: &Vec<String>, _: Read, _: &Context) -> Effect<Self, Vec<String>> {
-        Effect::reply(notes.clone())
-    }
-}
+handler!(Notebook, Who, |_, _, cx| {
+    Effect::reply((cx.tenant().to_string(), cx.key().to_owned(), cx.idempotency_key()))
+});
 
-impl Handle<Who> for Notebook {
-    fn handle(
-        &self,
-        _: &Vec<String>,
-        _: Who,
-        cx: &Context,
-    ) -> Effect<Self, (String, String, Option<String>)> {
-        Effect::reply((cx.tenant().to_string(), cx.key().to_owned(), cx.idempotency_key()))
-    }
-}
+handler!(Notebook, Spread, |_, Spread(key), _| {
+    Effect::nothing()
+        .deliver_then::<Self, _, Arrived>(&key, note("delivered"))
+        .send::<Self, _>(&key, note("sent"))
+        .remind_after("later", secs(1), note("reminded"))
+        .then(async move |cx: SideEffectContext| {
+            cx.entity::<Self>(&key)?.ask(note("asked")).await?;
+            Ok(())
+        })
+        .no_reply()
+});
 
-impl Handle<Spread> for Notebook {
-    fn handle(&self, _: &Vec<String>, Spread(key): Spread, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing()
-            .deliver_then::<Self, _, Arrived>(&key, note("delivered"))
-            .send::<Self, _>(&key, note("sent"))
-            .remind_after("later", Duration::from_secs(1), note("reminded"))
-            .then(async move |cx: SideEffectContext| {
-                cx.entity::<Self>(&key)?.ask(note("asked")).await?;
-                Ok(())
-            })
-            .no_reply()
-    }
-}
-
-impl Handle<Arrived> for Notebook {
-    fn handle(&self, _: &Vec<String>, Arrived(it): Arrived, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted(format!("arrived at {}", it.by()))).no_reply()
-    }
-}
+handler!(Notebook, Arrived, |_, Arrived(it), _| {
+    Self::persist(Noted(format!("arrived at {}", it.by()))).no_reply()
+});
 
 fn note(text: &str) -> Note {
     Note(text.to_owned())
@@ -126,5 +86,5 @@ async fn read(tenant: &TenantNode, key: &str) -> Vec<String> {
 
 /// Lets the paused clock pass all deliveries and reminders.
 async fn settle() {
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(secs(5)).await;
 }
