@@ -32,12 +32,3 @@ pages! {
     AdminApi: "reference/admin-api.md",
     Performance: "reference/performance.md",
 }
-
-// The README's second example depends on the entity from its first, and omits boilerplate. It is
-// compiled but not run.
-#[doc = "```rust"]
-#[doc = include_str!("../../docs/code/counter.rs")]
-#[doc = include_str!("../../docs/code/simulated.rs")]
-#[doc = "fn main() {}"]
-#[doc = "```"]
-struct Readme;

@@ -171,7 +171,6 @@ fn pages_match_included_example_code() {
         ("docs/tutorial/getting-started.md", "docs/code/article.rs"),
         ("docs/guides/testing.md", "docs/code/deposits.rs"),
         ("README.md", "docs/code/counter.rs"),
-        ("README.md", "docs/code/simulated.rs"),
     ];
     for (page, code) in shown {
         assert!(

@@ -96,12 +96,17 @@ fn three_idle_nodes() {
 }
 
 #[test]
-fn sixteen_nodes() {
-    run(16, 26);
-}
-
-#[test]
 #[ignore = "takes a long time"]
 fn sixty_four_nodes() {
     run(64, 98);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn sixteen_nodes() {
+        run(16, 26);
+    }
 }

@@ -1,6 +1,6 @@
 //! Runs every scenario for a few seeds without a bug, and checks that it finds its planted bugs.
 //!
-//! `DURACTOR_SEED_OFFSET` sets the first seed without a bug. `DURACTOR_WRITE_SEEDS=1` replaces the
+//! `SIM_SEED_OFFSET` sets the first seed without a bug. `SIM_WRITE_SEEDS=1` replaces the
 //! seeds in `planted-bug-medians.txt` that no longer find their bug. The `sim` binary runs any
 //! number of seeds.
 
@@ -20,7 +20,7 @@ macro_rules! scenarios {
 
             #[test]
             fn invariants_hold() {
-                let first = env::var("DURACTOR_SEED_OFFSET").map_or(0, |it| it.parse().unwrap());
+                let first = env::var("SIM_SEED_OFFSET").map_or(0, |it| it.parse().unwrap());
                 run_clean($what, first..first + $seeds);
             }
 
@@ -95,7 +95,7 @@ fn replay_or_search(what: What, bug: &Bug) -> Option<u64> {
     }
     let seed = search(what, bug)?;
     let line = format!("{:<21} {:<11} {:<6} {seed}", bug.name, what.name(), row.median);
-    if env::var("DURACTOR_WRITE_SEEDS").is_ok_and(|it| it == "1") {
+    if env::var("SIM_WRITE_SEEDS").is_ok_and(|it| it == "1") {
         row.replace(&line);
     } else {
         // The test harness hides `eprintln!` output of a test that passes.

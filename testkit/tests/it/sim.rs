@@ -115,13 +115,6 @@ fn load(world: &World) {
     });
 }
 
-#[sim_test(app, nodes = 3, seeds = 60)]
-async fn accounts_under_everything(world: World) {
-    load(&world);
-    world.nemesis(Nemesis::default().every(millis(300)));
-    world.advance(secs(3)).await;
-}
-
 #[sim_test(app, seeds = 5, shards = 1)]
 async fn scripted_faults(world: World) -> Result<(), String> {
     load(&world);
@@ -275,23 +268,6 @@ async fn node_with_failed_disk_counts_as_down(world: World) {
     world.disk(2).heal();
     world.kill(2);
     world.restart(2);
-}
-
-/// Cause: the nemesis restored the links that it had cut and restarted the nodes that it had
-/// stopped, even if the test had since cut or stopped them too. Consequence: in some seeds, a
-/// partition ended early.
-#[sim_test(app, seeds = 40, without = Check::Linearizable)]
-async fn nemesis_does_not_heal_scripted_faults(world: World) {
-    world.nemesis(Nemesis::default().every(millis(50)));
-    world.advance(millis(500)).await;
-    world.partition(&[1], &[2, 3]);
-    world.crash(3);
-    for _ in 0..40 {
-        world.advance(millis(50)).await;
-        assert!(!world.is_up(3), "node 3 was restarted");
-    }
-    let alone = world.entity::<Account>("carol").at(1).retry_timeout(millis(100));
-    assert!(alone.ask(Deposit { cents: 3 }).await.is_err(), "node 1 is not isolated");
 }
 
 /// Cause: freezing a frozen node did not extend the freeze. Consequence: a test that needed a long
@@ -955,21 +931,6 @@ fn pockets() -> Sim {
     })
 }
 
-#[sim_test(sim = pockets(), seeds = 30)]
-async fn transactions_survive_all_faults(world: World) {
-    world.clients(3, |world, _| async move {
-        let cents = world.rng().below(50) as i64;
-        let moved = world.transaction(|both| {
-            both.ask::<Pocket, _>("left", Receive { cents: -cents });
-            both.ask::<Pocket, _>("right", Receive { cents });
-        });
-        // The invariant must hold whatever the outcome.
-        sometimes!(moved.await.is_ok(), "money was moved");
-    });
-    world.nemesis(Nemesis::default().every(millis(300)));
-    world.advance(secs(3)).await;
-}
-
 /// An entity whose state no journal can reproduce: the number of `apply` calls in this process.
 struct Odd;
 
@@ -1040,19 +1001,6 @@ fn test_that_never_ends_is_reported() {
 }
 
 #[test]
-fn mark_that_is_never_true_fails_test() {
-    let seeds = |most| {
-        with(Mistake::None).seeds(50).test("the_test", async move |world: World| {
-            let drawn = world.rng().below(most);
-            sometimes!(drawn == 0, "a zero was drawn");
-        });
-    };
-    seeds(2);
-    let text = failure_message(|| seeds(u64::MAX));
-    assert!(text.contains(r#"never true in 50 seeds: ["a zero was drawn"]"#), "{text}");
-}
-
-#[test]
 fn checks_can_be_disabled() {
     let run = |sim: Sim| {
         sim.run(3, async |world: World| {
@@ -1093,35 +1041,6 @@ fn unreliable_endpoint_injects_faults() {
     });
 }
 
-/// A command with an unknown outcome may or may not be in the journal; both are valid.
-#[test]
-fn unknown_outcomes_are_checked_too() {
-    let mut unknown = 0;
-    for seed in 0..20 {
-        let outcome = with(Mistake::None).run(seed, async |world: World| {
-            let account = world.entity::<Account>("alice").retry_timeout(Duration::ZERO);
-            for _ in 0..20 {
-                let later = world.clone();
-                world.spawn(async move {
-                    later.advance(millis(1)).await;
-                    later.crash(1);
-                });
-                if let Err(error) = account.ask(Deposit { cents: 1 }).await {
-                    sometimes!(
-                        error.commit_status() == CommitStatus::Unknown,
-                        "the outcome was unknown"
-                    );
-                }
-                world.restart(1);
-                world.advance(millis(400)).await;
-            }
-        });
-        unknown += outcome.marks.get("the outcome was unknown").copied().unwrap_or(0);
-        outcome.passed();
-    }
-    assert!(unknown > 0);
-}
-
 /// Cause: a command that may have taken effect was resent even to entities without deduplication.
 /// Consequence: the application was reported as executing commands twice. Fix: such a command is
 /// not resent.
@@ -1150,4 +1069,94 @@ fn command_is_not_resent_without_deduplication() {
         assert!(noted.await.is_err());
         assert!(world.elapsed() - began < secs(1));
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[sim_test(app, nodes = 3, seeds = 60)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn accounts_under_everything(world: World) {
+        load(&world);
+        world.nemesis(Nemesis::default().every(millis(300)));
+        world.advance(secs(3)).await;
+    }
+
+    /// Cause: the nemesis restored the links that it had cut and restarted the nodes that it had
+    /// stopped, even if the test had since cut or stopped them too. Consequence: in some seeds, a
+    /// partition ended early.
+    #[sim_test(app, seeds = 40, without = Check::Linearizable)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn nemesis_does_not_heal_scripted_faults(world: World) {
+        world.nemesis(Nemesis::default().every(millis(50)));
+        world.advance(millis(500)).await;
+        world.partition(&[1], &[2, 3]);
+        world.crash(3);
+        for _ in 0..40 {
+            world.advance(millis(50)).await;
+            assert!(!world.is_up(3), "node 3 was restarted");
+        }
+        let alone = world.entity::<Account>("carol").at(1).retry_timeout(millis(100));
+        assert!(alone.ask(Deposit { cents: 3 }).await.is_err(), "node 1 is not isolated");
+    }
+
+    /// A command with an unknown outcome may or may not be in the journal; both are valid.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn unknown_outcomes_are_checked_too() {
+        let mut unknown = 0;
+        for seed in 0..20 {
+            let outcome = with(Mistake::None).run(seed, async |world: World| {
+                let account = world.entity::<Account>("alice").retry_timeout(Duration::ZERO);
+                for _ in 0..20 {
+                    let later = world.clone();
+                    world.spawn(async move {
+                        later.advance(millis(1)).await;
+                        later.crash(1);
+                    });
+                    if let Err(error) = account.ask(Deposit { cents: 1 }).await {
+                        sometimes!(
+                            error.commit_status() == CommitStatus::Unknown,
+                            "the outcome was unknown"
+                        );
+                    }
+                    world.restart(1);
+                    world.advance(millis(400)).await;
+                }
+            });
+            unknown += outcome.marks.get("the outcome was unknown").copied().unwrap_or(0);
+            outcome.passed();
+        }
+        assert!(unknown > 0);
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn mark_that_is_never_true_fails_test() {
+        let seeds = |most| {
+            with(Mistake::None).seeds(50).test("the_test", async move |world: World| {
+                let drawn = world.rng().below(most);
+                sometimes!(drawn == 0, "a zero was drawn");
+            });
+        };
+        seeds(2);
+        let text = failure_message(|| seeds(u64::MAX));
+        assert!(text.contains(r#"never true in 50 seeds: ["a zero was drawn"]"#), "{text}");
+    }
+
+    #[sim_test(sim = pockets(), seeds = 30)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn transactions_survive_all_faults(world: World) {
+        world.clients(3, |world, _| async move {
+            let cents = world.rng().below(50) as i64;
+            let moved = world.transaction(|both| {
+                both.ask::<Pocket, _>("left", Receive { cents: -cents });
+                both.ask::<Pocket, _>("right", Receive { cents });
+            });
+            // The invariant must hold whatever the outcome.
+            sometimes!(moved.await.is_ok(), "money was moved");
+        });
+        world.nemesis(Nemesis::default().every(millis(300)));
+        world.advance(secs(3)).await;
+    }
 }

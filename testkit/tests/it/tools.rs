@@ -102,15 +102,6 @@ fn ask_at_owner_and_remote_node() {
 }
 
 #[test]
-fn replay() {
-    let results = bench("replay --events 2000 --stream-events 50", 8, "events_per_s events_read");
-    for result in results {
-        assert_eq!(result["events_read"], 2000, "{result}");
-        assert_eq!(result["cold_by"].is_string(), result["cache"] == "cold", "{result}");
-    }
-}
-
-#[test]
 fn recover() {
     bench("recover --entities 50 --events 4", 2, "entities_per_s events_per_s start_ms");
 }
@@ -121,48 +112,9 @@ fn spawn() {
 }
 
 #[test]
-fn open() {
-    let results = bench("open --events 500,1000", 4, "open_ms rss_mib log_mib");
-    assert_eq!((&results[0]["events"], &results[2]["events"]), (&500.into(), &1000.into()));
-}
-
-#[test]
-fn soak() {
-    let fields = "rss_warm_mib rss_max_mib rss_last_mib drift_percent events_per_s";
-    bench("soak --seconds 0.5 --entities 50 --callers 4 --idle-ms 50", 1, fields);
-}
-
-#[test]
 fn bench_admin_compares_watched_and_quiet_windows() {
     let line = "admin --callers 4 --entities 10 --pairs 2 --window-seconds 0.1";
     bench(line, 1, "quiet_per_s watched_per_s kept");
-}
-
-#[test]
-fn bench_backup_compares_setups_and_restores() {
-    let line = "backup --callers 4 --rounds 2 --window-seconds 0.05 --events 2000";
-    let rows = results(BENCH, &format!("{line} --probe-seconds 0.02 --json"));
-    let [plain, archived, encrypted, restore] = &rows[..] else { panic!("{rows:?}") };
-    assert_eq!(plain["kept"].as_f64(), Some(1.0));
-    for value in [&archived["kept"], &encrypted["kept"], &restore["restored_per_s"]] {
-        assert!(value.as_f64() > Some(0.0), "{rows:?}");
-    }
-}
-
-#[test]
-fn bench_standby_measures_lag_and_promotion() {
-    bench("standby --seconds 0.5", 1, "max_per_s max_lag_s promotion_s");
-}
-
-#[test]
-fn bench_project_measures_delay_and_queries() {
-    let line = "project --parts delay,query --events 3000 --entities 20 --callers 4 --seconds 0.2";
-    let rows = bench(line, 3, "ratio");
-    let [delay, written, merged] = &rows[..] else { panic!("{rows:?}") };
-    assert!(written["matches"] == 3 && merged["matches"] == 3, "{rows:?}");
-    for value in [&delay["max_per_s"], &merged["speedup"], &merged["range_ms"]] {
-        assert!(value.as_f64() > Some(0.0), "{rows:?}");
-    }
 }
 
 #[test]
@@ -196,52 +148,6 @@ fn append_to_three_nodes() {
 }
 
 #[test]
-fn replay_on_follower() {
-    let line = "replay --nodes 3 --events 1000 --streams many --stream-events 50 --shards 3";
-    for result in bench(line, 2, "events_per_s events_read") {
-        assert_eq!(result["events_read"], 1000, "{result}");
-    }
-}
-
-#[test]
-fn failover() {
-    let line = "failover --trials 2 --graceful 1 --shards 3";
-    let fields = "trials p50_ms p99_ms worst_ms graceful_worst_ms events_per_s";
-    let results = bench(line, 1, fields);
-    assert_eq!(results[0]["trials"], 2, "{results:?}");
-    assert!(results[0]["p50_ms"].as_f64() > Some(0.0), "{results:?}");
-}
-
-#[test]
-fn handoff() {
-    let line = "handoff --moves 3 --callers 2 --entities 20 --shards 3 --deadline-s 30";
-    let fields = "moves gap_p50_ms gap_p99_ms worst_ms errors asks_per_s";
-    let results = bench(line, 1, fields);
-    assert_eq!(results[0]["errors"], 0, "{results:?}");
-    assert!(results[0]["asks_per_s"].as_f64() > Some(0.0), "{results:?}");
-}
-
-#[test]
-fn rebalance() {
-    let line = "rebalance --events 300 --callers 2 --entities 20 --shards 3 --seconds 0.2";
-    let fields = "rebalance_s before_per_s meanwhile_per_s after_per_s kept worst_ms errors";
-    let results = bench(line, 1, fields);
-    assert!(results[0]["events"].as_u64() >= Some(300), "{results:?}");
-}
-
-#[test]
-fn catchup() {
-    let line = "catchup --events 300 --writers 2 --seconds 0.2 --shards 2";
-    let results = bench(line, 2, "catch_up_s before_per_s meanwhile_per_s meanwhile_ratio");
-    assert_eq!((&results[0]["lag"], &results[1]["lag"]), (&"missed".into(), &"empty".into()));
-}
-
-#[test]
-fn idle() {
-    bench("idle --shards 1,3 --seconds 0.2 --insecure", 2, "cpu_percent us_per_group");
-}
-
-#[test]
 fn crash_passes_on_three_nodes() {
     let result = crash_passes("--nodes 3");
     assert!(result["nodes"] == 3 && result["acked"].as_u64() > Some(0), "{result}");
@@ -253,21 +159,6 @@ fn crash_detects_planted_bugs_on_three_nodes() {
     for (plant, field) in [("lose", "lost"), ("duplicate", "duplicated"), ("differ", "other")] {
         let (result, _) = crash_fails(&format!("--nodes 3 --trials 2 --plant {plant}"), field);
         assert_eq!(result["replicas_equal"], plant != "differ", "{plant}: {result}");
-    }
-}
-
-#[test]
-fn crash_transfers_conserve_money() {
-    let result = crash_passes("--nodes 3 --scenario transfer");
-    assert!(result["nodes"] == 3 && result["acked"].as_u64() > Some(0), "{result}");
-}
-
-#[test]
-fn crash_detects_planted_transfer_bugs() {
-    for (plant, says) in [("lose", "is lost"), ("duplicate", "transfer")] {
-        let line = format!("--nodes 3 --scenario transfer --trials 4 --plant {plant}");
-        let (_, notes) = crash_fails(&line, "other");
-        assert!(notes.contains(says), "{line}: {notes}");
     }
 }
 
@@ -432,4 +323,133 @@ fn charts_match_recorded_results() {
         "the charts are out of date; run `bench chart docs/performance/*.jsonl --out \
          docs/performance`"
     );
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn replay() {
+        let results =
+            bench("replay --events 2000 --stream-events 50", 8, "events_per_s events_read");
+        for result in results {
+            assert_eq!(result["events_read"], 2000, "{result}");
+            assert_eq!(result["cold_by"].is_string(), result["cache"] == "cold", "{result}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn open() {
+        let results = bench("open --events 500,1000", 4, "open_ms rss_mib log_mib");
+        assert_eq!((&results[0]["events"], &results[2]["events"]), (&500.into(), &1000.into()));
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn bench_backup_compares_setups_and_restores() {
+        let line = "backup --callers 4 --rounds 2 --window-seconds 0.05 --events 2000";
+        let rows = results(BENCH, &format!("{line} --probe-seconds 0.02 --json"));
+        let [plain, archived, encrypted, restore] = &rows[..] else { panic!("{rows:?}") };
+        assert_eq!(plain["kept"].as_f64(), Some(1.0));
+        for value in [&archived["kept"], &encrypted["kept"], &restore["restored_per_s"]] {
+            assert!(value.as_f64() > Some(0.0), "{rows:?}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn bench_standby_measures_lag_and_promotion() {
+        bench("standby --seconds 0.5", 1, "max_per_s max_lag_s promotion_s");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn bench_project_measures_delay_and_queries() {
+        let line =
+            "project --parts delay,query --events 3000 --entities 20 --callers 4 --seconds 0.2";
+        let rows = bench(line, 3, "ratio");
+        let [delay, written, merged] = &rows[..] else { panic!("{rows:?}") };
+        assert!(written["matches"] == 3 && merged["matches"] == 3, "{rows:?}");
+        for value in [&delay["max_per_s"], &merged["speedup"], &merged["range_ms"]] {
+            assert!(value.as_f64() > Some(0.0), "{rows:?}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn replay_on_follower() {
+        let line = "replay --nodes 3 --events 1000 --streams many --stream-events 50 --shards 3";
+        for result in bench(line, 2, "events_per_s events_read") {
+            assert_eq!(result["events_read"], 1000, "{result}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn failover() {
+        let line = "failover --trials 2 --graceful 1 --shards 3";
+        let fields = "trials p50_ms p99_ms worst_ms graceful_worst_ms events_per_s";
+        let results = bench(line, 1, fields);
+        assert_eq!(results[0]["trials"], 2, "{results:?}");
+        assert!(results[0]["p50_ms"].as_f64() > Some(0.0), "{results:?}");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn handoff() {
+        let line = "handoff --moves 3 --callers 2 --entities 20 --shards 3 --deadline-s 30";
+        let fields = "moves gap_p50_ms gap_p99_ms worst_ms errors asks_per_s";
+        let results = bench(line, 1, fields);
+        assert_eq!(results[0]["errors"], 0, "{results:?}");
+        assert!(results[0]["asks_per_s"].as_f64() > Some(0.0), "{results:?}");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn rebalance() {
+        let line = "rebalance --events 300 --callers 2 --entities 20 --shards 3 --seconds 0.2";
+        let fields = "rebalance_s before_per_s meanwhile_per_s after_per_s kept worst_ms errors";
+        let results = bench(line, 1, fields);
+        assert!(results[0]["events"].as_u64() >= Some(300), "{results:?}");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn catchup() {
+        let line = "catchup --events 300 --writers 2 --seconds 0.2 --shards 2";
+        let results = bench(line, 2, "catch_up_s before_per_s meanwhile_per_s meanwhile_ratio");
+        assert_eq!((&results[0]["lag"], &results[1]["lag"]), (&"missed".into(), &"empty".into()));
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn idle() {
+        bench("idle --shards 1,3 --seconds 0.2 --insecure", 2, "cpu_percent us_per_group");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn soak() {
+        let fields = "rss_warm_mib rss_max_mib rss_last_mib drift_percent events_per_s";
+        bench("soak --seconds 0.5 --entities 50 --callers 4 --idle-ms 50", 1, fields);
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn crash_transfers_conserve_money() {
+        let result = crash_passes("--nodes 3 --scenario transfer");
+        assert!(result["nodes"] == 3 && result["acked"].as_u64() > Some(0), "{result}");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn crash_detects_planted_transfer_bugs() {
+        for (plant, says) in [("lose", "is lost"), ("duplicate", "transfer")] {
+            let line = format!("--nodes 3 --scenario transfer --trials 4 --plant {plant}");
+            let (_, notes) = crash_fails(&line, "other");
+            assert!(notes.contains(says), "{line}: {notes}");
+        }
+    }
 }

@@ -187,26 +187,41 @@ fn incomplete_handoff_fails_the_demo() {
     assert!(log.contains("without handing off all its shards"), "{log}");
 }
 
-/// Clients that retry on 503, and try another node if a connection fails, see no failures.
-#[test]
-fn rolling_restart_fails_no_request() {
-    let text = passed(run(&["--orders", "800", "--clients", "4", "--nodes", "3", "--rolling"]));
-    assert_eq!(text.matches("stopped on SIGTERM").count(), 3, "{text}");
-    assert!(text.contains("versions 2.0.0, 1.0.0, 1.0.0"), "{text}");
-    assert!(text.contains(" 0 requests failed"), "{text}");
-}
+mod slow {
+    use super::*;
 
-/// Follows the operator's procedure: each node is drained before it is stopped.
-#[test]
-fn rolling_restart_with_drain_fails_no_request() {
-    let text =
-        passed(run(&["--orders", "160", "--clients", "4", "--nodes", "3", "--rolling", "--drain"]));
-    let steps = text.lines().filter_map(|line| {
-        let (node, what) = line.trim().strip_prefix("node ")?.split_once(' ')?;
-        let step = ["is drained", "stopped on SIGTERM"].into_iter().find(|it| what.starts_with(it));
-        Some((node, step?))
-    });
-    let one = |node| [(node, "is drained"), (node, "stopped on SIGTERM")];
-    assert_eq!(steps.collect::<Vec<_>>(), [one("1"), one("2"), one("3")].concat(), "{text}");
-    assert!(text.contains(" 0 requests failed"), "{text}");
+    /// Follows the operator's procedure: each node is drained before it is stopped.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn rolling_restart_with_drain_fails_no_request() {
+        let text = passed(run(&[
+            "--orders",
+            "160",
+            "--clients",
+            "4",
+            "--nodes",
+            "3",
+            "--rolling",
+            "--drain",
+        ]));
+        let steps = text.lines().filter_map(|line| {
+            let (node, what) = line.trim().strip_prefix("node ")?.split_once(' ')?;
+            let step =
+                ["is drained", "stopped on SIGTERM"].into_iter().find(|it| what.starts_with(it));
+            Some((node, step?))
+        });
+        let one = |node| [(node, "is drained"), (node, "stopped on SIGTERM")];
+        assert_eq!(steps.collect::<Vec<_>>(), [one("1"), one("2"), one("3")].concat(), "{text}");
+        assert!(text.contains(" 0 requests failed"), "{text}");
+    }
+
+    /// Clients that retry on 503, and try another node if a connection fails, see no failures.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn rolling_restart_fails_no_request() {
+        let text = passed(run(&["--orders", "800", "--clients", "4", "--nodes", "3", "--rolling"]));
+        assert_eq!(text.matches("stopped on SIGTERM").count(), 3, "{text}");
+        assert!(text.contains("versions 2.0.0, 1.0.0, 1.0.0"), "{text}");
+        assert!(text.contains(" 0 requests failed"), "{text}");
+    }
 }

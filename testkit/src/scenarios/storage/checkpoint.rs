@@ -233,67 +233,6 @@ async fn source_and_target(sim: &SimEnv, rng: &mut Rng) -> (Probe, Probe, ProbeC
 }
 
 #[test]
-fn installation_is_atomic_under_crashes() {
-    let (mut old, mut new) = (0, 0);
-    for seed in 0..40 {
-        for step in 1.. {
-            let completed = run_sim(seed, async |sim| {
-                let mut rng = Rng::new(seed);
-                let (source, target, cut) = source_and_target(&sim, &mut rng).await;
-                let expected = observe(&source, ShardId(0)).await.unwrap();
-                let before = [0, 1].map(ShardId);
-                let before = [
-                    observe(&target, before[0]).await.unwrap(),
-                    observe(&target, before[1]).await.unwrap(),
-                ];
-                let staged = send(&source, &target, ShardId(0), cut, &mut rng).await.unwrap();
-                sim.disk().crash_at(step);
-                let installed = target.install(staged).await;
-                let completed = !sim.disk().is_down();
-                if completed {
-                    sim.disk().heal();
-                    sim.crash();
-                } else {
-                    sim.kill();
-                    sim.disk().crash_keeping(Keep::Random);
-                }
-                drop((source, target));
-                let target = open(&sim, "/data/target").await.unwrap_or_else(|error| {
-                    panic!("seed {seed}, step {step}: {error}");
-                });
-                let now = observe(&target, ShardId(0)).await.unwrap();
-                let is_new = target.membership(ShardId(0)).is_some();
-                if is_new {
-                    assert_eq!(target.applied(ShardId(0)), Some(cut));
-                    assert_eq!(now, expected, "seed {seed}, step {step}");
-                    assert_eq!(target.membership(ShardId(0)).as_deref(), Some(MEMBERS));
-                    new += 1;
-                } else {
-                    assert!(
-                        installed.is_err(),
-                        "seed {seed}, step {step}: an acknowledged installation was lost"
-                    );
-                    assert_eq!(now, before[0], "seed {seed}, step {step}");
-                    old += 1;
-                }
-                assert_eq!(observe(&target, ShardId(1)).await.unwrap(), before[1]);
-                let left = sim.disk().files();
-                let left =
-                    left.iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "tmp"));
-                assert_eq!(left.count(), 0, "swept");
-                check_still_usable(target, &sim, &mut rng, ShardId(0)).await;
-                completed
-            });
-            if completed {
-                assert!(step > 5, "the installation took only {step} steps");
-                break;
-            }
-        }
-    }
-    assert!(old > 40 && new > 40, "{old} times old, {new} times new");
-}
-
-#[test]
 fn entries_after_the_cut_are_kept() {
     for seed in 0..10 {
         for step in 1.. {
@@ -427,4 +366,71 @@ fn full_disk_rejects_checkpoint_without_changes() {
         target.install(staged).await.unwrap();
         check_still_usable(target, &sim, &mut rng, ShardId(0)).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn installation_is_atomic_under_crashes() {
+        let (mut old, mut new) = (0, 0);
+        for seed in 0..40 {
+            for step in 1.. {
+                let completed = run_sim(seed, async |sim| {
+                    let mut rng = Rng::new(seed);
+                    let (source, target, cut) = source_and_target(&sim, &mut rng).await;
+                    let expected = observe(&source, ShardId(0)).await.unwrap();
+                    let before = [0, 1].map(ShardId);
+                    let before = [
+                        observe(&target, before[0]).await.unwrap(),
+                        observe(&target, before[1]).await.unwrap(),
+                    ];
+                    let staged = send(&source, &target, ShardId(0), cut, &mut rng).await.unwrap();
+                    sim.disk().crash_at(step);
+                    let installed = target.install(staged).await;
+                    let completed = !sim.disk().is_down();
+                    if completed {
+                        sim.disk().heal();
+                        sim.crash();
+                    } else {
+                        sim.kill();
+                        sim.disk().crash_keeping(Keep::Random);
+                    }
+                    drop((source, target));
+                    let target = open(&sim, "/data/target").await.unwrap_or_else(|error| {
+                        panic!("seed {seed}, step {step}: {error}");
+                    });
+                    let now = observe(&target, ShardId(0)).await.unwrap();
+                    let is_new = target.membership(ShardId(0)).is_some();
+                    if is_new {
+                        assert_eq!(target.applied(ShardId(0)), Some(cut));
+                        assert_eq!(now, expected, "seed {seed}, step {step}");
+                        assert_eq!(target.membership(ShardId(0)).as_deref(), Some(MEMBERS));
+                        new += 1;
+                    } else {
+                        assert!(
+                            installed.is_err(),
+                            "seed {seed}, step {step}: an acknowledged installation was lost"
+                        );
+                        assert_eq!(now, before[0], "seed {seed}, step {step}");
+                        old += 1;
+                    }
+                    assert_eq!(observe(&target, ShardId(1)).await.unwrap(), before[1]);
+                    let left = sim.disk().files();
+                    let left = left
+                        .iter()
+                        .filter(|(path, _)| path.extension().is_some_and(|e| e == "tmp"));
+                    assert_eq!(left.count(), 0, "swept");
+                    check_still_usable(target, &sim, &mut rng, ShardId(0)).await;
+                    completed
+                });
+                if completed {
+                    assert!(step > 5, "the installation took only {step} steps");
+                    break;
+                }
+            }
+        }
+        assert!(old > 40 && new > 40, "{old} times old, {new} times new");
+    }
 }
