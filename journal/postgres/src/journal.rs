@@ -21,7 +21,7 @@ use crate::{
     leases, read,
     row::end_of,
     session::Session,
-    write::{Change, Writer},
+    write::{Change, Done, Writer},
 };
 
 /// The number of entities in a chunk of [`Journal::deletions`].
@@ -68,14 +68,11 @@ impl PostgresJournal {
 fn list(
     session: &Arc<Session>,
     shard: ShardId,
-    deleted_since: Option<Position>,
+    since: Option<Position>,
     page: (Option<EntityId>, usize),
 ) -> Pending<Vec<(EntityId, Seq)>> {
-    reading(
-        session,
-        shard,
-        |it| async move { read::entities(&it, shard, deleted_since, page).await },
-    )
+    let read = |it: Arc<Session>| async move { read::entities(&it, shard, since, page).await };
+    reading(session, shard, read)
 }
 
 impl Drop for PostgresJournal {
@@ -106,13 +103,9 @@ impl Journal for PostgresJournal {
         if let Err(error) = check_batch(&batch, &self.limits()).and(self.writer.check_capacity()) {
             return done(Err(error));
         }
-        let (shard, change) = (self.shard_of(&batch.entity), Change::Append(vec![batch]));
-        self.writer.submit(
-            shard,
-            change,
-            None,
-            Box::new(|result| done(result.map(|it| it.appended[0]))),
-        );
+        let shard = self.shard_of(&batch.entity);
+        let done: Done = Box::new(|result| done(result.map(|it| it.appended[0])));
+        self.writer.submit(shard, Change::Append(vec![batch]), None, done);
     }
 
     fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
@@ -121,13 +114,9 @@ impl Journal for PostgresJournal {
         if let Err(error) = checked.and(self.writer.check_capacity()) {
             return done(Err(error));
         }
-        let (shard, change) = (self.shard_of(&first.entity), Change::Append(batches));
-        self.writer.submit(
-            shard,
-            change,
-            None,
-            Box::new(|result| done(result.map(|it| it.appended))),
-        );
+        let shard = self.shard_of(&first.entity);
+        let done: Done = Box::new(|result| done(result.map(|it| it.appended)));
+        self.writer.submit(shard, Change::Append(batches), None, done);
     }
 
     fn delete_to(&self, entity: &EntityId, to: Seq, epoch: Term) -> Pending<()> {
@@ -279,10 +268,7 @@ impl Purger for PostgresJournal {
 
     fn purge(&self, deleted: Vec<(EntityId, Seq)>) -> Pending<u64> {
         // The result counts rewritten files, and this journal has none.
-        reading(
-            &self.session,
-            ShardId(0),
-            |it| async move { compact(&it, &deleted).await.map(|()| 0) },
-        )
+        let purge = |it: Arc<Session>| async move { compact(&it, &deleted).await.map(|()| 0) };
+        reading(&self.session, ShardId(0), purge)
     }
 }

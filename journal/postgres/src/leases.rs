@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    database::{Failure, Use, column},
+    database::{Failure, Parameter, Use, column},
     row::{end_of, number},
     session::Session,
 };
@@ -118,21 +118,14 @@ impl LeaseManager {
         // The lease ends here first, even if the database's clock runs 10% faster.
         let valid =
             (Instant::now() + session.settings.lease * 9 / 10, session.env.clock.suspended());
-        let rows = session
-            .database
-            .query(
-                Use::Lease,
-                RENEW,
-                &[&session.id, &is_preferred, &self.lease_ms(), &shards, &terms],
-            )
-            .await?;
+        let values: [&dyn Parameter; 5] =
+            [&session.id, &is_preferred, &self.lease_ms(), &shards, &terms];
+        let rows = session.database.query(Use::Lease, RENEW, &values).await?;
         let mut granted = vec![None; before.len()];
         for row in rows {
             let n = row.try_get::<_, i32>(0)? as usize;
-            let (Some(known), stored) = (before.get(n), (number(&row, 2)?, Seq(number(&row, 3)?)))
-            else {
-                continue;
-            };
+            let stored = (number(&row, 2)?, Seq(number(&row, 3)?));
+            let Some(known) = before.get(n) else { continue };
             if session.observe(ShardId(n as u16), known.index, stored).is_ok() {
                 granted[n] = Some(Term(number(&row, 1)?));
             }
@@ -176,10 +169,8 @@ impl LeaseManager {
             };
             let (term, is_mine): (_, bool) = (Term(number(&row, 2)?), row.try_get(6)?);
             let stored = (number(&row, 3)?, Seq(number(&row, 4)?));
-            if before
-                .get(n)
-                .is_none_or(|it| session.observe(ShardId(n as u16), it.index, stored).is_err())
-            {
+            let Some(earlier) = before.get(n) else { continue };
+            if session.observe(ShardId(n as u16), earlier.index, stored).is_err() {
                 continue;
             }
             let mut view = session.view();

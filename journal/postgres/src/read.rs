@@ -28,10 +28,8 @@ pub(crate) async fn heads(
     const HEADS: &str = "SELECT * FROM $s.heads($1, $2, $3, $4)";
     let shards = column(entities, |it| i32::from(it.shard(session.settings.shards).0));
     let (kinds, keys) = (column(entities, EntityId::kind), column(entities, EntityId::key));
-    let rows = session
-        .database
-        .query(purpose, HEADS, &[&shards, &column(entities, digest), &kinds, &keys])
-        .await?;
+    let digests = column(entities, digest);
+    let rows = session.database.query(purpose, HEADS, &[&shards, &digests, &kinds, &keys]).await?;
     // An erased entity's -1 becomes `Seq::MAX`, as in `Head::ERASED`.
     let head = |row: &Row| {
         let deleted_to = Seq(number(row, 1)?);

@@ -9,14 +9,14 @@ use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 use super::{
     inbound, members, membership_query,
     promise::Ticks,
-    propose::Gate,
+    propose::{Gate, Proposals},
     recovery_query,
     registry::ReplicaRegistry,
     replica::{Replica, ReplicaParts},
     status::{GroupStatus, Role},
     wire::Beat,
 };
-use crate::{buggify::buggify, journal::Ownership, transport::Member};
+use crate::{buggify::buggify, journal::Ownership, log::group_log::GroupLog, transport::Member};
 
 /// How long a group may stay in joint consensus before the leader completes the change itself.
 const JOINT_CONSENSUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -98,10 +98,7 @@ impl Replica {
             let delay = match ownership {
                 // Wake up exactly when the lease expires, so that work that depends on it stops on
                 // time.
-                Ownership::Mine { .. } => {
-                    let metrics = self.raft.metrics();
-                    self.owns_for(&metrics.borrow_watched(), complete).min(tick)
-                }
+                Ownership::Mine { .. } => self.owns_for(&self.metrics(), complete).min(tick),
                 Ownership::Other { .. } if waiting_to_serve => tick / 25,
                 Ownership::Other { .. } => withheld.map_or(tick, |left| left.min(tick)),
             };
@@ -121,7 +118,7 @@ impl Replica {
             if is_asleep {
                 self.sleep.wake();
             }
-            if !changed || self.raft.metrics().borrow_watched().running_state.is_err() {
+            if !changed || self.metrics().running_state.is_err() {
                 return;
             }
             let before = std::mem::replace(&mut status, self.status());
@@ -228,10 +225,8 @@ impl Replica {
         let others = status.voters.iter().filter(|voter| **voter != self.me());
         let matched = others.map(|voter| status.replicated.get(voter).copied().flatten());
         // With no other voters, the leader's own disk is sufficient.
-        match matched.min() {
-            None => self.proposals.on_replicated_to_all(u64::MAX),
-            Some(Some(index)) => self.proposals.on_replicated_to_all(index),
-            Some(None) => {}
+        if let Some(index) = matched.min().unwrap_or(Some(u64::MAX)) {
+            self.proposals.on_replicated_to_all(index);
         }
     }
 }
@@ -267,14 +262,14 @@ impl Drop for Running {
 impl Actor for ReplicaActor {
     type Msg = ReplicaMessage;
     type State = Running;
-    type Arguments = (ReplicaParts, Arc<ReplicaRegistry>);
+    type Arguments = (ReplicaParts, GroupLog, Arc<Proposals>, Arc<ReplicaRegistry>);
 
     async fn pre_start(
         &self,
         myself: ActorRef<ReplicaMessage>,
-        (parts, registry): Self::Arguments,
+        (parts, log, proposals, registry): Self::Arguments,
     ) -> Result<Running, ActorProcessingErr> {
-        let replica = Replica::new(parts).await?;
+        let replica = Replica::new(parts, log, proposals).await?;
         let (inbox, requests) = mpsc::unbounded_channel();
         replica.peers.serve(replica.shard, inbox);
         let (watching, observers) = (replica.clone(), registry.clone());
@@ -283,16 +278,14 @@ impl Actor for ReplicaActor {
             // The actor may have stopped already.
             let _ = myself.cast(ReplicaMessage::Stopped);
         });
+        let propose = replica.proposals.clone().run(replica.raft.clone(), replica.sleep.clone());
         let tasks = vec![
             watch.abort_handle(),
             tokio::spawn(replica.clone().enable_elections()).abort_handle(),
             tokio::spawn(membership_query::watch(replica.clone())).abort_handle(),
             tokio::spawn(replica.clone().purge_after_splits()).abort_handle(),
             tokio::spawn(inbound::serve(replica.clone(), requests)).abort_handle(),
-            tokio::spawn(
-                replica.proposals.clone().run(replica.raft.clone(), replica.sleep.clone()),
-            )
-            .abort_handle(),
+            tokio::spawn(propose).abort_handle(),
         ];
         registry.started(replica.shard, replica.clone());
         Ok(Running { replica, registry, tasks })
@@ -304,12 +297,8 @@ impl Actor for ReplicaActor {
         ReplicaMessage::Stopped: ReplicaMessage,
         running: &mut Running,
     ) -> Result<(), ActorProcessingErr> {
-        let metrics = running.replica.raft.metrics();
-        let state = metrics.borrow_watched().running_state.clone();
-        Err(match state {
-            Err(error) => error.into(),
-            Ok(()) => "the Raft engine has stopped".into(),
-        })
+        running.replica.metrics().running_state.clone()?;
+        Err("the Raft engine has stopped".into())
     }
 
     async fn post_stop(

@@ -20,7 +20,7 @@ use tokio::{
 use super::{
     lagging::LaggingFollowers,
     peers::{CallError, Peers},
-    types::{Group, RaftLogId, RaftVote, StoredMembership, stored_membership, to_log_id},
+    types::{Group, RaftVote, SnapshotMeta, stored_membership, to_log_id},
     wire::{Call, GroupCut, Response},
 };
 use crate::{
@@ -49,6 +49,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A checkpoint that is to be sent or has been received. It is boxed because it determines the size
 /// of the messages that the engine passes around.
 pub(crate) struct CheckpointData(Box<CheckpointInner>);
+
+/// A checkpoint as the engine knows it.
+pub(crate) type Snapshot = SnapshotOf<Group, CheckpointData>;
 
 struct CheckpointInner {
     cut: Option<GroupCut>,
@@ -88,12 +91,12 @@ impl CheckpointData {
         Self(Box::new(CheckpointInner { cut: Some(cut), source: Source::Staged(Box::new(staged)) }))
     }
 
-    /// Returns the checkpoint's openraft metadata, or `None` if its membership is malformed.
-    pub(crate) fn meta(&self) -> Option<(Option<RaftLogId>, StoredMembership)> {
-        match &self.0.cut {
-            Some(cut) => Some((Some(to_log_id(cut.at)), stored_membership(&cut.members)?)),
-            None => Some((None, StoredMembership::default())),
-        }
+    /// Adds the checkpoint's openraft metadata. Returns `None` if its membership is malformed.
+    pub(crate) fn into_snapshot(self) -> Option<Snapshot> {
+        let cut = self.0.cut.as_ref();
+        let last_log_id = cut.map(|cut| to_log_id(cut.at));
+        let last_membership = stored_membership(cut.map_or(&None, |cut| &cut.members))?;
+        Some(Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: self })
     }
 
     /// Replaces the shard's local data with the received checkpoint.
@@ -116,7 +119,7 @@ pub(crate) async fn send(
     to: Member,
     shard: ShardId,
     vote: RaftVote,
-    snapshot: SnapshotOf<Group, CheckpointData>,
+    snapshot: Snapshot,
 ) -> Result<RaftVote, String> {
     let CheckpointInner { cut: Some(cut), source: Source::Local(log) } = *snapshot.snapshot.0
     else {
@@ -198,18 +201,10 @@ impl OutgoingCheckpoint<'_> {
             // Retain the entries after the cut for this member.
             self.lagging.matched(self.to.to_u64(), self.cut.at.index);
         }
-        match response {
-            Ok(Response::Rejected(reason)) => Err(Failure::Final(reason)),
-            Ok(response) => Ok(response),
-            Err(error) => Err(Failure::Link(error)),
+        match response.map_err(Failure::Link)? {
+            Response::Rejected(reason) => Err(Failure::Final(reason)),
+            response => Ok(response),
         }
-    }
-
-    /// Opens the image once the receiver has accepted the checkpoint.
-    async fn open(&mut self) -> Result<Image, JournalError> {
-        let (shard, to, at) = (self.shard, self.to, self.cut.at);
-        tracing::info!(shard = shard.0, %to, ?at, "sending a checkpoint");
-        self.log.image(at, self.cut.epoch).await
     }
 
     /// Sends the part of the checkpoint that the receiver does not have yet.
@@ -226,7 +221,11 @@ impl OutgoingCheckpoint<'_> {
             };
             let image = match self.image.take() {
                 Some(image) => image,
-                None => self.open().await?,
+                None => {
+                    let (shard, to) = (self.shard.0, self.to);
+                    tracing::info!(shard, %to, ?at, "sending a checkpoint");
+                    self.log.image(at, self.cut.epoch).await?
+                }
             };
             let seek_to = (seek || image.cursor() != cursor).then_some(cursor);
             let (back, chunk) = next_chunk(self.log, image, seek_to).await?;

@@ -1,21 +1,23 @@
 //! Handles the requests with which a leader sends a checkpoint to this replica.
 
 use bytes::Bytes;
-use openraft::alias::SnapshotOf;
 use tokio::time::Instant;
 
 use super::{
     checkpoint::{CheckpointData, Transfer},
     replica::Replica,
-    types::{Group, RaftVote, SnapshotMeta},
-    wire::{GroupCut, Response},
+    types::RaftVote,
+    wire::{GroupCut, Handled, Response},
 };
 use crate::{error::JournalError, log::format::entry::LogId, transport::Member};
 
-fn reject(replica: &Replica, began: Instant, error: &JournalError) -> Response {
+const NO_TRANSFER: &str = "no such checkpoint is being received";
+const STOPPING: &str = "the replica is shutting down";
+
+fn reject(replica: &Replica, began: Instant, error: JournalError) -> Handled {
     tracing::warn!(shard = replica.shard.0, %error, "failed to receive a checkpoint");
-    replica.log.record_checkpoint_failure(error, began.elapsed());
-    Response::Rejected(error.to_string())
+    replica.log.record_checkpoint_failure(&error, began.elapsed());
+    Err(error.into())
 }
 
 /// Returns whether the local log already reaches a checkpoint's cut.
@@ -34,97 +36,77 @@ pub(crate) async fn begin(
     from: Member,
     vote: RaftVote,
     cut: GroupCut,
-) -> Response {
+) -> Handled {
     let at = cut.at;
     let mut open = replica.receiving.0.lock().await;
     // A partial checkpoint is useless once its entries have arrived.
     drop(open.take_if(|open| is_covered_by_log(replica, open.cut.at)));
     if is_covered_by_log(replica, at) {
-        return Response::Installed(vote);
+        return Ok(Response::Installed(vote));
     }
     if let Some(open) = open.as_mut()
         && (open.from, open.cut.at) == (from, at)
     {
         open.used = Instant::now();
-        return Response::Cursor(open.checkpoint_receiver.cursor());
+        return Ok(Response::Cursor(open.checkpoint_receiver.cursor()));
     }
     // Discard any earlier partial checkpoint first.
     *open = None;
-    if let Err(error) = super::checkpoint::admit(&replica.log, &cut).await {
-        return Response::Rejected(error.to_string());
-    }
-    let Some(permit) = replica.log.acquire_checkpoint_permit().await else {
-        return Response::Rejected(
-            "disk space is low and other checkpoints are ahead of this one".into(),
-        );
-    };
+    super::checkpoint::admit(&replica.log, &cut).await?;
+    let permit = replica.log.acquire_checkpoint_permit().await;
+    let permit = permit.ok_or("disk space is low and other checkpoints are ahead of this one")?;
     tracing::info!(shard = replica.shard.0, %from, ?at, "receiving a checkpoint");
     let began = Instant::now();
     match replica.log.checkpoint_receiver(at, cut.epoch) {
         Ok(checkpoint_receiver) => {
             let cursor = checkpoint_receiver.cursor();
             *open = Some(Transfer { from, cut, checkpoint_receiver, permit, began, used: began });
-            Response::Cursor(cursor)
+            Ok(Response::Cursor(cursor))
         }
-        Err(error) => reject(replica, began, &error),
+        Err(error) => reject(replica, began, error),
     }
 }
 
 /// Handles a checkpoint chunk.
-pub(crate) async fn chunk(replica: &Replica, from: Member, at: LogId, bytes: Bytes) -> Response {
+pub(crate) async fn chunk(replica: &Replica, from: Member, at: LogId, bytes: Bytes) -> Handled {
     let mut slot = replica.receiving.0.lock().await;
-    let Some(mut open) = slot.take_if(|open| (open.from, open.cut.at) == (from, at)) else {
-        return Response::Rejected("no such checkpoint is being received".into());
-    };
+    let mut open = slot.take_if(|it| (it.from, it.cut.at) == (from, at)).ok_or(NO_TRANSFER)?;
     let job = move || {
         let taken = open.checkpoint_receiver.take(&bytes);
         (open, taken)
     };
-    match replica.log.env().offload(job).await {
+    match replica.log.env().offload(job).await.ok_or(STOPPING)? {
         // A delayed duplicate chunk is ignored, and the data received so far is kept.
-        Some((open, Ok(()) | Err(JournalError::Unavailable { .. }))) => {
+        (open, Ok(()) | Err(JournalError::Unavailable { .. })) => {
             let cursor = open.checkpoint_receiver.cursor();
             *slot = Some(Transfer { used: Instant::now(), ..open });
-            Response::Cursor(cursor)
+            Ok(Response::Cursor(cursor))
         }
-        Some((open, Err(error))) => reject(replica, open.began, &error),
-        None => Response::Rejected("the replica is shutting down".into()),
+        (open, Err(error)) => reject(replica, open.began, error),
     }
 }
 
 /// Handles the end of a checkpoint by installing it.
-pub(crate) async fn end(replica: &Replica, from: Member, vote: RaftVote, at: LogId) -> Response {
+pub(crate) async fn end(replica: &Replica, from: Member, vote: RaftVote, at: LogId) -> Handled {
     let mut slot = replica.receiving.0.lock().await;
-    let Some(open) = slot.take_if(|open| (open.from, open.cut.at) == (from, at)) else {
-        return Response::Rejected("no such checkpoint is being received".into());
-    };
+    let open = slot.take_if(|it| (it.from, it.cut.at) == (from, at)).ok_or(NO_TRANSFER)?;
     if is_covered_by_log(replica, at) {
-        return Response::Installed(vote);
+        return Ok(Response::Installed(vote));
     }
     // Hold the permit until the checkpoint is installed.
     let Transfer { cut, checkpoint_receiver, began, permit: _permit, .. } = open;
     let members = cut.members.clone();
     // Entries that are on their way to the engine may arrive before the checkpoint.
     let finish = move || checkpoint_receiver.finish(members);
-    let staged = match replica.log.env().offload(finish).await {
-        Some(Ok(staged)) => staged,
-        Some(Err(error)) => return reject(replica, began, &error),
-        None => return Response::Rejected("the replica is shutting down".into()),
+    let staged = match replica.log.env().offload(finish).await.ok_or(STOPPING)? {
+        Ok(staged) => staged,
+        Err(error) => return reject(replica, began, error),
     };
-    let content = CheckpointData::staged(cut, staged);
-    let Some((last_log_id, last_membership)) = content.meta() else {
-        return Response::Rejected("the checkpoint has a malformed membership".into());
-    };
-    let meta = SnapshotMeta { last_log_id, last_membership };
-    let snapshot = SnapshotOf::<Group, CheckpointData> { meta, snapshot: content };
-    let vote = match replica.raft.install_full_snapshot(vote, snapshot).await {
-        Ok(response) => response.vote,
-        Err(error) => return Response::Rejected(error.to_string()),
-    };
+    let snapshot = CheckpointData::staged(cut, staged).into_snapshot();
+    let snapshot = snapshot.ok_or("the checkpoint has a malformed membership")?;
+    let vote = replica.raft.install_full_snapshot(vote, snapshot).await?.vote;
     // The engine skips a checkpoint whose entries it knows to be committed, and then responds
     // without waiting for them to be durable.
-    match replica.log.flushed().await {
-        Ok(()) => Response::Installed(vote),
-        Err(error) => Response::Rejected(error.to_string()),
-    }
+    replica.log.flushed().await?;
+    Ok(Response::Installed(vote))
 }

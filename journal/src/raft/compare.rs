@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     digest_wire::{DigestRequest, DigestResponse},
     replica::Replica,
-    wire::{Call, Response},
+    wire::{Call, Handled, Response},
 };
 use crate::{
     error::JournalError,
@@ -34,21 +34,15 @@ const TIMEOUTS: [Duration; 3] =
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Responds to another replica's request for a digest.
-pub(crate) async fn reply(log: &GroupLog, request: DigestRequest) -> Response {
+pub(crate) async fn reply(log: &GroupLog, request: DigestRequest) -> Handled {
     let applied = async {
         while log.state().applied.is_none_or(|id| id.index < request.index) {
             sleep(CATCH_UP.1).await;
         }
     };
-    if timeout(CATCH_UP.0, applied).await.is_err() {
-        return Response::Rejected("the replica has not applied enough entries".into());
-    }
-    match log.digest(request.index, request.from).await {
-        Ok((digest, pause)) => {
-            Response::Digest(DigestResponse { digest, pause_ms: pause.as_millis() as u64 })
-        }
-        Err(error) => Response::Rejected(error.to_string()),
-    }
+    timeout(CATCH_UP.0, applied).await.map_err(|_| "the replica has not applied enough entries")?;
+    let (digest, pause) = log.digest(request.index, request.from).await?;
+    Ok(Response::Digest(DigestResponse { digest, pause_ms: pause.as_millis() as u64 }))
 }
 
 /// The reason that a comparison is incomplete.

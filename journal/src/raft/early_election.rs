@@ -25,7 +25,7 @@ use super::{
     recovery_query::log_end,
     replica::Replica,
     types::{Group, RaftLogId, RaftVote},
-    wire::{Call, Response},
+    wire::{Call, Handled, Response},
 };
 use crate::transport::Member;
 
@@ -97,13 +97,10 @@ pub(crate) async fn attempt(replica: Arc<Replica>, vote: RaftVote) {
 }
 
 /// Responds to a candidate's poll, or to its request for a vote.
-pub(crate) async fn reply(replica: &Replica, request: VoteRequest<Group>) -> Response {
+pub(crate) async fn reply(replica: &Replica, request: VoteRequest<Group>) -> Handled {
     let is_poll = !request.leadership_transfer;
     let is_silent = is_poll && outwait_promise(replica).await;
-    let end = match log_end(replica).await {
-        Ok(end) => end,
-        Err(error) => return Response::Rejected(error.to_string()),
-    };
+    let end = log_end(replica).await?;
     let (me, candidate) = (replica.me(), Member::from_u64(request.vote.leader_id.voted_for));
     let follows_same_leader = end.vote.committed
         && end.vote.leader_id.term + 1 == request.vote.leader_id.term
@@ -112,10 +109,7 @@ pub(crate) async fn reply(replica: &Replica, request: VoteRequest<Group>) -> Res
     if is_poll || !follows_same_leader || !replica.promise.may_vote(Length::Short) {
         let is_better = rank(replica, request.last_log_id, candidate) > rank(replica, end.last, me);
         let agrees = is_silent && follows_same_leader && is_better;
-        return Response::Vote(VoteResponse::new(end.vote, end.last, agrees));
+        return Ok(Response::Vote(VoteResponse::new(end.vote, end.last, agrees)));
     }
-    match replica.raft.vote(request).await {
-        Ok(response) => Response::Vote(response),
-        Err(error) => Response::Rejected(error.to_string()),
-    }
+    Ok(Response::Vote(replica.raft.vote(request).await?))
 }

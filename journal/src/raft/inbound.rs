@@ -13,15 +13,14 @@ use tokio::{
 
 use super::{
     checkpoint, checkpoint_receive, early_election, membership_query,
-    network::stream_result,
     peers::Inbound,
     promise::Length,
     recovery_query,
     replica::Replica,
     types::{Group, to_log_id},
-    wire::{self, AppendResult, Call, Kind, Response},
+    wire::{self, AppendResult, Call, Handled, Kind, Response},
 };
-use crate::id::Term;
+use crate::{id::Term, transport::Member};
 
 /// Serves requests concurrently. Entries reach the engine in the order in which they arrived.
 pub(crate) async fn serve(replica: Arc<Replica>, mut inbox: mpsc::UnboundedReceiver<Inbound>) {
@@ -44,17 +43,16 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut inbox: mpsc::UnboundedRecei
 
 async fn handle(replica: &Replica, request: Inbound) {
     match request.header.kind {
-        Kind::Call => match Call::decode(&request.body) {
-            Some(call) => {
-                let class = call.class();
-                let response = reply(replica, &request, call).await;
-                replica.peers.reply(&request, class, &response);
-            }
-            None => {
-                tracing::error!(from = %request.from, "received a malformed request from a \
-                                                       replica")
-            }
-        },
+        Kind::Call => {
+            let Some(call) = Call::decode(&request.body) else {
+                let from = request.from;
+                return tracing::error!(%from, "received a malformed request from a replica");
+            };
+            let class = call.class();
+            let handled = reply(replica, request.from, call).await;
+            let response = handled.unwrap_or_else(|error| Response::Rejected(error.to_string()));
+            replica.peers.reply(&request, class, &response);
+        }
         Kind::Response => {
             // Votes are the only unsolicited responses.
             if let Some(Response::Vote(vote)) = Response::decode(&request.body) {
@@ -113,7 +111,7 @@ async fn take(
         response
     };
     let response = response.ok()?;
-    let result = stream_result(response, prev, last);
+    let result = response.into_stream_result(prev, last);
     if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
         replica.promise.follow(renewal, &vote);
         replica.membership_check.contacted();
@@ -133,33 +131,27 @@ fn may_vote(replica: &Replica, request: &VoteRequest<Group>) -> bool {
     true
 }
 
-async fn refuse(replica: &Replica) -> Response {
-    match recovery_query::log_end(replica).await {
-        Ok(end) => Response::Vote(VoteResponse::new(end.vote, end.last, false)),
-        Err(error) => Response::Rejected(error.to_string()),
-    }
+async fn refuse(replica: &Replica) -> Handled {
+    let end = recovery_query::log_end(replica).await?;
+    Ok(Response::Vote(VoteResponse::new(end.vote, end.last, false)))
 }
 
-async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
+async fn reply(replica: &Replica, sender: Member, call: Call) -> Handled {
     let raft = &replica.raft;
-    match call {
-        Call::Vote(_) | Call::PreVote(_) | Call::EarlyElection(_) if replica.is_vote_blocked() => {
-            Response::Rejected(
-                "the replica has just restarted, and a leader's lease may still depend on it"
-                    .into(),
-            )
+    if let Call::Vote(vote) | Call::PreVote(vote) | Call::EarlyElection(vote) = &call {
+        if replica.is_vote_blocked() {
+            let why = "the replica has just restarted, and a leader's lease may still depend on it";
+            return Err(why.into());
         }
-        Call::Vote(vote) | Call::PreVote(vote) | Call::EarlyElection(vote)
-            if vote.last_log_id < replica.log.vote_floor().map(to_log_id) =>
-        {
-            Response::Rejected("the candidate lacks entries that this node has dropped".into())
+        if vote.last_log_id < replica.log.vote_floor().map(to_log_id) {
+            return Err("the candidate lacks entries that this node has dropped".into());
         }
-        Call::Vote(vote) | Call::PreVote(vote) | Call::EarlyElection(vote)
-            if !replica.recovery.may_vote(request.from, vote.last_log_id) =>
-        {
+        if !replica.recovery.may_vote(sender, vote.last_log_id) {
             // Refuse with a regular response, because another recovering replica may be asking.
-            refuse(replica).await
+            return refuse(replica).await;
         }
+    }
+    match call {
         Call::Vote(vote) if !may_vote(replica, &vote) => refuse(replica).await,
         Call::PreVote(_)
             if replica.is_supported() || !replica.promise.remaining(Length::Full).is_zero() =>
@@ -167,54 +159,42 @@ async fn reply(replica: &Replica, request: &Inbound, call: Call) -> Response {
             refuse(replica).await
         }
         Call::EarlyElection(vote) => early_election::reply(replica, vote).await,
-        Call::Beats(_) => Response::Rejected("beats are not addressed to a replica".into()),
+        Call::Beats(_) => Err("beats are not addressed to a replica".into()),
         Call::Transfer { .. } | Call::CheckpointBegin { .. }
-            if !replica.recovery.may_follow(request.from) =>
+            if !replica.recovery.may_follow(sender) =>
         {
-            Response::Rejected("the replica is recovering from a discarded log tail".into())
+            Err("the replica is recovering from a discarded log tail".into())
         }
-        Call::LogEnd => match recovery_query::log_end(replica).await {
-            Ok(end) => Response::LogEnd(end),
-            Err(error) => Response::Rejected(error.to_string()),
-        },
-        Call::Vote(vote) => match raft.vote(vote).await {
-            Ok(response) => Response::Vote(response),
-            Err(error) => Response::Rejected(error.to_string()),
-        },
-        Call::PreVote(vote) => match raft.pre_vote(vote).await {
-            Ok(response) => Response::Vote(response),
-            Err(error) => Response::Rejected(error.to_string()),
-        },
+        Call::LogEnd => Ok(Response::LogEnd(recovery_query::log_end(replica).await?)),
+        Call::Vote(vote) => Ok(Response::Vote(raft.vote(vote).await?)),
+        Call::PreVote(vote) => Ok(Response::Vote(raft.pre_vote(vote).await?)),
         Call::Transfer { from, to, last } => {
             replica.promise.release(&from, to == replica.me().to_u64());
-            let transfer = TransferLeaderRequest::new(from, to, last);
-            match raft.handle_transfer_leader(transfer).await {
-                Ok(Ok(())) => Response::Done,
-                Ok(Err(error)) => Response::Rejected(error.to_string()),
-                Err(error) => Response::Rejected(error.to_string()),
-            }
+            raft.handle_transfer_leader(TransferLeaderRequest::new(from, to, last)).await??;
+            Ok(Response::Done)
         }
-        Call::ReadIndex => match replica.leader_read().await {
-            Ok((read, _)) => Response::ReadIndex(Some(*read.read_log_id().log_id())),
-            Err(error) => Response::Rejected(error.to_string()),
-        },
+        Call::ReadIndex => {
+            let (read, _) = replica.leader_read().await?;
+            Ok(Response::ReadIndex(Some(*read.read_log_id().log_id())))
+        }
         Call::CheckpointBegin { vote, cut } => {
-            checkpoint_receive::begin(replica, request.from, vote, cut).await
+            checkpoint_receive::begin(replica, sender, vote, cut).await
         }
         Call::CheckpointChunk { at, bytes } => {
-            checkpoint_receive::chunk(replica, request.from, at, bytes).await
+            checkpoint_receive::chunk(replica, sender, at, bytes).await
         }
         Call::CheckpointEnd { vote, at } => {
-            checkpoint_receive::end(replica, request.from, vote, at).await
+            checkpoint_receive::end(replica, sender, vote, at).await
         }
         Call::Digest(asked) => super::compare::reply(&replica.log, asked).await,
-        Call::RepairBegin => checkpoint::cut(&replica.log).map_or_else(
-            || Response::Rejected("no entries have been applied yet".into()),
-            Response::Cut,
-        ),
+        Call::RepairBegin => {
+            let cut = checkpoint::cut(&replica.log).ok_or("no entries have been applied yet")?;
+            Ok(Response::Cut(cut))
+        }
         Call::RepairChunk { at, epoch, cursor } => {
-            let cut = (at, Term(epoch));
-            replica.repair_source.chunk(&replica.log, request.from, cut, cursor).await
+            let chunk =
+                replica.repair_source.chunk(&replica.log, sender, (at, Term(epoch)), cursor);
+            Ok(Response::Chunk(chunk.await?))
         }
         Call::Members => membership_query::reply(replica),
     }

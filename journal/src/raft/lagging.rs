@@ -14,12 +14,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
 use tokio::time::Instant;
 
+use super::locks::lock;
 use crate::transport::Member;
 
 /// No entries are retained for a member that has been silent for this long. The timeout is longer
@@ -50,36 +51,32 @@ struct State {
 }
 
 impl LaggingFollowers {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that a member has the log up to `last`. Returns `false` if it is too far behind to
     /// be sent the next entries.
     pub(crate) fn matched(&self, member: u64, last: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.matched.insert(member, (last, Instant::now()));
         last >= state.released
     }
 
     /// Records that another `bytes` bytes of a checkpoint were sent to a member.
     pub(crate) fn sent(&self, member: Member, bytes: usize) {
-        *self.lock().copied.entry(member).or_default() += bytes as u64;
+        *lock(&self.0).copied.entry(member).or_default() += bytes as u64;
     }
 
     /// Records that a member's checkpoint transfer has ended.
     pub(crate) fn checkpoint_finished(&self, member: Member) {
-        self.lock().copied.remove(&member);
+        lock(&self.0).copied.remove(&member);
     }
 
     /// Returns the members that are receiving a checkpoint, with the bytes sent to each.
     pub(crate) fn copied(&self) -> BTreeMap<Member, u64> {
-        self.lock().copied.clone()
+        lock(&self.0).copied.clone()
     }
 
     /// Records that a member has acknowledged the log of the leader of `term` up to `last`.
     pub(crate) fn record_ack(&self, member: Member, term: u64, last: u64) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         let known = state.acknowledged.entry(member).or_default();
         *known = (*known).max((term, last));
     }
@@ -87,7 +84,7 @@ impl LaggingFollowers {
     /// Records that a member lacks an entry from the leader of `term`. Returns `true` if it had
     /// acknowledged that entry.
     pub(crate) fn record_missing(&self, member: Member, term: u64, at: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         let known = state.acknowledged.get(&member);
         let lost_writes = known.is_some_and(|(of, last)| *of == term && at <= *last);
         if lost_writes {
@@ -100,21 +97,21 @@ impl LaggingFollowers {
 
     /// Forgets the acknowledgements of all other members.
     pub(crate) fn retain(&self, is_member: impl Fn(&Member) -> bool) {
-        let mut others: Vec<_> = self.lock().acknowledged.keys().copied().collect();
+        let mut others: Vec<_> = lock(&self.0).acknowledged.keys().copied().collect();
         others.retain(|member| !is_member(member));
-        self.lock().acknowledged.retain(|member, _| !others.contains(member));
+        lock(&self.0).acknowledged.retain(|member, _| !others.contains(member));
     }
 
     /// Returns the members that have lost acknowledged entries since this replica started.
     pub(crate) fn forgetful(&self) -> BTreeSet<Member> {
-        self.lock().forgetful.clone()
+        lock(&self.0).forgetful.clone()
     }
 
     /// Returns the highest index that all live members selected by `is_member` have reached, or
     /// `None` if there are no such members.
     pub(crate) fn reached(&self, is_member: impl Fn(u64) -> bool) -> Option<u64> {
         let matched = {
-            let mut state = self.lock();
+            let mut state = lock(&self.0);
             state.matched.retain(|_, (_, at)| at.elapsed() < SILENCE_TIMEOUT);
             state.matched.clone()
         };
@@ -124,7 +121,7 @@ impl LaggingFollowers {
 
     /// Stops retaining entries up to `upto` for lagging members, because the log needs the space.
     pub(crate) fn release(&self, upto: u64) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.released = upto.max(state.released);
     }
 }
@@ -158,7 +155,7 @@ mod tests {
         let is_unlocked = || lagging.0.try_lock().is_ok();
         assert_eq!(lagging.reached(|_| is_unlocked()), Some(70));
         lagging.retain(|_| is_unlocked());
-        assert_eq!(lagging.lock().acknowledged.len(), 1);
+        assert_eq!(lock(&lagging.0).acknowledged.len(), 1);
     }
 
     #[test]

@@ -30,7 +30,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -41,7 +41,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{promise::Length, status::Timing, types::RaftMembership};
+use super::{locks::lock, promise::Length, status::Timing, types::RaftMembership};
 use crate::env::Clock;
 
 /// The acknowledgements that a replica has received as leader, and the lease derived from them.
@@ -105,19 +105,13 @@ impl Lease {
     }
 
     fn was_suspended_since(&self, at: Instant) -> bool {
-        self.suspends.as_ref().is_some_and(|suspends| {
-            suspends.lock().unwrap_or_else(PoisonError::into_inner).any_since(at)
-        })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Acks> {
-        self.acks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.suspends.as_ref().is_some_and(|suspends| lock(suspends).any_since(at))
     }
 
     /// Records that a member acknowledged a request that this replica sent at `sent` as the leader
     /// of `term`.
     pub(crate) fn acked(&self, term: u64, by: u64, sent: Instant) {
-        let mut acks = self.lock();
+        let mut acks = lock(&self.acks);
         if term > acks.term {
             *acks = Acks { term, sent: BTreeMap::new() };
         }
@@ -138,7 +132,7 @@ impl Lease {
     /// replica in `term`. Returns `None` if this replica is not a voter, because the voters then do
     /// not wait for it.
     pub(crate) fn seen_by_quorum(&self, term: u64, members: &RaftMembership) -> Option<Instant> {
-        let acks = self.lock();
+        let acks = lock(&self.acks);
         let nothing = BTreeMap::new();
         let sent = if acks.term == term { &acks.sent } else { &nothing };
         let now = Instant::now();
@@ -171,20 +165,16 @@ impl Lease {
 
 /// Cached reads; see the module documentation.
 impl Lease {
-    fn cached(&self) -> MutexGuard<'_, CachedLease> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the cache generation to pass to [`cache`](Self::cache). Call this before validating
     /// the lease.
     pub(crate) fn generation(&self) -> u64 {
-        self.cached().generation
+        lock(&self.cached).generation
     }
 
     /// Caches a validated lease, unless it was invalidated in the meantime. Everything committed
     /// before the read must have been applied locally.
     pub(crate) fn cache(&self, seen_by_quorum: Option<Instant>, generation: u64) {
-        let mut cached = self.cached();
+        let mut cached = lock(&self.cached);
         if cached.generation == generation {
             cached.seen = cached.seen.max(seen_by_quorum);
         }
@@ -192,14 +182,14 @@ impl Lease {
 
     /// Invalidates the cached lease, because another leader may be elected from now on.
     pub(crate) fn invalidate(&self) {
-        let mut cached = self.cached();
+        let mut cached = lock(&self.cached);
         cached.generation += 1;
         cached.seen = None;
     }
 
     /// Returns whether the lease cached by earlier reads is still valid.
     pub(crate) fn is_cached_lease_valid(&self, others_ms: u64) -> bool {
-        let seen = self.cached().seen;
+        let seen = lock(&self.cached).seen;
         self.holds(seen, others_ms)
     }
 }
@@ -240,17 +230,13 @@ impl LeaseLimit {
 
 #[cfg(test)]
 mod tests {
-    use openraft::EmptyNode;
-
     use super::*;
 
     const TIMING: Timing = Timing { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 300 };
 
     fn members(configs: &[&[u64]]) -> RaftMembership {
-        let nodes: BTreeMap<_, _> =
-            configs.iter().flat_map(|voters| voters.iter().map(|id| (*id, EmptyNode {}))).collect();
         let configs = configs.iter().map(|voters| voters.iter().copied().collect()).collect();
-        RaftMembership::new(configs, nodes).expect("members")
+        RaftMembership::new_with_defaults(configs, [])
     }
 
     fn ms(ms: u64) -> Duration {
@@ -260,25 +246,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lease_starts_when_acknowledged_requests_were_sent() {
         let (lease, five) = (Lease::new(1, TIMING), members(&[&[1, 2, 3, 4, 5]]));
+        let seen = || lease.seen_by_quorum(7, &five);
         let start = Instant::now();
         tokio::time::advance(ms(100)).await;
         lease.acked(7, 2, start);
-        assert_eq!(lease.seen_by_quorum(7, &five), None, "two of five");
+        assert_eq!(seen(), None, "two of five");
         lease.acked(7, 3, start + ms(20));
         lease.acked(7, 9, start + ms(90));
-        assert_eq!(lease.seen_by_quorum(7, &five), Some(start), "a non-voter does not count");
+        assert_eq!(seen(), Some(start), "a non-voter does not count");
         lease.acked(7, 2, start + ms(50));
         lease.acked(7, 2, start + ms(10));
-        assert_eq!(lease.seen_by_quorum(7, &five), Some(start + ms(20)));
+        assert_eq!(seen(), Some(start + ms(20)));
         tokio::time::advance(ms(9)).await;
-        assert!(lease.holds(lease.seen_by_quorum(7, &five), u64::MAX));
-        assert!(
-            !lease.holds(lease.seen_by_quorum(7, &five), 290),
-            "another member has a shorter election timeout"
-        );
+        assert!(lease.holds(seen(), u64::MAX));
+        assert!(!lease.holds(seen(), 290), "another member has a shorter election timeout");
         tokio::time::advance(ms(1)).await;
-        assert!(!lease.holds(lease.seen_by_quorum(7, &five), u64::MAX), "90 ms after it was sent");
-        let owns_for = lease.remaining(Length::Full, lease.seen_by_quorum(7, &five), u64::MAX);
+        assert!(!lease.holds(seen(), u64::MAX), "90 ms after it was sent");
+        let owns_for = lease.remaining(Length::Full, seen(), u64::MAX);
         assert_eq!(owns_for, ms(180));
     }
 
@@ -288,24 +272,16 @@ mod tests {
         let start = Instant::now();
         tokio::time::advance(ms(10)).await;
         let now = Instant::now();
-        assert_eq!(lease.seen_by_quorum(7, &members(&[&[1]])), Some(now), "alone");
+        let seen = |configs: &[&[u64]]| lease.seen_by_quorum(7, &members(configs));
+        assert_eq!(seen(&[&[1]]), Some(now), "alone");
         lease.acked(7, 2, start + ms(5));
-        let joint = members(&[&[1, 2, 3], &[1, 4, 5]]);
-        assert_eq!(lease.seen_by_quorum(7, &joint), None);
+        let joint: &[&[u64]] = &[&[1, 2, 3], &[1, 4, 5]];
+        assert_eq!(seen(joint), None);
         lease.acked(7, 4, start);
-        assert_eq!(lease.seen_by_quorum(7, &joint), Some(start));
-        assert_eq!(
-            lease.seen_by_quorum(7, &members(&[&[2, 4]])),
-            None,
-            "the leader is not a voter"
-        );
-        let leaving = members(&[&[1, 2], &[2]]);
-        assert_eq!(
-            lease.seen_by_quorum(7, &leaving),
-            Some(start + ms(5)),
-            "the leader is still a voter"
-        );
-        assert_eq!(lease.seen_by_quorum(7, &members(&[&[1, 2], &[3]])), None);
+        assert_eq!(seen(joint), Some(start));
+        assert_eq!(seen(&[&[2, 4]]), None, "the leader is not a voter");
+        assert_eq!(seen(&[&[1, 2], &[2]]), Some(start + ms(5)), "the leader is still a voter");
+        assert_eq!(seen(&[&[1, 2], &[3]]), None);
     }
 
     #[tokio::test(start_paused = true)]

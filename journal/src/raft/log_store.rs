@@ -4,7 +4,7 @@ use std::{
     fmt::Debug,
     io,
     ops::RangeBounds,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use openraft::{
@@ -19,10 +19,11 @@ use tokio::{
 
 use super::{
     lease::Lease,
+    locks::lock,
     propose::Proposals,
     types::{
-        Group, RaftEntry, RaftLogId, RaftVote, decode_vote, encode_vote, from_entry, from_log_id,
-        to_entry, to_log_id,
+        Group, RaftEntry, RaftLogId, RaftVote, callback, decode_vote, encode_vote, from_entry,
+        from_log_id, to_entry, to_log_id,
     },
 };
 use crate::{
@@ -32,6 +33,7 @@ use crate::{
         format::entry::{Body, Entry},
         group_log::GroupLog,
     },
+    transport::Member,
 };
 
 /// Maximum bytes of entries per read, and therefore per message to a follower.
@@ -83,15 +85,24 @@ impl Store {
     /// empty result, the engine would assume that they had been applied.
     async fn read(&self, from: u64, to: u64) -> Result<Vec<RaftEntry>, io::Error> {
         let read = self.log.read(from, to, READ_BYTES).await;
-        let entries = read.map_err(|error| {
-            self.damage_reporter.report(self.log.shard(), &error);
-            to_io(error)
-        })?;
+        let report = |error: &JournalError| self.damage_reporter.report(self.log.shard(), error);
+        let entries = read.inspect_err(report).map_err(to_io)?;
         if entries.is_empty() {
             self.log.check_open().map_err(to_io)?;
         }
-        to_entries(entries)
+        entries.into_iter().map(|entry| to_entry(entry).ok_or_else(|| malformed("entry"))).collect()
     }
+}
+
+/// Durably stores a vote for `me` in `term`, while no engine runs. The write is queued at once.
+pub(super) fn save_own_vote(
+    log: &GroupLog,
+    me: Member,
+    term: u64,
+) -> impl Future<Output = Result<(), JournalError>> {
+    let (done, saved) = callback();
+    log.save_vote(encode_vote(&RaftVote::new(term, me.to_u64())), done);
+    saved
 }
 
 pub(crate) fn to_io(error: JournalError) -> io::Error {
@@ -123,14 +134,8 @@ impl DamageReporter {
     }
 }
 
-fn malformed(what: &str) -> io::Error {
+pub(super) fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the log contains a malformed {what}"))
-}
-
-fn to_entries(entries: Vec<Entry>) -> Result<Vec<RaftEntry>, io::Error> {
-    let entries =
-        entries.into_iter().map(|entry| to_entry(entry).ok_or_else(|| malformed("entry")));
-    entries.collect()
 }
 
 impl RaftLogReader<Group> for Store {
@@ -165,7 +170,7 @@ impl RaftLogReader<Group> for Store {
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
-        if let Some(saved) = *self.saved.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(saved) = *lock(&self.saved) {
             return Ok(Some(saved));
         }
         let vote = self.log.state().vote;
@@ -208,9 +213,8 @@ impl RaftLogStorage<Group> for Store {
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         self.lease.invalidate();
         let (tx, rx) = oneshot::channel();
-        let done = move |result| drop(tx.send(result));
-        self.log.save_vote(encode_vote(vote), Box::new(done));
-        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
+        self.log.save_vote(encode_vote(vote), Box::new(move |result| drop(tx.send(result))));
+        *lock(&self.saved) = Some(*vote);
         if planted!(VoteNotSynced) {
             return Ok(());
         }

@@ -14,10 +14,11 @@ use openraft::{
 use tokio::time::Instant;
 
 use super::{
+    log_store::save_own_vote,
     replica::Replica,
     types::{
-        Group, RaftMembership, RaftVote, decode_vote, encode_membership, encode_vote, members,
-        stored_membership,
+        Group, RaftMembership, RaftVote, callback, decode_vote, encode_membership, members,
+        sole_voter, stored_membership,
     },
     wire::Response,
 };
@@ -79,10 +80,9 @@ async fn now(replica: &Replica) -> Result<(RaftMembership, bool), Fatal<Group>> 
 
 /// Returns the group's voters. During a change, this includes both the old and the new ones.
 pub(crate) async fn voters(replica: &Replica) -> Result<BTreeSet<Member>, JournalError> {
-    match now(replica).await {
-        Ok((found, _)) => Ok(members(found.voter_ids())),
-        Err(fatal) => Err(JournalError::Failed { cause: fatal.to_string() }),
-    }
+    let found =
+        now(replica).await.map_err(|fatal| JournalError::Failed { cause: fatal.to_string() });
+    Ok(members(found?.0.voter_ids()))
 }
 
 /// Creates a new group.
@@ -277,8 +277,7 @@ pub(crate) async fn transfer(replica: &Replica, to: Member) -> Result<(), Journa
 /// flight and the successor must have the whole log. Returns `false` if that is not yet the case.
 async fn vote_for(replica: &Replica, to: Member) -> bool {
     let request = {
-        let metrics = replica.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = replica.metrics();
         let last = metrics.last_applied;
         let has = metrics.replication.as_ref().and_then(|others| others.get(&to.to_u64()));
         if last.map(|id| id.index) != metrics.last_log_index || has != Some(&last) {
@@ -304,9 +303,7 @@ async fn vote_for(replica: &Replica, to: Member) -> bool {
 /// it.
 pub(crate) fn left(log: &std::sync::Arc<NodeLog>, me: Member) -> Vec<ShardId> {
     let is_left = |shard: &ShardId| {
-        let Some(stored) = stored_membership(&log.group(*shard).state().membership) else {
-            return false;
-        };
+        let stored = stored_membership(&log.group(*shard).state().membership).unwrap_or_default();
         let newest = stored.membership().get_joint_config().last();
         newest.is_some_and(|voters| !voters.contains(&me.to_u64()))
     };
@@ -328,32 +325,21 @@ pub(crate) async fn force_single_voter(
             // nothing else. Reset it, because the engine does not initialize a group that has a
             // vote, and the shard would never get a leader.
             if state.vote.is_some() {
-                let (done, saved) = tokio::sync::oneshot::channel();
-                let empty_vote = encode_vote(&RaftVote::new(0, me.to_u64()));
-                group.save_vote(empty_vote, Box::new(move |r| drop(done.send(r))));
-                saved.await.unwrap_or(Err(JournalError::Closed))?;
+                save_own_vote(&group, me, 0).await?;
             }
             continue;
         };
         let promised = state.vote.as_deref().and_then(decode_vote);
         let term = promised.map_or(0, |vote| vote.leader_id.term).max(last.term) + SKIPPED_TERMS;
-        let vote = RaftVote::new(term, me.to_u64());
-        let members = openraft::Membership::<u64, EmptyNode>::new(
-            vec![BTreeSet::from([me.to_u64()])],
-            BTreeMap::from([(me.to_u64(), EmptyNode {})]),
-        )
-        .map_err(|error| membership_error(ShardId(n), error))?;
         let entry = Entry {
             id: LogId { term, index: last.index + 1 },
-            body: Body::Membership(encode_membership(&members)),
+            body: Body::Membership(encode_membership(&sole_voter(me))),
         };
-        let (vote_done, vote_saved) = tokio::sync::oneshot::channel();
-        group.save_vote(encode_vote(&vote), Box::new(move |r| drop(vote_done.send(r))));
-        let (done, appended) = tokio::sync::oneshot::channel();
-        group.append(vec![entry], Box::new(move |r| drop(done.send(r))));
-        for written in [vote_saved, appended] {
-            written.await.unwrap_or(Err(JournalError::Closed))?;
-        }
+        let saved = save_own_vote(&group, me, term);
+        let (done, appended) = callback();
+        group.append(vec![entry], done);
+        saved.await?;
+        appended.await?;
         forced.push(ShardId(n));
     }
     Ok(forced)

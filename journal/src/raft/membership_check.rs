@@ -13,15 +13,13 @@
 //! The result is only advisory. It is shown in the status, any message from a leader overrides it,
 //! and elections ignore it.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
 use openraft::RaftMetrics;
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
+    locks::lock,
     status::Timing,
     types::{Group, RaftVote},
 };
@@ -30,6 +28,7 @@ use crate::transport::Member;
 /// A replica discards its view of the leader after this many maximum election timeouts without
 /// contact.
 const SILENCE_ELECTION_TIMEOUTS: u32 = 4;
+
 /// A replica's record of its last contact with its group.
 pub(crate) struct MembershipCheck {
     pub(super) silence: Duration,
@@ -50,12 +49,10 @@ struct Contact {
 impl MembershipCheck {
     pub(crate) fn new(timing: Timing) -> Self {
         let silence = Duration::from_millis(timing.election_max_ms) * SILENCE_ELECTION_TIMEOUTS;
-        let contact = Contact { contacted: Instant::now(), outside: false };
-        let (contact, latest_leader) = (Mutex::new(contact), Mutex::default());
         Self {
             silence,
-            contact,
-            latest_leader,
+            contact: Mutex::new(Contact { contacted: Instant::now(), outside: false }),
+            latest_leader: Mutex::default(),
             leader_changed: Notify::new(),
             followed: Mutex::default(),
         }
@@ -64,7 +61,7 @@ impl MembershipCheck {
     /// Records a leader's request before the engine handles it, which can take as long as
     /// persisting a vote.
     pub(crate) fn observe_leader(&self, vote: &RaftVote) {
-        let mut latest_leader = self.latest_leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest_leader = lock(&self.latest_leader);
         let term = vote.leader_id.term;
         if vote.committed && latest_leader.is_none_or(|(last, _)| last < term) {
             *latest_leader = Some((term, Member::from_u64(vote.leader_id.voted_for)));
@@ -75,14 +72,9 @@ impl MembershipCheck {
 
     /// Returns the leader if the engine does not know about it yet.
     pub(super) fn newer_leader(&self, known: &RaftMetrics<Group>) -> Option<Member> {
-        let latest_leader = *self.latest_leader.lock().unwrap_or_else(PoisonError::into_inner);
-        let (term, leader) = latest_leader?;
+        let (term, leader) = (*lock(&self.latest_leader))?;
         let unknown = term == known.current_term && known.current_leader.is_none();
         (term > known.current_term || unknown).then_some(leader)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Contact> {
-        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a leader's request was accepted.
@@ -93,20 +85,19 @@ impl MembershipCheck {
     /// Records the arrival time of a leader request that the engine accepted. The response may be
     /// much later, because a slow disk delays responses but not the engine's clock.
     pub(super) fn followed(&self, received_at: Instant) {
-        let mut last = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.followed);
         *last = (*last).max(Some(received_at));
     }
 
     /// Returns whether the engine accepted a leader request that arrived within the last `within`.
     pub(super) fn follows(&self, within: Duration) -> bool {
-        let last = *self.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        last.is_some_and(|received_at| received_at.elapsed() < within)
+        lock(&self.followed).is_some_and(|received_at| received_at.elapsed() < within)
     }
 
     /// Records contact at `at`. For a leader, this is the send time of the requests that a quorum
     /// acknowledged.
     pub(super) fn contacted_at(&self, at: Instant) {
-        let mut contact = self.lock();
+        let mut contact = lock(&self.contact);
         if at > contact.contacted {
             *contact = Contact { contacted: at, outside: false };
         }
@@ -115,7 +106,7 @@ impl MembershipCheck {
     /// Returns whether there has been no contact with a leader for so long that the leader is
     /// unknown.
     pub(crate) fn is_silent(&self) -> bool {
-        let contacted = self.lock().contacted;
+        let contacted = lock(&self.contact).contacted;
         self.is_expired(contacted)
     }
 
@@ -126,12 +117,12 @@ impl MembershipCheck {
 
     /// Returns whether peers have reported that this replica was removed from the group.
     pub(crate) fn is_outside(&self) -> bool {
-        self.lock().outside
+        lock(&self.contact).outside
     }
 
     /// Records the result of a query made at `asked`, unless there has been contact since.
     pub(super) fn found(&self, outside: bool, asked: Instant) {
-        let mut contact = self.lock();
+        let mut contact = lock(&self.contact);
         if contact.contacted < asked {
             contact.outside = outside;
         }

@@ -4,13 +4,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
 use super::{
     replica::Replica,
     types::{decode_membership, from_log_id},
-    wire::{Call, Response},
+    wire::{Call, Handled, Response},
 };
 use crate::{log::format::entry::LogId, transport::Member};
 
@@ -34,11 +33,8 @@ pub(crate) async fn watch(replica: Arc<Replica>) {
         let asked = Instant::now();
         if let Some(outside) = query_membership(&replica).await {
             if outside && !membership_check.is_outside() {
-                tracing::info!(
-                    shard = replica.shard.0,
-                    "this replica has been removed from its \
-                                                        Raft group"
-                );
+                let shard = replica.shard.0;
+                tracing::info!(shard, "this replica has been removed from its Raft group");
             }
             membership_check.found(outside, asked);
         }
@@ -49,8 +45,7 @@ pub(crate) async fn watch(replica: Arc<Replica>) {
 /// Asks peers whether this replica was removed. Returns `None` if no peer has a newer view.
 async fn query_membership(replica: &Replica) -> Option<bool> {
     let (known, members) = {
-        let metrics = replica.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = replica.metrics();
         let known = metrics.membership_config.log_id().as_ref().map(from_log_id)?;
         let nodes = metrics.membership_config.membership().nodes();
         (known, nodes.map(|(id, _)| Member::from_u64(*id)).collect::<BTreeSet<_>>())
@@ -71,8 +66,7 @@ async fn newest(replica: &Replica, known: LogId, members: BTreeSet<Member>) -> O
     let timeout = Duration::from_millis(replica.timing.election_max_ms);
     let others = members.into_iter().filter(|member| *member != me);
     let replies = others.map(|other| async move {
-        let (shard, call) = (replica.shard, Call::Members);
-        match replica.peers.call(other, shard, &call, timeout).await {
+        match replica.peers.call(other, replica.shard, &Call::Members, timeout).await {
             Ok(Response::Members { committed, members }) if committed > known => {
                 let members = decode_membership(&members)?;
                 Some((committed, members.get_node(&me.to_u64()).is_none()))
@@ -85,11 +79,11 @@ async fn newest(replica: &Replica, known: LogId, members: BTreeSet<Member>) -> O
 }
 
 /// Responds with the membership as far as this replica knows it.
-pub(crate) fn reply(replica: &Replica) -> Response {
+pub(crate) fn reply(replica: &Replica) -> Handled {
     let state = replica.log.state();
-    match (state.applied, state.membership) {
-        // Applied entries are committed.
-        (Some(committed), Some((_, members))) => Response::Members { committed, members },
-        _ => Response::Rejected("this node does not know the shard's membership".into()),
-    }
+    // Applied entries are committed.
+    let known = state.applied.zip(state.membership);
+    let (committed, (_, members)) =
+        known.ok_or("this node does not know the shard's membership")?;
+    Ok(Response::Members { committed, members })
 }

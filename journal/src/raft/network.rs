@@ -16,7 +16,7 @@ use openraft::{
 use tokio::time::Instant;
 
 use super::{
-    checkpoint::{self, CheckpointData},
+    checkpoint::{self, CheckpointData, Snapshot},
     lagging::LaggingFollowers,
     lease::Lease,
     peers::{Peers, StreamEvent},
@@ -34,6 +34,7 @@ use crate::{
 };
 
 /// A factory for the links of a group's replica.
+#[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) log: GroupLog,
@@ -52,33 +53,13 @@ impl RaftNetworkFactory<Group> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Link {
-        Link {
-            peers: self.peers.clone(),
-            log: self.log.clone(),
-            shard: self.shard,
-            timeout: self.timeout,
-            lease: self.lease.clone(),
-            lagging: self.lagging.clone(),
-            votes: self.votes.clone(),
-            promise: self.promise.clone(),
-            sleep: self.sleep.clone(),
-            to: Member::from_u64(target),
-            found: None,
-        }
+        Link { network: self.clone(), to: Member::from_u64(target), found: None }
     }
 }
 
 /// A link to one other replica of a group.
 pub(crate) struct Link {
-    peers: Arc<Peers>,
-    log: GroupLog,
-    shard: ShardId,
-    timeout: Duration,
-    lease: Arc<Lease>,
-    lagging: Arc<LaggingFollowers>,
-    votes: Arc<Votes>,
-    promise: Arc<Promise>,
-    sleep: Arc<Sleep>,
+    network: Network,
     to: Member,
     /// See [`StreamContext::found`].
     found: Option<(u64, Option<RaftLogId>)>,
@@ -86,8 +67,8 @@ pub(crate) struct Link {
 
 impl Link {
     async fn request_peer(&self, call: &Call) -> Result<Response, Failure> {
-        let asked = self.peers.call(self.to, self.shard, call, self.timeout).await;
-        match asked.map_err(unreachable)? {
+        let Network { peers, shard, timeout, .. } = &self.network;
+        match peers.call(self.to, *shard, call, *timeout).await.map_err(unreachable)? {
             Response::Rejected(reason) => Err(unreachable(reason)),
             response => Ok(response),
         }
@@ -109,11 +90,11 @@ impl RaftNetworkV2<Group> for Link {
         request: AppendEntriesRequest<Group>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Group>, Failure> {
-        let (mut stream, mut events) = self.peers.open_stream(self.to, self.shard);
+        let (mut stream, mut events) = self.network.peers.open_stream(self.to, self.network.shard);
         let (term, since) = (term(&request), Instant::now());
         let sent = InFlight { seq: 0, term, since, arrives: since, has_entries: false };
         stream.send(&request, Priority::Control).map_err(unreachable)?;
-        let response = match tokio::time::timeout(self.timeout, events.recv()).await {
+        let response = match tokio::time::timeout(self.network.timeout, events.recv()).await {
             Ok(Some(StreamEvent::Appended(_, Some(response)))) => response,
             Ok(Some(StreamEvent::Appended(_, None))) => {
                 return Err(unreachable("the follower is busy"));
@@ -121,7 +102,7 @@ impl RaftNetworkV2<Group> for Link {
             Ok(_) => return Err(unreachable("the link was lost")),
             Err(_) => return Err(unreachable("timed out waiting for a response")),
         };
-        sent.acked(&self.lease, self.to, &response);
+        sent.acked(&self.network.lease, self.to, &response);
         Ok(match response {
             Ok(_) => AppendEntriesResponse::Success,
             Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
@@ -137,17 +118,18 @@ impl RaftNetworkV2<Group> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<Group>> + OptionalSend + Unpin + 'static,
     {
-        let (stream, events) = self.peers.open_stream(self.to, self.shard);
+        let Network { peers, shard, sleep, .. } = &self.network;
+        let (stream, events) = peers.open_stream(self.to, *shard);
         // The engine would keep retrying a disconnected follower of a sleeping group.
-        let is_paused = self.sleep.is_asleep() && !self.peers.is_up(self.to);
+        let is_paused = sleep.is_asleep() && !peers.is_up(self.to);
         let context = StreamContext {
-            paused: is_paused.then(|| self.sleep.clone()),
+            paused: is_paused.then_some(&**sleep),
             to: self.to,
-            log: self.log.clone(),
-            lease: self.lease.clone(),
-            lagging: self.lagging.clone(),
-            votes: self.votes.clone(),
-            timeout: self.timeout,
+            log: &self.network.log,
+            lease: &self.network.lease,
+            lagging: &self.network.lagging,
+            votes: &self.network.votes,
+            timeout: self.network.timeout,
             found: &mut self.found,
         };
         let pipeline = Pipeline::new(input, stream, events, context);
@@ -163,17 +145,17 @@ impl RaftNetworkV2<Group> for Link {
         _: RPCOption,
     ) -> Result<VoteResponse<Group>, Failure> {
         let is_early_election = request.leadership_transfer
-            && self.promise.is_early_election(request.vote.leader_id.term);
+            && self.network.promise.is_early_election(request.vote.leader_id.term);
         let call = match is_early_election {
-            true if self.peers.knows_beats(self.to) => Call::EarlyElection(request.clone()),
+            true if self.network.peers.knows_beats(self.to) => Call::EarlyElection(request.clone()),
             true => return Err(unreachable("the voter does not support early elections")),
             false => Call::Vote(request.clone()),
         };
         tokio::select! {
             biased;
-            vote = self.votes.wait_for_vote(self.to, &request) => Ok(vote),
+            vote = self.network.votes.wait_for_vote(self.to, &request) => Ok(vote),
             response = self.request_vote(&call) => {
-                response.inspect(|vote| self.votes.note(self.to, vote))
+                response.inspect(|vote| self.network.votes.note(self.to, vote))
             }
         }
     }
@@ -189,12 +171,12 @@ impl RaftNetworkV2<Group> for Link {
     async fn full_snapshot(
         &mut self,
         vote: RaftVote,
-        snapshot: openraft::alias::SnapshotOf<Group, CheckpointData>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Group>, StreamingError<Group>> {
-        let sending =
-            checkpoint::send((&self.peers, &self.lagging), self.to, self.shard, vote, snapshot);
+        let Network { peers, lagging, shard, .. } = &self.network;
+        let sending = checkpoint::send((peers, lagging), self.to, *shard, vote, snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
@@ -209,7 +191,7 @@ impl RaftNetworkV2<Group> for Link {
         request: TransferLeaderRequest<Group>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Group>, Failure> {
-        self.lease.invalidate();
+        self.network.lease.invalidate();
         let call = Call::Transfer {
             from: *request.from_leader(),
             to: *request.to_node_id(),
@@ -223,13 +205,4 @@ impl RaftNetworkV2<Group> for Link {
         let delays = [10, 20, 40, 80].into_iter().chain(std::iter::repeat(100));
         Some(Backoff::new(delays.map(Duration::from_millis)))
     }
-}
-
-/// Converts openraft's append response to a stream result.
-pub(crate) fn stream_result(
-    response: AppendEntriesResponse<Group>,
-    prev: Option<RaftLogId>,
-    last: Option<RaftLogId>,
-) -> StreamAppendResult<Group> {
-    response.into_stream_result(prev, last)
 }

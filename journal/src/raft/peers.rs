@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
+    locks::lock,
     types::Group,
     wire::{self, AppendResult, Call, Header, Kind, Malformed, Response, UNSOLICITED_ID},
 };
@@ -126,10 +127,6 @@ impl Peers {
         self.transport.me()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the currently connected peers.
     pub(crate) fn linked(&self) -> Vec<Member> {
         self.transport.peers()
@@ -143,34 +140,37 @@ impl Peers {
     /// Subscribes to the events that concern all groups.
     pub(crate) fn events(&self) -> mpsc::UnboundedReceiver<PeerEvent> {
         let (sender, events) = mpsc::unbounded_channel();
-        self.lock().events = Some(sender);
+        lock(&self.state).events = Some(sender);
         events
     }
 
     /// Returns whether any peer has ever been connected.
     pub(crate) fn has_met_any(&self) -> bool {
-        !self.lock().sessions.is_empty()
+        !lock(&self.state).sessions.is_empty()
     }
 
     pub(crate) fn is_up(&self, peer: Member) -> bool {
-        self.lock().sessions.get(&peer).is_some_and(|(_, is_up)| *is_up)
+        lock(&self.state).sessions.get(&peer).is_some_and(|(_, is_up)| *is_up)
     }
 
     /// Returns whether a peer supported beats and early elections in its latest session.
     pub(crate) fn knows_beats(&self, peer: Member) -> bool {
-        self.lock().sessions.get(&peer).is_some_and(|(version, _)| *version >= ProtocolVersion::V4)
+        lock(&self.state)
+            .sessions
+            .get(&peer)
+            .is_some_and(|(version, _)| *version >= ProtocolVersion::V4)
     }
 
     /// Forgets a stopped replica, so that a membership query does not start it again.
     pub(crate) fn stop_serving(&self, shard: ShardId) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.inboxes.remove(&shard);
         state.buffered.remove(&shard);
     }
 
     /// Routes a shard's requests to `inbox`, starting with the buffered ones.
     pub(crate) fn serve(&self, shard: ShardId, inbox: Inbox) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         for request in state.buffered.remove(&shard).into_iter().flatten() {
             // The replica may already have stopped again.
             let _ = inbox.send(request);
@@ -188,15 +188,12 @@ impl Peers {
     ) -> Result<Response, CallError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
-        self.lock().calls.insert(id, (to, tx));
+        lock(&self.state).calls.insert(id, (to, tx));
         let _guard = CallGuard { peers: self, id };
         let frame = wire::finish(Header { kind: Kind::Call, shard, id }, &call.encode());
         self.send(to, call.class(), frame)?;
-        match tokio::time::timeout(timeout, rx).await {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(_)) => Err(CallError::Lost(to)),
-            Err(_) => Err(CallError::Timeout(to)),
-        }
+        let reply = tokio::time::timeout(timeout, rx).await.map_err(|_| CallError::Timeout(to))?;
+        reply.unwrap_or(Err(CallError::Lost(to)))
     }
 
     /// Sends the response to a request.
@@ -232,7 +229,7 @@ impl Peers {
     ) -> (AppendStream, mpsc::UnboundedReceiver<StreamEvent>) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = mpsc::unbounded_channel();
-        self.lock().streams.insert(id, (to, tx));
+        lock(&self.state).streams.insert(id, (to, tx));
         (AppendStream { peers: self.clone(), to, shard, id, next: 0 }, rx)
     }
 
@@ -260,12 +257,12 @@ impl Peers {
         };
         match header.kind {
             Kind::Call if Call::is_beats(&body) => {
-                self.lock().publish(PeerEvent::Beats(Inbound { from, header, body }));
+                lock(&self.state).publish(PeerEvent::Beats(Inbound { from, header, body }));
             }
             Kind::Append | Kind::Call => self.request(Inbound { from, header, body }),
             Kind::Appended => {
                 let Some((seq, result)) = wire::decode_appended(&body) else { return };
-                if let Some((to, stream)) = self.lock().streams.get(&header.id)
+                if let Some((to, stream)) = lock(&self.state).streams.get(&header.id)
                     && *to == from
                 {
                     // The leader may have closed the stream.
@@ -274,12 +271,12 @@ impl Peers {
             }
             Kind::Response if header.id == UNSOLICITED_ID => {
                 // Without a replica, no request would ever need this response.
-                if let Some(inbox) = self.lock().inboxes.get(&header.shard) {
+                if let Some(inbox) = lock(&self.state).inboxes.get(&header.shard) {
                     let _ = inbox.send(Inbound { from, header, body });
                 }
             }
             Kind::Response => {
-                let mut state = self.lock();
+                let mut state = lock(&self.state);
                 if state.calls.get(&header.id).is_none_or(|(to, _)| *to != from) {
                     return;
                 }
@@ -299,7 +296,7 @@ impl Peers {
                                                            shard that does not exist");
             return;
         }
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if !state.inboxes.contains_key(&shard) && Call::is_members(&request.body) {
             // A replica started for this request would not know the membership either.
             drop(state);
@@ -329,7 +326,7 @@ impl Peers {
 
     fn met(&self, peer: Member) {
         let version = self.transport.version(peer);
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         // Clients come and go. A group has replaced a lost leader long before this limit is reached.
         if state.sessions.len() >= MAX_SESSIONS {
             state.sessions.retain(|_, (_, is_up)| *is_up);
@@ -338,15 +335,11 @@ impl Peers {
     }
 
     fn lost(&self, peer: Member) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.sessions.entry(peer).and_modify(|(_, is_up)| *is_up = false);
         state.publish(PeerEvent::Down(peer));
-        let failed: Vec<u64> =
-            state.calls.iter().filter(|(_, (to, _))| *to == peer).map(|(id, _)| *id).collect();
-        for id in failed {
-            if let Some((_, waiting)) = state.calls.remove(&id) {
-                let _ = waiting.send(Err(CallError::Lost(peer)));
-            }
+        for (_, (_, waiting)) in state.calls.extract_if(.., |_, (to, _)| *to == peer) {
+            let _ = waiting.send(Err(CallError::Lost(peer)));
         }
         for (_, stream) in state.streams.values().filter(|(to, _)| *to == peer) {
             let _ = stream.send(StreamEvent::Lost);
@@ -362,7 +355,7 @@ struct CallGuard<'a> {
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        self.peers.lock().calls.remove(&self.id);
+        lock(&self.peers.state).calls.remove(&self.id);
     }
 }
 
@@ -404,7 +397,7 @@ impl AppendStream {
 
 impl Drop for AppendStream {
     fn drop(&mut self) {
-        self.peers.lock().streams.remove(&self.id);
+        lock(&self.peers.state).streams.remove(&self.id);
     }
 }
 

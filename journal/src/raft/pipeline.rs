@@ -3,7 +3,7 @@
 //! After an election, the stream first probes how much of the log the follower has, unless the
 //! follower reported that with its vote.
 
-use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::Pin, time::Duration};
 
 use futures_util::{Stream, StreamExt};
 use openraft::{
@@ -80,9 +80,8 @@ fn slow_link_transfer_time(request: &AppendEntriesRequest<Group>) -> Duration {
         EntryPayload::Normal(ops) => ops.bytes().len() as u64,
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     };
-    Duration::from_micros(
-        request.entries.iter().map(bytes).sum::<u64>() / SLOW_LINK_BYTES_PER_MICRO,
-    )
+    let bytes: u64 = request.entries.iter().map(bytes).sum();
+    Duration::from_micros(bytes / SLOW_LINK_BYTES_PER_MICRO)
 }
 
 /// A request that did not fit into the link's buffer, with the times of its first and next
@@ -96,12 +95,12 @@ struct BlockedRequest {
 /// The state that a stream takes from its link.
 pub(super) struct StreamContext<'s> {
     /// If set, the stream starts only once this group is awake.
-    pub(super) paused: Option<Arc<Sleep>>,
+    pub(super) paused: Option<&'s Sleep>,
     pub(super) to: Member,
-    pub(super) log: GroupLog,
-    pub(super) lease: Arc<Lease>,
-    pub(super) lagging: Arc<LaggingFollowers>,
-    pub(super) votes: Arc<Votes>,
+    pub(super) log: &'s GroupLog,
+    pub(super) lease: &'s Lease,
+    pub(super) lagging: &'s LaggingFollowers,
+    pub(super) votes: &'s Votes,
     /// How long to wait for a response before treating the follower as unreachable.
     pub(super) timeout: Duration,
     /// The term in which the follower reported how much of the log it has, and its last matching
@@ -231,7 +230,9 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
                 Ok(())
             }
             Step::Event(_) => Err(unreachable("the link was lost")),
-            Step::Retry => self.send_blocked(),
+            Step::Retry => {
+                self.blocked.take().map_or(Ok(()), |it| self.send_since(it.request, it.since))
+            }
             Step::Timeout => Err(unreachable("timed out waiting for a response")),
             Step::SendHeld => self.send_held(),
             Step::Request(None) => {
@@ -239,10 +240,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
                 self.send_held()
             }
             Step::Request(Some(request)) if request.entries.is_empty() => {
-                let until = self
-                    .held
-                    .take()
-                    .map_or_else(|| Instant::now() + EMPTY_APPEND_DELAY, |held| held.1);
+                let due = self.held.take().map(|(_, until)| until);
+                let until = due.unwrap_or_else(|| Instant::now() + EMPTY_APPEND_DELAY);
                 self.held = Some((request, until));
                 Ok(())
             }
@@ -322,17 +321,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
     }
 
     fn send_held(&mut self) -> Result<(), Failure> {
-        match self.held.take() {
-            Some((request, _)) => self.send(request),
-            None => Ok(()),
-        }
-    }
-
-    fn send_blocked(&mut self) -> Result<(), Failure> {
-        match self.blocked.take() {
-            Some(blocked) => self.send_since(blocked.request, blocked.since),
-            None => Ok(()),
-        }
+        self.held.take().map_or(Ok(()), |(request, _)| self.send(request))
     }
 
     fn send(&mut self, request: AppendEntriesRequest<Group>) -> Result<(), Failure> {
@@ -383,7 +372,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         let request = self.in_flight.pop_front()?;
         let (_, result) = self.ready.remove(at)?;
         if let Some(response) = &result {
-            request.acked(&self.context.lease, self.context.to, response);
+            request.acked(self.context.lease, self.context.to, response);
         }
         if self.search.is_some()
             && let Some(Ok(_) | Err(StreamAppendError::Conflict(_))) = &result
@@ -421,7 +410,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
 
     /// Records which entries the follower has or lacks.
     fn note(&mut self, term: u64, response: &StreamAppendResult<Group>) {
-        let (to, lagging) = (self.context.to, &self.context.lagging);
+        let (to, lagging) = (self.context.to, self.context.lagging);
         match response {
             Ok(Some(last)) => {
                 lagging.record_ack(to, term, last.index);

@@ -11,14 +11,11 @@
 //! the promise for a sleeping group. A beat is accepted only while nothing can have changed the
 //! engine's vote since the engine last accepted a request from that leader.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{status::Timing, types::RaftVote};
+use super::{locks::lock, status::Timing, types::RaftVote};
 use crate::transport::Member;
 
 /// The length of a promise or a lease.
@@ -77,14 +74,10 @@ impl Promise {
         Self { election_max_ms: timing.election_max_ms, state: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Renews the promise for a leader's request. Returns `None` if the request must be rejected,
     /// because this replica is about to vote for itself.
     pub(crate) fn renew(&self, vote: &RaftVote) -> Option<Renewal> {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.is_standing {
             return None;
         }
@@ -96,7 +89,7 @@ impl Promise {
 
     /// Records that the engine has accepted a leader's request.
     pub(crate) fn follow(&self, Renewal(releases): Renewal, vote: &RaftVote) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if releases == state.releases && vote.leader_id.term == state.term {
             state.following = Some((Member::from_u64(vote.leader_id.voted_for), state.term));
         }
@@ -105,7 +98,7 @@ impl Promise {
     /// Renews the promise for a beat, unless the engine may have left that leader. If no further
     /// beat arrives, an election may start `jitter` after the promise has ended.
     pub(crate) fn accept_beat(&self, leader: Member, term: u64, jitter: Duration) -> bool {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (lock(&self.state), Instant::now());
         if !state.is_quiet || state.following != Some((leader, term)) || term != state.term {
             return false;
         }
@@ -116,12 +109,12 @@ impl Promise {
 
     /// Returns whether a beat was accepted within the last `within`.
     pub(crate) fn had_beat(&self, within: Duration) -> bool {
-        self.lock().beat.is_some_and(|at| at.elapsed() < within)
+        lock(&self.state).beat.is_some_and(|at| at.elapsed() < within)
     }
 
     /// Returns how much longer the promise lasts.
     pub(crate) fn remaining(&self, length: Length) -> Duration {
-        self.remaining_in(&self.lock(), length)
+        self.remaining_in(&lock(&self.state), length)
     }
 
     fn remaining_in(&self, state: &State, length: Length) -> Duration {
@@ -134,7 +127,7 @@ impl Promise {
 
     /// Returns whether a vote may be passed to the engine, because the promise has ended.
     pub(crate) fn may_vote(&self, length: Length) -> bool {
-        self.end(&mut self.lock(), length)
+        self.end(&mut lock(&self.state), length)
     }
 
     fn end(&self, state: &mut State, length: Length) -> bool {
@@ -150,13 +143,13 @@ impl Promise {
 
     /// Accepts no more beats, because a vote that the leader has authorized may reach the engine.
     pub(crate) fn stop_following(&self) {
-        self.lock().release();
+        lock(&self.state).release();
     }
 
     /// Ends the promise to a leader that is transferring its leadership. If it has chosen this
     /// replica, the next candidacy is not an early election.
     pub(crate) fn release(&self, leader: &RaftVote, is_chosen: bool) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.release();
         if leader.leader_id.term == state.term {
             (state.renewed, state.quiet_until) = (None, None);
@@ -167,7 +160,7 @@ impl Promise {
     /// Decides whether the engine gets ticks, which it needs to start an election. Returns how long
     /// the promise withholds them.
     pub(crate) fn set_ticking(&self, need: Ticks, set: impl FnOnce(bool)) -> Option<Duration> {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (lock(&self.state), Instant::now());
         let left = state.quiet_until.filter(|until| *until > now).map(|until| until - now);
         let ticks = need == Ticks::Always || (need == Ticks::UnlessPromised && left.is_none());
         if ticks && state.is_quiet {
@@ -181,7 +174,7 @@ impl Promise {
     /// Begins an early election in `term` if the short promise has ended. Requests from leaders are
     /// rejected until the guard is dropped.
     pub(crate) fn stand(&self, term: u64) -> Option<Standing<'_>> {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.is_standing || !self.end(&mut state, Length::Short) {
             return None;
         }
@@ -191,7 +184,7 @@ impl Promise {
 
     /// Returns whether this replica's candidacy in `term` is an early election.
     pub(crate) fn is_early_election(&self, term: u64) -> bool {
-        self.lock().early_election == Some(term)
+        lock(&self.state).early_election == Some(term)
     }
 }
 
@@ -211,7 +204,7 @@ pub(crate) struct Standing<'a>(&'a Promise);
 
 impl Drop for Standing<'_> {
     fn drop(&mut self) {
-        self.0.lock().is_standing = false;
+        lock(&self.0.state).is_standing = false;
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -17,8 +17,9 @@ use tokio::{
 };
 
 use super::{
+    locks::lock,
     sleep::Sleep,
-    types::{Group, Reply, from_log_id},
+    types::{Callback, Group, Reply, from_log_id},
 };
 use crate::{
     buggify::buggify,
@@ -27,9 +28,14 @@ use crate::{
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{Ack, Appended},
     log::{
-        format::{entry::OpsBuilder, frame::Kind},
+        format::{
+            codec::encode_batch,
+            entry::{Ops, OpsBuilder},
+            frame::Kind,
+        },
         group_log::{GroupLog, Outcome},
     },
+    record::AppendBatch,
     shard_map::{PerShard, SharedShardMap},
     transport::Member,
     wait::until,
@@ -48,9 +54,6 @@ const MAX_IN_FLIGHT: usize = 8;
 /// the node is, so entries grow with the load, and no timer delays a lone write.
 const BATCHING_YIELDS: usize = 4;
 
-/// A callback that receives the outcome of a write.
-pub(crate) type WriteCallback = Box<dyn FnOnce(Result<Outcome, JournalError>) + Send>;
-
 /// A write that is waiting to be proposed.
 pub(crate) struct Write {
     pub kind: Kind,
@@ -67,7 +70,7 @@ pub(crate) struct Write {
     pub batch: Option<(EntityId, Seq)>,
     /// The batches of an atomic append, or the placeholder of a skip. They follow this write in the same entry.
     pub linked: Vec<LinkedBatch>,
-    pub done: WriteCallback,
+    pub done: Callback<Outcome>,
 }
 
 /// A batch that is part of an atomic append.
@@ -79,7 +82,30 @@ pub(crate) struct LinkedBatch {
     pub expected: Seq,
 }
 
+impl From<AppendBatch> for LinkedBatch {
+    fn from(batch: AppendBatch) -> Self {
+        let frame = encode_batch(&batch);
+        let AppendBatch { entity, epoch, expected_seq: expected, events, .. } = batch;
+        Self { epoch, records: events.len() as u32, frame, entity, expected }
+    }
+}
+
 impl Write {
+    /// Creates a write of one record that a quorum acknowledges.
+    pub(crate) fn new(kind: Kind, epoch: Term, frame: Vec<u8>, done: Callback<Outcome>) -> Self {
+        Self {
+            kind,
+            epoch,
+            records: 1,
+            frame,
+            ack: Ack::Quorum,
+            on_disk: None,
+            batch: None,
+            linked: Vec::new(),
+            done,
+        }
+    }
+
     /// Returns the number of positions occupied, including linked batches.
     fn all_records(&self) -> u32 {
         self.records + self.linked.iter().map(|linked| linked.records).sum::<u32>()
@@ -102,7 +128,7 @@ struct Proposed {
     /// The entities of its linked batches.
     linked: Vec<EntityId>,
     /// `None` once the write has been acknowledged.
-    done: Option<WriteCallback>,
+    done: Option<Callback<Outcome>>,
 }
 
 /// The prediction made for a write at submission.
@@ -131,6 +157,13 @@ pub(crate) enum Gate {
     Ended,
 }
 
+impl Default for Gate {
+    fn default() -> Self {
+        Self::Closed { leader: None }
+    }
+}
+
+#[derive(Default)]
 struct State {
     gate: Gate,
     /// The last term in which this replica was the leader.
@@ -141,9 +174,10 @@ struct State {
     waiting_bytes: usize,
     /// In-flight entries by tag, and therefore in proposal order.
     proposed: BTreeMap<u64, Vec<Proposed>>,
-    next_tag: u64,
+    /// The tag of the latest entry. No entry has the tag 0.
+    last_tag: u64,
     /// Committed writes that are waiting for all voters to have the entry at this index.
-    awaiting_all_voters: Vec<(u64, WriteCallback, Outcome)>,
+    awaiting_all_voters: Vec<(u64, Callback<Outcome>, Outcome)>,
     /// The sequence numbers that entities will have once all pending writes commit. Tracked only
     /// after the first write that requests leader-only acknowledgement.
     predicted: Option<Predicted>,
@@ -158,7 +192,7 @@ pub(crate) struct HoldGuard(Arc<Proposals>);
 
 impl Drop for HoldGuard {
     fn drop(&mut self) {
-        self.0.lock().holds -= 1;
+        lock(&self.0.state).holds -= 1;
         self.0.work.notify_one();
     }
 }
@@ -186,11 +220,8 @@ impl AllProposals {
 
     /// Returns a group's proposals, if the shard exists.
     pub(crate) fn get(&self, shard: ShardId) -> Option<&Arc<Proposals>> {
-        self.groups.get_or_grow(
-            shard,
-            || self.map.count(),
-            |it| Proposals::new(it, self.waiting.clone()),
-        )
+        let new = |shard| Proposals::new(shard, self.waiting.clone());
+        self.groups.get_or_grow(shard, || self.map.count(), new)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Proposals>> {
@@ -199,6 +230,7 @@ impl AllProposals {
 }
 
 /// The proposals of one group.
+#[derive(Default)]
 pub(crate) struct Proposals {
     shard: ShardId,
     state: Mutex<State>,
@@ -214,36 +246,12 @@ pub(crate) struct Proposals {
 impl Proposals {
     /// Creates the queue. `all_waiting` counts the waiting bytes of all groups of the node.
     pub(crate) fn new(shard: ShardId, all_waiting: Arc<AtomicUsize>) -> Arc<Self> {
-        let state = State {
-            gate: Gate::Closed { leader: None },
-            led: Term(0),
-            failed: None,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            proposed: BTreeMap::new(),
-            next_tag: 1,
-            awaiting_all_voters: Vec::new(),
-            predicted: None,
-            holds: 0,
-            awaiting_index: Vec::new(),
-        };
-        Arc::new(Self {
-            shard,
-            state: Mutex::new(state),
-            all_waiting,
-            work: Notify::new(),
-            completed: Notify::new(),
-            commits: AtomicHistogram::default(),
-        })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::new(Self { shard, all_waiting, ..Self::default() })
     }
 
     /// Queues a write, or rejects it immediately through its callback.
     pub(crate) fn submit(&self, write: Write, log: &GroupLog) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if let Err(error) = self.check(&state, write.kind) {
             drop(state);
             return (write.done)(Err(error));
@@ -264,7 +272,7 @@ impl Proposals {
     pub(crate) fn hold(
         self: &Arc<Self>,
     ) -> Result<(HoldGuard, Term, Option<oneshot::Receiver<u64>>), JournalError> {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         self.check(&state, Kind::Batch)?;
         state.holds += 1;
         let in_flight = state.proposed.keys().next_back().copied().map(|tag| {
@@ -277,7 +285,7 @@ impl Proposals {
 
     /// Returns the number of bytes waiting to be proposed.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        self.lock().waiting_bytes
+        lock(&self.state).waiting_bytes
     }
 
     fn check(&self, state: &State, kind: Kind) -> Result<(), JournalError> {
@@ -296,7 +304,7 @@ impl Proposals {
     /// Records that this replica leads in `term`. `complete` is whether it has applied all earlier
     /// entries.
     pub(crate) fn lead(&self, term: Term, complete: bool) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let before = state.gate;
         let is_new_term = std::mem::replace(&mut state.led, term) != term;
         drop(state);
@@ -314,7 +322,7 @@ impl Proposals {
     /// Opens or closes the gate. Closing it rejects queued writes, and fails in-flight ones with an
     /// unknown outcome because another leader may still commit them.
     pub(crate) fn set_gate(&self, gate: Gate) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let before = state.gate;
         // Draining and ending are irreversible.
         let leads = |gate| matches!(gate, Gate::Open | Gate::Elected | Gate::Draining);
@@ -353,21 +361,21 @@ impl Proposals {
 
     /// Ends the gate because the log has stopped with the given error.
     pub(crate) fn end(&self, reason: JournalError) {
-        self.lock().failed.get_or_insert(reason);
+        lock(&self.state).failed.get_or_insert(reason);
         self.set_gate(Gate::Ended);
     }
 
     /// Stops accepting writes and waits until the accepted ones have completed.
     pub(crate) async fn drain(&self) {
         {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             if state.gate != Gate::Open {
                 return;
             }
             state.gate = Gate::Draining;
         }
         until(&self.completed, || {
-            let state = self.lock();
+            let state = lock(&self.state);
             let idle = state.waiting.is_empty() && state.proposed.is_empty();
             (state.gate != Gate::Draining || (idle && state.awaiting_all_voters.is_empty()))
                 .then_some(())
@@ -389,7 +397,7 @@ impl Proposals {
         // Whether the previous entry met other writes.
         let mut is_shared = false;
         loop {
-            let is_ready = self.lock().is_ready();
+            let is_ready = lock(&self.state).is_ready();
             if !is_ready {
                 self.work.notified().await;
                 continue;
@@ -416,16 +424,13 @@ impl Proposals {
     }
 
     /// Batches the queued writes into one entry, unless the pipeline is full.
-    fn next_entry(
-        &self,
-        builder: &mut OpsBuilder,
-    ) -> Option<(u64, crate::log::format::entry::Ops)> {
-        let mut state = self.lock();
+    fn next_entry(&self, builder: &mut OpsBuilder) -> Option<(u64, Ops)> {
+        let mut state = lock(&self.state);
         if !state.is_ready() {
             return None;
         }
-        let tag = state.next_tag;
-        state.next_tag += 1;
+        state.last_tag += 1;
+        let tag = state.last_tag;
         let mut proposed = Vec::new();
         while let Some((write, _)) = state.waiting.front() {
             let full = builder.records() + write.all_records() > MAX_RECORDS
@@ -463,7 +468,7 @@ impl Proposals {
     /// durable.
     pub(crate) fn durable(&self, tag: u64, index: u64) {
         let (mut ready, mut on_disk) = (Vec::new(), Vec::new());
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let Some(proposed) = state.proposed.get_mut(&tag) else { return };
         for write in proposed {
             let Some(last_seq) = write.prediction.early.take() else { continue };
@@ -483,7 +488,7 @@ impl Proposals {
 
     /// Handles the result of a proposal.
     fn complete(&self, tag: u64, result: ClientWriteResult<Group>) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let Some(proposed) = state.proposed.remove(&tag) else { return };
         state.settle(&proposed);
         for (_, hold) in state.awaiting_index.extract_if(.., |(awaited, _)| *awaited == tag) {
@@ -542,16 +547,13 @@ impl Proposals {
 
     /// Completes the writes that were waiting for all voters to reach an index up to `index`.
     pub(crate) fn on_replicated_to_all(&self, index: u64) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.awaiting_all_voters.is_empty() {
             return;
         }
-        let (ready, rest) = std::mem::take(&mut state.awaiting_all_voters)
-            .into_iter()
-            .partition(|(at, ..)| *at <= index);
-        state.awaiting_all_voters = rest;
+        let ready: Vec<_> =
+            state.awaiting_all_voters.extract_if(.., |(at, ..)| *at <= index).collect();
         drop(state);
-        let ready: Vec<(u64, WriteCallback, Outcome)> = ready;
         for (_, done, outcome) in ready {
             done(Ok(outcome));
         }
@@ -560,7 +562,7 @@ impl Proposals {
 
     /// Returns whether any write is waiting for all voters.
     pub(crate) fn is_awaiting_all_voters(&self) -> bool {
-        !self.lock().awaiting_all_voters.is_empty()
+        !lock(&self.state).awaiting_all_voters.is_empty()
     }
 }
 
@@ -572,10 +574,7 @@ impl State {
 
     /// Predicts the write's sequence number, and whether it may be acknowledged before it commits.
     fn predict(&mut self, write: &Write, log: &GroupLog) -> Prediction {
-        if self.predicted.is_none() {
-            if write.ack != Ack::Leader {
-                return Prediction::default();
-            }
+        if self.predicted.is_none() && write.ack == Ack::Leader {
             let uncounted =
                 self.waiting.len() + self.proposed.values().map(Vec::len).sum::<usize>();
             self.predicted = Some(Predicted { uncounted, heads: HashMap::new() });

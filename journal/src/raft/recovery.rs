@@ -12,12 +12,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
 };
 
 use tokio::sync::Notify;
 
 use super::{
+    locks::lock,
     types::{RaftLogId, RaftMembership, members},
     wire::LogEnd,
 };
@@ -53,22 +54,18 @@ impl Recovery {
         Self { state: Mutex::new(state), woken: Notify::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn is_active(&self) -> bool {
-        self.lock().phase != Phase::Done
+        lock(&self.state).phase != Phase::Done
     }
 
     pub(super) fn is_asking(&self) -> bool {
-        self.lock().phase == Phase::Asking
+        lock(&self.state).phase == Phase::Asking
     }
 
     /// Returns whether the replica may accept a request from a leader. Until it has a target, it
     /// may have forgotten voting for that leader's successor.
     pub(super) fn may_follow(&self, leader: Member) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if state.phase != Phase::Asking {
             return true;
         }
@@ -84,7 +81,7 @@ impl Recovery {
 
     /// Returns whether a log that ends at `last` has all committed entries that were lost.
     pub(super) fn is_reached_by(&self, last: Option<RaftLogId>) -> bool {
-        match self.lock().phase {
+        match lock(&self.state).phase {
             Phase::Asking => false,
             Phase::CatchingUp { target } => last >= target,
             Phase::Done => true,
@@ -94,7 +91,7 @@ impl Recovery {
     /// Sets the target, unless a lower one is known. Every target is sufficient, and the entry of a
     /// higher one may have been uncommitted and since have disappeared.
     pub(super) fn set_target(&self, new: Option<RaftLogId>) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.phase = match state.phase {
             Phase::Asking => Phase::CatchingUp { target: new },
             Phase::CatchingUp { target } => Phase::CatchingUp { target: target.min(new) },
@@ -104,26 +101,26 @@ impl Recovery {
     }
 
     pub(super) fn finish(&self) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.phase = Phase::Done;
         state.waiting_for.clear();
     }
 
     pub(super) fn contacts(&self) -> BTreeSet<Member> {
-        self.lock().contacts.clone()
+        lock(&self.state).contacts.clone()
     }
 
     pub(super) fn waiting_for(&self) -> BTreeSet<Member> {
-        self.lock().waiting_for.clone()
+        lock(&self.state).waiting_for.clone()
     }
 
     pub(super) fn wait_for(&self, absent: BTreeSet<Member>) {
-        self.lock().waiting_for = absent;
+        lock(&self.state).waiting_for = absent;
     }
 
     /// Stops waiting for absent voters. Returns `false`, and does nothing, if there are none.
     pub(super) fn skip_absent(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let is_waiting = !state.waiting_for.is_empty();
         state.skip_absent |= is_waiting;
         self.woken.notify_one();
@@ -131,7 +128,7 @@ impl Recovery {
     }
 
     pub(super) fn skips_absent(&self) -> bool {
-        self.lock().skip_absent
+        lock(&self.state).skip_absent
     }
 }
 

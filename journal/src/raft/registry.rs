@@ -1,12 +1,11 @@
 //! The registry of a node's running replicas and shard owners, with subscriptions to their changes.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, Mutex, MutexGuard,
     atomic::{AtomicBool, Ordering},
 };
 
 use futures_util::stream;
-use openraft::async_runtime::watch::WatchReceiver;
 use tokio::{
     sync::{Notify, mpsc},
     time::Instant,
@@ -14,6 +13,7 @@ use tokio::{
 
 use super::{
     lease::LeaseLimit,
+    locks::lock,
     replica::Replica,
     status::{GroupStatus, Role},
     timeline::Timeline,
@@ -34,7 +34,7 @@ struct ShardState {
     /// The reason that the last replica failed, until a new one starts.
     problem: Option<String>,
     ownership: Ownership,
-    seen: Option<(StatusSummary, GroupStatus)>,
+    seen: Option<StatusSummary>,
     history: History,
 }
 
@@ -93,7 +93,7 @@ impl ReplicaRegistry {
 
     /// Locks the state, which then has a slot for every shard.
     fn lock(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         state.slots.resize_with(self.map.count().into(), || ShardState {
             replica: None,
             problem: None,
@@ -158,20 +158,16 @@ impl ReplicaRegistry {
 
     /// Returns the owner of a shard.
     pub(crate) fn ownership(&self, shard: ShardId) -> Ownership {
-        let state = self.lock();
-        state
-            .slots
-            .get(usize::from(shard.0))
-            .map_or(Ownership::Other { leader: None }, |slot| slot.ownership)
+        let known = self.lock().slots.get(usize::from(shard.0)).map(|slot| slot.ownership);
+        known.unwrap_or(Ownership::Other { leader: None })
     }
 
     pub(crate) fn set_ownership(&self, shard: ShardId, ownership: Ownership) {
         let mut state = self.lock();
         let Some(slot) = state.slots.get_mut(usize::from(shard.0)) else { return };
-        if slot.ownership == ownership {
+        if std::mem::replace(&mut slot.ownership, ownership) == ownership {
             return;
         }
-        slot.ownership = ownership;
         tracing::debug!(shard = shard.0, ?ownership, "shard ownership changed");
         state.owners.retain(|owner| owner.send((shard, ownership)).is_ok());
         drop(state);
@@ -187,17 +183,15 @@ impl ReplicaRegistry {
         let mut state = self.lock();
         let Some(slot) = state.slots.get_mut(usize::from(shard.0)) else { return };
         slot.history.observe(status);
-        if slot.seen.as_ref().is_some_and(|(before, _)| *before == seen) {
-            return;
+        if slot.seen.replace(seen) != Some(seen) {
+            state.watchers.retain(|watcher| watcher.send(shard).is_ok());
         }
-        slot.seen = Some((seen, status.clone()));
-        state.watchers.retain(|watcher| watcher.send(shard).is_ok());
     }
 
     /// Returns the statistics of a shard's replica, if it is running and a member of its group.
     pub(crate) fn stats(&self, shard: ShardId) -> Option<ReplicaStats> {
         let replica = self.replica(shard)?;
-        let committed = replica.raft.metrics().borrow_watched().local_committed;
+        let committed = replica.metrics().local_committed;
         let status = Some(replica.status()).filter(|status| status.role != Role::Outside)?;
         let (state, now) = (self.lock(), Instant::now());
         let history = &state.slots.get(usize::from(shard.0))?.history;

@@ -8,18 +8,17 @@
 //! The shard's local engine must be stopped during the repair, because it caches the start of its
 //! log and the applied index, and both change.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
 use bytes::Bytes;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     checkpoint::{CHUNK_TIMEOUT, RETRIES, RETRY_DELAY, next_chunk},
+    locks::lock,
+    log_store::save_own_vote,
     peers::{CallError, Peers},
-    types::{RaftVote, decode_vote, encode_vote, members, stored_membership},
+    types::{decode_vote, members, stored_membership},
     wire::{Call, GroupCut, Response},
 };
 use crate::{
@@ -64,10 +63,7 @@ pub(super) async fn raise_term(log: &GroupLog, me: Member, term: u64) -> Result<
     if known.is_some_and(|vote| vote.leader_id.term >= term) {
         return Ok(());
     }
-    let (tx, saved) = oneshot::channel();
-    let vote = encode_vote(&RaftVote::new(term, me.to_u64()));
-    log.save_vote(vote, Box::new(move |result| drop(tx.send(result))));
-    saved.await.unwrap_or(Err(JournalError::Closed))
+    save_own_vote(log, me, term).await
 }
 
 /// Returns the other replicas of a shard.
@@ -109,10 +105,8 @@ async fn wait_for_current_cut(
 }
 
 fn lagging_error(log: &GroupLog) -> JournalError {
-    JournalError::Unavailable {
-        shard: log.shard(),
-        reason: "the source replica has not applied enough entries".into(),
-    }
+    let reason = "the source replica has not applied enough entries".into();
+    JournalError::Unavailable { shard: log.shard(), reason }
 }
 
 /// Fetches the image and returns it with the term of its cut.
@@ -177,41 +171,30 @@ impl RepairSource {
         to: Member,
         (at, epoch): (LogId, Term),
         cursor: Bytes,
-    ) -> Response {
-        let open = self.take_if(|open| (open.to, open.at) == (to, at));
-        let read = async {
-            let image = match open {
-                Some(open) => open.image,
-                // This replica may have restarted and be behind the cut that it reported.
-                None if log.state().applied < Some(at) => return Err(lagging_error(log)),
-                None => log.image(at, epoch).await?,
-            };
-            let seek = (image.cursor() != cursor).then_some(cursor);
-            next_chunk(log, image, seek).await
+    ) -> Result<Option<Bytes>, JournalError> {
+        let open = lock(&self.0).take_if(|open| (open.to, open.at) == (to, at));
+        let image = match open {
+            Some(open) => open.image,
+            // This replica may have restarted and be behind the cut that it reported.
+            None if log.state().applied < Some(at) => return Err(lagging_error(log)),
+            None => log.image(at, epoch).await?,
         };
-        match read.await {
-            Ok((image, bytes)) => {
-                if let Some(data) = &bytes {
-                    let open = Transfer { to, at, image, used: Instant::now() };
-                    *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(open);
-                    // The requester retries after `CHUNK_TIMEOUT`, so cap the delay below that.
-                    let wait = log.rate_limit_delay(data.len()).min(CHUNK_TIMEOUT / 2);
-                    if !wait.is_zero() {
-                        tokio::time::sleep(wait).await;
-                    }
-                }
-                Response::Chunk(bytes)
+        let seek = (image.cursor() != cursor).then_some(cursor);
+        let (image, bytes) = next_chunk(log, image, seek).await?;
+        if let Some(data) = &bytes {
+            *lock(&self.0) = Some(Transfer { to, at, image, used: Instant::now() });
+            // The requester retries after `CHUNK_TIMEOUT`, so cap the delay below that.
+            let wait = log.rate_limit_delay(data.len()).min(CHUNK_TIMEOUT / 2);
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
             }
-            Err(error) => Response::Rejected(error.to_string()),
         }
+        Ok(bytes)
     }
 
     /// Closes an idle image. Call this periodically.
     pub(crate) fn forget_idle(&self) {
-        drop(self.take_if(|open| open.used.elapsed() > IDLE_TIMEOUT));
-    }
-
-    fn take_if(&self, predicate: impl FnOnce(&mut Transfer) -> bool) -> Option<Transfer> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(predicate)
+        let idle = lock(&self.0).take_if(|open| open.used.elapsed() > IDLE_TIMEOUT);
+        drop(idle);
     }
 }

@@ -1,8 +1,7 @@
 //! A single replica of a group: its components, its status and linearizable reads.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -18,6 +17,7 @@ use super::{
     checkpoint::IncomingCheckpoint,
     lagging::LaggingFollowers,
     lease::{Lease, LeaseLimit},
+    locks::lock,
     log_store::{DamageReporter, Store},
     membership_check::MembershipCheck,
     network::Network,
@@ -26,6 +26,7 @@ use super::{
     propose::Proposals,
     recovery::Recovery,
     repair::RepairSource,
+    runtime::{Receiver, Ref},
     sleep::Sleep,
     state_machine::Machine,
     status::{GroupStatus, Role, Timing},
@@ -51,6 +52,7 @@ type Raft = openraft::Raft<Group, Machine>;
 pub(crate) struct Replica {
     pub(crate) shard: ShardId,
     pub(crate) raft: Raft,
+    metrics: Receiver<RaftMetrics<Group>>,
     pub(crate) log: GroupLog,
     pub(crate) peers: Arc<Peers>,
     pub(crate) proposals: Arc<Proposals>,
@@ -80,12 +82,10 @@ pub(crate) struct Replica {
     lease_limit: Arc<LeaseLimit>,
 }
 
-/// The dependencies from which a replica is built.
+/// The dependencies that all replicas of a node share.
 #[derive(Clone)]
 pub(crate) struct ReplicaParts {
-    pub(crate) log: GroupLog,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) proposals: Arc<Proposals>,
     pub(crate) lease_limit: Arc<LeaseLimit>,
     pub(crate) timing: Timing,
     pub(crate) recovery_wait: Option<Duration>,
@@ -122,16 +122,12 @@ fn is_sole_voter(stored: Option<StoredMembership>, me: u64) -> bool {
 }
 
 impl Replica {
-    pub(super) async fn new(parts: ReplicaParts) -> Result<Arc<Self>, ActorProcessingErr> {
-        let ReplicaParts {
-            log,
-            peers,
-            proposals,
-            lease_limit,
-            timing,
-            recovery_wait,
-            damage_reporter,
-        } = parts;
+    pub(super) async fn new(
+        parts: ReplicaParts,
+        log: GroupLog,
+        proposals: Arc<Proposals>,
+    ) -> Result<Arc<Self>, ActorProcessingErr> {
+        let ReplicaParts { peers, lease_limit, timing, recovery_wait, damage_reporter } = parts;
         let shard = log.shard();
         let timeout = Duration::from_millis(timing.election_max_ms * 2);
         let me = peers.me().to_u64();
@@ -175,9 +171,9 @@ impl Replica {
         let may_elect = !bound && !recovery.is_active() && log.vote_floor().is_none();
         let config = raft_config(timing, may_elect)?;
         let raft = Raft::new(me, config, network, store, machine).await?;
-        let receiving = IncomingCheckpoint::default();
         Ok(Arc::new(Self {
             shard,
+            metrics: raft.metrics(),
             raft,
             log,
             peers,
@@ -194,11 +190,16 @@ impl Replica {
             membership_check: MembershipCheck::new(timing),
             recovery,
             recovery_wait,
-            receiving,
+            receiving: IncomingCheckpoint::default(),
             repair_source: RepairSource::default(),
             vote_blocked_until,
             lease_limit,
         }))
+    }
+
+    /// Locks the engine's latest metrics.
+    pub(super) fn metrics(&self) -> Ref<'_, RaftMetrics<Group>> {
+        self.metrics.borrow_watched()
     }
 
     /// See [`vote_blocked`].
@@ -224,11 +225,10 @@ impl Replica {
             return Duration::ZERO;
         }
         let led = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics();
             (metrics.state == ServerState::Leader).then_some(metrics.current_term)
         };
-        let mut overlap = self.overlap.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut overlap = lock(&self.overlap);
         if let Some(term) = led.filter(|term| self.promise.is_early_election(*term))
             && overlap.is_none_or(|(known, _)| known != term)
         {
@@ -271,7 +271,7 @@ impl Replica {
         if planted!(LeaderOversleeps) {
             return true;
         }
-        self.owns_for(&self.raft.metrics().borrow_watched(), true) > margin
+        self.owns_for(&self.metrics(), true) > margin
     }
 
     /// Drops the state of copies that the other side has abandoned.
@@ -286,8 +286,7 @@ impl Replica {
 
     /// Returns the group's status as seen by this replica.
     pub(crate) fn status(&self) -> GroupStatus {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let empty = RaftMembership::default();
         let outside = self.membership_check.is_outside();
         // A removed replica's view of the membership is obsolete, so hide it.
@@ -312,11 +311,8 @@ impl Replica {
         status.applied_index = metrics.last_applied.map(|id| id.index);
         status.applied = position_of(status.applied_index);
         let replication = metrics.replication.iter().flatten();
-        let matched = |(id, at): (&u64, &Option<_>)| {
-            let at: &Option<super::types::RaftLogId> = at;
-            (Member::from_u64(*id), at.as_ref().map(|id| id.index))
-        };
-        status.replicated = replication.map(matched).collect::<BTreeMap<_, _>>();
+        status.replicated =
+            replication.map(|(id, at)| (Member::from_u64(*id), at.map(|id| id.index))).collect();
         status.replicated.remove(&self.me());
         status.copied = self.lagging.copied();
         status.forgetful = self.lagging.forgetful();
@@ -341,8 +337,7 @@ impl Replica {
 
     /// Returns when a quorum last acknowledged this replica, if it is the leader.
     pub(crate) fn quorum_acked_at(&self) -> Option<Instant> {
-        let metrics = self.raft.metrics();
-        self.last_quorum_ack(&metrics.borrow_watched())
+        self.last_quorum_ack(&self.metrics())
     }
 
     fn last_quorum_ack(&self, metrics: &RaftMetrics<Group>) -> Option<Instant> {
@@ -353,15 +348,14 @@ impl Replica {
 
     /// Returns whether this replica has applied all entries from before its current term.
     pub(super) fn is_complete(&self) -> bool {
-        let term = self.raft.metrics().borrow_watched().current_term;
+        let term = self.metrics().current_term;
         self.log.state().applied.is_some_and(|id| id.term == term)
     }
 
     /// Returns whether this replica leads and owns the shard (see [`owns_for`](Self::owns_for)), or
     /// else which member leads.
     pub(super) fn ownership(&self, complete: bool) -> Ownership {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let me = self.me();
         if metrics.running_state.is_err() {
             return Ownership::Other { leader: None };
@@ -418,8 +412,7 @@ impl Replica {
                 .filter(|leader| *leader != self.me())
                 .ok_or_else(|| self.unavailable("no leader is known"))?;
             let timeout = Duration::from_millis(self.timing.election_max_ms);
-            let call = Call::ReadIndex;
-            match self.peers.call(leader, self.shard, &call, timeout).await {
+            match self.peers.call(leader, self.shard, &Call::ReadIndex, timeout).await {
                 Ok(Response::ReadIndex(Some(at))) => {
                     (Linearizer::new(self.me().to_u64(), ReadLogId::from_log_id(at), None), None)
                 }
@@ -429,14 +422,11 @@ impl Replica {
             }
         };
         let timeout = Duration::from_secs(5);
-        match read.try_await_ready(&self.raft, Some(timeout)).await {
-            Ok(Ok(ready)) => {
-                self.lease.cache(seen, generation);
-                Ok(position_of(ready.applied().map(|id| id.index)))
-            }
-            Ok(Err(_)) => Err(self.unavailable("this replica is lagging")),
-            Err(fatal) => Err(self.unavailable(&fatal.to_string())),
-        }
+        let ready = read.try_await_ready(&self.raft, Some(timeout)).await;
+        let ready = ready.map_err(|fatal| self.unavailable(&fatal.to_string()))?;
+        let ready = ready.map_err(|_| self.unavailable("this replica is lagging"))?;
+        self.lease.cache(seen, generation);
+        Ok(position_of(ready.applied().map(|id| id.index)))
     }
 
     /// See [`Journal::on_all_voters`](crate::Journal::on_all_voters).
@@ -476,10 +466,7 @@ impl Replica {
     /// confirm its leadership.
     pub(crate) async fn leader_read(&self) -> Result<Read, JournalError> {
         if planted!(StaleLeaderRead) {
-            let applied = self.log.state().applied.unwrap_or_default();
-            let at = ReadLogId::from_log_id(to_log_id(applied));
-            let applied = Some(to_log_id(applied));
-            return Ok((Linearizer::new(self.me().to_u64(), at, applied), None));
+            return Ok((self.read_at(self.log.state().applied.unwrap_or_default()), None));
         }
         if let Some(read) = self.sleeping_read() {
             return Ok(read);
@@ -510,8 +497,13 @@ impl Replica {
         let is_valid = self.lease.holds(seen, self.lease_limit.get())
             && self.log.state().last == Some(last)
             && self.sleep.leading() == Some(beat);
-        let (at, applied) = (ReadLogId::from_log_id(to_log_id(last)), Some(to_log_id(last)));
-        is_valid.then(|| (Linearizer::new(self.me().to_u64(), at, applied), seen))
+        is_valid.then(|| (self.read_at(last), seen))
+    }
+
+    /// Returns the read index for an entry that is already applied.
+    fn read_at(&self, applied: LogId) -> Linearizer<Group> {
+        let at = to_log_id(applied);
+        Linearizer::new(self.me().to_u64(), ReadLogId::from_log_id(at), Some(at))
     }
 
     /// Returns the read index once a quorum has acknowledged requests that were sent after this
@@ -554,30 +546,23 @@ impl Replica {
     pub(crate) async fn purge(&self, upto: u64, must: u64) {
         // A sleeping leader's streams to disconnected members hold on to their entries.
         self.sleep.wake();
-        let sent_to = |member: u64| {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.replication.as_ref().is_some_and(|others| others.contains_key(&member))
-        };
+        let sent_to =
+            |member| self.metrics().replication.as_ref().is_some_and(|it| it.contains_key(&member));
         let upto = self.lagging.reached(sent_to).map_or(upto, |at| upto.min(at)).max(must);
-        let covered = |replica: &Self| {
-            let metrics = replica.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.snapshot.is_some_and(|at| at.index >= upto)
-        };
-        if !covered(self) && self.raft.trigger().snapshot().await.is_err() {
+        let covered = || self.metrics().snapshot.is_some_and(|at| at.index >= upto);
+        if !covered() && self.raft.trigger().snapshot().await.is_err() {
             return;
         }
         let mut metrics = self.raft.metrics();
         let until = Instant::now() + Duration::from_secs(1);
-        while !covered(self) {
+        while !covered() {
             match tokio::time::timeout_at(until, metrics.changed()).await {
                 Ok(Ok(())) => {}
                 _ => break,
             }
         }
         // The engine purges nothing beyond its snapshot.
-        let cut = self.raft.metrics().borrow_watched().snapshot;
+        let cut = self.metrics().snapshot;
         // An error means that the engine has stopped, so there is nothing to purge.
         let _ = self.raft.trigger().purge_log(upto).await;
         self.lagging.release(cut.map_or(0, |cut| must.min(cut.index)));
@@ -591,8 +576,6 @@ fn position_of(index: Option<u64>) -> Position {
 
 #[cfg(test)]
 mod tests {
-    use openraft::{EmptyNode, Membership};
-
     use super::*;
 
     /// Cause: a restarted replica did not wait if its disk recorded a single voter, even if that
@@ -602,9 +585,8 @@ mod tests {
     #[test]
     fn only_sole_voter_skips_restart_wait() {
         let stored = |voters: &[u64]| {
-            let nodes = BTreeMap::from([(1, EmptyNode {}), (2, EmptyNode {})]);
-            let voters = voters.iter().copied().collect();
-            let members = Membership::new(vec![voters], nodes).expect("valid");
+            let members =
+                RaftMembership::new_with_defaults(vec![voters.iter().copied().collect()], [1, 2]);
             Some(StoredMembership::new(None, members))
         };
         assert!(is_sole_voter(stored(&[1]), 1));

@@ -8,7 +8,7 @@ use std::{
     future::Future,
     ops::Deref,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering},
     },
     task::{Poll, Waker},
@@ -22,6 +22,8 @@ use openraft_rt::{
 };
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
 use rand::{SeedableRng, rand_core::TryRng, rngs::SmallRng};
+
+use super::locks::lock;
 
 thread_local! {
     static RNG: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
@@ -153,10 +155,6 @@ struct WatchShared<T> {
 }
 
 impl<T> WatchShared<T> {
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wake(mut state: MutexGuard<'_, State<T>>) {
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
@@ -212,7 +210,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::AcqRel) == 1 {
-            WatchShared::wake(self.0.lock());
+            WatchShared::wake(lock(&self.0.state));
         }
     }
 }
@@ -234,7 +232,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for Sender<T> {
     where
         F: FnOnce(&mut T) -> bool,
     {
-        let mut state = self.0.lock();
+        let mut state = lock(&self.0.state);
         if !modify(&mut state.value) {
             return false;
         }
@@ -244,11 +242,11 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for Sender<T> {
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(self.0.lock())
+        Ref(lock(&self.0.state))
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        let seen = self.0.lock().version;
+        let seen = lock(&self.0.state).version;
         Receiver { shared: self.0.clone(), seen }
     }
 }
@@ -268,7 +266,7 @@ struct WaitGuard<'a, T> {
 impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            let mut state = self.shared.lock();
+            let mut state = lock(&self.shared.state);
             if let Ok(at) = state.find_waiter(number) {
                 state.waiting.remove(at);
             }
@@ -283,7 +281,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T>
         // its number when it is dropped.
         let (wait, seen) = (&mut wait, &mut self.seen);
         std::future::poll_fn(move |cx| {
-            let mut state = wait.shared.lock();
+            let mut state = lock(&wait.shared.state);
             if state.version != *seen {
                 *seen = state.version;
                 return Poll::Ready(Ok(()));
@@ -305,11 +303,11 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T>
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(self.shared.lock())
+        Ref(lock(&self.shared.state))
     }
 
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        let state = self.shared.lock();
+        let state = lock(&self.shared.state);
         self.seen = state.version;
         Ref(state)
     }

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -15,6 +15,7 @@ use tokio::{sync::Notify, time::timeout};
 
 use super::{
     compare::{Incomplete, Verdict, digests, judge},
+    locks::lock,
     log_store::DamageReporter,
     repair_worker::RepairWorker,
     replica::Replica,
@@ -70,15 +71,11 @@ impl Scrub {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the current status, or `None` if the scrub is disabled.
     pub(crate) fn status(&self) -> Option<ScrubStatus> {
         self.interval()?;
         let mut unrepaired: Vec<_> = self.files.damaged().iter().map(ToString::to_string).collect();
-        let state = self.lock();
+        let state = lock(&self.state);
         unrepaired.extend(state.differing.values().cloned());
         Some(ScrubStatus { unrepaired, ..state.status.clone() })
     }
@@ -112,7 +109,7 @@ impl Scrub {
     async fn passes(&self, interval: Duration) {
         let is_requested = self.pause(START_DELAY.min(interval)).await;
         let mut progress = self.files.load().await;
-        self.lock().status.last_pass = progress.completed;
+        lock(&self.state).status.last_pass = progress.completed;
         if is_requested {
             progress.next = Step::Begin;
         } else if let (Step::Begin, Some(completed)) = (&progress.next, progress.completed) {
@@ -139,7 +136,7 @@ impl Scrub {
 
     fn complete(&self, progress: &mut Progress) {
         progress.completed = Some(self.files.env().clock.now());
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.status.passes += 1;
         state.status.last_pass = progress.completed;
         drop(state);
@@ -162,12 +159,12 @@ impl Scrub {
         match step {
             Step::Begin => {
                 let found = self.files.verify_meta().await;
-                self.lock().status.found += u64::from(found);
+                lock(&self.state).status.found += u64::from(found);
                 Step::Verify(self.files.first_place())
             }
             Step::Verify(at) => {
                 let verified = self.files.verify(at).await;
-                let status = &mut self.lock().status;
+                let status = &mut lock(&self.state).status;
                 status.verified_bytes += verified.bytes;
                 status.found += u64::from(verified.found);
                 verified.next.map_or_else(|| compare(0), Step::Verify)
@@ -184,7 +181,7 @@ impl Scrub {
                         %reason,
                         "the scrub could not compare replicas"
                     );
-                    self.lock().status.skipped += 1;
+                    lock(&self.state).status.skipped += 1;
                     compare(shard.0.saturating_add(1))
                 }
             },
@@ -197,7 +194,7 @@ impl Scrub {
         let group = replica.status();
         let voters = self.others(group.voters.iter())?;
         if group.role == Role::Outside || voters.is_empty() {
-            self.lock().differing.remove(&shard);
+            lock(&self.state).differing.remove(&shard);
             return Ok(None);
         }
         let digests = digests(&replica, &voters, from).await?;
@@ -206,9 +203,9 @@ impl Scrub {
         } else if digests.mine.next.is_some() {
             return Ok(digests.mine.next);
         } else {
-            self.lock().differing.remove(&shard);
+            lock(&self.state).differing.remove(&shard);
         }
-        self.lock().status.compared += 1;
+        lock(&self.state).status.compared += 1;
         Ok(None)
     }
 
@@ -247,7 +244,7 @@ impl Scrub {
                 None
             }
             Verdict::Outvoted => {
-                self.lock().status.found += 1;
+                lock(&self.state).status.found += 1;
                 tracing::error!(
                     shard = shard.0,
                     "replicas differ: all others agree, so this one is being replaced"
@@ -256,7 +253,7 @@ impl Scrub {
                 failed.map(|error| format!("{shard} differs from all other replicas: {error}"))
             }
             Verdict::Disputed(members) => {
-                self.lock().status.found += 1;
+                lock(&self.state).status.found += 1;
                 let members = names(&members);
                 Some(format!(
                     "{shard} differs on {members}; it is unknown which replica is correct"
@@ -266,9 +263,9 @@ impl Scrub {
         match problem {
             Some(problem) => {
                 tracing::error!(problem, "replicas differ, and this one was not repaired");
-                self.lock().differing.insert(shard, problem)
+                lock(&self.state).differing.insert(shard, problem)
             }
-            None => self.lock().differing.remove(&shard),
+            None => lock(&self.state).differing.remove(&shard),
         };
         Ok(())
     }

@@ -11,7 +11,7 @@
 
 use std::{
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
@@ -25,10 +25,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{types::Group, wire::Beat};
+use super::{locks::lock, types::Group, wire::Beat};
 use crate::{transport::Member, wait::until};
 
 /// The sleep state of one replica.
+#[derive(Default)]
 pub(crate) struct Sleep {
     state: Mutex<State>,
     /// Set from an offer until the engine is known to accept writes.
@@ -49,25 +50,16 @@ struct Offer {
     members: Vec<(Member, bool)>,
 }
 
-impl Default for Sleep {
+impl Default for State {
     fn default() -> Self {
-        let state = State { offer: None, is_asleep: false, woken_at: Instant::now() };
-        Self {
-            state: Mutex::new(state),
-            may_be_asleep: AtomicBool::new(false),
-            woken: Notify::new(),
-        }
+        Self { offer: None, is_asleep: false, woken_at: Instant::now() }
     }
 }
 
 impl Sleep {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns how long ago the replica was last woken.
     pub(crate) fn awake_for(&self) -> Duration {
-        self.lock().woken_at.elapsed()
+        lock(&self.state).woken_at.elapsed()
     }
 
     /// Offers to sleep, and puts the leader to sleep if every `connected` member has accepted that offer.
@@ -77,7 +69,7 @@ impl Sleep {
         members: impl Iterator<Item = Member>,
         connected: impl Fn(Member) -> bool,
     ) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         self.may_be_asleep.store(true, SeqCst);
         let Some(offer) = state.offer.as_ref().filter(|offer| offer.beat == beat) else {
             state.offer = Some(Offer { beat, members: members.map(|it| (it, false)).collect() });
@@ -90,46 +82,46 @@ impl Sleep {
     }
 
     pub(crate) fn is_offered(&self) -> bool {
-        self.lock().offer.is_some()
+        lock(&self.state).offer.is_some()
     }
 
     /// Withdraws the offer of a leader that is not asleep.
     pub(crate) fn withdraw(&self) {
-        self.lock().offer = None;
+        lock(&self.state).offer = None;
     }
 
     /// Passes the offered beat and each of its receivers to `send`.
     pub(crate) fn beats(&self, mut send: impl FnMut(Member, Beat)) {
-        if let Some(Offer { beat, members }) = &self.lock().offer {
+        if let Some(Offer { beat, members }) = &lock(&self.state).offer {
             members.iter().for_each(|(member, _)| send(*member, *beat));
         }
     }
 
     /// Records that a member has accepted a beat.
     pub(crate) fn accepted(&self, by: Member, beat: Beat) {
-        if let Some(offer) = self.lock().offer.as_mut().filter(|offer| offer.beat == beat) {
+        if let Some(offer) = lock(&self.state).offer.as_mut().filter(|offer| offer.beat == beat) {
             offer.members.iter_mut().for_each(|(member, accepted)| *accepted |= *member == by);
         }
     }
 
     /// Puts a follower to sleep.
     pub(crate) fn fall_asleep(&self) {
-        self.lock().is_asleep = true;
+        lock(&self.state).is_asleep = true;
     }
 
     pub(crate) fn is_asleep(&self) -> bool {
-        self.lock().is_asleep
+        lock(&self.state).is_asleep
     }
 
     /// Returns the beat of a sleeping leader.
     pub(crate) fn leading(&self) -> Option<Beat> {
-        let state = self.lock();
+        let state = lock(&self.state);
         state.offer.as_ref().filter(|_| state.is_asleep).map(|offer| offer.beat)
     }
 
     /// Withdraws the offer and resumes the replica's tasks.
     pub(crate) fn wake(&self) {
-        *self.lock() = State { offer: None, is_asleep: false, woken_at: Instant::now() };
+        *lock(&self.state) = State::default();
         self.woken.notify_waiters();
     }
 
@@ -167,7 +159,7 @@ impl Sleep {
         };
         // Without a quorum, the engine rejects the write.
         let _: Result<Result<(), ()>, _> = timeout(lease, renew).await;
-        let state = self.lock();
+        let state = lock(&self.state);
         self.may_be_asleep.store(state.offer.is_some(), SeqCst);
     }
 }

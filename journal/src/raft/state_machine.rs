@@ -5,14 +5,13 @@ use std::{io, sync::Arc};
 use futures_util::{Stream, StreamExt};
 use openraft::{
     OptionalSend, RaftSnapshotBuilder,
-    alias::SnapshotOf,
     storage::{EntryResponder, RaftStateMachine},
 };
 use tokio::sync::Notify;
 
 use super::{
-    checkpoint::CheckpointData,
-    log_store::{DamageReporter, to_io},
+    checkpoint::{CheckpointData, Snapshot},
+    log_store::{DamageReporter, malformed, to_io},
     peers::Peers,
     types::{
         Group, RaftLogId, SnapshotMeta, StoredMembership, from_entry, stored_membership, to_log_id,
@@ -60,20 +59,15 @@ impl Machine {
     }
 }
 
-fn applied(log: &GroupLog) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
-    let state = log.state();
-    let membership = stored_membership(&state.membership).ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidData, "the log contains a malformed membership")
-    })?;
-    Ok((state.applied.map(to_log_id), membership))
-}
-
 impl RaftStateMachine<Group> for Machine {
     type SnapshotData = CheckpointData;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
-        applied(&self.log)
+        let state = self.log.state();
+        let membership =
+            stored_membership(&state.membership).ok_or_else(|| malformed("membership"))?;
+        Ok((state.applied.map(to_log_id), membership))
     }
 
     async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
@@ -130,29 +124,22 @@ impl RaftStateMachine<Group> for Machine {
         content.install(&self.log).await.map_err(to_io)
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<SnapshotOf<Group, CheckpointData>>, io::Error> {
-        snapshot(&self.log).map(|found| found.filter(|s| s.meta.last_log_id.is_some()))
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        Ok(Some(snapshot(&self.log)?).filter(|it| it.meta.last_log_id.is_some()))
     }
 }
 
 /// A builder of checkpoints. Each is cut at the last applied entry, and read only when it is sent.
 pub(crate) struct Builder(GroupLog);
 
-fn snapshot(log: &GroupLog) -> Result<Option<SnapshotOf<Group, CheckpointData>>, io::Error> {
-    let content = CheckpointData::now(log);
-    let (last_log_id, last_membership) = content.meta().ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidData, "the log contains a malformed membership")
-    })?;
-    let meta = SnapshotMeta { last_log_id, last_membership };
-    Ok(Some(SnapshotOf::<Group, CheckpointData> { meta, snapshot: content }))
+fn snapshot(log: &GroupLog) -> Result<Snapshot, io::Error> {
+    CheckpointData::now(log).into_snapshot().ok_or_else(|| malformed("membership"))
 }
 
 impl RaftSnapshotBuilder<Group> for Builder {
     type SnapshotData = CheckpointData;
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<Group, CheckpointData>, io::Error> {
-        snapshot(&self.0)?.ok_or_else(|| io::Error::other("no entries have been applied yet"))
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        snapshot(&self.0)
     }
 }

@@ -9,14 +9,11 @@ use tokio::{sync::oneshot, task::JoinSet};
 
 use super::{
     actor::{ReplicaActor, ReplicaMessage},
-    log_store::DamageReporter,
-    peers::Peers,
     propose::AllProposals,
     reclaim,
     registry::ReplicaRegistry,
     repair,
     replica::ReplicaParts,
-    status::Timing,
 };
 use crate::{error::JournalError, id::ShardId, log::node_log::NodeLog};
 
@@ -49,12 +46,9 @@ impl ractor::Message for SupervisorMessage {}
 /// The dependencies shared by all replicas of a node.
 pub(crate) struct Common {
     pub(crate) log: Arc<NodeLog>,
-    pub(crate) peers: Arc<Peers>,
     pub(crate) proposals: Arc<AllProposals>,
     pub(crate) registry: Arc<ReplicaRegistry>,
-    pub(crate) timing: Timing,
-    pub(crate) recovery_wait: Option<Duration>,
-    pub(crate) damage_reporter: DamageReporter,
+    pub(crate) parts: ReplicaParts,
 }
 
 /// The supervisor actor; see the module documentation.
@@ -62,7 +56,7 @@ pub(crate) struct Supervisor;
 
 /// The supervisor's record of its replicas.
 pub(crate) struct State {
-    common: Arc<Common>,
+    common: Common,
     /// Used only for lookups, never iterated.
     running: HashMap<ActorId, ShardId>,
     replicas: Vec<SupervisedReplica>,
@@ -109,23 +103,8 @@ impl State {
         if log.awaits_split() {
             return;
         }
-        let parts = ReplicaParts {
-            log,
-            peers: common.peers.clone(),
-            proposals: proposals.clone(),
-            lease_limit: common.registry.lease_limit.clone(),
-            timing: common.timing,
-            recovery_wait: common.recovery_wait,
-            damage_reporter: common.damage_reporter.clone(),
-        };
-        match Actor::spawn_linked(
-            None,
-            ReplicaActor,
-            (parts, common.registry.clone()),
-            myself.get_cell(),
-        )
-        .await
-        {
+        let arguments = (common.parts.clone(), log, proposals.clone(), common.registry.clone());
+        match Actor::spawn_linked(None, ReplicaActor, arguments, myself.get_cell()).await {
             Ok((replica, _)) => {
                 self.running.insert(replica.get_id(), shard);
                 supervised.phase = Phase::Running(replica);
@@ -171,7 +150,7 @@ impl State {
             Phase::Repaired => {}
             Phase::Down => {
                 supervised.phase = Phase::Repaired;
-                let (log, peers) = (self.common.log.group(shard), self.common.peers.clone());
+                let (log, peers) = (self.common.log.group(shard), self.common.parts.peers.clone());
                 let (myself, cleanup) = (myself.clone(), supervised.cleanup.take());
                 self.repairs.spawn(async move {
                     let repaired = match cleanup {
@@ -210,12 +189,12 @@ impl State {
 impl Actor for Supervisor {
     type Msg = SupervisorMessage;
     type State = State;
-    type Arguments = Arc<Common>;
+    type Arguments = Common;
 
     async fn pre_start(
         &self,
         _: ActorRef<SupervisorMessage>,
-        common: Arc<Common>,
+        common: Common,
     ) -> Result<State, ActorProcessingErr> {
         Ok(State { common, running: HashMap::new(), replicas: Vec::new(), repairs: JoinSet::new() })
     }

@@ -13,9 +13,11 @@ use openraft::{
     raft::responder::Responder,
     vote::leader_id_std::CommittedLeaderId,
 };
+use tokio::sync::oneshot;
 
 use super::runtime::Runtime;
 use crate::{
+    error::JournalError,
     id::Position,
     log::{
         format::{
@@ -59,6 +61,10 @@ pub(crate) type RaftEntry = openraft::alias::EntryOf<Group>;
 pub(crate) type RaftMembership = Membership<u64, EmptyNode>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Group>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Group>;
+
+/// A callback that receives the result of a write.
+pub(crate) type Callback<T> = Box<dyn FnOnce(Result<T, JournalError>) + Send>;
+
 /// A callback that receives the result of a proposal.
 pub(crate) struct Reply<T>(Box<dyn FnOnce(T) + Send>);
 
@@ -72,6 +78,14 @@ impl<T: openraft::OptionalSend + 'static> Responder<Group, T> for Reply<T> {
     fn on_complete(self, result: T) {
         (self.0)(result);
     }
+}
+
+/// Returns a callback for the result of a write, and a future for that result.
+pub(crate) fn callback<T: Send + 'static>()
+-> (Callback<T>, impl Future<Output = Result<T, JournalError>>) {
+    let (done, result) = oneshot::channel();
+    let result = async move { result.await.unwrap_or(Err(JournalError::Closed)) };
+    (Box::new(move |result| drop(done.send(result))), result)
 }
 
 impl fmt::Display for Ops {
@@ -152,28 +166,21 @@ pub(crate) fn read_log_id(reader: &mut Reader<'_>) -> Option<Option<LogId>> {
 pub(crate) fn encode_membership(members: &RaftMembership) -> Bytes {
     let mut out = Vec::new();
     put_varint(&mut out, members.get_joint_config().len() as u64);
-    for voters in members.get_joint_config() {
-        put_varint(&mut out, voters.len() as u64);
-        voters.iter().for_each(|voter| put_varint(&mut out, *voter));
+    let nodes = members.nodes().map(|(id, _)| *id).collect();
+    for ids in members.get_joint_config().iter().chain([&nodes]) {
+        put_varint(&mut out, ids.len() as u64);
+        ids.iter().for_each(|id| put_varint(&mut out, *id));
     }
-    let nodes: Vec<u64> = members.nodes().map(|(id, _)| *id).collect();
-    put_varint(&mut out, nodes.len() as u64);
-    nodes.iter().for_each(|node| put_varint(&mut out, *node));
     out.into()
 }
 
 pub(crate) fn decode_membership(bytes: &[u8]) -> Option<RaftMembership> {
     let mut reader = Reader::new(bytes);
-    let mut configs = Vec::new();
-    for _ in 0..reader.varint()? {
-        let voters =
-            (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<BTreeSet<_>>>();
-        configs.push(voters?);
-    }
-    let mut nodes = BTreeMap::new();
-    for _ in 0..reader.varint()? {
-        nodes.insert(reader.varint()?, EmptyNode {});
-    }
+    let count = reader.varint()?;
+    let mut ids =
+        || (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<BTreeSet<_>>>();
+    let configs = (0..count).map(|_| ids()).collect::<Option<Vec<_>>>()?;
+    let nodes: BTreeMap<_, _> = ids()?.into_iter().map(|id| (id, EmptyNode {})).collect();
     if configs.is_empty() {
         return (reader.remaining() == 0).then(Membership::default);
     }
@@ -181,12 +188,13 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Option<RaftMembership> {
 }
 
 pub(crate) fn stored_membership(found: &Option<(LogId, Bytes)>) -> Option<StoredMembership> {
-    match found {
-        Some((id, bytes)) => {
-            Some(StoredMembership::new(Some(to_log_id(*id)), decode_membership(bytes)?))
-        }
-        None => Some(StoredMembership::default()),
-    }
+    let Some((id, bytes)) = found else { return Some(StoredMembership::default()) };
+    Some(StoredMembership::new(Some(to_log_id(*id)), decode_membership(bytes)?))
+}
+
+/// Returns the membership in which `me` is the only member.
+pub(crate) fn sole_voter(me: Member) -> RaftMembership {
+    Membership::new_with_defaults(vec![BTreeSet::from([me.to_u64()])], [])
 }
 
 pub(crate) fn members(ids: impl IntoIterator<Item = u64>) -> BTreeSet<Member> {
@@ -220,7 +228,7 @@ pub(crate) fn raft_config(
         enable_elect: elect,
         // A restarted leader must be re-elected. Entries that it sent before its own fsync may have
         // been committed by others, and it would write different ones in the same term.
-        enable_leader_restore: Some(leader_restore()),
+        enable_leader_restore: Some(planted!(LeaderRestore)),
         // A follower that has lost acknowledged entries (see `behind.rs`) is caught up from its
         // current position. Otherwise the later entries would be resent indefinitely, or the engine
         // would panic.
@@ -228,11 +236,4 @@ pub(crate) fn raft_config(
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(|error| error.to_string())
-}
-
-fn leader_restore() -> bool {
-    if planted!(LeaderRestore) {
-        return true;
-    }
-    false
 }

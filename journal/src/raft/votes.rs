@@ -7,15 +7,15 @@
 //! Each vote also includes the voter's last entry, so a new leader knows where to start
 //! replicating.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
 
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::Notify;
 
-use super::types::{Group, RaftLogId};
+use super::{
+    locks::lock,
+    types::{Group, RaftLogId},
+};
 use crate::{transport::Member, wait::until};
 
 /// The votes granted to one replica.
@@ -27,21 +27,17 @@ pub(crate) struct Votes {
 }
 
 impl Votes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Member, VoteResponse<Group>>> {
-        self.given.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a vote response, solicited or not.
     pub(crate) fn note(&self, by: Member, response: &VoteResponse<Group>) {
         if response.vote_granted {
-            self.lock().insert(by, response.clone());
+            lock(&self.given).insert(by, response.clone());
             self.granted.notify_waiters();
         }
     }
 
     /// Forgets the votes of all other members.
     pub(crate) fn retain(&self, is_member: impl Fn(&Member) -> bool) {
-        self.lock().retain(|member, _| is_member(member));
+        lock(&self.given).retain(|member, _| is_member(member));
     }
 
     /// Waits until a voter has granted the vote that `request` asks for. The vote counts only if
@@ -54,13 +50,13 @@ impl Votes {
         let fits = |response: &&VoteResponse<Group>| {
             response.vote == request.vote && response.last_log_id <= request.last_log_id
         };
-        until(&self.granted, || self.lock().get(&by).filter(fits).cloned()).await
+        until(&self.granted, || lock(&self.given).get(&by).filter(fits).cloned()).await
     }
 
     /// Returns the last entry that a voter had when it voted in `term`. That entry is durable on
     /// the voter.
     pub(crate) fn last(&self, by: Member, term: u64) -> Option<RaftLogId> {
-        let given = self.lock();
+        let given = lock(&self.given);
         given.get(&by).filter(|response| response.vote.leader_id.term == term)?.last_log_id
     }
 }

@@ -14,11 +14,14 @@ use openraft::{
     raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse},
 };
 
-use super::digest_wire::{DIGEST, DigestRequest, DigestResponse};
-use super::types::{
-    Group, RaftEntry, RaftLogId, RaftMembership, decode_membership, encode_membership, from_log_id,
-    put_log_id, put_vote, read_log_id, read_vote, to_log_id,
+use super::{
+    digest_wire::{DIGEST, DigestRequest, DigestResponse},
+    types::{
+        Group, RaftEntry, RaftLogId, RaftMembership, RaftVote, decode_membership,
+        encode_membership, from_log_id, put_log_id, put_vote, read_log_id, read_vote, to_log_id,
+    },
 };
+
 use crate::{
     id::{MAX_SHARDS, ShardId, Term},
     log::format::splits::{put_map, read_map},
@@ -237,7 +240,7 @@ fn read_cut(reader: &mut Reader<'_>, body: &Bytes) -> Option<GroupCut> {
 /// A replica's vote, last entry and membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogEnd {
-    pub(crate) vote: super::types::RaftVote,
+    pub(crate) vote: RaftVote,
     pub(crate) last: Option<RaftLogId>,
     /// The newest membership in the log, committed or not. Empty if it is unknown.
     pub(crate) members: RaftMembership,
@@ -262,7 +265,7 @@ pub(crate) enum Call {
     /// A leadership transfer: the leader's vote, the target, and the entry that the target must
     /// have first.
     Transfer {
-        from: super::types::RaftVote,
+        from: RaftVote,
         to: u64,
         last: Option<RaftLogId>,
     },
@@ -272,7 +275,7 @@ pub(crate) enum Call {
     ReadIndex,
     /// Starts or resumes a checkpoint transfer.
     CheckpointBegin {
-        vote: super::types::RaftVote,
+        vote: RaftVote,
         cut: GroupCut,
     },
     /// A chunk of the checkpoint that is cut at `at`.
@@ -282,7 +285,7 @@ pub(crate) enum Call {
     },
     /// Ends a checkpoint transfer.
     CheckpointEnd {
-        vote: super::types::RaftVote,
+        vote: RaftVote,
         at: LogId,
     },
     /// Asks for the digest of a range of the shard.
@@ -452,7 +455,7 @@ pub(crate) enum Response {
     /// The cursor from which the checkpoint continues.
     Cursor(Bytes),
     /// The checkpoint was accepted, or was rejected because of this vote.
-    Installed(super::types::RaftVote),
+    Installed(RaftVote),
     /// The cut of the shard's image for a repair.
     Cut(GroupCut),
     /// The digest of a range of the shard.
@@ -469,6 +472,9 @@ pub(crate) enum Response {
     /// Whether each beat was accepted.
     Beats(Vec<bool>),
 }
+
+/// The response to a call, or the reason for [rejecting](Response::Rejected) it.
+pub(crate) type Handled = Result<Response, Box<dyn std::error::Error + Send + Sync>>;
 
 impl Response {
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -585,7 +591,7 @@ mod tests {
         assert!(matches!(Call::decode(&Bytes::from_static(&[20])), Some(Call::LogEnd)));
 
         let end = LogEnd {
-            vote: crate::raft::types::RaftVote::new_committed(3, 7),
+            vote: RaftVote::new_committed(3, 7),
             last: Some(to_log_id(LogId { term: 2, index: 300 })),
             members: RaftMembership::new_with_defaults(vec![[7].into()], []),
         };
@@ -606,9 +612,8 @@ mod tests {
             Response::Members { committed, members: Bytes::from_static(&[1, 1, 7, 1, 7]) };
         let bytes = [8, 0xad, 2, 3, 5, 1, 1, 7, 1, 7];
         assert_eq!(response.encode(), bytes);
-        let Some(Response::Members { committed: at, members }) =
-            Response::decode(&Bytes::copy_from_slice(&bytes))
-        else {
+        let decoded = Response::decode(&Bytes::copy_from_slice(&bytes));
+        let Some(Response::Members { committed: at, members }) = decoded else {
             panic!("the response did not round-trip");
         };
         assert_eq!((at, &members[..]), (committed, &[1, 1, 7, 1, 7][..]));

@@ -97,6 +97,11 @@ pub(super) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T> {
     postcard::from_bytes(bytes).map_err(|_| malformed())
 }
 
+/// Decodes the row in a [`StoredRow`].
+pub(super) fn decode_row<'a, R: Deserialize<'a>>(stored: &'a [u8]) -> Result<R> {
+    decode(decode::<StoredRow>(stored)?.row)
+}
+
 pub(super) fn malformed() -> ReadError {
     ReadError::unavailable("a stored entry cannot be decoded")
 }

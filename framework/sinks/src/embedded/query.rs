@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     error::{ReadError, Result},
     key,
-    layout::{self, StoredRow, StoredSum},
+    layout::{self, StoredSum},
 };
 
 const DEFAULT_LIMIT: usize = 100;
@@ -164,9 +164,7 @@ pub(super) enum Decoder<T> {
 
 impl<R: Row> Decoder<Found<R>> {
     pub(super) fn row() -> Self {
-        Self::Row(|entity, stored| {
-            Ok(Found { entity, row: layout::decode(layout::decode::<StoredRow>(stored)?.row)? })
-        })
+        Self::Row(|entity, stored| Ok(Found { entity, row: layout::decode_row(stored)? }))
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
     error::Result,
     key,
     layer::Entry,
-    layout::{self, Derived, Space, StoredRow, StoredSum},
+    layout::{self, Derived, Space, StoredRow, StoredSum, decode_row},
     query::{Row, Source},
     schema::Schema,
     snapshot::Snapshot,
@@ -137,10 +137,6 @@ impl<'a> Rows<'a> {
         let id = layout::row_id(entity.kind(), entity.local_key(), self.part.as_deref());
         Ok(Address { table, tenant: entity.tenant(), id })
     }
-}
-
-fn decode_row<R: Row>(stored: &[u8]) -> Result<R> {
-    layout::decode(layout::decode::<StoredRow>(stored)?.row)
 }
 
 /// The location of a row.

@@ -138,13 +138,8 @@ impl State {
             let reason = format!("the batch follows {after}, but {shard} is at {position}");
             return Err(ReadError::unavailable(reason));
         }
-        Ok(Basis {
-            snapshot,
-            frozen: self.frozen,
-            shard,
-            root: worker.shard_map().root(shard),
-            claim: claim.revision,
-        })
+        let root = worker.shard_map().root(shard);
+        Ok(Basis { snapshot, frozen: self.frozen, shard, root, claim: claim.revision })
     }
 
     /// Makes a batch visible. The shard's layers become `older`, followed by `new`.
@@ -176,27 +171,26 @@ impl State {
         Ok(())
     }
 
-    /// Replaces the snapshot with one in which a shard is changed.
     /// Adds the shards that were split off. Their earlier events were applied with their parent's.
     fn follow_splits(&mut self, map: ShardMap) -> Result<()> {
         while let Some(split) = map.origin(ShardId(self.snapshot()?.shards.len() as u16)) {
             let is_built = self.snapshot()?.shard(split.parent)?.progress.is_built;
-            let shard = Shard {
-                progress: Progress { is_built, ..Progress::default() },
-                ..Shard::default()
-            };
-            Arc::make_mut(self.snapshot.as_mut().map_err(|error| error.clone())?)
-                .shards
-                .push(Arc::new(shard));
+            let progress = Progress { is_built, ..Progress::default() };
+            self.snapshot_mut()?.shards.push(Arc::new(Shard { progress, ..Shard::default() }));
             self.claims.push(None);
         }
         Ok(())
     }
 
+    fn snapshot_mut(&mut self) -> Result<&mut Snapshot> {
+        self.snapshot.as_mut().map(Arc::make_mut).map_err(|error| error.clone())
+    }
+
+    /// Replaces the snapshot with one in which a shard is changed.
     fn change(&mut self, shard: ShardId, change: impl FnOnce(&mut Shard, u64)) -> Result<()> {
         self.revision += 1;
-        let snapshot = Arc::make_mut(self.snapshot.as_mut().map_err(|error| error.clone())?);
-        change(Arc::make_mut(&mut snapshot.shards[usize::from(shard.0)]), self.revision);
+        let revision = self.revision;
+        change(Arc::make_mut(&mut self.snapshot_mut()?.shards[usize::from(shard.0)]), revision);
         Ok(())
     }
 

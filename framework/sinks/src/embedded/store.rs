@@ -116,10 +116,9 @@ impl Store {
                 && mem::replace(&mut writer.was_open, true)
             {
                 // Changes that readers have seen may be lost.
-                snapshot
-                    .shards
-                    .iter_mut()
-                    .for_each(|it| Arc::make_mut(it).progress.is_built = false);
+                for shard in &mut snapshot.shards {
+                    Arc::make_mut(shard).progress.is_built = false;
+                }
             }
             let result = opened.as_ref().map(drop).map_err(Clone::clone);
             store.state().restart(opened);

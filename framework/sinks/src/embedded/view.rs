@@ -10,7 +10,7 @@ use duractor::Tenant;
 use super::{
     error::Result,
     key,
-    layout::{self, StoredRow, StoredSum},
+    layout::{self, StoredSum},
     query::{Decoder, Page, Plan, Query, Row, Source},
     schema::Schema,
     snapshot::Snapshot,
@@ -42,7 +42,7 @@ impl View {
         let low = layout::key_of(table, self.tenant(), &[&layout::row_id(kind, key, None)]);
         let mut row = None;
         self.snapshot.scan((&low, &key::after(low.clone())), false, &mut |_, stored| {
-            row = Some(layout::decode(layout::decode::<StoredRow>(stored)?.row)?);
+            row = Some(layout::decode_row(stored)?);
             Ok(Break(()))
         })?;
         Ok(row)

@@ -46,13 +46,8 @@ impl Postgres {
     /// Creates a sink for one version of a projection, with its own connections.
     pub fn sink<H>(&self, handler: H) -> PostgresSink<H> {
         let connections = Connections::new(self);
-        PostgresSink {
-            handler,
-            connections,
-            timeout: self.timeout,
-            schema: None,
-            seen_active: AtomicI64::new(0),
-        }
+        let seen_active = AtomicI64::new(0);
+        PostgresSink { handler, connections, timeout: self.timeout, schema: None, seen_active }
     }
 }
 

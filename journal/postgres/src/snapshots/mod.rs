@@ -52,12 +52,8 @@ impl PostgresSnapshots {
         let ((jobs, queue), queued_bytes) =
             (mpsc::unbounded_channel(), Arc::<AtomicUsize>::default());
         let task = tokio::spawn(run(table.clone(), queue, queued_bytes.clone()));
-        Self {
-            table,
-            jobs: Mutex::new(Some(jobs)),
-            queued_bytes,
-            finished: task.map(drop).boxed().shared(),
-        }
+        let finished = task.map(drop).boxed().shared();
+        Self { table, jobs: Mutex::new(Some(jobs)), queued_bytes, finished }
     }
 
     fn submit<T: Send + 'static>(&self, job: impl FnOnce(Reply<T>) -> Job) -> Pending<T> {

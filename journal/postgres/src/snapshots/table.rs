@@ -62,11 +62,8 @@ impl Table {
         let Criteria { min_seq, max_seq, min_timestamp, max_timestamp } = criteria;
         let bounds =
             column(&[min_seq.0, max_seq.0, min_timestamp.0, max_timestamp.0], u64::to_string);
-        Ok(self
-            .database
-            .query(Use::Read, sql, &[&entity.kind(), &entity.key(), &bounds])
-            .await?
-            .pop())
+        let parameters: [&dyn Parameter; 3] = [&entity.kind(), &entity.key(), &bounds];
+        Ok(self.database.query(Use::Read, sql, &parameters).await?.pop())
     }
 
     pub(super) async fn load(

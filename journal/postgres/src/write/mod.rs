@@ -22,10 +22,10 @@ use tokio::{
     time::{Duration, Instant, timeout},
 };
 
-pub(crate) use self::plan::Change;
+pub(crate) use self::{plan::Change, queue::Done};
 use self::{
     plan::{Outcome, Owned, Plan},
-    queue::{Done, Part, Queue, Write},
+    queue::{Part, Queue, Write},
 };
 use crate::{
     database::{Failure, Use},

@@ -113,11 +113,8 @@ impl Plan {
         if head.last_seq == expected && head != Head::ERASED {
             return Ok(());
         }
-        Err(JournalError::WrongExpectedSeq {
-            entity: batch.entity.clone(),
-            expected,
-            actual: head.last_seq,
-        })
+        let entity = batch.entity.clone();
+        Err(JournalError::WrongExpectedSeq { entity, expected, actual: head.last_seq })
     }
 
     fn append(&mut self, batch: AppendBatch) -> Appended {

@@ -1,18 +1,18 @@
 //! Raising the terms of a closed log above all those that an earlier history of its data has used.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use openraft::EmptyNode;
-use tokio::sync::oneshot;
-
 use super::LogJournal;
 use crate::{
     env::Env,
     error::JournalError,
     id::{Position, ShardId, Term},
-    log::segment::footer::Base,
-    log::{LogConfig, format::entry::LogId, group_log::GroupLog, node_log::NodeLog},
-    raft::types::{RaftMembership, RaftVote, decode_vote, encode_membership, encode_vote},
+    log::{
+        LogConfig, format::entry::LogId, group_log::GroupLog, node_log::NodeLog,
+        segment::footer::Base,
+    },
+    raft::{
+        log_store::save_own_vote,
+        types::{decode_vote, encode_membership, sole_voter},
+    },
     transport::Member,
     wait::Boxed,
 };
@@ -75,26 +75,13 @@ pub(super) async fn raise(groups: &[GroupLog], me: Member, term: u64) -> Result<
             return Err(JournalError::Membership { shard: group.shard(), reason });
         }
         // The vote goes first, because the engine rejects a log that is ahead of its vote.
-        let (done, saved) = oneshot::channel();
-        let vote = encode_vote(&RaftVote::new(term, me.to_u64()));
-        group.save_vote(vote, Box::new(move |result| drop(done.send(result))));
-        saved.await.unwrap_or(Err(JournalError::Closed))?;
+        save_own_vote(group, me, term).await?;
         let state = group.state();
         if state.last.or(state.purged).is_none() {
-            install_empty_checkpoint(group, me, LogId { term, index: term << INDEX_BITS }).await?;
+            let at = LogId { term, index: term << INDEX_BITS };
+            let members = Some((at, encode_membership(&sole_voter(me))));
+            group.install_empty((at, Term(term)), members, Base::Image).await?;
         }
     }
     Ok(())
-}
-
-async fn install_empty_checkpoint(
-    group: &GroupLog,
-    me: Member,
-    at: LogId,
-) -> Result<(), JournalError> {
-    let (shard, epoch, me) = (group.shard(), Term(at.term), me.to_u64());
-    let members =
-        RaftMembership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, EmptyNode {})]))
-            .map_err(|error| JournalError::Membership { shard, reason: error.to_string() })?;
-    group.install_empty((at, epoch), Some((at, encode_membership(&members))), Base::Image).await
 }

@@ -1,6 +1,5 @@
 //! The `Journal` implementation that runs Raft groups on the node's log.
 
-mod copying;
 mod lineage;
 mod moved;
 mod operations;
@@ -15,7 +14,7 @@ use std::{
 
 use futures_util::{StreamExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
 use ractor::ActorRef;
-use tokio::{sync::oneshot, task::AbortHandle, time::Instant};
+use tokio::{task::AbortHandle, time::Instant};
 
 use super::{
     log_store::DamageReporter,
@@ -27,12 +26,13 @@ use super::{
     scrub::Scrub,
     status::GroupStatus,
     supervisor::SupervisorMessage,
+    types::callback,
 };
 use crate::{
     env::Env,
     error::JournalError,
     id::{ShardId, Term},
-    journal::{Ack, Journal, Ownership},
+    journal::Journal,
     log::{
         LogConfig, LogUsage, format::frame::Kind, group_log::Outcome, node_log::NodeLog,
         purge::LogPurger,
@@ -102,26 +102,18 @@ impl LogJournal {
 
     /// Waits until a shard's replica is running and returns it.
     async fn running(&self, shard: ShardId, until: Instant) -> Result<Arc<Replica>, JournalError> {
-        self.wait(shard, until, |registry| registry.replica(shard)).await
-    }
-
-    /// Waits until this node leads a shard.
-    async fn wait_until_leader(&self, shard: ShardId, until: Instant) -> Result<(), JournalError> {
-        self.wait(shard, until, |registry| {
-            matches!(registry.ownership(shard), Ownership::Mine { .. }).then_some(())
-        })
-        .await
+        self.wait(shard, until, || self.registry.replica(shard)).await
     }
 
     async fn wait<T>(
         &self,
         shard: ShardId,
         until: Instant,
-        check: impl Fn(&ReplicaRegistry) -> Option<T>,
+        check: impl Fn() -> Option<T>,
     ) -> Result<T, JournalError> {
         tokio::select! {
             biased;
-            found = wait::until(&self.registry.moved, || check(&self.registry)) => Ok(found),
+            found = wait::until(&self.registry.moved, check) => Ok(found),
             error = self.log.stopped() => Err(error),
             () = tokio::time::sleep_until(until) => {
                 let reason = "timed out waiting for its replica".into();
@@ -245,8 +237,7 @@ impl LogJournal {
         learners: BTreeSet<Member>,
     ) -> Pending<'_, ()> {
         wait::Boxed::new(async move {
-            let replica = self.replica(shard)?;
-            members::change(&replica, Change { voters, learners }).await
+            members::change(&*self.replica(shard)?, Change { voters, learners }).await
         })
     }
 
@@ -267,10 +258,7 @@ impl LogJournal {
 
     #[inline(never)]
     fn catch_up_boxed(&self, shard: ShardId, replicas: BTreeSet<Member>) -> Pending<'_, ()> {
-        wait::Boxed::new(async move {
-            let replica = self.replica(shard)?;
-            members::caught_up(&replica, &replicas).await
-        })
+        wait::Boxed::new(async move { members::caught_up(&*self.replica(shard)?, &replicas).await })
     }
 
     /// Transfers a group's leadership to another voter, and returns once that voter leads. Must be
@@ -291,10 +279,7 @@ impl LogJournal {
 
     #[inline(never)]
     fn transfer_leadership_boxed(&self, shard: ShardId, to: Member) -> Pending<'_, ()> {
-        wait::Boxed::new(async move {
-            let replica = self.replica(shard)?;
-            members::transfer(&replica, to).await
-        })
+        wait::Boxed::new(async move { members::transfer(&*self.replica(shard)?, to).await })
     }
 
     /// Makes `me` the only voter of every group on this disk and returns those groups. The log must
@@ -444,21 +429,9 @@ impl LogJournal {
         shard: ShardId,
         (kind, epoch, frame): (Kind, Term, Vec<u8>),
     ) -> BoxFuture<'static, Result<Outcome, JournalError>> {
-        let (tx, rx) = oneshot::channel();
-        let done = Box::new(move |result| drop(tx.send(result)));
-        let write = Write {
-            kind,
-            epoch,
-            records: 1,
-            frame,
-            ack: Ack::Quorum,
-            on_disk: None,
-            batch: None,
-            linked: Vec::new(),
-            done,
-        };
-        self.propose(shard, write);
-        Box::pin(async move { rx.await.unwrap_or(Err(JournalError::Closed)) })
+        let (done, outcome) = callback();
+        self.propose(shard, Write::new(kind, epoch, frame, done));
+        Box::pin(outcome)
     }
 
     /// Wraps a read stream so that any damage it finds is repaired from other replicas.
@@ -468,8 +441,7 @@ impl LogJournal {
         shard: ShardId,
     ) -> BoxStream<'static, Result<T, JournalError>> {
         let damage_reporter = self.damage_reporter.clone();
-        let reported = chunks.inspect_err(move |error| damage_reporter.report(shard, error));
-        reported.boxed()
+        chunks.inspect_err(move |error| damage_reporter.report(shard, error)).boxed()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 
 use super::LogJournal;
@@ -11,24 +12,25 @@ use crate::{
     encryption::KeyUsage,
     error::JournalError,
     follow::{Backlog, Filter, Pages},
-    id::{EntityId, Position, Seq, ShardId, Term},
+    id::{EntityId, Position, Seq, ShardId, Term, Timestamp},
     journal::{
         Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
         ListedEntity, Ownership, Ownerships, RecordChunks, ReplayRange,
     },
     log::{
         format::{
-            codec::{encode_batch, encode_delete, encode_together},
+            codec::{SKIPPED, encode_batch, encode_delete, encode_together},
             frame::{HEADER_BYTES, Kind},
         },
-        group_log::Outcome,
+        group_log::{GroupState, Outcome},
     },
     purger::Purger,
     raft::{
         propose::{Gate, LinkedBatch, Write},
         status::Role,
+        types::{Callback, callback},
     },
-    record::{AppendBatch, Limits},
+    record::{AppendBatch, Limits, NewEvent},
     scrub::ScrubStatus,
     shard_map::SharedShardMap,
     stats::JournalStats,
@@ -62,24 +64,16 @@ impl LogJournal {
             return done(Err(error));
         }
         let shard = self.log.map().of(&batch.entity);
-        let write = Write {
-            kind: Kind::Batch,
-            epoch: batch.epoch,
-            records: batch.events.len() as u32,
-            frame: encode_batch(&batch),
-            ack,
-            on_disk,
-            batch: Some((batch.entity, batch.expected_seq)),
-            linked: Vec::new(),
-            done: Box::new(move |result| {
-                done(match result {
-                    Ok(Outcome::Appended(appended)) => Ok(appended),
-                    Ok(_) => Err(unexpected_outcome(shard, "an append")),
-                    Err(error) => Err(error),
-                });
-            }),
-        };
-        self.propose(shard, write);
+        let done: Callback<Outcome> = Box::new(move |result| {
+            done(result.and_then(|outcome| match outcome {
+                Outcome::Appended(appended) => Ok(appended),
+                _ => Err(unexpected_outcome(shard, "an append")),
+            }));
+        });
+        let write = Write::new(Kind::Batch, batch.epoch, encode_batch(&batch), done);
+        let records = batch.events.len() as u32;
+        let batch = Some((batch.entity, batch.expected_seq));
+        self.propose(shard, Write { records, ack, on_disk, batch, ..write });
     }
 }
 
@@ -152,33 +146,16 @@ impl Journal for LogJournal {
         let Some(shard) = batches.first().map(|batch| self.log.map().of(&batch.entity)) else {
             return done(Ok(Vec::new()));
         };
-        let linked = batches.into_iter().map(|batch| LinkedBatch {
-            epoch: batch.epoch,
-            records: batch.events.len() as u32,
-            frame: encode_batch(&batch),
-            entity: batch.entity,
-            expected: batch.expected_seq,
+        let linked: Vec<_> = batches.into_iter().map(LinkedBatch::from).collect();
+        let done: Callback<Outcome> = Box::new(move |result| {
+            done(result.and_then(|outcome| match outcome {
+                Outcome::Together(appended) => Ok(appended),
+                _ => Err(unexpected_outcome(shard, "an append")),
+            }));
         });
-        let linked: Vec<_> = linked.collect();
-        let write = Write {
-            kind: Kind::Together,
-            // Each batch has its own epoch.
-            epoch: Term(0),
-            records: 1,
-            frame: encode_together(linked.len()),
-            ack: Ack::Quorum,
-            on_disk: None,
-            batch: None,
-            linked,
-            done: Box::new(move |result| {
-                done(match result {
-                    Ok(Outcome::Together(appended)) => Ok(appended),
-                    Ok(_) => Err(unexpected_outcome(shard, "an append")),
-                    Err(error) => Err(error),
-                });
-            }),
-        };
-        self.propose(shard, write);
+        // Each batch has its own epoch.
+        let write = Write::new(Kind::Together, Term(0), encode_together(linked.len()), done);
+        self.propose(shard, Write { linked, ..write });
     }
 
     fn barrier(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
@@ -257,15 +234,10 @@ impl Journal for LogJournal {
     }
 
     fn deletions(&self, shard: ShardId) -> Deletions {
-        let shards = self.shards();
-        let log = match self.log.check_open() {
-            Ok(()) if shard.0 < shards => self.log.group(shard),
-            Ok(()) => {
-                let error = JournalError::UnknownShard { shard, shards };
-                return stream::iter([Err(error)]).boxed();
-            }
-            Err(error) => return stream::iter([Err(error)]).boxed(),
-        };
+        if let Err(error) = self.log.check_open().and_then(|()| self.known(shard)) {
+            return stream::iter([Err(error)]).boxed();
+        }
+        let log = self.log.group(shard);
         stream::once(async move { log.deletions().await }).flatten().boxed()
     }
 
@@ -318,11 +290,46 @@ impl Journal for LogJournal {
         to: Seq,
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
-        self.skip(entity, to, epoch)
+        let Some(expected) = to.0.checked_sub(1).map(Seq) else {
+            return self.delete_to(entity, to, epoch);
+        };
+        let placeholder = AppendBatch {
+            entity: entity.clone(),
+            epoch,
+            expected_seq: expected,
+            timestamp: Timestamp(0),
+            request: None,
+            events: vec![NewEvent::new(SKIPPED, 1, Bytes::new())],
+        };
+        let (done, outcome) = callback();
+        let write = Write::new(Kind::Skip, epoch, encode_delete(entity, to), done);
+        let linked = vec![placeholder.into()];
+        self.propose(self.log.map().of(entity), Write { linked, ..write });
+        Box::pin(async move { outcome.await.map(drop) })
     }
 
     fn hold(&self, shard: ShardId) -> Result<Hold, JournalError> {
-        self.hold_writes(shard)
+        let replica = self.replica(shard)?;
+        let (guard, term, in_flight) = self.known(shard)?.hold()?;
+        let last = replica.log.state().last.unwrap_or_default().index;
+        Ok(Hold::new(guard, async move {
+            let lost = || {
+                let reason = "its leadership was in doubt while its writes were held".into();
+                JournalError::Unavailable { shard, reason }
+            };
+            let index = match in_flight {
+                Some(committed) => committed.await.map_err(|_| lost())?,
+                None => last,
+            };
+            // After a barrier, any entry that a later leader has committed is applied here.
+            replica.barrier().await?;
+            match replica.log.state().applied {
+                Some(applied) if applied.term == term.0 && applied.index >= index => {
+                    Ok(Position::new(index, u16::MAX))
+                }
+                _ => Err(lost()),
+            }
+        }))
     }
 
     fn changes(
@@ -332,7 +339,11 @@ impl Journal for LogJournal {
         through: Position,
         max_bytes: usize,
     ) -> BoxFuture<'static, Result<Changes, JournalError>> {
-        self.read_changes(shard, (after, through), max_bytes)
+        let (replica, damage_reporter) = (self.replica(shard), self.damage_reporter.clone());
+        Box::pin(async move {
+            let read = replica?.log.changes((after, through), max_bytes).await;
+            read.inspect_err(|error| damage_reporter.report(shard, error))
+        })
     }
 
     fn deleted_since(
@@ -342,7 +353,15 @@ impl Journal for LogJournal {
         after: Option<&EntityId>,
         max: usize,
     ) -> BoxFuture<'static, Result<Vec<(EntityId, Seq)>, JournalError>> {
-        self.list_deleted(shard, (since, after.cloned()), max)
+        let after = after.cloned();
+        let replica = self.replica(shard);
+        Box::pin(async move {
+            let log = replica?.log.clone();
+            let GroupState { applied, epoch, .. } = log.state();
+            let mut image = log.image(applied.unwrap_or_default(), epoch).await?;
+            let list = move || image.narrow(since, after).and_then(|()| image.next_deleted(max));
+            log.env().offload(list).await.unwrap_or(Err(JournalError::Closed))
+        })
     }
 
     fn storage_id(&self) -> Option<u64> {
@@ -379,11 +398,10 @@ impl Journal for LogJournal {
         self.registry.close();
         let (supervisor, log) = (self.supervisor.clone(), self.log.clone());
         // Stop accepting writes as of this call, and complete the accepted ones.
-        let mut drains: Vec<BoxFuture<'static, ()>> = Vec::new();
+        let mut drains = Vec::new();
         for proposals in self.proposals.iter() {
             let proposals = proposals.clone();
-            let mut drain: BoxFuture<'static, ()> =
-                Box::pin(async move { proposals.drain().await });
+            let mut drain = Box::pin(async move { proposals.drain().await });
             // The first poll closes the gate.
             if (&mut drain).now_or_never().is_none() {
                 drains.push(drain);

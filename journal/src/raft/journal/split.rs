@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::time::Instant;
 
 use super::{LogJournal, lineage};
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
         group_log::GroupLog,
         node_log::NodeLog,
     },
+    raft::types::callback,
     shard_map::ShardMap,
     transport::Member,
 };
@@ -152,9 +153,9 @@ async fn repeat(group: &GroupLog, map: &ShardMap, index: u64) -> Result<(), Jour
     let mut ops = OpsBuilder::new(group.shard());
     ops.push(Kind::Split, state.epoch, 1, &frame(map));
     entries.push(Entry { id: id(index), body: Body::Ops(ops.take()) });
-    let (done, appended) = oneshot::channel();
-    group.append(entries, Box::new(move |result| drop(done.send(result))));
-    appended.await.unwrap_or(Err(JournalError::Closed))?;
+    let (done, appended) = callback();
+    group.append(entries, done);
+    appended.await?;
     group.apply_through(index).await
 }
 

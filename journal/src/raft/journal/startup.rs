@@ -17,7 +17,7 @@ use crate::{
     env::Env,
     error::JournalError,
     id::ShardId,
-    journal::Journal,
+    journal::{Journal, Ownership},
     log::{
         LogConfig,
         node_log::{LogRequest, NodeLog},
@@ -30,6 +30,7 @@ use crate::{
         propose::AllProposals,
         registry::ReplicaRegistry,
         repair_worker::RepairWorker,
+        replica::ReplicaParts,
         runtime,
         scrub::Scrub,
         status::Replication,
@@ -108,17 +109,20 @@ impl LogJournal {
         let proposals = AllProposals::new(log.map().clone());
         let (damaged, reports) = mpsc::unbounded_channel();
         let damage_reporter = DamageReporter(damaged);
-        let common = Common {
-            log: log.clone(),
+        let parts = ReplicaParts {
             peers: peers.clone(),
-            proposals: proposals.clone(),
-            registry: registry.clone(),
+            lease_limit: registry.lease_limit.clone(),
             timing: replication.timing,
             recovery_wait: replication.recovery_wait,
             damage_reporter: damage_reporter.clone(),
         };
-        let started = Actor::spawn(None, Supervisor, Arc::new(common)).await;
-        let (supervisor, _) = match started {
+        let common = Common {
+            log: log.clone(),
+            proposals: proposals.clone(),
+            registry: registry.clone(),
+            parts,
+        };
+        let (supervisor, _) = match Actor::spawn(None, Supervisor, common).await {
             Ok(started) => started,
             Err(error) => {
                 log.shutdown().await;
@@ -135,21 +139,20 @@ impl LogJournal {
         };
         let scrub =
             Scrub::new(repair_worker.clone(), replication.transport, damage_reporter.clone());
+        let requests = serve_log_requests(
+            requests,
+            registry.clone(),
+            damage_reporter.clone(),
+            supervisor.clone(),
+        );
         let tasks = vec![
             tokio::spawn(liveness).abort_handle(),
             tokio::spawn(scrub.clone().run()).abort_handle(),
             tokio::spawn(start_requested_replicas(wanted, supervisor.clone())).abort_handle(),
-            tokio::spawn(serve_log_requests(
-                requests,
-                registry.clone(),
-                damage_reporter.clone(),
-                supervisor.clone(),
-            ))
-            .abort_handle(),
+            tokio::spawn(requests).abort_handle(),
             tokio::spawn(repair_worker.clone().run(reports)).abort_handle(),
             tokio::spawn(end_with_log(log.clone(), proposals.clone())).abort_handle(),
         ];
-        let single_node = AtomicBool::new(false);
         let journal = Arc::new(Self {
             purger: log.purger(),
             log,
@@ -158,7 +161,7 @@ impl LogJournal {
             supervisor,
             tasks,
             me,
-            single_node,
+            single_node: AtomicBool::new(false),
             repair_worker,
             damage_reporter,
             scrub,
@@ -202,7 +205,9 @@ impl LogJournal {
             }
         }
         for n in 0..self.shards() {
-            self.wait_until_leader(ShardId(n), until).await?;
+            let shard = ShardId(n);
+            let leads = || matches!(self.registry.ownership(shard), Ownership::Mine { .. });
+            self.wait(shard, until, || leads().then_some(())).await?;
         }
         self.single_node.store(true, Ordering::Release);
         Ok(())

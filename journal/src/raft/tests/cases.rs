@@ -2,50 +2,19 @@
 
 use futures_util::FutureExt;
 use openraft::{
-    ChangeMembers, EmptyNode, EntryPayload, Membership, RaftNetworkFactory, RaftNetworkV2,
-    alias::SnapshotOf,
+    ChangeMembers, EmptyNode, EntryPayload, RaftNetworkFactory, RaftNetworkV2,
     errors::RPCError,
     network::RPCOption,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult, VoteRequest, VoteResponse,
-    },
-    storage::RaftLogStorage,
+    raft::{AppendEntriesResponse, StreamAppendResult, VoteResponse},
 };
-use tokio::sync::mpsc;
 
 use super::*;
-use crate::{
-    disk::{Disk, crash::Keep},
-    log::{
-        format::{
-            entry::{Body, Entry, LogId, OpsBuilder},
-            frame,
-        },
-        group_log::GroupLog,
-        node_log::NodeLog,
-    },
-    raft::{
-        checkpoint::{self, CheckpointData},
-        checkpoint_receive,
-        lease::Lease,
-        log_store::{DamageReporter, Store},
-        network::{Link, Network},
-        promise::Promise,
-        propose::Proposals,
-        types::{
-            Group, RaftEntry, RaftLogId, RaftMembership, SnapshotMeta, encode_vote, to_log_id,
-        },
-        wire::{self, GroupCut, Kind},
-    },
-};
+use crate::{disk::Disk, log::format::entry::OpsBuilder};
 
 fn membership(configs: &[&[u32]], others: &[u32]) -> RaftMembership {
     let id = |n: &u32| member(*n).to_u64();
-    let configs: Vec<BTreeSet<u64>> =
-        configs.iter().map(|of| of.iter().map(id).collect()).collect();
-    let ids = configs.iter().flatten().copied().chain(others.iter().map(id));
-    let nodes: BTreeMap<u64, EmptyNode> = ids.map(|id| (id, EmptyNode {})).collect();
-    Membership::new(configs, nodes).expect("members")
+    let configs = configs.iter().map(|of| of.iter().map(id).collect()).collect();
+    RaftMembership::new_with_defaults(configs, others.iter().map(id))
 }
 
 /// Starts three nodes in joint consensus between the first node alone and all three. Returns the
@@ -128,10 +97,10 @@ impl Transport for SingleFrameTransport {
     }
 
     fn send(&self, to: Member, _: Channel, _: Priority, frame: Bytes) -> Result<(), SendError> {
-        if std::mem::replace(&mut *self.full.lock().expect("lock"), true) {
+        if std::mem::replace(&mut *lock(&self.full), true) {
             return Err(SendError::Full);
         }
-        let (full, listener) = (self.full.clone(), self.listener.lock().expect("lock").clone());
+        let (full, listener) = (self.full.clone(), lock(&self.listener).clone());
         let (header, body) = wire::parse(frame).expect("well-formed");
         let (seq, request) = wire::decode_append(SHARD, &body).expect("entries");
         let last = request.entries.last().map(|entry| entry.log_id);
@@ -139,8 +108,8 @@ impl Transport for SingleFrameTransport {
         let frame = wire::encode_appended(header, seq, &Some(Ok(last)));
         let delay = Duration::from_millis(5) + self.delay;
         tokio::spawn(async move {
-            tokio::time::sleep(delay).await;
-            *full.lock().expect("lock") = false;
+            sleep(delay).await;
+            *lock(&full) = false;
             listener.expect("listens").event(Event::Frame { from: to, session: 1, frame });
         });
         if !self.stall.is_zero() {
@@ -151,7 +120,7 @@ impl Transport for SingleFrameTransport {
     }
 
     fn listen(&self, _: Channel, receiver: Arc<dyn Receiver>) {
-        *self.listener.lock().expect("lock") = Some(receiver);
+        *lock(&self.listener) = Some(receiver);
     }
 
     fn reach(&self, _: &str) {}
@@ -161,13 +130,6 @@ impl Transport for SingleFrameTransport {
     fn peers(&self) -> Vec<Member> {
         Vec::new()
     }
-}
-
-/// Opens an empty node log, which closes when dropped, and returns it with its group's log.
-async fn open_empty_log() -> (Arc<NodeLog>, GroupLog) {
-    let node = storage_suite::open_log().await;
-    let group = node.group(SHARD);
-    (node, group)
 }
 
 /// The network of a leader with an empty log, which is awake and was elected in the ordinary way.
@@ -180,10 +142,10 @@ struct Leader {
 impl Leader {
     async fn new(transport: Arc<dyn Transport>, timeout: Duration) -> Self {
         let (peers, _wanted) = Peers::new(transport);
-        let (_node, log) = open_empty_log().await;
+        let node = storage_suite::open_log().await;
         let network = Network {
             peers,
-            log,
+            log: node.group(SHARD),
             shard: SHARD,
             timeout,
             lease: Arc::new(Lease::new(member(1).to_u64(), Timing::default())),
@@ -192,7 +154,7 @@ impl Leader {
             promise: Arc::new(Promise::new(Timing::default())),
             sleep: Arc::default(),
         };
-        Self { network, _node, _wanted }
+        Self { network, _node: node, _wanted }
     }
 
     async fn link(&mut self, to: u32) -> Link {
@@ -234,11 +196,9 @@ async fn stream(
 /// the second wait is skipped if the first vote and all entries are on disk.
 #[tokio::test]
 async fn committing_a_durable_vote_does_not_wait() {
-    let (_node, group) = open_empty_log().await;
-    let (damage_tx, _reports) = mpsc::unbounded_channel();
-    let lease = Arc::new(Lease::new(7, Timing::default()));
-    let proposals = Proposals::new(SHARD, Arc::default());
-    let mut store = Store::new(group.clone(), proposals, DamageReporter(damage_tx), lease);
+    let node = storage_suite::open_log().await;
+    let group = node.group(SHARD);
+    let mut store = storage_suite::store(&group);
     let won = RaftVote::new_committed;
     // The log writer runs only while this test awaits something.
     assert!(store.save_vote(&won(1, 7)).now_or_never().is_none(), "no vote was granted yet");
@@ -267,7 +227,7 @@ async fn new_leader_does_not_resend_entries() {
     for node in &cluster.nodes {
         poll_every(1, || node.group(SHARD).last_index >= Some(last)).await;
     }
-    cluster.net.sent.lock().expect("lock").clear();
+    lock(&cluster.net.sent).clear();
     let next = (1..=3).map(member).find(|next| Some(*next) != first.group(SHARD).leader);
     transfer(&first, next.expect("another")).await;
     poll_every(1, || cluster.nodes.iter().all(|it| it.group(SHARD).applied_index > Some(last)))
@@ -291,7 +251,7 @@ async fn leadership_transfer_uses_data_lane() {
     let cluster = Cluster::of_three().await;
     let (first, _) = cluster.claim().await;
     let next = (1..=3).map(member).find(|next| Some(*next) != first.group(SHARD).leader);
-    cluster.net.sent.lock().expect("lock").clear();
+    lock(&cluster.net.sent).clear();
     transfer(&first, next.expect("another")).await;
     let transfer_class = |(class, header, body): (Priority, wire::Header, Bytes)| {
         let call = if header.kind == Kind::Call { Call::decode(&body) } else { None };
@@ -305,13 +265,13 @@ async fn leadership_transfer_uses_data_lane() {
     assert!(!classes.is_empty());
     assert!(classes.iter().all(|class| *class == Priority::Data), "{classes:?}");
 
-    *cluster.net.full.lock().expect("lock") = true;
+    *lock(&cluster.net.full) = true;
     let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)));
     // A transfer between nonexistent members has no effect.
     let transfer = Call::Transfer { from: RaftVote::new(0, 0), to: 0, last: None };
     let response = requester.call(member(1), SHARD, &transfer, Duration::from_secs(10)).await;
     assert!(matches!(response, Ok(Response::Done)), "{response:?}");
-    *cluster.net.full.lock().expect("lock") = false;
+    *lock(&cluster.net.full) = false;
     cluster.end().await;
 }
 
@@ -321,7 +281,7 @@ async fn leadership_transfer_uses_data_lane() {
 #[tokio::test(start_paused = true)]
 async fn transferring_leader_sends_unsolicited_vote() {
     let (cluster, owner, next) = ready_for_transfer().await;
-    cluster.net.sent.lock().expect("lock").clear();
+    lock(&cluster.net.sent).clear();
     transfer(&owner, next).await;
     let unsolicited = |(_, header, body): (Priority, wire::Header, Bytes)| {
         let unsolicited = header.kind == Kind::Response && header.id == wire::UNSOLICITED_ID;
@@ -339,12 +299,12 @@ async fn transferring_leader_sends_unsolicited_vote() {
 #[tokio::test(start_paused = true)]
 async fn transfer_fails_once_another_member_leads() {
     let (cluster, owner, next) = ready_for_transfer().await;
-    cluster.net.cut.lock().expect("lock").insert(next);
+    lock(&cluster.net.cut).insert(next);
     let began = tokio::time::Instant::now();
     let transferred = owner.transfer_leadership(SHARD, next).await;
     assert!(matches!(transferred, Err(JournalError::Membership { .. })), "{transferred:?}");
     assert!(began.elapsed() < Duration::from_millis(1_500), "{:?}", began.elapsed());
-    cluster.net.cut.lock().expect("lock").clear();
+    lock(&cluster.net.cut).clear();
     cluster.end().await;
 }
 
@@ -374,11 +334,11 @@ async fn new_leader_owns_shard_before_any_append_response() {
     let at = cluster.index_of(&first);
     let next = (at + 1) % 3;
     let owners = cluster.nodes[next].ownerships();
-    *cluster.net.drop_append_responses.lock().expect("lock") = true;
+    *lock(&cluster.net.drop_append_responses) = true;
     transfer(&first, member(next as u32 + 1)).await;
-    let owned = tokio::time::timeout(Duration::from_secs(2), until_owner(owners));
+    let owned = timeout(Duration::from_secs(2), until_owner(owners));
     owned.await.expect("the new leader owns the shard");
-    *cluster.net.drop_append_responses.lock().expect("lock") = false;
+    *lock(&cluster.net.drop_append_responses) = false;
     cluster.end().await;
 }
 
@@ -434,12 +394,12 @@ async fn cached_lease_is_invalidated_when_leadership_may_change() {
     owner.barrier(SHARD).await.expect("leads");
     assert!(owner.is_confirmed(SHARD, epoch));
     // No other node receives the transfer, and no time passes.
-    cluster.net.cut.lock().expect("lock").insert(leader);
+    lock(&cluster.net.cut).insert(leader);
     let replica = owner.replica(SHARD).expect("runs");
     replica.raft.trigger().transfer_leader(next.to_u64()).await.expect("runs");
     settle().await;
     assert!(!owner.is_confirmed(SHARD, epoch), "a leadership transfer has started");
-    cluster.net.cut.lock().expect("lock").clear();
+    lock(&cluster.net.cut).clear();
     cluster.end().await;
 }
 
@@ -455,11 +415,11 @@ async fn entries_wait_for_link_capacity() {
     let lagging = &leader.network.lagging;
     let request = |index| request(1, blank(index));
     // At first, other traffic fills the link.
-    *single_frame.full.lock().expect("lock") = true;
+    *lock(&single_frame.full) = true;
     let full = single_frame.full.clone();
     tokio::spawn(async move {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        *full.lock().expect("lock") = false;
+        sleep(Duration::from_millis(100)).await;
+        *lock(&full) = false;
     });
     let responses = stream(&mut link, (0..5).map(request)).await;
     let responses: Vec<_> = responses.into_iter().map(|it| it.expect("not lost")).collect();
@@ -472,7 +432,7 @@ async fn entries_wait_for_link_capacity() {
     assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 
     // A link that stays full counts as unreachable.
-    *single_frame.full.lock().expect("lock") = true;
+    *lock(&single_frame.full) = true;
     let responses = stream(&mut link, [request(0)]).await;
     assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 }
@@ -505,12 +465,12 @@ async fn heartbeats_get_through_when_data_lane_is_full() {
     let (owner, _) = cluster.claim().await;
     wait_until_replicated(&owner).await;
     let replica = owner.replica(SHARD).expect("runs");
-    *cluster.net.full.lock().expect("lock") = true;
+    *lock(&cluster.net.full) = true;
     for _ in 0..40 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
         assert!(matches!(replica.ownership(true), Ownership::Mine { .. }));
     }
-    *cluster.net.full.lock().expect("lock") = false;
+    *lock(&cluster.net.full) = false;
     cluster.end().await;
 }
 
@@ -570,10 +530,7 @@ async fn checkpoint_keeps_later_entries() {
     }
     let [follower, ahead] = [0, 1].map(|n| cluster.nodes[n].replica(SHARD).expect("runs"));
     poll_every(1, || ahead.log.state().applied == Some(id(3))).await;
-    let content = CheckpointData::now(&ahead.log);
-    let (last_log_id, last_membership) = content.meta().expect("well-formed");
-    let meta = SnapshotMeta { last_log_id, last_membership };
-    let snapshot = SnapshotOf::<Group, CheckpointData> { meta, snapshot: content };
+    let snapshot = CheckpointData::now(&ahead.log).into_snapshot().expect("well-formed");
     let Network { peers, lagging, .. } = &leader.network;
     checkpoint::send((peers, lagging), member(1), SHARD, vote, snapshot).await.expect("installed");
 
@@ -589,7 +546,7 @@ async fn checkpoint_keeps_later_entries() {
 async fn with_rate_limit(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<LogJournal>, u64) {
     let mut cluster = Cluster::default();
     for n in [1, 2] {
-        let config = LogConfig { copy_bytes_per_s, ..config(Path::new("/log")) };
+        let config = LogConfig { copy_bytes_per_s, ..log_config() };
         let env = env(&CrashDisk::default(), u64::from(n));
         cluster.nodes.push(open(&cluster.net, n, config, env).await);
     }
@@ -632,7 +589,7 @@ async fn checkpoint_survives_long_delay_between_chunks() {
     let (cluster, owner, last) = with_rate_limit(7_000, 2).await;
     change(&owner, SHARD, [member(1)].into(), [member(2)].into()).await;
     let arrives = until(&cluster.nodes[1], |group| group.applied_index >= Some(last));
-    tokio::time::timeout(Duration::from_secs(300), arrives).await.expect("the checkpoint arrives");
+    timeout(Duration::from_secs(300), arrives).await.expect("the checkpoint arrives");
     until(&owner, |group| group.copied.is_empty()).await;
     cluster.end().await;
 }
@@ -677,7 +634,7 @@ async fn leader_completes_abandoned_voter_change() {
 }
 
 /// Offers a checkpoint from member 9, cut `ahead` entries after the replica's last one.
-async fn begin_checkpoint(node: &LogJournal, shard: ShardId, ahead: u64) -> Response {
+async fn begin_checkpoint(node: &LogJournal, shard: ShardId, ahead: u64) -> Handled {
     let replica = node.replica(shard).expect("runs");
     let LogId { term, index } = replica.log.state().last.expect("entries");
     let at = LogId { term, index: index + ahead };
@@ -692,20 +649,20 @@ async fn begin_checkpoint(node: &LogJournal, shard: ShardId, ahead: u64) -> Resp
 #[tokio::test(start_paused = true)]
 async fn partial_checkpoint_is_removed() {
     let disk = CrashDisk::default();
-    let node = LogJournal::open(config(Path::new("/log")), env(&disk, 1)).await.expect("opens");
+    let node = LogJournal::open(log_config(), env(&disk, 1)).await.expect("opens");
     let replica = node.replica(SHARD).expect("runs");
     let begin = |ahead| begin_checkpoint(&node, SHARD, ahead);
     let received = || {
         let names = disk.list(Path::new("/log")).expect("a readable directory");
         names.iter().filter(|name| name.starts_with("checkpoint-")).count()
     };
-    assert!(matches!(begin(1).await, Response::Cursor(_)));
+    assert!(matches!(begin(1).await, Ok(Response::Cursor(_))));
     assert_eq!(received(), 1);
     node.claim(SHARD).await.expect("an entry");
-    assert!(matches!(begin(0).await, Response::Installed(_)));
+    assert!(matches!(begin(0).await, Ok(Response::Installed(_))));
     assert_eq!(received(), 0, "the entries have arrived");
 
-    assert!(matches!(begin(1000).await, Response::Cursor(_)));
+    assert!(matches!(begin(1000).await, Ok(Response::Cursor(_))));
     assert_eq!(received(), 1);
     // A delayed chunk arrives as a duplicate.
     let LogId { term, index } = replica.log.state().last.expect("entries");
@@ -714,9 +671,9 @@ async fn partial_checkpoint_is_removed() {
     let (_, data) = checkpoint::next_chunk(&replica.log, image, None).await.expect("a chunk");
     let data = data.expect("the first chunk");
     let taken = checkpoint_receive::chunk(&replica, member(9), at, data).await;
-    assert!(matches!(taken, Response::Cursor(_)), "the chunk is ignored");
+    assert!(matches!(taken, Ok(Response::Cursor(_))), "the chunk is ignored");
     assert_eq!(received(), 1, "the received data is kept");
-    tokio::time::sleep(Duration::from_secs(61)).await;
+    sleep(Duration::from_secs(61)).await;
     assert_eq!(received(), 0, "the idle checkpoint is removed");
     node.shutdown().await;
 }
@@ -726,17 +683,16 @@ async fn partial_checkpoint_is_removed() {
 #[tokio::test(start_paused = true)]
 async fn abandoned_checkpoint_does_not_block_others() {
     let disk = CrashDisk::default();
-    let mut config = config(Path::new("/log"));
-    config.shards = 2;
+    let config = LogConfig { shards: 2, ..log_config() };
     let node = LogJournal::open(config, env(&disk, 1)).await.expect("opens");
     // Less than one segment per shard.
     disk.set_free_space(Some(3 << 19));
     let begin = |shard| begin_checkpoint(&node, ShardId(shard), 1000);
-    assert!(matches!(begin(0).await, Response::Cursor(_)));
-    assert!(matches!(begin(1).await, Response::Rejected(_)));
-    assert!(matches!(begin(0).await, Response::Cursor(_)), "the first checkpoint continues");
-    tokio::time::sleep(Duration::from_secs(61)).await;
-    assert!(matches!(begin(1).await, Response::Cursor(_)));
+    assert!(matches!(begin(0).await, Ok(Response::Cursor(_))));
+    assert!(begin(1).await.is_err());
+    assert!(matches!(begin(0).await, Ok(Response::Cursor(_))), "the first checkpoint continues");
+    sleep(Duration::from_secs(61)).await;
+    assert!(matches!(begin(1).await, Ok(Response::Cursor(_))));
     node.shutdown().await;
 }
 
@@ -745,16 +701,12 @@ async fn abandoned_checkpoint_does_not_block_others() {
 /// well.
 #[tokio::test(start_paused = true)]
 async fn unproposed_writes_cause_backpressure() {
-    let mut config = config(Path::new("/log"));
-    config.segment_bytes = 4 << 20;
-    config.queue_bytes = 1 << 20;
+    let config = LogConfig { segment_bytes: 4 << 20, queue_bytes: 1 << 20, ..log_config() };
     let node = LogJournal::open(config, env(&CrashDisk::default(), 1)).await.expect("opens");
     let epoch = node.claim(SHARD).await.expect("claims");
     assert!(node.shortage(SHARD).is_none());
-    let mut in_flight = Vec::new();
-    for expected in 0..20 {
-        in_flight.push(node.append(large_batch(epoch, expected, 64 << 10)));
-    }
+    let append = |expected| node.append(large_batch(epoch, expected, 64 << 10));
+    let in_flight: Vec<_> = (0..20).map(append).collect();
     let short = node.shortage(SHARD).expect("the queue is full");
     assert!(matches!(short.error, JournalError::Busy { .. }), "{short:?}");
     for append in in_flight {
@@ -770,15 +722,15 @@ async fn unproposed_writes_cause_backpressure() {
 #[tokio::test]
 async fn forced_recovery_resets_shard_with_only_a_vote() {
     let disk = CrashDisk::default();
-    let config = || config(Path::new("/log"));
-    let (log, _requests) = NodeLog::open(config(), env(&disk, 1)).await.expect("opens");
-    let (done, saved) = tokio::sync::oneshot::channel();
+    let (log, _requests) = NodeLog::open(log_config(), env(&disk, 1)).await.expect("opens");
+    let (done, saved) = callback();
     let promise = encode_vote(&RaftVote::new_committed(3, member(2).to_u64()));
-    log.group(SHARD).save_vote(promise, Box::new(move |result| drop(done.send(result))));
-    saved.await.expect("the callback is called").expect("durable");
+    log.group(SHARD).save_vote(promise, done);
+    saved.await.expect("durable");
     log.shutdown().await;
-    let kept = LogJournal::force_single_voter(config(), env(&disk, 2), member(1)).await;
+    let kept = LogJournal::force_single_voter(log_config(), env(&disk, 2), member(1)).await;
     assert_eq!(kept.expect("forced"), []);
-    let node = LogJournal::open(config(), env(&disk, 3)).await.expect("the node becomes leader");
+    let node =
+        LogJournal::open(log_config(), env(&disk, 3)).await.expect("the node becomes leader");
     node.shutdown().await;
 }

@@ -9,10 +9,8 @@ use crate::{
 
 fn write(key: &str, epoch: Term, expected: u64) -> AppendBatch {
     let entity = EntityId::new("order", key).expect("valid");
-    AppendBatch {
-        entity,
-        ..batch(epoch, expected, if key == "secret-key" { "secret-data" } else { "x" })
-    }
+    let payload = if key == "secret-key" { "secret-data" } else { "x" };
+    AppendBatch { entity, ..batch(epoch, expected, payload) }
 }
 
 /// Returns the names of the files that contain the erased entity's key or data.

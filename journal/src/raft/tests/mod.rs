@@ -18,21 +18,49 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{
+    async_runtime::watch::WatchReceiver,
+    raft::{AppendEntriesRequest, VoteRequest},
+    storage::RaftLogStorage,
+};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 use super::{
     GroupStatus, Replication, Role, Timing,
+    checkpoint::{self, CheckpointData, Snapshot},
+    checkpoint_receive,
     journal::LogJournal,
-    peers::Peers,
+    lease::Lease,
+    locks::lock,
+    log_store::{DamageReporter, Store},
+    network::{Link, Network},
+    peers::{Peers, StreamEvent},
+    promise::Promise,
+    propose::Proposals,
     replica::Replica,
-    types::RaftVote,
-    wire::{self, Call, Kind, Response},
+    state_machine::{Builder, Machine},
+    types::{
+        Group, RaftEntry, RaftLogId, RaftMembership, RaftVote, SnapshotMeta, StoredMembership,
+        callback, encode_vote, from_entry, from_log_id, to_log_id,
+    },
+    wire::{self, Call, GroupCut, Handled, Kind, Response},
 };
 use crate::{
     Ack, AppendBatch, EntityId, Env, Journal, JournalError, LogConfig, NewEvent, Ownership,
     Ownerships, ReplayRange, Seq, ShardId, Term, Timestamp,
-    disk::crash::CrashDisk,
-    log::tests::env,
+    disk::crash::{CrashDisk, Keep},
+    log::{
+        format::{
+            entry::{Body, Entry, LogId},
+            frame,
+        },
+        group_log::GroupLog,
+        node_log::NodeLog,
+        tests::env,
+    },
     transport::{
         Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport,
     },
@@ -60,7 +88,7 @@ impl Net {
 
     /// Removes and returns the frames that were sent so far.
     fn take_sent(&self) -> impl Iterator<Item = (Priority, wire::Header, Bytes)> + use<> {
-        let sent = std::mem::take(&mut *self.sent.lock().expect("lock"));
+        let sent = std::mem::take(&mut *lock(&self.sent));
         sent.into_iter().map(|(class, frame)| {
             let (header, body) = wire::parse(frame).expect("well-formed");
             (class, header, body)
@@ -75,7 +103,7 @@ struct TestTransport {
 
 impl Transport for TestTransport {
     fn version(&self, _: Member) -> ProtocolVersion {
-        match *self.net.v1.lock().expect("lock") {
+        match *lock(&self.net.v1) {
             true => ProtocolVersion::V1,
             false => ProtocolVersion::CURRENT,
         }
@@ -96,34 +124,28 @@ impl Transport for TestTransport {
         class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
-        if class == Priority::Data && *self.net.full.lock().expect("lock") {
+        if class == Priority::Data && *lock(&self.net.full) {
             return Err(SendError::Full);
         }
-        let cut = self.net.cut.lock().expect("lock");
+        let cut = lock(&self.net.cut);
         if cut.contains(&to) || cut.contains(&self.me) {
             return Err(SendError::NotConnected);
         }
         drop(cut);
-        self.net.sent.lock().expect("lock").push((class, frame.clone()));
+        lock(&self.net.sent).push((class, frame.clone()));
         let (header, _) = wire::parse(frame.clone()).expect("well-formed");
-        if header.kind == Kind::Appended && *self.net.drop_append_responses.lock().expect("lock") {
+        if header.kind == Kind::Appended && *lock(&self.net.drop_append_responses) {
             return Ok(());
         }
-        let listener = self.net.receivers.lock().expect("lock").get(&(to, channel as u8)).cloned();
-        let from = self.me;
-        match listener {
-            Some(listener) => {
-                tokio::spawn(
-                    async move { listener.event(Event::Frame { from, session: 1, frame }) },
-                );
-                Ok(())
-            }
-            None => Err(SendError::NotConnected),
-        }
+        let listener = lock(&self.net.receivers).get(&(to, channel as u8)).cloned();
+        let listener = listener.ok_or(SendError::NotConnected)?;
+        let event = Event::Frame { from: self.me, session: 1, frame };
+        tokio::spawn(async move { listener.event(event) });
+        Ok(())
     }
 
     fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
-        self.net.receivers.lock().expect("lock").insert((self.me, channel as u8), receiver);
+        lock(&self.net.receivers).insert((self.me, channel as u8), receiver);
     }
 
     fn reach(&self, _: &str) {}
@@ -149,10 +171,12 @@ fn member(n: u32) -> Member {
 }
 
 fn config(dir: &Path) -> LogConfig {
-    let mut config = LogConfig::new(dir);
-    config.shards = 1;
-    config.segment_bytes = 1 << 20;
-    config
+    LogConfig { shards: 1, segment_bytes: 1 << 20, ..LogConfig::new(dir) }
+}
+
+/// Returns the settings of a log on a simulated disk.
+fn log_config() -> LogConfig {
+    config(Path::new("/log"))
 }
 
 impl Cluster {
@@ -183,7 +207,7 @@ impl Cluster {
     }
 
     async fn open(&self, n: u32, disk: &CrashDisk, seed: u64) -> Arc<LogJournal> {
-        open(&self.net, n, config(Path::new("/log")), env(disk, seed)).await
+        open(&self.net, n, log_config(), env(disk, seed)).await
     }
 
     /// Waits until the shard has an owner and returns it.
@@ -233,7 +257,7 @@ async fn claimed(node: &LogJournal, shard: ShardId) -> Term {
     loop {
         match node.claim(shard).await {
             Ok(epoch) => return epoch,
-            Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
+            Err(_) => sleep(Duration::from_millis(5)).await,
         }
     }
 }
@@ -275,7 +299,7 @@ async fn change(node: &LogJournal, shard: ShardId, voters: Members, learners: Me
 /// Checks a condition every `ms` milliseconds until it holds.
 async fn poll_every(ms: u64, condition: impl Fn() -> bool) {
     while !condition() {
-        tokio::time::sleep(Duration::from_millis(ms)).await;
+        sleep(Duration::from_millis(ms)).await;
     }
 }
 
@@ -295,13 +319,13 @@ async fn until_owner(mut changes: Ownerships) {
 /// Waits until a barrier succeeds.
 async fn until_readable(node: &LogJournal) {
     while node.barrier(SHARD).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Returns the index up to which a replica's engine has purged its log.
 fn purged(replica: &Replica) -> Option<u64> {
-    replica.raft.metrics().borrow_watched().purged.map(|id| id.index)
+    replica.metrics().purged.map(|id| id.index)
 }
 
 /// Runs all tasks that can make progress without time advancing.
@@ -324,9 +348,9 @@ async fn appends_are_readable_on_all_replicas_after_barrier() {
     let (owner, epoch) = cluster.claim().await;
     // A leader-only acknowledgement does not imply a commit, but the later appends commit it.
     for (expected, ack) in (0..).zip([Ack::Leader, Ack::Quorum, Ack::All]) {
-        let (tx, rx) = tokio::sync::oneshot::channel();
-        owner.submit_with(batch(epoch, expected, "x"), ack, Box::new(|r| drop(tx.send(r))));
-        assert_eq!(rx.await.expect("told").expect("appended").last_seq, Seq(expected + 1));
+        let (done, appended) = callback();
+        owner.submit_with(batch(epoch, expected, "x"), ack, done);
+        assert_eq!(appended.await.expect("appended").last_seq, Seq(expected + 1));
         owner.barrier(SHARD).await.expect("leads");
     }
     for node in &cluster.nodes {
@@ -348,22 +372,22 @@ async fn early_notice_and_wait_for_all_voters_are_separate_from_the_commit() {
     let (owner, epoch) = cluster.claim().await;
     let leader = owner.group(SHARD).leader.expect("known");
     let follower = (1..=3).map(member).find(|it| *it != leader).expect("one");
-    cluster.net.cut.lock().expect("lock").insert(follower);
+    lock(&cluster.net.cut).insert(follower);
     owner.append(batch(epoch, 0, "a")).await.expect("has a quorum");
     let mut on_all = owner.on_all_voters(SHARD);
     owner.append(batch(epoch, 1, "b")).await.expect("has a quorum");
     assert!(futures_util::poll!(&mut on_all).is_pending());
-    cluster.net.cut.lock().expect("lock").clear();
+    lock(&cluster.net.cut).clear();
     on_all.await.expect("the follower catches up");
 
-    cluster.net.cut.lock().expect("lock").insert(leader);
+    lock(&cluster.net.cut).insert(leader);
     let ((on_disk, early), (done, outcome)) =
         (tokio::sync::oneshot::channel(), tokio::sync::oneshot::channel());
     let on_disk = Box::new(move || on_disk.send(()).expect("awaited"));
     owner.submit_early(batch(epoch, 2, "lost"), on_disk, Box::new(|it| drop(done.send(it))));
     early.await.expect("needs no quorum");
     assert!(outcome.await.expect("reported").is_err(), "the batch did not commit");
-    cluster.net.cut.lock().expect("lock").clear();
+    lock(&cluster.net.cut).clear();
     cluster.end().await;
 }
 
@@ -373,7 +397,7 @@ async fn partitioned_leader_is_replaced_and_fenced() {
     let (owner, epoch) = cluster.claim().await;
     owner.append(batch(epoch, 0, "a")).await.expect("appended");
     let old = owner.group(SHARD).leader.expect("known");
-    cluster.net.cut.lock().expect("lock").insert(old);
+    lock(&cluster.net.cut).insert(old);
     let lost = owner.append(batch(epoch, 1, "lost")).await;
     assert!(lost.is_err(), "no quorum");
     let next = loop {
@@ -384,14 +408,14 @@ async fn partitioned_leader_is_replaced_and_fenced() {
         if let Some(next) = next {
             break next.clone();
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        sleep(Duration::from_millis(5)).await;
     };
     until_owner(next.ownerships()).await;
     let newer = next.claim(SHARD).await.expect("claims");
     assert!(newer > epoch);
     next.append(batch(newer, 1, "b")).await.expect("appended");
     assert!(owner.barrier(SHARD).await.is_err(), "a leader without a quorum must not serve reads");
-    cluster.net.cut.lock().expect("lock").clear();
+    lock(&cluster.net.cut).clear();
     for node in &cluster.nodes {
         until_readable(node).await;
         assert_eq!(payloads(node).await, ["a", "b"]);
@@ -478,18 +502,13 @@ async fn follower_that_cannot_apply_entry_is_repaired() {
     follower.shutdown().await;
 
     let dir = cluster._dirs[index].path();
-    let files = std::fs::read_dir(dir)
-        .expect("a readable directory")
-        .map(|file| file.expect("a file").path());
+    let files = std::fs::read_dir(dir).expect("a directory").map(|it| it.expect("a file").path());
     let mut sealed = files.filter(|path| path.extension().is_some_and(|of| of == "sealed"));
     let sealed = sealed.next().expect("a sealed file");
     let mut bytes = std::fs::read(&sealed).expect("readable");
     // The last occurrence of the entity's name is in the file's index of its events.
-    let named = bytes
-        .windows(5)
-        .rposition(|word| word == b"order")
-        .expect("the file contains the entity's name");
-    bytes[named] ^= 1;
+    let named = bytes.windows(5).rposition(|word| word == b"order");
+    bytes[named.expect("the file contains the entity's name")] ^= 1;
     std::fs::write(&sealed, bytes).expect("written");
 
     cluster.nodes[index] =
@@ -545,7 +564,7 @@ async fn node_with_full_disk_shuts_down() {
     transfer(&owner, member(other as u32 + 1)).await;
     until(&cluster.nodes[other], |group| group.role == Role::Leader).await;
     let down = cluster.nodes[full].shutdown();
-    tokio::time::timeout(Duration::from_secs(60), down).await.expect("shutdown completes");
+    timeout(Duration::from_secs(60), down).await.expect("shutdown completes");
     cluster.end().await;
 }
 
@@ -558,7 +577,7 @@ async fn node_with_space_for_one_extra_shard_catches_up() {
     const SHARDS: u16 = 8;
     let (net, disks) = (Arc::<Net>::default(), [(); 2].map(|()| CrashDisk::default()));
     let start = async |n: u32, seed: u64| {
-        let mut config = config(Path::new("/log"));
+        let mut config = log_config();
         (config.shards, config.segment_bytes, config.merged_bytes) = (SHARDS, 64 << 10, 64 << 10);
         open(&net, n, config, env(&disks[n as usize - 1], seed)).await
     };
@@ -608,7 +627,7 @@ async fn node_with_space_for_one_extra_shard_catches_up() {
     for shard in (0..SHARDS).map(ShardId) {
         change(&leader, shard, alone.clone(), [member(2)].into()).await;
     }
-    let caught_up = tokio::time::timeout(Duration::from_secs(300), has_all(&back));
+    let caught_up = timeout(Duration::from_secs(300), has_all(&back));
     caught_up.await.expect("all shards catch up");
     back.shutdown().await;
     leader.shutdown().await;
@@ -621,7 +640,7 @@ async fn node_with_space_for_one_extra_shard_catches_up() {
 async fn stopped_replica_does_not_pin_segments() {
     let (net, disks) = (Arc::<Net>::default(), [(); 2].map(|()| CrashDisk::default()));
     let start = async |n: u32| {
-        let mut config = config(Path::new("/log"));
+        let mut config = log_config();
         (config.shards, config.segment_bytes, config.unsealed_segments) = (2, 64 << 10, 1);
         // Each chunk takes a second.
         config.copy_bytes_per_s = 1;
@@ -647,7 +666,7 @@ async fn stopped_replica_does_not_pin_segments() {
     poll_every(5, || other.replica(ShardId(0)).is_err()).await;
     write(ShardId(1), 40).await;
     // Unapplied entries are rewritten after 10 seconds.
-    tokio::time::sleep(Duration::from_secs(15)).await;
+    sleep(Duration::from_secs(15)).await;
     assert!(!repair.is_finished());
     assert!(other.usage().segments <= 6, "{:?}", other.usage());
     repair.await.expect("ends").expect("repaired");
@@ -656,8 +675,7 @@ async fn stopped_replica_does_not_pin_segments() {
     }
     // Node 2 is a learner and was never a voter.
     for (n, left) in [(1, vec![]), (2, vec![ShardId(1)])] {
-        let mut config = config(Path::new("/log"));
-        config.shards = 2;
+        let config = LogConfig { shards: 2, ..log_config() };
         let found = LogJournal::left(config, env(&disks[n as usize - 1], 9), member(n)).await;
         assert_eq!(found.expect("opens"), left);
     }
@@ -672,7 +690,7 @@ async fn follower_is_woken_only_by_its_leader() {
     let (owner, _) = cluster.claim().await;
     let follower = cluster.nodes.iter().find(|node| !Arc::ptr_eq(node, &owner)).expect("one");
     follower.barrier(SHARD).await.expect("reaches the leader");
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    sleep(Duration::from_millis(500)).await;
 
     // The engine publishes its metrics every time it wakes.
     let mut metrics = follower.replica(SHARD).expect("runs").raft.metrics();
@@ -694,9 +712,9 @@ async fn leader_without_quorum_reports_no_leader() {
     let owner = cluster.owner().await;
     let leader = owner.group(SHARD).leader.expect("known");
     let others = (1..=3).map(member).filter(|other| *other != leader);
-    cluster.net.cut.lock().expect("lock").extend(others);
+    lock(&cluster.net.cut).extend(others);
     until(&owner, |status| status.leader.is_none()).await;
-    cluster.net.cut.lock().expect("lock").clear();
+    lock(&cluster.net.cut).clear();
     until(&owner, |status| status.leader.is_some()).await;
     cluster.end().await;
 }
@@ -714,9 +732,9 @@ async fn partitioned_replica_detects_its_removal() {
     change(&owner, SHARD, voters.clone(), [member(4)].into()).await;
     let other = &cluster.nodes[3];
     until(other, |status| status.role == Role::Learner).await;
-    cluster.net.cut.lock().expect("lock").insert(member(4));
+    lock(&cluster.net.cut).insert(member(4));
     change(&owner, SHARD, voters.clone(), BTreeSet::new()).await;
-    cluster.net.cut.lock().expect("lock").clear();
+    lock(&cluster.net.cut).clear();
     until(other, |status| (status.role, status.leader) == (Role::Outside, None)).await;
     // The ownership update follows the status by up to one heartbeat.
     let mut owners = other.ownerships();
@@ -737,7 +755,7 @@ async fn stale_membership_response_is_ignored() {
     owner.claim(SHARD).await.expect("claims");
     let leader = owner.group(SHARD).leader.expect("known");
     let stale = (1..=3).map(member).find(|other| *other != leader).expect("one");
-    let cut = |members: BTreeSet<Member>| *cluster.net.cut.lock().expect("lock") = members;
+    let cut = |members: BTreeSet<Member>| *lock(&cluster.net.cut) = members;
     cut([stale].into());
     change(&owner, SHARD, voters.clone(), [member(4)].into()).await;
     until(newcomer, |status| status.role == Role::Learner).await;
@@ -746,7 +764,7 @@ async fn stale_membership_response_is_ignored() {
     let asked = tokio::time::Instant::now();
     while asked.elapsed() < Duration::from_secs(2) {
         assert_eq!(newcomer.group(SHARD).role, Role::Learner);
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(20)).await;
     }
     cluster.end().await;
 }

@@ -1,10 +1,7 @@
 //! Tests of dropping the data of a shard that has moved away.
 
-use openraft::raft::VoteRequest;
-use tokio::time::{sleep, timeout};
-
 use super::{recovery::Nodes, *};
-use crate::{disk::crash::Fault, log::format::entry::LogId, raft::types::to_log_id};
+use crate::disk::crash::Fault;
 
 /// Longer than a replica takes to notice its removal, in virtual time.
 const LONG: Duration = Duration::from_secs(4);

@@ -2,18 +2,8 @@
 
 use std::{ops::Range, path::PathBuf};
 
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use tokio::time::{sleep, timeout};
-
 use super::*;
-use crate::{
-    disk::crash::Keep,
-    log::{
-        format::frame::{self, HEADER_BYTES, Header},
-        node_log::NodeLog,
-    },
-    raft::peers::StreamEvent,
-};
+use crate::log::format::frame::{HEADER_BYTES, Header};
 
 /// Longer than any election or recovery, in virtual time.
 const LONG: Duration = Duration::from_secs(10);
@@ -94,11 +84,11 @@ impl Nodes {
     }
 
     async fn try_start(&mut self, n: u32) -> Result<(), JournalError> {
-        self.net.cut.lock().expect("lock").remove(&member(n));
+        lock(&self.net.cut).remove(&member(n));
         let mut replication = Replication::new(self.net.transport(member(n)));
         replication.recovery_wait = self.recovery_wait;
         let env = env(&self.disks[&n], n.into());
-        let node = LogJournal::open_replicated(config(Path::new("/log")), env, replication).await?;
+        let node = LogJournal::open_replicated(log_config(), env, replication).await?;
         self.running.insert(n, node);
         Ok(())
     }
@@ -108,7 +98,7 @@ impl Nodes {
     }
 
     pub(super) fn kill(&mut self, n: u32) {
-        self.net.cut.lock().expect("lock").insert(member(n));
+        lock(&self.net.cut).insert(member(n));
         self.disks.insert(n, self.disks[&n].after_crash(Keep::Nothing));
         self.running.remove(&n);
     }
@@ -171,7 +161,7 @@ async fn damaged_write_survives_without_a_mark() {
     ];
     for (n, damage) in (0..).zip(damages) {
         let mut nodes = Nodes::with_write_on_two(1 + n % 2, Duration::ZERO).await;
-        *nodes.net.v1.lock().expect("lock") = n >= 3;
+        *lock(&nodes.net.v1) = n >= 3;
         damage(&nodes.disks[&1]);
         nodes.start(1).await;
         nodes.start(3).await;
@@ -201,11 +191,11 @@ async fn doubt_survives_kills_and_graceful_shutdowns() {
 async fn group_with_torn_tails_everywhere_recovers_unattended() {
     for v1 in [false, true] {
         let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
-        *nodes.net.v1.lock().expect("lock") = v1;
+        *lock(&nodes.net.v1) = v1;
         flip_write(&nodes.disks[&1]);
         tear(&nodes.disks[&2]);
         tear(&nodes.disks[&3]);
-        nodes.net.sent.lock().expect("lock").clear();
+        lock(&nodes.net.sent).clear();
         for n in 1..=3 {
             nodes.start(n).await;
         }
@@ -273,7 +263,7 @@ async fn lost_vote_is_not_given_again() {
     let last = nodes.running[&1].replica(SHARD).expect("runs").log.state().last;
     let request = |candidate| {
         let vote = RaftVote::new(9, member(candidate).to_u64());
-        let mut request = VoteRequest::new(vote, last.map(crate::raft::types::to_log_id));
+        let mut request = VoteRequest::new(vote, last.map(to_log_id));
         request.leadership_transfer = true;
         request
     };
@@ -324,8 +314,7 @@ async fn lost_vote_is_not_given_again() {
 /// Flips each byte of the last group commit, of the mark after it, and of the space after that.
 #[tokio::test(start_paused = true)]
 async fn every_flip_in_the_tail_is_reported_flagged_or_harmless() {
-    let mut config = config(Path::new("/log"));
-    (config.shards, config.segment_bytes) = (2, 16 << 10);
+    let config = LogConfig { shards: 2, segment_bytes: 16 << 10, ..log_config() };
     let disk = CrashDisk::default();
     let journal = LogJournal::open(config.clone(), env(&disk, 1)).await.expect("opens");
     let shard = batch(Term(0), 0, "").entity.shard(2);
@@ -360,8 +349,7 @@ async fn every_flip_in_the_tail_is_reported_flagged_or_harmless() {
 #[tokio::test(start_paused = true)]
 async fn carried_state_is_marked_at_once() {
     let disk = CrashDisk::default();
-    let config = config(Path::new("/log"));
-    let journal = LogJournal::open(config.clone(), env(&disk, 1)).await.expect("opens");
+    let journal = LogJournal::open(log_config(), env(&disk, 1)).await.expect("opens");
     journal.append(batch(claimed(&journal, SHARD).await, 0, "a")).await.expect("appended");
     journal.maintain().await.expect("sealed");
     let (disk, next) = (disk.after_crash(Keep::Nothing), Path::new("/log/0000000000000002.log"));
@@ -369,6 +357,6 @@ async fn carried_state_is_marked_at_once() {
     assert_eq!(frame::claimed(&bytes[64..]).map(|header| header.kind), Some(frame::Kind::Group));
     bytes[64 + HEADER_BYTES] ^= 4;
     disk.put(next, bytes);
-    let opened = NodeLog::open(config, env(&disk, 2)).await.map(drop);
+    let opened = NodeLog::open(log_config(), env(&disk, 2)).await.map(drop);
     assert!(matches!(opened, Err(JournalError::Corrupt(_))), "{opened:?}");
 }

@@ -10,35 +10,15 @@ use std::io;
 use futures_util::{Stream, TryStreamExt, stream};
 use openraft::{
     LogState, OptionalSend, RaftLogReader, StorageError,
-    alias::SnapshotOf,
-    storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine},
+    storage::{EntryResponder, IOFlushed, RaftStateMachine},
     testing::log::{StoreBuilder, Suite},
 };
-use tokio::sync::mpsc;
 
 use super::*;
-use crate::{
-    log::{
-        format::entry::{Body, Entry, LogId},
-        group_log::GroupLog,
-        node_log::NodeLog,
-    },
-    raft::{
-        checkpoint::{self, CheckpointData},
-        lease::Lease,
-        log_store::{DamageReporter, Store},
-        propose::Proposals,
-        state_machine::{Builder, Machine},
-        types::{
-            Group, RaftEntry, RaftLogId, SnapshotMeta, StoredMembership, from_entry, from_log_id,
-            to_log_id,
-        },
-    },
-    transport::NoPeers,
-};
+use crate::transport::NoPeers;
 
 pub(super) async fn open_log() -> Arc<NodeLog> {
-    let opened = NodeLog::open(config(Path::new("/log")), env(&CrashDisk::default(), 1)).await;
+    let opened = NodeLog::open(log_config(), env(&CrashDisk::default(), 1)).await;
     opened.expect("opens").0
 }
 
@@ -46,7 +26,7 @@ fn damage_reporter() -> DamageReporter {
     DamageReporter(mpsc::unbounded_channel().0)
 }
 
-fn store(log: &GroupLog) -> Store {
+pub(super) fn store(log: &GroupLog) -> Store {
     let lease = Arc::new(Lease::new(0, Timing::default()));
     Store::new(log.clone(), Proposals::new(SHARD, Arc::default()), damage_reporter(), lease)
 }
@@ -148,7 +128,7 @@ impl RaftStateMachine<Group> for SuiteMachine {
     /// Transfers the checkpoint in chunks, as the network does, and then installs it.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, _: CheckpointData) -> io::Result<()> {
         let is_source = |log: &&GroupLog| log.state().applied.map(to_log_id) == meta.last_log_id;
-        let source = self.all.0.lock().expect("lock").iter().rfind(is_source).cloned();
+        let source = lock(&self.all.0).iter().rfind(is_source).cloned();
         let source = source.expect("a state machine built the checkpoint");
         let cut = checkpoint::cut(&source).expect("entries are applied");
         let mut image = source.image(cut.at, cut.epoch).await.expect("readable");
@@ -160,9 +140,7 @@ impl RaftStateMachine<Group> for SuiteMachine {
         self.machine.install_snapshot(meta, CheckpointData::staged(cut, staged)).await
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> io::Result<Option<SnapshotOf<Group, CheckpointData>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         self.machine.get_current_snapshot().await
     }
 }
@@ -173,7 +151,7 @@ impl StoreBuilder<Group, SuiteStore, SuiteMachine, Logs> for Machines {
     async fn build(&self) -> Result<(Logs, SuiteStore, SuiteMachine), StorageError<Group>> {
         let logs = [open_log().await, open_log().await];
         let (entries, log) = (logs[0].group(SHARD), logs[1].group(SHARD));
-        self.0.lock().expect("lock").push(log.clone());
+        lock(&self.0).push(log.clone());
         let applier = log.take_over().await;
         let (peers, _) = Peers::new(Arc::new(NoPeers(member(1))));
         let machine = Machine::new(log.clone(), applier, Arc::default(), damage_reporter(), peers);

@@ -9,7 +9,7 @@ struct SuspendedClock(Mutex<Duration>);
 
 impl SuspendedClock {
     fn suspend(&self, time: Duration) {
-        *self.0.lock().expect("lock") += time;
+        *lock(&self.0) += time;
     }
 }
 
@@ -19,7 +19,7 @@ impl Clock for SuspendedClock {
     }
 
     fn suspended(&self) -> Duration {
-        *self.0.lock().expect("lock")
+        *lock(&self.0)
     }
 }
 
@@ -32,7 +32,7 @@ async fn suspended_leader_needs_a_quorum_to_read() {
     let mut cluster = Cluster::default();
     for n in 1..=3 {
         let env = Env { clock: clock.clone(), ..env(&CrashDisk::default(), u64::from(n)) };
-        cluster.nodes.push(open(&cluster.net, n, config(Path::new("/log")), env).await);
+        cluster.nodes.push(open(&cluster.net, n, log_config(), env).await);
     }
     cluster.initialize(3).await;
     let (owner, epoch) = cluster.claim().await;
@@ -46,11 +46,11 @@ async fn suspended_leader_needs_a_quorum_to_read() {
     assert!(owner.is_confirmed(SHARD, epoch), "new acknowledgements grant a new lease");
 
     let leader = owner.group(SHARD).leader.expect("known");
-    cluster.net.cut.lock().expect("lock").insert(leader);
-    tokio::time::sleep(Duration::from_millis(1)).await;
+    lock(&cluster.net.cut).insert(leader);
+    sleep(Duration::from_millis(1)).await;
     owner.barrier(SHARD).await.expect("the lease is still valid");
     clock.suspend(Duration::from_secs(60));
     assert!(owner.barrier(SHARD).await.is_err(), "a read relied on the lease");
-    cluster.net.cut.lock().expect("lock").clear();
+    lock(&cluster.net.cut).clear();
     cluster.end().await;
 }

@@ -9,7 +9,7 @@ mod tap;
 
 use std::time::Duration;
 
-use duractor::{EntityId, Sink};
+use duractor::{EntityId, Node, Sink};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::tally::{Added, Totals};
@@ -63,6 +63,12 @@ pub(crate) async fn check(backend: &impl Backend) {
         keys_are_only_data,
         outage_parks_nothing,
     );
+}
+
+/// Returns the errors that a node's projection workers report.
+pub(crate) async fn errors(node: &Node) -> Vec<String> {
+    let workers = node.projections().status().await.into_iter().flat_map(|it| it.workers);
+    workers.filter_map(|worker| worker.error).collect()
 }
 
 /// Polls until `check` holds.

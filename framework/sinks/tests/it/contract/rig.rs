@@ -8,7 +8,7 @@ use duractor::{
 use tempfile::TempDir;
 
 use super::{
-    Backend, TIMEOUT, eventually,
+    Backend, TIMEOUT, errors, eventually,
     tally::{Add, Added, Remove, Tally, Totals},
     tap::{Probe, Tap},
 };
@@ -117,9 +117,7 @@ impl<'a, B: Backend> Rig<'a, B> {
     pub(crate) async fn error_with(&self, text: &str) -> String {
         let mut found = None;
         let is_reported = async || {
-            let workers =
-                self.node.projections().status().await.into_iter().flat_map(|it| it.workers);
-            found = workers.filter_map(|worker| worker.error).find(|error| error.contains(text));
+            found = errors(&self.node).await.into_iter().find(|error| error.contains(text));
             found.is_some()
         };
         eventually(&format!("a worker fails with {text:?}"), is_reported).await;

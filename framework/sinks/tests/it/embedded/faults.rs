@@ -2,18 +2,12 @@
 
 use std::{
     io::{self, ErrorKind},
-    path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
-use duractor::Env;
 use duractor_journal::disk::{Disk, DiskFile, DiskLock, StdDisk};
 
-use super::{builder, count, model, settle};
-use crate::contract::{
-    eventually, id,
-    tally::{Add, Tally, Totals},
-};
+use super::*;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
@@ -115,11 +109,7 @@ async fn events_apply_once_across_disk_faults() {
         let expected = Totals { events: sum, sum };
         let is_read = async || read().await.map(|it| assert_eq!(it, expected, "{fault:?}")).is_ok();
         eventually("the read model can be read", is_read).await;
-        let is_healthy = async || {
-            let workers = node.projections().status().await.into_iter().flat_map(|it| it.workers);
-            workers.map(|it| it.error).all(|error| error.is_none())
-        };
-        eventually("the worker has recovered", is_healthy).await;
+        eventually("the worker has recovered", async || errors(&node).await.is_empty()).await;
         node.shutdown().await;
     }
 }

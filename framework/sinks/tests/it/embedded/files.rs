@@ -2,25 +2,16 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
 
-use duractor::{
-    Env,
-    encryption::{FileKeys, Keyring, MasterKey},
-};
-use duractor_sinks::embedded::{Index, Rows, Total, all_rows};
-use serde::{Deserialize, Serialize};
+use duractor::encryption::{FileKeys, Keyring, MasterKey};
 
-use super::{add, builder, count, model};
-use crate::contract::{
-    eventually, id,
-    tally::{Added, Totals},
-};
+use super::*;
 
 const BY_SUM: Index<Totals, i64> = Index::new("by-sum", |it| it.sum);
 

@@ -6,11 +6,12 @@ mod queries;
 
 use std::{path::Path, sync::Mutex};
 
-use duractor::{EntityId, EventQuery, Node, NodeBuilder, ProjectionSpec, SinkError, Tenant};
-use duractor_sinks::embedded::{EmbeddedSink, ReadModel, Rows};
+use duractor::{EntityId, Env, EventQuery, Node, NodeBuilder, ProjectionSpec, SinkError, Tenant};
+use duractor_sinks::embedded::{EmbeddedSink, Index, ReadModel, Rows, Total, all_rows};
+use serde::{Deserialize, Serialize};
 
 use crate::contract::{
-    self, Backend, Poison, TIMEOUT,
+    self, Backend, Poison, TIMEOUT, errors, eventually, id,
     tally::{Add, Added, Tally, Totals},
 };
 
@@ -66,7 +67,7 @@ impl Backend for Embedded {
         // After a restart, the handle is unavailable until the new node's workers have started.
         let is_read =
             async || model.get(entity.kind(), entity.local_key()).await.map(|it| row = it).is_ok();
-        contract::eventually("the read model is open", is_read).await;
+        eventually("the read model is open", is_read).await;
         row
     }
 }

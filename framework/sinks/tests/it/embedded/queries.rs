@@ -2,17 +2,10 @@
 
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
-use duractor::{EventQuery, ProjectionSpec, SinkError, Tenant};
-use duractor_sinks::embedded::{
-    EmbeddedSink, Found, Index, Query, ReadError, ReadModel, Reader, Rows, Total, all_rows,
-};
-use serde::{Deserialize, Serialize};
+use duractor_sinks::embedded::{Found, Query, ReadError, Reader};
 
-use super::{NAME, add, builder, count, model, settle};
-use crate::contract::{
-    eventually, id,
-    tally::{Add, Added, Remove, Tally, Totals},
-};
+use super::*;
+use crate::contract::tally::Remove;
 
 /// A part of a tally, for one event.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -185,10 +178,8 @@ async fn row_that_cannot_be_read_back_is_rejected() {
     let sink = model.sink(|rows, _| rows.put(serde_json::json!(1))).table::<serde_json::Value>();
     let node = builder(dir.path(), sink).start().await.unwrap();
     node.entity::<Tally>("a").unwrap().ask(Add(1)).await.unwrap();
-    let is_reported = async || {
-        let workers = node.projections().status().await.into_iter().flat_map(|it| it.workers);
-        workers.filter_map(|it| it.error).any(|it| it.contains("cannot be decoded again"))
-    };
+    let is_reported =
+        async || errors(&node).await.iter().any(|it| it.contains("cannot be decoded again"));
     eventually("the error is reported", is_reported).await;
     node.shutdown().await;
 }

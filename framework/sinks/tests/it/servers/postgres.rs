@@ -14,7 +14,7 @@ use super::{
     proxy::{Fault, Proxy},
 };
 use crate::contract::{
-    self, Backend, Poison, Rig, eventually, id,
+    self, Backend, Poison, Rig, errors, eventually, id,
     tally::{Add, Added, Tally, Totals},
 };
 
@@ -129,7 +129,7 @@ async fn postgres_meets_the_contract() {
 async fn broken_connections_and_pauses_neither_lose_nor_repeat() {
     let server = PostgresServer::start().await;
     let proxy = Proxy::start(server.address).await;
-    let url = server.url().replace(&server.address.to_string(), &proxy.address.to_string());
+    let url = server.url_at(proxy.address);
     let mut database = Database::new(server).await;
     // The server's timeout cannot be what frees the stranded lock.
     database.sinks = Postgres::new(&url).unwrap().timeout(Duration::from_secs(600));
@@ -239,7 +239,7 @@ async fn schemas_are_created_once_and_keep_their_grants() {
     };
     let node = builder().start().await.unwrap();
     let is_set_up = async || {
-        assert_eq!(errors(&node).await, "");
+        assert_eq!(errors(&node).await.concat(), "");
         database.number("SELECT count(*) FROM sales_v1.duractor_positions").await == Some(12)
     };
     eventually("every shard is claimed", is_set_up).await;
@@ -267,12 +267,7 @@ async fn schemas_are_created_once_and_keep_their_grants() {
     let granted = "SELECT has_table_privilege('a b', 'sales.totals', 'SELECT')::int::bigint";
     assert_eq!(database.number(granted).await, Some(1));
     for text in ["the table \"customers\"", "belongs to the projection \"sales\"", "63 bytes"] {
-        eventually(text, async || errors(&node).await.contains(text)).await;
+        eventually(text, async || errors(&node).await.concat().contains(text)).await;
     }
     node.shutdown().await;
-}
-
-async fn errors(node: &Node) -> String {
-    let workers = node.projections().status().await.into_iter().flat_map(|status| status.workers);
-    workers.filter_map(|worker| worker.error).collect()
 }

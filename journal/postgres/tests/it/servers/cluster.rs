@@ -225,12 +225,8 @@ async fn request_ids_resolve_lost_commits_and_the_node_survives_an_outage() {
     count_to(&node, 1).await;
     server.kill();
     let cold = node.entity::<Counter>("cold").unwrap();
-    assert!(
-        join_all([&counter, &cold].map(async |it| it.ask(Get).await))
-            .await
-            .iter()
-            .all(Result::is_err)
-    );
+    let replies = join_all([&counter, &cold].map(async |it| it.ask(Get).await)).await;
+    assert!(replies.iter().all(Result::is_err));
     let reason = eventually("the node is not ready", async || node.readiness().err()).await;
     assert!(reason.to_string().contains("database"), "{reason}");
     server.run().await;

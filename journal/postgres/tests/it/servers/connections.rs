@@ -1,16 +1,11 @@
 //! Notifications, polling, PgBouncer, TLS and privileges.
 
-use std::{process::Stdio, time::Duration};
+use std::process::Stdio;
 
-use duractor::{config::Loader, link::dev::free_addresses};
-use duractor_journal::{Position, Seq};
-use futures_util::TryStreamExt;
+use duractor::link::dev::free_addresses;
 use tokio::{process::Command, time::timeout};
 
-use super::{
-    PostgresServer, SHARD, batch, claim, eventually, execute, join, loader, open,
-    postgres_server::PASSWORD, seqs,
-};
+use super::{postgres_server::PASSWORD, *};
 
 /// Checks that one node's tail follows another node's writes.
 async fn check_tail(loader: impl Fn() -> Loader) {
@@ -66,11 +61,8 @@ async fn a_role_that_owns_only_the_schema_connects_over_tls() {
     server.write("data/pg_hba.conf", "hostssl all all all password");
     server.configure("ssl = on");
     server.run().await;
-    execute(
-        &server,
-        "CREATE ROLE shop LOGIN PASSWORD 'a'; CREATE SCHEMA duractor AUTHORIZATION shop",
-    )
-    .await;
+    let role = "CREATE ROLE shop LOGIN PASSWORD 'a'; CREATE SCHEMA duractor AUTHORIZATION shop";
+    execute(&server, role).await;
     let url = format!("postgres://shop:a@{}/postgres?sslmode=verify-full", server.address);
     assert!(open(loader(&url)).await.is_err(), "the certificate is not trusted");
     check_tail(|| loader(&format!("{url}&sslrootcert={}", root.display()))).await;

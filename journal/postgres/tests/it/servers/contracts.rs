@@ -40,11 +40,8 @@ impl Provider for Journals {
     }
 
     async fn maintain(&self, journal: &Arc<dyn Journal>) {
-        execute(
-            &self.0,
-            &format!("UPDATE s{}.deletions SET due_at = '-infinity'", self.1.load(Relaxed)),
-        )
-        .await;
+        let due = format!("UPDATE s{}.deletions SET due_at = '-infinity'", self.1.load(Relaxed));
+        execute(&self.0, &due).await;
         journal.purger().unwrap().purge(Vec::new()).await.unwrap();
     }
 }

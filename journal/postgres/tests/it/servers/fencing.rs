@@ -1,12 +1,8 @@
 //! Owners that were deposed, and commits whose outcome is unknown.
 
-use duractor_journal::{CommitStatus, JournalError, Member};
+use duractor_journal::CommitStatus;
 
-use super::{
-    PostgresServer, SHARD, batch, claim, count, eventually, execute, join, loader, one_node, open,
-    proxy::{Fault, Proxy},
-    seqs, unaware,
-};
+use super::*;
 
 /// Has the effect of the database's clock jumping ahead.
 const EXPIRE: &str =

@@ -18,14 +18,17 @@ use duractor::config::{
     backend::{Backend, SharedStorage},
 };
 use duractor_journal::{
-    AppendBatch, EntityId, Env, JournalError, Member, NewEvent, ReplayRange, Seq, ShardId, Term,
-    Timestamp,
+    AppendBatch, EntityId, Env, JournalError, Member, NewEvent, Position, ReplayRange, Seq,
+    ShardId, Term, Timestamp,
 };
 use duractor_postgres::Postgres;
 use futures_util::TryStreamExt;
 use tokio::time::{Instant, sleep};
 
-use self::postgres_server::PostgresServer;
+use self::{
+    postgres_server::PostgresServer,
+    proxy::{Fault, Proxy},
+};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -71,14 +74,8 @@ fn entity() -> EntityId {
 
 fn batch(epoch: Term, after: u64) -> AppendBatch {
     let (events, timestamp) = (vec![NewEvent::new("noted", 1, vec![1, 2, 3])], Timestamp(7));
-    AppendBatch {
-        entity: entity(),
-        epoch,
-        expected_seq: Seq(after),
-        timestamp,
-        request: None,
-        events,
-    }
+    let expected_seq = Seq(after);
+    AppendBatch { entity: entity(), epoch, expected_seq, timestamp, request: None, events }
 }
 
 async fn seqs(storage: &SharedStorage) -> Result<Vec<u64>, JournalError> {

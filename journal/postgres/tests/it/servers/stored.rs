@@ -1,16 +1,13 @@
 //! The schema's versions, damaged rows, and the removal of deleted and erased events.
 
 use duractor_journal::{
-    AppendBatch, Head, JournalError, NewEvent, Position, ReplayRange, Request, RequestId, Seq,
-    Term, Timestamp,
+    Head, Request, RequestId,
     erasure::{self, Erasure},
 };
 use duractor_snapshot::{Criteria, Retention, Snapshot};
-use futures_util::{TryStreamExt, future::try_join_all};
+use futures_util::future::try_join_all;
 
-use super::{
-    PostgresServer, SHARD, batch, claim, count, entity, execute, join, loader, one_node, open, seqs,
-};
+use super::*;
 
 fn snapshot(seq: u64) -> Snapshot {
     let (seq, state) = (Seq(seq), vec![4, 5].into());
@@ -119,10 +116,8 @@ async fn an_erased_entity_leaves_no_row_with_its_key() {
     erasure::record(&**journal, Erasure::of(&entity(), 1), epoch, Timestamp(8)).await.unwrap();
     assert_eq!(journal.head(&entity()).await.unwrap(), Head::ERASED);
     assert!(seqs(&storage).await.unwrap().is_empty());
-    let changes = journal
-        .changes(SHARD, Position::ZERO, journal.end(SHARD).await.unwrap(), 1 << 20)
-        .await
-        .unwrap();
+    let end = journal.end(SHARD).await.unwrap();
+    let changes = journal.changes(SHARD, Position::ZERO, end, 1 << 20).await.unwrap();
     assert_eq!((changes.records.len(), changes.deleted.len()), (1, 0));
     journal.append(batch(epoch, 3)).await.unwrap_err();
     journal.delete_to(&entity(), Seq(2), epoch).await.unwrap();
