@@ -80,9 +80,10 @@ async fn now(replica: &Replica) -> Result<(RaftMembership, bool), Fatal<Group>> 
 
 /// Returns the group's voters. During a change, this includes both the old and the new ones.
 pub(crate) async fn voters(replica: &Replica) -> Result<BTreeSet<Member>, JournalError> {
-    let found =
-        now(replica).await.map_err(|fatal| JournalError::Failed { cause: fatal.to_string() });
-    Ok(members(found?.0.voter_ids()))
+    match now(replica).await {
+        Ok((found, _)) => Ok(members(found.voter_ids())),
+        Err(fatal) => Err(JournalError::Failed { cause: fatal.to_string() }),
+    }
 }
 
 /// Creates a new group.
