@@ -32,15 +32,13 @@ const LENGTH_OVERHEAD: usize = 5;
 /// - [`JournalError::TooLarge`] if a payload or the batch exceeds its byte limit.
 pub fn check_batch(batch: &AppendBatch, limits: &Limits) -> Result<(), JournalError> {
     let max_events = limits.max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
-    match batch.events.len() {
-        0 => return Err(invalid(batch, "it has no events".into())),
-        n if n > max_events => {
-            return Err(invalid(
-                batch,
-                format!("it has {n} events, but the limit is {max_events}"),
-            ));
-        }
-        _ => {}
+    let count = batch.events.len();
+    if count == 0 {
+        return Err(invalid(batch, "it has no events".into()));
+    }
+    if count > max_events {
+        let reason = format!("it has {count} events, but the limit is {max_events}");
+        return Err(invalid(batch, reason));
     }
     for event in &batch.events {
         check_strings(event).map_err(|reason| invalid(batch, reason))?;
@@ -179,17 +177,10 @@ fn invalid(batch: &AppendBatch, reason: String) -> JournalError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Seq, Term, Timestamp};
+    use crate::log::tests::new_batch;
 
     fn batch(events: Vec<NewEvent>) -> AppendBatch {
-        AppendBatch {
-            entity: EntityId::new("k", "1").expect("valid"),
-            epoch: Term(1),
-            expected_seq: Seq::ZERO,
-            timestamp: Timestamp(0),
-            request: None,
-            events,
-        }
+        new_batch(EntityId::new("k", "1").expect("valid"), 0, events)
     }
 
     fn event(name: &str, payload: usize) -> NewEvent {

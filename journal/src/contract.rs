@@ -34,11 +34,36 @@
 //! | `restart` | durability across reopening (skipped if the journal is not persistent) |
 //! | `model` | random operations checked against a model |
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use futures_util::future::BoxFuture;
+use bytes::Bytes;
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, join_all, try_join_all},
+};
 
-use crate::journal::Journal;
+use self::{
+    kit::{
+        Kit, Tail, assert_error, entity, expect_rejected, expect_unwritten, numbered_event,
+        sized_event,
+    },
+    read::rich_event,
+};
+use crate::{
+    check::batch_bytes,
+    error::JournalError,
+    follow::{Backlog, Filter, Pages, TenantFilter},
+    id::{EntityId, Position, Seq, ShardId, Term, Timestamp},
+    journal::{Appended, Head, Journal, ReplayRange},
+    record::{
+        AppendBatch, EventRecord, MAX_NAME_BYTES, MAX_TOGETHER, NewEvent, Request, RequestId,
+    },
+};
 
 mod append;
 mod follow;

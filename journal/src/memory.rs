@@ -7,12 +7,9 @@
 
 mod state;
 
-use std::{
-    collections::VecDeque,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering},
 };
 
 use futures_util::{
@@ -64,15 +61,8 @@ impl MemoryJournal {
     #[must_use]
     pub fn new(shards: u16, limits: Limits) -> Arc<MemoryJournal> {
         let shards = shards.max(1);
-        let state = State {
-            shards: (0..shards).map(|_| Shard::default()).collect(),
-            queue: VecDeque::new(),
-            committing: false,
-            held: false,
-            closed: false,
-            append_faults: VecDeque::new(),
-            read_faults: VecDeque::new(),
-        };
+        let state =
+            State { shards: (0..shards).map(|_| Shard::default()).collect(), ..State::default() };
         let (state, full) = (Mutex::new(state), AtomicBool::new(false));
         let inner = Inner { limits, shards, state, full, changed: Notify::new() };
         Arc::new(MemoryJournal { inner: Arc::new(inner) })
@@ -155,9 +145,7 @@ impl Journal for MemoryJournal {
     }
 
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
-        let accepted = self.inner.accept_claim(shard);
-        self.inner.commit_queue();
-        Box::pin(async move { accepted?.await.map_err(|_| JournalError::Closed) })
+        self.inner.complete(self.inner.accept_claim(shard))
     }
 
     fn shortage(&self, _: ShardId) -> Option<Backpressure> {
@@ -197,9 +185,7 @@ impl Journal for MemoryJournal {
         to: Seq,
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
-        let accepted = self.inner.accept_delete(entity, (to, false), epoch);
-        self.inner.commit_queue();
-        Box::pin(async move { accepted?.await.map_err(|_| JournalError::Closed) })
+        self.inner.complete(self.inner.accept_delete(entity, (to, false), epoch))
     }
 
     fn skip_to(
@@ -208,9 +194,7 @@ impl Journal for MemoryJournal {
         to: Seq,
         epoch: Term,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
-        let accepted = self.inner.accept_delete(entity, (to, true), epoch);
-        self.inner.commit_queue();
-        Box::pin(async move { accepted?.await.map_err(|_| JournalError::Closed) })
+        self.inner.complete(self.inner.accept_delete(entity, (to, true), epoch))
     }
 
     fn deletions(&self, shard: ShardId) -> Deletions {
@@ -246,14 +230,12 @@ impl Journal for MemoryJournal {
         if let Err(error) = self.inner.read(shard, Shard::end) {
             return one_error(error);
         }
-        stream::unfold(
-            (self.inner.clone(), filter, after),
-            move |(inner, filter, after)| async move {
-                let page = inner.next_page(shard, &filter, after).await?;
-                let after = page.through;
-                Some((Ok(page), (inner, filter, after)))
-            },
-        )
+        let from = (self.inner.clone(), filter, after);
+        stream::unfold(from, move |(inner, filter, after)| async move {
+            let page = inner.next_page(shard, &filter, after).await?;
+            let after = page.through;
+            Some((Ok(page), (inner, filter, after)))
+        })
         .boxed()
     }
 
@@ -415,6 +397,15 @@ impl Inner {
         self.changed.notify_waiters();
     }
 
+    /// Commits the queue, and returns a future for the result of an accepted operation.
+    fn complete<T: Send + 'static>(
+        &self,
+        accepted: Result<oneshot::Receiver<T>, JournalError>,
+    ) -> BoxFuture<'static, Result<T, JournalError>> {
+        self.commit_queue();
+        Box::pin(async move { accepted?.await.map_err(|_| JournalError::Closed) })
+    }
+
     /// Waits until the queue is empty and every completion has been called.
     async fn all_committed(&self) {
         until(&self.changed, || {
@@ -429,13 +420,7 @@ impl Inner {
     async fn next_records(&self, shard: ShardId, after: Position) -> Vec<EventRecord> {
         until(&self.changed, || {
             let state = self.lock();
-            let log = &state.shards[usize::from(shard.0)].log;
-            let later = Position::from_u64(after.to_u64().saturating_add(1));
-            let chunk: Vec<_> = log
-                .range(later..)
-                .take(CHUNK_RECORDS)
-                .map(|(_, r)| EventRecord::clone(r))
-                .collect();
+            let chunk = state.shards[usize::from(shard.0)].records_after(after, CHUNK_RECORDS);
             let ended = state.closed && state.queue.is_empty();
             (ended || !chunk.is_empty()).then_some(chunk)
         })
@@ -450,9 +435,7 @@ impl Inner {
             if shard.end() <= after {
                 return (state.closed && state.queue.is_empty()).then_some(None);
             }
-            let later = shard.log.range(Position::from_u64(after.to_u64() + 1)..);
-            let chunk: Vec<_> =
-                later.take(CHUNK_RECORDS).map(|(_, it)| EventRecord::clone(it)).collect();
+            let chunk = shard.records_after(after, CHUNK_RECORDS);
             let is_last = chunk.len() < CHUNK_RECORDS;
             let page = Page::of(chunk, filter);
             Some(Some(if is_last { Page { through: shard.end(), ..page } } else { page }))

@@ -96,11 +96,6 @@ impl OpenFile {
         })
     }
 
-    /// Returns the file's size in bytes.
-    pub(crate) fn len(&self) -> u64 {
-        redb::StorageBackend::len(&*self.paged).unwrap_or(0)
-    }
-
     /// Closes a damaged database without writing to it.
     pub(crate) fn close_without_commit(&mut self) {
         if let Some(db) = self.db.take() {
@@ -186,13 +181,8 @@ impl StoreLocation {
             paged.hold();
             let reason = match self.open_tables(&paged, verify && !made) {
                 Ok((db, had_snapshots)) => {
-                    return self.opened(OpenFile {
-                        db: Some(db),
-                        paged,
-                        stored,
-                        had_snapshots,
-                        lost,
-                    });
+                    let db = Some(db);
+                    return self.opened(OpenFile { db, paged, stored, had_snapshots, lost });
                 }
                 Err(Fault::Newer(version)) => return Err(self.newer(version)),
                 Err(Fault::Damaged(reason)) => reason,
@@ -205,11 +195,8 @@ impl StoreLocation {
             if made {
                 // The store was just written, so the disk is not returning what it stored.
                 let message = format!("the newly created store cannot be opened: {reason}");
-                return Err(SnapshotError::Io {
-                    doing: "reading",
-                    path: self.path.clone(),
-                    message,
-                });
+                let path = self.path.clone();
+                return Err(SnapshotError::Io { doing: "reading", path, message });
             }
             lost += self.set_aside(reason, &*stored)?;
             made = true;
@@ -231,7 +218,7 @@ impl StoreLocation {
         self.settled(&file.paged)?;
         self.remove(NEW)?;
         let unfinished = self.sibling(NEW);
-        let copied = self.disk.check_space(self.dir(), file.len()).and_then(|()| {
+        let copied = self.disk.check_space(self.dir(), file.paged.len()).and_then(|()| {
             let copy = StoreFile::create(self.disk.create(&unfinished)?, self.keyring.as_ref())?;
             file.stored.copy_to(&copy)?;
             self.disk.rename(&unfinished, &self.path).map(|()| copy)
@@ -249,7 +236,7 @@ impl StoreLocation {
         verify: bool,
     ) -> Result<(Database, bool), Fault> {
         // redb would initialize an empty file as a new database.
-        if redb::StorageBackend::len(&**paged)? == 0 {
+        if paged.len() == 0 {
             return Err(Fault::Damaged("the file is empty".into()));
         }
         let db = catch_panic(|| {
@@ -282,21 +269,22 @@ impl StoreLocation {
     ///
     /// If a crash between two renames left a salvaged store behind, that store is used instead.
     fn create(&self) -> Result<(), SnapshotError> {
-        let salvaged = self.sibling(SALVAGED);
-        let renamed = self.disk.rename(&salvaged, &self.path);
-        match renamed.and_then(|()| self.disk.sync_dir(self.dir())) {
+        match self.rename(&self.sibling(SALVAGED), &self.path) {
             Ok(()) => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(self.io("naming", &error)),
         }
         let unfinished = self.sibling(NEW);
         self.make(&unfinished, |_, _| Ok(()))?;
-        let renamed = self.disk.rename(&unfinished, &self.path);
-        let named = renamed.and_then(|()| self.disk.sync_dir(self.dir()));
-        if named.is_err() {
-            let _ = self.disk.remove(&unfinished);
-        }
-        named.map_err(|e| self.io("naming", &e))
+        let named = self.rename(&unfinished, &self.path);
+        named
+            .inspect_err(|_| drop(self.disk.remove(&unfinished)))
+            .map_err(|e| self.io("naming", &e))
+    }
+
+    /// Durably renames a file.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.rename(from, to).and_then(|()| self.disk.sync_dir(self.dir()))
     }
 
     /// Creates a store at `path` and populates it with `fill`. Its contents are durable, but its
@@ -307,12 +295,8 @@ impl StoreLocation {
         fill: impl FnOnce(&Database, &PagedFile) -> Result<T, Fault>,
     ) -> Result<T, SnapshotError> {
         let file = self.disk.create(path).map_err(|e| self.io("creating", &e))?;
-        let result = self.fill(file, fill);
-        if result.is_err() {
-            // The next open would remove the file, but on a full disk its space is needed now.
-            let _ = self.disk.remove(path);
-        }
-        result
+        // The next open would remove the file, but on a full disk its space is needed now.
+        self.fill(file, fill).inspect_err(|_| drop(self.disk.remove(path)))
     }
 
     fn fill<T>(
@@ -327,7 +311,7 @@ impl StoreLocation {
             let db = Database::builder()
                 .set_cache_size(self.cache_bytes)
                 .create_with_backend(SharedPagedFile(paged.clone()))?;
-            tables::create(&db)?;
+            tables::create(&db, tables::FORMAT)?;
             fill(&db, &paged)
         });
         self.settled(&paged)?;
@@ -373,15 +357,11 @@ impl StoreLocation {
         SnapshotError::Incompatible { path: self.path.clone(), reason }
     }
 
-    fn damaged(&self, reason: String) -> SnapshotError {
-        SnapshotError::Damaged { path: self.path.clone(), reason }
-    }
-
     /// Replaces the damaged store with one that holds the salvageable snapshots. Returns the number
     /// of snapshots known to be lost.
     fn set_aside(&self, reason: String, damaged: &dyn DiskFile) -> Result<u64, SnapshotError> {
         if self.on_damage == OnDamage::Refuse {
-            return Err(self.damaged(reason));
+            return Err(SnapshotError::Damaged { path: self.path.clone(), reason });
         }
         let (salvaged, to) = (self.sibling(SALVAGED), self.free_name()?);
         let (mut saved, mut lost) = (0, 0);
@@ -415,12 +395,10 @@ impl StoreLocation {
         })?;
         // Sync each rename before the next, so that after a crash there is either the damaged store
         // or the complete salvaged one.
-        let sync = || self.disk.sync_dir(self.dir());
-        let rename = |from: &Path, to: &Path| self.disk.rename(from, to).and_then(|()| sync());
-        let renamed = sync()
-            .and_then(|()| rename(&self.path, &to))
-            .and_then(|()| rename(&salvaged, &self.path));
-        renamed.map_err(|e| self.io("setting aside", &e))?;
+        let renamed = self.disk.sync_dir(self.dir()).and_then(|()| self.rename(&self.path, &to));
+        renamed
+            .and_then(|()| self.rename(&salvaged, &self.path))
+            .map_err(|e| self.io("setting aside", &e))?;
         tracing::error!(
             path = %self.path.display(),
             set_aside = %to.display(),
@@ -462,8 +440,7 @@ impl StoreLocation {
 
     /// Durably gives the store's name to the [copy](Self::copy).
     pub(crate) fn replace_with_copy(&self) -> Result<(), SnapshotError> {
-        let renamed = self.disk.rename(&self.sibling(NEW), &self.path);
-        renamed.and_then(|()| self.disk.sync_dir(self.dir())).map_err(|e| self.io("replacing", &e))
+        self.rename(&self.sibling(NEW), &self.path).map_err(|e| self.io("replacing", &e))
     }
 
     /// Returns the first unused `….damaged-N` path.

@@ -71,26 +71,6 @@ impl MemorySnapshots {
         };
         Ok(ids.iter().map(trim).collect())
     }
-
-    fn load_now(
-        &self,
-        entity: &EntityId,
-        criteria: Criteria,
-    ) -> Result<Option<Snapshot>, SnapshotError> {
-        let inner = self.open()?;
-        let newest = inner.entities.get(entity).and_then(|of_entity| {
-            of_entity.values().rev().find(|s| criteria.matches(s.seq, s.timestamp))
-        });
-        Ok(newest.cloned())
-    }
-
-    fn delete_now(&self, entity: &EntityId, criteria: Criteria) -> Result<u64, SnapshotError> {
-        let mut inner = self.open()?;
-        let Some(of_entity) = inner.entities.get_mut(entity) else { return Ok(0) };
-        let before = of_entity.len();
-        of_entity.retain(|seq, s| !criteria.matches(*seq, s.timestamp));
-        Ok((before - of_entity.len()) as u64)
-    }
 }
 
 impl SnapshotStore for MemorySnapshots {
@@ -107,7 +87,11 @@ impl SnapshotStore for MemorySnapshots {
         entity: &EntityId,
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<Option<Snapshot>, SnapshotError>> {
-        Box::pin(future::ready(self.load_now(entity, criteria)))
+        let newest = |inner: MutexGuard<'_, Inner>| {
+            let snapshots = inner.entities.get(entity)?;
+            snapshots.values().rfind(|s| criteria.matches(s.seq, s.timestamp)).cloned()
+        };
+        Box::pin(future::ready(self.open().map(newest)))
     }
 
     fn delete(
@@ -115,7 +99,13 @@ impl SnapshotStore for MemorySnapshots {
         entity: &EntityId,
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<u64, SnapshotError>> {
-        Box::pin(future::ready(self.delete_now(entity, criteria)))
+        let delete = |mut inner: MutexGuard<'_, Inner>| {
+            let Some(snapshots) = inner.entities.get_mut(entity) else { return 0 };
+            let before = snapshots.len();
+            snapshots.retain(|seq, s| !criteria.matches(*seq, s.timestamp));
+            (before - snapshots.len()) as u64
+        };
+        Box::pin(future::ready(self.open().map(delete)))
     }
 
     fn purge(&self, keep: Keep) -> BoxFuture<'static, Result<(), SnapshotError>> {

@@ -123,6 +123,11 @@ impl PagedFile {
         self.strict.store(on, Ordering::Release);
     }
 
+    /// Returns the file's length as redb sees it.
+    pub(crate) fn len(&self) -> u64 {
+        self.pending().len
+    }
+
     /// Returns the number of failed reads.
     pub(crate) fn read_errors(&self) -> u64 {
         self.read_errors.load(Ordering::Relaxed)
@@ -212,10 +217,8 @@ impl PagedFile {
                 UNKNOWN => sums[block] = sum(bytes),
                 known if known == sum(bytes) => {}
                 _ => {
-                    return Err(io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        "the page's contents changed unexpectedly",
-                    ));
+                    let what = "the page's contents changed unexpectedly";
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, what));
                 }
             }
         }
@@ -263,47 +266,51 @@ fn whole_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8]
     bytes[skipped..].chunks_exact(BLOCK).enumerate().map(move |(n, block)| (first + n, block))
 }
 
-impl StorageBackend for PagedFile {
+/// A handle that lets redb and the store share one file.
+#[derive(Debug, Clone)]
+pub(crate) struct SharedPagedFile(pub(crate) Arc<PagedFile>);
+
+impl StorageBackend for SharedPagedFile {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.pending().len)
+        Ok(self.0.len())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         // Hold the lock across the file read, so that no epoch is flushed and dropped in between.
-        let pending = self.pending();
-        self.check_rejected()?;
-        self.read_file(&pending, offset, out)?;
+        let pending = self.0.pending();
+        self.0.check_rejected()?;
+        self.0.read_file(&pending, offset, out)?;
         pending.sealed.iter().for_each(|epoch| epoch.overlay(offset, out));
         pending.open.overlay(offset, out);
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        self.check_rejected()?;
-        let mut pending = self.pending_mut();
+        self.0.check_rejected()?;
+        let mut pending = self.0.pending_mut();
         pending.len = len;
         pending.open.resize(len);
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.check_rejected()?;
-        let mut pending = self.pending_mut();
+        self.0.check_rejected()?;
+        let mut pending = self.0.pending_mut();
         pending.len = pending.len.max(offset.saturating_add(data.len() as u64));
         pending.open.write(offset, data);
         Ok(())
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        self.check_rejected()?;
-        let mut pending = self.pending_mut();
+        self.0.check_rejected()?;
+        let mut pending = self.0.pending_mut();
         if !pending.open.is_empty() {
             let epoch = std::mem::take(&mut pending.open);
             pending.sealed.push_back(Arc::new(epoch));
         }
         drop(pending);
         // The committer calls `settle` again to get the result. redb must not see the error.
-        let _ = self.settle();
+        let _ = self.0.settle();
         Ok(())
     }
 }
@@ -314,36 +321,8 @@ impl fmt::Debug for PagedFile {
     }
 }
 
-/// A handle that lets redb and the store share one file.
-#[derive(Debug, Clone)]
-pub(crate) struct SharedPagedFile(pub(crate) Arc<PagedFile>);
-
-impl StorageBackend for SharedPagedFile {
-    fn len(&self) -> Result<u64, BackendError> {
-        self.0.len()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        self.0.read(offset, out)
-    }
-
-    fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        self.0.set_len(len)
-    }
-
-    fn sync_data(&self) -> Result<(), BackendError> {
-        self.0.sync_data()
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.0.write(offset, data)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
     use super::*;
 
     /// An in-memory file with an adjustable capacity.
@@ -403,7 +382,7 @@ mod tests {
         };
         for _ in 0..300 {
             let disk = Arc::new(LimitedFile::default());
-            let file = PagedFile::new(disk.clone()).expect("opens");
+            let file = SharedPagedFile(Arc::new(PagedFile::new(disk.clone()).expect("opens")));
             let (mut model, mut synced) = (Vec::new(), Vec::new());
             for step in 0..60u8 {
                 disk.with(|(_, capacity)| *capacity = [50, 200, 1000][below(3) as usize]);
@@ -429,12 +408,12 @@ mod tests {
                 let mut got = vec![0xee; below((model.len() - at) as u64 + 1) as usize];
                 file.read(at as u64, &mut got).expect("never fails");
                 assert_eq!(got, model[at..at + got.len()]);
-                if file.settle().is_ok() {
+                if file.0.settle().is_ok() {
                     assert_eq!(disk.with(|(bytes, _)| bytes.clone()), synced);
                 }
             }
             disk.with(|(_, capacity)| *capacity = 1000);
-            assert_eq!(file.settle(), Ok(()));
+            assert_eq!(file.0.settle(), Ok(()));
             assert_eq!(disk.with(|(bytes, _)| bytes.clone()), synced);
         }
     }

@@ -103,7 +103,7 @@ impl RedbFile {
     /// database can only be read.
     pub fn sync(&self) -> io::Result<()> {
         // The only possible error is also reported by `settle`.
-        let _ = self.paged.sync_data();
+        let _ = SharedPagedFile(self.paged.clone()).sync_data();
         self.paged.settle().map_err(|unsettled| match unsettled {
             Unsettled::Full(message) => io::Error::new(io::ErrorKind::StorageFull, message),
             Unsettled::Failed(message) => io::Error::other(message),
@@ -119,7 +119,7 @@ impl RedbFile {
     /// Returns the database's size in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.paged.len().unwrap_or(0)
+        self.paged.len()
     }
 }
 

@@ -26,7 +26,7 @@ use crate::{
     file::StoreLocation,
     port::{Criteria, Keep, Retention, Saved, Snapshot, SnapshotStore, check_sizes},
     tables,
-    worker::{CALL_OVERHEAD_BYTES, Call, File, SnapshotOptions, StoreContext, Worker},
+    worker::{CALL_OVERHEAD_BYTES, Call, File, ReplySender, SnapshotOptions, StoreContext, Worker},
 };
 
 /// A snapshot store backed by a single redb file.
@@ -147,11 +147,11 @@ impl RedbSnapshots {
     /// Queues a call for the worker and returns a future that resolves to its result.
     fn call<T: Send + 'static>(
         &self,
-        call: Call,
-        reply: oneshot::Receiver<Result<T, SnapshotError>>,
+        call: impl FnOnce(ReplySender<T>) -> Call,
     ) -> BoxFuture<'static, Result<T, SnapshotError>> {
         let StoreInner { shared, queue, .. } = &*self.inner;
-        let accepted = !shared.closed.load(Ordering::Acquire) && queue.send(call).is_ok();
+        let (sender, reply) = oneshot::channel();
+        let accepted = !shared.closed.load(Ordering::Acquire) && queue.send(call(sender)).is_ok();
         Box::pin(async move {
             if !accepted {
                 return Err(SnapshotError::Closed);
@@ -236,8 +236,7 @@ impl SnapshotStore for RedbSnapshots {
         {
             return Box::pin(future::ready(Err(error)));
         }
-        let (tx, rx) = oneshot::channel();
-        self.call(Call::Save { snapshots, keep: retention, bytes, reply: tx }, rx)
+        self.call(|reply| Call::Save { snapshots, keep: retention, bytes, reply })
     }
 
     fn load(
@@ -261,15 +260,13 @@ impl SnapshotStore for RedbSnapshots {
         if let Err(error) = self.inner.shared.reserve(CALL_OVERHEAD_BYTES) {
             return Box::pin(future::ready(Err(error)));
         }
-        let (tx, rx) = oneshot::channel();
-        self.call(Call::Delete { entity: entity.clone(), criteria, reply: tx }, rx)
+        self.call(|reply| Call::Delete { entity: entity.clone(), criteria, reply })
     }
 
     /// Copies the kept snapshots to a new file, which needs disk space for them. Loads continue
     /// meanwhile, and saves wait.
     fn purge(&self, keep: Keep) -> BoxFuture<'static, Result<(), SnapshotError>> {
-        let (tx, rx) = oneshot::channel();
-        self.call(Call::Purge { keep, reply: tx }, rx)
+        self.call(|reply| Call::Purge { keep, reply })
     }
 
     fn damaged(&self) -> u64 {

@@ -155,14 +155,14 @@ fn read_record(file: &dyn DiskFile, at: usize) -> Option<(u64, Vec<u8>)> {
 
 /// Builds the placeholder in memory. Nothing is written to `empty`.
 fn placeholder(empty: Arc<dyn DiskFile>) -> io::Result<Vec<u8>> {
-    let paged = Arc::new(PagedFile::new(empty)?);
-    paged.hold();
+    let paged = SharedPagedFile(Arc::new(PagedFile::new(empty)?));
+    paged.0.hold();
     let built = catch_panic(|| {
-        let mut db = Database::builder().create_with_backend(SharedPagedFile(paged.clone()))?;
-        tables::create_as(&db, tables::PLACEHOLDER_FORMAT)?;
+        let mut db = Database::builder().create_with_backend(paged.clone())?;
+        tables::create(&db, tables::PLACEHOLDER_FORMAT)?;
         db.compact(CompactionMode::default())?;
         drop(db);
-        let mut bytes = vec![0; StorageBackend::len(&*paged)? as usize];
+        let mut bytes = vec![0; paged.0.len() as usize];
         paged.read(0, &mut bytes)?;
         Ok(bytes)
     });

@@ -22,7 +22,7 @@ const SNAPSHOTS: TableDefinition<'static, &'static [u8], &'static [u8]> =
     TableDefinition::new("snapshots");
 /// File metadata: `"format"` maps to a u32 version and its crc32c, both little-endian.
 const META: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("meta");
-const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 /// The format of the empty store with which an [encrypted file](crate::store_file) begins.
 pub(crate) const PLACEHOLDER_FORMAT: u32 = 2;
 
@@ -57,13 +57,8 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<
     })
 }
 
-/// Creates the tables of a new file.
-pub(crate) fn create(db: &Database) -> Result<(), Fault> {
-    create_as(db, FORMAT)
-}
-
 /// Creates the tables of a new file that has the given format version.
-pub(crate) fn create_as(db: &Database, format: u32) -> Result<(), Fault> {
+pub(crate) fn create(db: &Database, format: u32) -> Result<(), Fault> {
     let txn = db.begin_write()?;
     {
         txn.open_table(SNAPSHOTS)?;
@@ -117,8 +112,7 @@ pub(crate) fn load(
     let entries = table.range(first.as_slice()..=last.as_slice())?;
     for entry in entries.rev().take(MAX_SCANNED_ENTRIES) {
         let (key, stored) = entry?;
-        let verified = value::verify(&prefix, key.value(), stored.value());
-        let decoded = match verified {
+        let decoded = match value::verify(&prefix, key.value(), stored.value()) {
             Ok(header) if !criteria.matches(header.seq, header.timestamp) => continue,
             Ok(header) => value::decode(entity, &header, stored.value()),
             Err(reason) => Err(reason),
@@ -163,11 +157,10 @@ pub(crate) fn for_each(
         each(key.value(), stored.value())?;
         seen += 1;
     }
-    if seen == expected {
-        Ok(())
-    } else {
-        Err(Fault::Damaged("the table has missing or extra keys".into()))
+    if seen != expected {
+        return Err(Fault::Damaged("the table has missing or extra keys".into()));
     }
+    Ok(())
 }
 
 /// Logs that a stored snapshot is being treated as absent.

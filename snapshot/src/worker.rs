@@ -116,7 +116,7 @@ impl StoreContext {
         Self {
             any: AtomicBool::new(file.had_snapshots),
             damaged: AtomicU64::new(file.lost),
-            file_bytes: AtomicU64::new(file.len()),
+            file_bytes: AtomicU64::new(file.paged.len()),
             file: RwLock::new(File::Open(file)),
             closed: AtomicBool::new(false),
             opened: AtomicU64::new(0),
@@ -135,6 +135,13 @@ impl StoreContext {
     fn replace(&self, file: File) -> File {
         let mut slot = self.file.write().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *slot, file)
+    }
+
+    /// Replaces the file, and closes the previous one without writing to it.
+    fn discard_for(&self, file: File) {
+        if let File::Open(mut old) = self.replace(file) {
+            old.close_without_commit();
+        }
     }
 
     /// Reserves queue capacity, or fails if the queue is full.
@@ -156,9 +163,7 @@ impl Call {
         match self {
             Call::Save { reply, .. } => drop(reply.send(Err(SnapshotError::Closed))),
             Call::Delete { reply, .. } => drop(reply.send(Err(SnapshotError::Closed))),
-            Call::Shutdown { reply } => {
-                let _ = reply.send(());
-            }
+            Call::Shutdown { reply } => _ = reply.send(()),
             Call::Purge { reply, .. } => drop(reply.send(Err(SnapshotError::Closed))),
             Call::Reopen { .. } => {}
         }
@@ -230,11 +235,9 @@ impl Worker {
             while group.bytes < MAX_GROUP_BYTES
                 && group.shutdown.is_empty()
                 && group.purge.is_none()
+                && let Ok(call) = calls.try_recv()
             {
-                match calls.try_recv() {
-                    Ok(call) => self.take(&mut group, call),
-                    Err(_) => break,
-                }
+                self.take(&mut group, call);
             }
             self.perform(&mut group);
             if let Some((keep, reply)) = group.purge.take() {
@@ -304,9 +307,7 @@ impl Worker {
     }
 
     fn commit(&mut self, changes: &[Change]) -> Result<Vec<ChangeResult>, SnapshotError> {
-        if let Some(cause) = &self.failed {
-            return Err(SnapshotError::Failed { cause: cause.clone() });
-        }
+        self.check_not_failed()?;
         let reason = match &*self.shared.file() {
             File::Broken(_) => Some("an earlier attempt to open the file failed"),
             File::Open(file) if file.paged.read_errors() > 0 => Some("a page could not be read"),
@@ -355,7 +356,7 @@ impl Worker {
         let applied = file.with(|db| tables::apply(db, changes));
         file.paged.strict(false);
         let settled = file.paged.settle();
-        shared.file_bytes.store(file.len(), Ordering::Relaxed);
+        shared.file_bytes.store(file.paged.len(), Ordering::Relaxed);
         settled.map_err(|unsettled| self.unsettled(unsettled, true))?;
         Ok(applied.map(|(done, damaged)| {
             shared.damaged.fetch_add(damaged, Ordering::Relaxed);
@@ -378,6 +379,10 @@ impl Worker {
         }
     }
 
+    fn check_not_failed(&self) -> Result<(), SnapshotError> {
+        self.failed.clone().map_or(Ok(()), |cause| Err(SnapshotError::Failed { cause }))
+    }
+
     fn fail(&mut self, cause: &str) {
         self.failed = Some(cause.to_owned());
         self.shared.failed.store(true, Ordering::Release);
@@ -389,13 +394,11 @@ impl Worker {
             return;
         }
         tracing::warn!(reason, path = %self.place.path.display(), "reopening the snapshot store");
-        if let File::Open(mut file) = self.shared.replace(File::Broken(SnapshotError::Closed)) {
-            file.close_without_commit();
-        }
+        self.shared.discard_for(File::Broken(SnapshotError::Closed));
         let opened = self.place.open(verify);
         if let Ok(file) = &opened {
             self.shared.damaged.fetch_add(file.lost, Ordering::Relaxed);
-            self.shared.file_bytes.store(file.len(), Ordering::Relaxed);
+            self.shared.file_bytes.store(file.paged.len(), Ordering::Relaxed);
         }
         if let Err(error) = &opened {
             tracing::error!(%error, "failed to reopen the snapshot store");

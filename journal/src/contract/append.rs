@@ -1,21 +1,6 @@
 //! Cases for ordering, atomicity, expected sequence numbers and epochs.
 
-use std::sync::{Arc, Mutex};
-
-use futures_util::future::join_all;
-
-use super::{
-    Provider,
-    kit::{
-        Kit, assert_error, entity, expect_rejected, expect_unwritten, numbered_event, sized_event,
-    },
-};
-use crate::{
-    error::JournalError,
-    id::{Position, Seq, ShardId, Term},
-    journal::{Head, ReplayRange},
-    record::{AppendBatch, NewEvent},
-};
+use super::*;
 
 /// Sequence numbers start at 1 and continue across batches. An append returns the sequence number
 /// and position of its last event.

@@ -1,15 +1,8 @@
 //! Cases for filtered reads and backlogs, which must agree with the tail.
 
-use futures_util::{FutureExt, StreamExt, future::join_all};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Provider, kit::Kit};
-use crate::{
-    error::JournalError,
-    follow::{Backlog, Filter, Pages, TenantFilter},
-    id::{EntityId, Position, Seq, ShardId, Timestamp},
-    record::{AppendBatch, EventRecord, NewEvent},
-};
+use super::*;
 
 const SHARD: ShardId = ShardId(1);
 const KINDS: [&str; 3] = ["order", "payment", "rare"];

@@ -1,17 +1,6 @@
 //! Cases for importing records.
 
-use bytes::Bytes;
-
-use super::{
-    Provider,
-    kit::{Kit, assert_error, entity, numbered_event},
-};
-use crate::{
-    error::JournalError,
-    id::{EntityId, Position, Seq, ShardId, Term, Timestamp},
-    journal::{Head, ReplayRange},
-    record::{EventRecord, Request, RequestId},
-};
+use super::*;
 
 /// Returns a numbered record. Three consecutive ones share a timestamp, and the last of them has a
 /// request.

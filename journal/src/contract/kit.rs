@@ -199,11 +199,8 @@ impl<'p, P: Provider> Kit<'p, P> {
         while is_allowed(&record) {
             record = tail.next().await.expect("a live tail");
         }
-        assert_eq!(
-            (&record.entity, record.position),
-            (&marker, written.position),
-            "unexpected record"
-        );
+        let found = (&record.entity, record.position);
+        assert_eq!(found, (&marker, written.position), "unexpected record");
     }
 }
 

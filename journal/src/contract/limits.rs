@@ -1,18 +1,6 @@
 //! Cases for batch limits.
 
-use bytes::Bytes;
-
-use super::{
-    Provider,
-    kit::{Kit, assert_error, entity, expect_unwritten, sized_event},
-};
-use crate::{
-    check::batch_bytes,
-    error::JournalError,
-    id::{EntityId, Position},
-    journal::{Head, ReplayRange},
-    record::{AppendBatch, MAX_NAME_BYTES, NewEvent, Request, RequestId},
-};
+use super::*;
 
 /// Asserts that a batch for a new entity is rejected without side effects, and returns the error.
 async fn assert_rejected<P: Provider>(kit: &Kit<'_, P>, batch: AppendBatch) -> JournalError {

@@ -1,21 +1,7 @@
 //! Model-based tests of random operations. The model is deliberately trivial: for each entity, a
 //! list of records and a deletion point.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-use futures_util::future::join_all;
-
-use super::{
-    Provider,
-    kit::{Kit, Tail, assert_error, entity, expect_rejected, sized_event},
-};
-use crate::{
-    error::JournalError,
-    id::{EntityId, Position, Seq, ShardId, Term},
-    journal::{Appended, Head, ReplayRange},
-    record::{AppendBatch, EventRecord, NewEvent, Request, RequestId},
-};
+use super::*;
 
 const SEEDS: u64 = 8;
 const STEPS: usize = 200;
@@ -368,7 +354,7 @@ async fn follow(tail: &mut Tail, records: &[EventRecord], streams: &BTreeMap<Ent
 }
 
 /// SplitMix64, a small generator that produces the same sequence on every platform.
-struct Random(u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
     fn next(&mut self) -> u64 {
@@ -379,7 +365,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    fn below(&mut self, n: u64) -> u64 {
+    pub(crate) fn below(&mut self, n: u64) -> u64 {
         self.next() % n.max(1)
     }
 

@@ -1,20 +1,6 @@
 //! Cases for replay, head and delete, and for reading records back as written.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-use futures_util::StreamExt;
-
-use super::{
-    Provider,
-    kit::{Kit, assert_error, entity, expect_rejected, sized_event},
-};
-use crate::{
-    error::JournalError,
-    id::{EntityId, Position, Seq, ShardId, Timestamp},
-    journal::{Head, ReplayRange},
-    record::{EventRecord, NewEvent, Request, RequestId},
-};
+use super::*;
 
 /// `from` and `to` are inclusive, `max` limits the count, and only existing events are returned.
 pub async fn replay_gives_the_range_asked_for<P: Provider>(provider: &P) {

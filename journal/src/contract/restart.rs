@@ -1,19 +1,6 @@
 //! Cases for durability across reopening. They are skipped if the journal is not persistent.
 
-use bytes::Bytes;
-use futures_util::future::join_all;
-
-use super::{
-    Provider,
-    kit::{Kit, assert_error, entity, expect_rejected},
-    read::rich_event,
-};
-use crate::{
-    error::JournalError,
-    id::{Position, Seq, ShardId},
-    journal::{Head, ReplayRange},
-    record::{Request, RequestId},
-};
+use super::*;
 
 /// Records, including their positions and requests, and heads are unchanged after reopening, and
 /// appends continue after them.
@@ -132,9 +119,7 @@ pub async fn writes_taken_before_shutdown_outlast_it<P: Provider>(provider: &P) 
     let pending: Vec<_> =
         (0..30).map(|n| kit.journal().append(kit.numbered(&id, 2 * n, 2))).collect();
     kit.journal().shutdown().await;
-    for result in join_all(pending).await {
-        result.expect("an accepted batch");
-    }
+    try_join_all(pending).await.expect("an accepted batch");
     kit.reopen().await;
     kit.assert_numbered(&id, 1, 60).await;
 }

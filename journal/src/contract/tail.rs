@@ -1,16 +1,6 @@
 //! Cases for tails, which deliver each record once, live and in commit order, and for shutdown.
 
-use futures_util::{StreamExt, future::join_all};
-
-use super::{
-    Provider,
-    kit::{Kit, assert_error, entity, expect_rejected},
-};
-use crate::{
-    error::JournalError,
-    id::{Position, Seq, ShardId},
-    journal::ReplayRange,
-};
+use super::*;
 
 /// A tail from the beginning yields existing and new records once each, and agrees with replay.
 pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
@@ -20,9 +10,7 @@ pub async fn tail_gives_each_record_once_in_order<P: Provider>(provider: &P) {
     kit.append_rounds(&ids, 2, 3).await;
     let mut records = early.take(12).await;
     let pending = ids.iter().map(|id| kit.journal().append(kit.numbered(id, 6, 2)));
-    for result in join_all(pending.collect::<Vec<_>>()).await {
-        result.expect("an append");
-    }
+    try_join_all(pending.collect::<Vec<_>>()).await.expect("an append");
     records.extend(early.take(20).await);
     let mut late = kit.tail(ShardId(0), Position::ZERO);
     assert_eq!(late.take(32).await, records, "a tail that started later differs");
@@ -126,9 +114,7 @@ pub async fn a_slow_tail_misses_nothing<P: Provider>(provider: &P) {
     tail.take(1).await;
     assert!(tail.is_waiting());
     let pending = (1..2_000).map(|n| kit.journal().append(kit.numbered(&id, n, 1)));
-    for result in join_all(pending.collect::<Vec<_>>()).await {
-        result.expect("an append in order");
-    }
+    try_join_all(pending.collect::<Vec<_>>()).await.expect("an append in order");
     let records = tail.take(1_999).await;
     assert!(records.iter().map(|record| record.seq.0).eq(2..=2_000));
     kit.assert_drained(&mut tail, kit.shard(&id), "slow").await;

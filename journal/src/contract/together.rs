@@ -1,17 +1,6 @@
 //! Cases for atomic appends to several entities of one shard.
 
-use futures_util::future::join_all;
-
-use super::{
-    Provider,
-    kit::{Kit, assert_error, entity, expect_rejected, expect_unwritten, sized_event},
-};
-use crate::{
-    error::JournalError,
-    id::{EntityId, Position, Seq, ShardId, Term},
-    journal::ReplayRange,
-    record::{AppendBatch, MAX_TOGETHER},
-};
+use super::*;
 
 /// If any one batch is invalid, none is written. If all are valid, all are written.
 pub async fn batches_go_together_or_not_at_all<P: Provider>(provider: &P) {

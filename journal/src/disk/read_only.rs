@@ -1,11 +1,6 @@
 //! A disk for inspecting the files of a stopped node.
 
-use std::{
-    fs::{File, TryLockError},
-    io,
-    path::Path,
-    sync::Arc,
-};
+use std::{fs::File, io, path::Path, sync::Arc};
 
 use super::{Disk, DiskFile, DiskLock, StdDisk};
 
@@ -57,11 +52,8 @@ impl Disk for ReadOnlyDisk {
             }
             file => file?,
         };
-        match file.try_lock_shared() {
-            Ok(()) => Ok(Box::new(file)),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        file.try_lock_shared()?;
+        Ok(Box::new(file))
     }
 
     fn allow_open_files(&self) {

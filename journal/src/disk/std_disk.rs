@@ -1,5 +1,5 @@
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
+    fs::{self, DirBuilder, DirEntry, File, OpenOptions},
     io,
     os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::Path,
@@ -19,31 +19,15 @@ impl Disk for StdDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
+        // A symlink to a directory counts as a directory, because the log may be on its own disk.
+        names_in(dir, |entry| {
             let kind = entry.file_type()?;
-            // A symlink to a directory counts as a directory, because the log may be on its own
-            // disk.
-            let is_directory = kind.is_dir() || kind.is_symlink() && entry.path().is_dir();
-            if !is_directory {
-                names.push(entry.file_name().to_string_lossy().into_owned());
-            }
-        }
-        names.sort();
-        Ok(names)
+            Ok(!(kind.is_dir() || kind.is_symlink() && entry.path().is_dir()))
+        })
     }
 
     fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            if entry.path().is_dir() {
-                names.push(entry.file_name().to_string_lossy().into_owned());
-            }
-        }
-        names.sort();
-        Ok(names)
+        names_in(dir, |entry| Ok(entry.path().is_dir()))
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -72,11 +56,8 @@ impl Disk for StdDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Box::new(file)),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        file.try_lock()?;
+        Ok(Box::new(file))
     }
 
     #[cfg(target_os = "linux")]
@@ -104,6 +85,19 @@ impl Disk for StdDisk {
             tracing::warn!(files, "open file limit is low; a large log needs many open files");
         }
     }
+}
+
+/// Returns the sorted names of the wanted entries of a directory.
+fn names_in(dir: &Path, is_wanted: fn(&DirEntry) -> io::Result<bool>) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if is_wanted(&entry)? {
+            names.push(entry.file_name().to_string_lossy().into_owned());
+        }
+    }
+    names.sort();
+    Ok(names)
 }
 
 impl DiskLock for File {}

@@ -7,7 +7,7 @@
 //! The checksum needs no key, so a damaged id is never mistaken for a wrong key, nor the reverse.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, btree_map::Entry},
     fmt,
     panic::{RefUnwindSafe, UnwindSafe},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -226,8 +226,7 @@ impl Keyring {
         }
         let mut state = self.state();
         for key in &keys {
-            if let std::collections::btree_map::Entry::Vacant(unknown) = state.known.entry(key.id())
-            {
+            if let Entry::Vacant(unknown) = state.known.entry(key.id()) {
                 let cipher = DataKey::new(&key.bytes, key.id(), &*self.0.entropy)?;
                 unknown.insert(Arc::new(cipher));
             }

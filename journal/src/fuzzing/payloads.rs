@@ -5,12 +5,11 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use crate::{
-    id::{Position, Seq, ShardId, Term},
-    log::format::splits::{put_map, read_map},
+    id::{Position, Seq, Term},
     log::{
         format::{
             codec::{
-                Decoder, batch_count, decode_batch_head, decode_delete, decode_request,
+                Decoder, Reader, batch_count, decode_batch_head, decode_delete, decode_request,
                 decode_together, encode_batch, encode_delete, encode_together, put_bytes,
             },
             frame::{HEADER_BYTES, Header, Kind},
@@ -19,6 +18,7 @@ use crate::{
                 Begin, decode_applied, decode_begin, decode_carried, encode_applied, encode_carried,
             },
             progress::Progress,
+            splits::{put_map, read_map},
         },
         segment::{
             event_index::stored::{
@@ -96,13 +96,10 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
             round_trip(payload, decode, |postings| encode_postings(postings));
         }
         Kind::Split => {
-            if let Some(map) = read_map(&mut crate::log::format::codec::Reader::new(payload)) {
+            if let Some(map) = read_map(&mut Reader::new(payload)) {
                 let mut bytes = Vec::new();
                 put_map(&mut bytes, &map);
-                assert_eq!(
-                    read_map(&mut crate::log::format::codec::Reader::new(&bytes)),
-                    Some(map)
-                );
+                assert_eq!(read_map(&mut Reader::new(&bytes)), Some(map));
             }
         }
         Kind::Claim | Kind::Mark | Kind::End | Kind::Key => {}
@@ -121,14 +118,8 @@ fn round_trip<T: Debug + PartialEq>(
 }
 
 fn records(payload: &[u8]) -> Option<Vec<EventRecord>> {
-    let header = Header {
-        len: payload.len() as u32,
-        flush: 0,
-        kind: Kind::Batch,
-        shard: ShardId(0),
-        position: Position::new(7, 0),
-        term: Term(2),
-    };
+    let position = Position::new(7, 0);
+    let header = Header { position, term: Term(2), ..Header::new(Kind::Batch, payload.len()) };
     let (payload, mut records) = (Bytes::copy_from_slice(payload), Vec::new());
     Decoder::new(None).batch(&header, &payload, |_| true, &mut records)?;
     Some(records)

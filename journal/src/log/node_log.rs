@@ -4,16 +4,15 @@
 use std::sync::{Arc, Mutex, PoisonError, atomic::Ordering};
 
 use futures_util::{future::join_all, stream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-pub(crate) use super::write::maintenance::LogRequest;
 use super::{
     file_scrub::FileScrub,
     group_log::GroupLog,
     purge::LogPurger,
     read::{
         follow::Follow,
-        listing::{entities_after, list},
+        listing::list,
         replay::{Replay, Tail},
         verify::verify,
     },
@@ -24,14 +23,10 @@ use super::{
         open::{Opened, open},
         options::{LogConfig, LogUsage},
         recover::{Recovered, index_applied},
-        shared::{LogContext, SharedLock, State, Task},
+        shared::{LogContext, Reply, SharedLock, State, Task},
     },
     streams::{backlog, end, follow, next_page, next_piece},
-    write::{
-        maintenance::{Maintenance, Request},
-        preallocate::PreallocatedSegments,
-        writer::Writer,
-    },
+    write::{maintenance::Maintenance, preallocate::PreallocatedSegments, writer::Writer},
 };
 use crate::{
     encryption::KeyUsage,
@@ -44,6 +39,8 @@ use crate::{
     shard_map::SharedShardMap,
     wait::until,
 };
+
+pub(crate) use super::write::maintenance::LogRequest;
 
 fn open_cancelled() -> JournalError {
     JournalError::Failed { cause: "opening the log was cancelled".into() }
@@ -75,7 +72,7 @@ async fn rebuild_indexes(
 pub(crate) struct NodeLog {
     shared: Arc<LogContext>,
     queue: mpsc::UnboundedSender<Task>,
-    requests: mpsc::UnboundedSender<Request>,
+    requests: mpsc::UnboundedSender<Reply>,
     lock: Arc<Mutex<Option<SharedLock>>>,
     fresh: bool,
 }
@@ -146,10 +143,7 @@ impl NodeLog {
             if group.replica().entries.older_than(sealed.header.first, None).is_empty() {
                 continue;
             }
-            let (done, brought) = oneshot::channel();
-            let stop_error = || shared.check_open().err().unwrap_or(JournalError::Closed);
-            queue.send(Task::CarryOver(group.shard, done)).map_err(|_| stop_error())?;
-            brought.await.map_err(|_| stop_error())??;
+            shared.ask(queue, |done| Task::CarryOver(group.shard, done)).await?;
         }
         Ok(())
     }
@@ -235,13 +229,8 @@ impl NodeLog {
     /// Returns [`JournalError::Unavailable`] if a group does not release its entries within several
     /// seconds. Also fails for the same reasons as a write, or if a file fails verification.
     pub(crate) async fn maintain(&self) -> Result<(), JournalError> {
-        let stop_error = || self.shared.check_open().err().unwrap_or(JournalError::Closed);
-        let (done, rolled) = oneshot::channel();
-        self.queue.send(Task::Roll(done)).map_err(|_| stop_error())?;
-        rolled.await.map_err(|_| stop_error())??;
-        let (done, worked) = oneshot::channel();
-        self.requests.send(done).map_err(|_| stop_error())?;
-        worked.await.map_err(|_| stop_error())?
+        self.shared.ask(&self.queue, Task::Roll).await?;
+        self.shared.ask(&self.requests, |done| done).await
     }
 
     /// Verifies every byte that the log relies on, at full speed and without repairing anything.
@@ -309,7 +298,7 @@ impl NodeLog {
         }
     }
 
-    /// Lists a shard's entities as of the applied entries; see [`entities_after`].
+    /// Lists a shard's entities as of the applied entries; see [`list`].
     pub(crate) fn entities(
         &self,
         shard: ShardId,
@@ -321,8 +310,9 @@ impl NodeLog {
         async move {
             checked?;
             let files = shared.files.clone();
-            let job = move || entities_after(&files.now(), shard, after.as_ref(), max);
-            shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
+            let job = move || list(&files.now(), shard, None, after.as_ref(), max);
+            let listed = shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))?;
+            Ok(listed.into_iter().map(|(entity, _)| entity).collect())
         }
     }
 
@@ -408,9 +398,7 @@ impl NodeLog {
         self.check_shard(shard)?;
         Ok(end(&self.shared, shard))
     }
-}
 
-impl NodeLog {
     /// Stops the log without completing pending writes.
     pub(crate) fn close(&self) {
         // Group handles may keep the queue open, so stop the writer explicitly, and wake

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use tokio::sync::oneshot;
 
 use super::{
     format::{
@@ -17,7 +16,7 @@ use super::{
     node_log::NodeLog,
     read::checkpoint_source::Image,
     segment::checkpoint_receiver::{CheckpointReceiver, Staged},
-    state::options::LogConfig,
+    state::{options::LogConfig, shared::until_flushed},
 };
 use crate::{
     env::Env,
@@ -80,10 +79,7 @@ impl Probe {
         let index = last.map_or(0, |id| id.index + 1);
         let term = term.max(last.map_or(1, |id| id.term));
         let entry = Entry { id: LogId { term, index }, body };
-        let (tx, rx) = oneshot::channel();
-        let done = Box::new(move |result| drop(tx.send(result)));
-        group.append(vec![entry], done);
-        rx.await.unwrap_or(Err(JournalError::Closed))
+        until_flushed(|done| group.append(vec![entry], done)).await
     }
 
     /// Writes and applies a new membership for the group.
@@ -94,24 +90,13 @@ impl Probe {
 
     /// Persists a vote.
     pub async fn vote(&self, shard: ShardId, vote: Bytes) -> Result<(), JournalError> {
-        let (tx, rx) = oneshot::channel();
-        self.group(shard).save_vote(vote, Box::new(move |result| drop(tx.send(result))));
-        rx.await.unwrap_or(Err(JournalError::Closed))
+        until_flushed(|done| self.group(shard).save_vote(vote, done)).await
     }
 
     /// Returns the last persisted vote.
     #[must_use]
     pub fn voted(&self, shard: ShardId) -> Option<Bytes> {
         self.group(shard).state().vote
-    }
-
-    async fn apply(&self, shard: ShardId, entries: Vec<Entry>) -> Result<(), JournalError> {
-        for outcome in self.group(shard).apply(&entries).await?.into_iter().flatten() {
-            if let Outcome::Rejected(error) = outcome {
-                return Err(error);
-            }
-        }
-        Ok(())
     }
 
     /// Durably writes a batch as an entry of the given Raft term, without applying it.
@@ -158,7 +143,11 @@ impl Probe {
             if entries.is_empty() {
                 return Ok(());
             }
-            self.apply(shard, entries).await?;
+            for outcome in group.apply(&entries).await?.into_iter().flatten() {
+                if let Outcome::Rejected(error) = outcome {
+                    return Err(error);
+                }
+            }
         }
     }
 

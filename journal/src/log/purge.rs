@@ -4,7 +4,7 @@
 //! and sealed. A sealed file holds only what its directory lists, so it is rewritten only if that
 //! has the hash of an erased entity. Segments are never recycled.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -74,7 +74,7 @@ impl LogPurger {
         let _turn = shared.purge.turn.lock().await;
         // The new segment begins with markers that cover everything applied so far.
         let (done, rolled) = oneshot::channel();
-        let stopped = || shared.check_open().err().unwrap_or(JournalError::Closed);
+        let stopped = || shared.stop_error();
         self.queue.upgrade().ok_or_else(stopped)?.send(Task::Roll(done)).map_err(|_| stopped())?;
         rolled.await.map_err(|_| stopped())??;
         let marked: Arc<[Option<u64>]> = shared.marked().into();
@@ -97,11 +97,7 @@ impl LogPurger {
             rewritten += found.len() as u64;
             if rewritten > 4 * active {
                 let reason = "rewriting does not remove the data, which may not be deleted";
-                return Err(JournalError::io(
-                    "purging",
-                    shared.dir(),
-                    &std::io::Error::other(reason),
-                ));
+                return Err(JournalError::io("purging", shared.dir(), &io::Error::other(reason)));
             }
             self.request(|requests| requests.rewrite.clone_from(&found));
             self.wait(|set| set.sealed.iter().all(|it| !found.contains(&it.path))).await?;
@@ -169,7 +165,7 @@ fn check_removals(shared: &LogContext, active: u64) -> Result<(), JournalError> 
         let path = dir.join(name);
         if first < active && set.sources().iter().all(|source| *source.path() != path) {
             let reason = "the file is replaced but was not removed; restart the node";
-            return Err(JournalError::io("purging", path, &std::io::Error::other(reason)));
+            return Err(JournalError::io("purging", path, &io::Error::other(reason)));
         }
     }
     disk.sync_dir(dir).map_err(|error| JournalError::io("syncing", dir, &error))

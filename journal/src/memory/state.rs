@@ -16,6 +16,7 @@ use crate::{
     record::{AppendBatch, EventRecord},
 };
 
+#[derive(Default)]
 pub(super) struct State {
     pub(super) shards: Vec<Shard>,
     /// Accepted but uncommitted operations, in call order.
@@ -34,7 +35,7 @@ pub(super) struct Shard {
     pub(super) term: Term,
     /// Log index of the newest committed entry; claims and deletes are entries too.
     index: u64,
-    pub(super) log: BTreeMap<Position, Arc<EventRecord>>,
+    log: BTreeMap<Position, Arc<EventRecord>>,
     streams: HashMap<EntityId, Stream>,
     /// The digests of the erased entities, which have no stream.
     erased: BTreeSet<[u8; 32]>,
@@ -163,18 +164,14 @@ impl State {
             Op::Claim { shard, term, done } => {
                 self.shards[usize::from(shard.0)].index += 1;
                 // The claim stands even if the caller stopped waiting.
-                Box::new(move || {
-                    let _ = done.send(term);
-                })
+                Box::new(move || _ = done.send(term))
             }
             Op::Delete { entity, to, skips, done } => {
                 self.shard_mut(&entity).delete(&entity, to, skips);
-                Box::new(move || {
-                    let _ = done.send(());
-                })
+                Box::new(move || _ = done.send(()))
             }
             Op::Append { batch, failures, done } => {
-                let result = self.commit_batch(batch, failures);
+                let result = self.commit_together(vec![(batch, failures)]).map(|all| all[0]);
                 Box::new(move || done(result))
             }
             Op::Together { batches, done } => {
@@ -230,31 +227,6 @@ impl State {
         });
         appended.collect()
     }
-
-    fn commit_batch(
-        &mut self,
-        batch: AppendBatch,
-        failures: u64,
-    ) -> Result<Appended, JournalError> {
-        self.check_not_erased(&batch)?;
-        let entity = batch.entity.clone();
-        let stream = self.shard_mut(&entity).streams.entry(entity.clone()).or_default();
-        if stream.failures != failures {
-            return Err(wrong_seq(&batch, stream.head.last_seq));
-        }
-        let fault = self.append_faults.pop_front();
-        let shard = self.shard_mut(&entity);
-        let Some(Fault { error, written }) = fault else {
-            return Ok(shard.append(batch));
-        };
-        if written {
-            shard.append(batch);
-        }
-        let stream = shard.streams.entry(entity).or_default();
-        stream.failures += 1;
-        stream.accepted = stream.head.last_seq;
-        Err(error)
-    }
 }
 
 impl Shard {
@@ -281,9 +253,10 @@ impl Shard {
         later.into_iter().take(max).map(|(_, id)| id.clone()).collect()
     }
 
-    fn append(&mut self, batch: AppendBatch) -> Appended {
-        self.index += 1;
-        self.append_at(batch, 0)
+    /// Returns up to `max` records that follow `after`.
+    pub(super) fn records_after(&self, after: Position, max: usize) -> Vec<EventRecord> {
+        let later = self.log.range(Position::from_u64(after.to_u64().saturating_add(1))..);
+        later.take(max).map(|(_, record)| EventRecord::clone(record)).collect()
     }
 
     /// Writes a batch into the latest entry, starting at record offset `from`.

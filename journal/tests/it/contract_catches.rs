@@ -3,79 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
-};
-
-use duractor_journal::{
-    Ack, AppendBatch, AppendDone, Appended, AtomicAppendCallback, Deletions, EntityId, EventRecord,
-    Head, Journal, JournalError, Limits, MemoryJournal, Position, RecordChunks, ReplayRange, Seq,
-    ShardId, Term,
-    contract::{Provider, cases},
-};
-use futures_util::{
-    FutureExt, StreamExt,
-    future::{BoxFuture, ready},
-    stream,
-};
-use tokio::sync::{Notify, oneshot};
-
-/// A violation of the journal contract.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Bug {
-    /// The correct journal.
-    None,
-    AcceptsWrongSeq,
-    AppendIgnoresEpoch,
-    DeleteIgnoresEpoch,
-    LosesLastEventOfBatch,
-    ReplayLosesEventOfBatch,
-    WritesPartOfRejectedBatch,
-    SkipsRejectedInPipeline,
-    SplitsBatches,
-    TailGivesTwice,
-    TailIncludesItsStart,
-    TailSkipsRestOfBatch,
-    TailEnds,
-    TailOfAllShards,
-    TailLosesRecord,
-    HeadForgetsAfterDelete,
-    DeleteForgotten,
-    DeletionsOfAllShards,
-    DeletionsForgotten,
-    EntitiesForgetDeleted,
-    DeleteBeyondEndSticks,
-    DeletedAreReplayed,
-    RangeEndIsExclusive,
-    MaxIsIgnored,
-    ClaimRepeatsTerm,
-    ClaimTouchesAllShards,
-    ClaimOvertakes,
-    AppendIsLazy,
-    AcksBeforeCommit,
-    CompletionsReversed,
-    KeysIgnoreCase,
-    SortsTags,
-    DropsMetadata,
-    RequestOnEveryEvent,
-    DropsRequest,
-    TruncatesPayload,
-    AcceptsLargerPayload,
-    StaysOpen,
-    ReopeningLosesLastRecord,
-    ReopeningLosesHeads,
-    ReopeningUndeletes,
-    ReopeningForgetsTerms,
-    ReopeningLosesRequests,
-    MaintenanceLosesRecord,
-    MaintenanceUndeletes,
-    TogetherWritesWhatFits,
-    TogetherIsOnlyOrdered,
-}
+use super::*;
 
 /// State that survives reopening.
 struct Store {
@@ -178,12 +106,8 @@ impl Session {
                 batch.events.pop();
             }
             Bug::WritesPartOfRejectedBatch => {
-                if let Some(bad) = batch
-                    .events
-                    .iter()
-                    .position(|event| event.payload.len() > limits.max_payload_bytes)
-                    && bad > 0
-                {
+                let is_too_large = |it: &NewEvent| it.payload.len() > limits.max_payload_bytes;
+                if let Some(bad @ 1..) = batch.events.iter().position(is_too_large) {
                     let mut part = batch.clone();
                     part.events.truncate(bad);
                     self.store.journal.submit(part, Box::new(|_| ()));
@@ -240,18 +164,23 @@ impl Session {
     }
 }
 
-/// Commits the held batches and runs their callbacks in reverse order.
-fn finish_held(journal: &MemoryJournal, held: &Mutex<Vec<(AppendBatch, AppendDone)>>) {
-    let batches = std::mem::take(&mut *held.lock().unwrap());
+/// Submits batches one by one, and returns the results that are known at once.
+fn submit_each(
+    journal: &MemoryJournal,
+    batches: Vec<AppendBatch>,
+) -> Vec<Result<Appended, JournalError>> {
     let results = Arc::new(Mutex::new(Vec::new()));
-    let mut dones = Vec::new();
-    for (batch, done) in batches {
+    for batch in batches {
         let results = results.clone();
         journal.submit(batch, Box::new(move |result| results.lock().unwrap().push(result)));
-        dones.push(done);
     }
-    let results = std::mem::take(&mut *results.lock().unwrap());
-    for (done, result) in dones.into_iter().zip(results).rev() {
+    std::mem::take(&mut *results.lock().unwrap())
+}
+
+/// Commits the held batches and runs their callbacks in reverse order.
+fn finish_held(journal: &MemoryJournal, held: &Mutex<Vec<(AppendBatch, AppendDone)>>) {
+    let (batches, dones): (Vec<_>, Vec<_>) = held.lock().unwrap().drain(..).unzip();
+    for (done, result) in dones.into_iter().zip(submit_each(journal, batches)).rev() {
         done(result);
     }
 }
@@ -330,13 +259,8 @@ impl Journal for Session {
                 let (last_seq, position) =
                     (batch.expected_seq.plus(batch.events.len() as u64), Position::new(1, 0));
                 let (tx, mut rx) = oneshot::channel();
-                journal.submit(
-                    batch,
-                    Box::new(move |result| {
-                        // This result is only read if the batch is rejected immediately.
-                        let _ = tx.send(result);
-                    }),
-                );
+                // This result is only read if the batch is rejected immediately.
+                journal.submit(batch, Box::new(move |result| drop(tx.send(result))));
                 match rx.try_recv() {
                     Ok(result) => done(result),
                     Err(_) => done(Ok(Appended { last_seq, position })),
@@ -401,17 +325,7 @@ impl Journal for Session {
                 }
                 journal.submit_all(batches, done);
             }
-            Bug::TogetherIsOnlyOrdered => {
-                let results = Arc::new(Mutex::new(Vec::new()));
-                for batch in batches {
-                    let results = results.clone();
-                    journal.submit(
-                        batch,
-                        Box::new(move |result| results.lock().unwrap().push(result)),
-                    );
-                }
-                done(std::mem::take(&mut *results.lock().unwrap()).into_iter().collect());
-            }
+            Bug::TogetherIsOnlyOrdered => done(submit_each(journal, batches).into_iter().collect()),
             _ => {
                 batches.iter_mut().for_each(|batch| self.break_batch(batch));
                 journal.submit_all(batches, done);
@@ -455,7 +369,7 @@ impl Journal for Session {
                 epoch: Term(1),
                 timestamp: Default::default(),
                 request: None,
-                event: duractor_journal::NewEvent::new("ghost", 1, ""),
+                event: NewEvent::new("ghost", 1, ""),
             };
             return stream::iter([Ok(vec![ghost])]).chain(chunks).boxed();
         }
@@ -554,15 +468,7 @@ impl Journal for Session {
             _ => map(journal.tail(shard, after), self.break_records()),
         };
         let closed = self.closed.clone();
-        let end = async move {
-            loop {
-                let notified = closed.1.notified();
-                if closed.0.load(SeqCst) {
-                    return;
-                }
-                notified.await;
-            }
-        };
+        let end = async move { until(&closed.1, || closed.0.load(SeqCst).then_some(())).await };
         tail.take_until(Box::pin(end)).boxed()
     }
 
@@ -586,8 +492,13 @@ async fn caught(bug: Bug) -> Vec<&'static str> {
     caught
 }
 
+/// Declares each bug, and a test that the listed cases catch it.
 macro_rules! catches {
     ($($test:ident: $bug:ident => $($case:ident)+;)+) => {
+        /// A violation of the journal contract, or `None` for the correct journal.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        enum Bug { None, $($bug),+ }
+
         $(
             #[tokio::test(start_paused = true)]
             async fn $test() {

@@ -1,12 +1,6 @@
 //! Runs the contract suite against the file-based journal.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
-};
-
-use duractor_journal::{Env, Journal, Limits, LogConfig, LogJournal, contract::Provider};
-use tempfile::TempDir;
+use super::*;
 
 /// Opens logs in one directory. `reopen` shuts the log down gracefully first.
 struct Log {
@@ -25,7 +19,6 @@ impl Log {
     async fn open_in(&self, name: &str) -> Arc<dyn Journal> {
         let mut config = LogConfig::new(self.dir.path().join(name));
         config.shards = 4;
-        config.limits = Limits::default();
         if self.small {
             config.segment_bytes = 16 << 10;
             config.merged_bytes = 1 << 20;

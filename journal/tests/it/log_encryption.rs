@@ -2,19 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
-};
-
-use duractor_journal::{
-    AppendBatch, EntityId, Env, Journal, JournalError, LogConfig, LogJournal, LogReader, NewEvent,
-    Seq, ShardId, Term, Timestamp,
-    encryption::{EncryptionError, FileKeys, KeyId, Keyring, MasterKey},
-    probe::Probe,
-};
+use super::*;
 
 const MARKER: &str = "MARKER";
 const SHARD: ShardId = ShardId(0);
@@ -38,14 +26,7 @@ fn config(dir: &Path, keyring: Option<Keyring>) -> LogConfig {
 fn batch(n: usize) -> AppendBatch {
     let mut event = NewEvent::new("noted", 1, format!("{MARKER} {n} ").repeat(20).into_bytes());
     event.tags.push(MARKER.into());
-    AppendBatch {
-        entity: EntityId::new("note", &format!("{MARKER}-{n}")).unwrap(),
-        epoch: Term(1),
-        expected_seq: Seq::ZERO,
-        timestamp: Timestamp(1),
-        request: None,
-        events: vec![event],
-    }
+    new_batch(EntityId::new("note", &format!("{MARKER}-{n}")).unwrap(), 0, 1, vec![event])
 }
 
 /// Writes a log with `count` entities, of which the last is in a segment and the rest are sealed.
@@ -63,8 +44,7 @@ async fn sample(config: LogConfig, count: usize) -> Probe {
 }
 
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    paths_in(dir).map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
 fn has_marker(dir: &Path) -> bool {

@@ -1,24 +1,6 @@
 //! Tests of the log's files: golden bytes, corruption, torn tails and the directory lock.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
-
-use duractor_journal::{
-    AppendBatch, EntityId, Env, Journal, JournalError, LogConfig, LogJournal, Member, NewEvent,
-    ReplayRange, Request, RequestId, Seq, ShardId, Term, Timestamp,
-    disk::{Disk, DiskFile, DiskLock, StdDisk},
-    env::Entropy,
-    probe::Probe,
-};
-use futures_util::TryStreamExt;
-use tempfile::TempDir;
+use super::*;
 
 const HEADER: usize = 64;
 const FRAME_HEADER: usize = 32;
@@ -148,17 +130,10 @@ fn entity(key: &str) -> EntityId {
 }
 
 fn batch(key: &str, expected: u64, payload: &'static [u8]) -> AppendBatch {
-    AppendBatch {
-        epoch: Term(1),
-        expected_seq: Seq(expected),
-        timestamp: Timestamp(1_000),
-        request: RequestId::new("r")
-            .ok()
-            .filter(|_| expected == 1)
-            .map(|id| Request { id, reply: b"reply"[..].into() }),
-        events: vec![NewEvent::new("placed", 1, payload)],
-        entity: entity(key),
-    }
+    let id = RequestId::new("r").expect("valid");
+    let request = (expected == 1).then(|| Request { id, reply: b"reply"[..].into() });
+    let events = vec![NewEvent::new("placed", 1, payload)];
+    AppendBatch { request, ..new_batch(entity(key), expected, 1_000, events) }
 }
 
 async fn append(journal: &LogJournal, key: &str, expected: u64, payload: &'static [u8]) {
@@ -229,12 +204,8 @@ fn segment(dir: &Path, id: u64) -> PathBuf {
 async fn files_match_golden_bytes() {
     let dir = tempfile::tempdir().expect("a directory");
     write_sample(dir.path()).await;
-    let mut names: Vec<_> = fs::read_dir(dir.path())
-        .expect("a directory")
-        .map(|entry| entry.expect("an entry").file_name().into_string().expect("a name"))
-        .filter(|name| name != "LOCK")
-        .collect();
-    names.sort();
+    let mut names = StdDisk.list(dir.path()).expect("a directory");
+    names.retain(|name| name != "LOCK");
     let write = std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some();
     for name in &names {
         let made = fs::read(dir.path().join(name)).expect("a file");
@@ -258,8 +229,7 @@ async fn files_match_golden_bytes() {
 #[tokio::test]
 async fn golden_files_open() {
     let dir = tempfile::tempdir().expect("a directory");
-    for entry in fs::read_dir(golden_dir()).expect("golden files") {
-        let path = entry.expect("an entry").path();
+    for path in paths_in(&golden_dir()) {
         let mut bytes = fs::read(&path).expect("a file");
         if path.extension().is_some_and(|e| e == "log") {
             bytes.resize(16 << 10, 0);
@@ -286,8 +256,7 @@ async fn log_reopens_after_unclean_shutdown() {
     let (dir, journal) = create().await;
     append(&journal, "a", 0, b"first").await;
     let copy = tempfile::tempdir().expect("a directory");
-    for entry in fs::read_dir(dir.path()).expect("a directory") {
-        let path = entry.expect("an entry").path();
+    for path in paths_in(dir.path()) {
         fs::copy(&path, copy.path().join(path.file_name().expect("a name"))).expect("copied");
     }
     let reopened = open(copy.path()).await;
@@ -308,11 +277,8 @@ async fn missing_log_with_known_id_is_not_recreated() {
     journal.shutdown().await;
     // Delete everything except META first, then META as well.
     for left in ["META", ""] {
-        for entry in fs::read_dir(dir.path()).expect("a directory") {
-            let entry = entry.expect("an entry");
-            if entry.file_name() != left {
-                fs::remove_file(entry.path()).expect("removed");
-            }
+        for path in paths_in(dir.path()).filter(|path| path.file_name() != Some(left.as_ref())) {
+            fs::remove_file(path).expect("removed");
         }
         let opened = LogJournal::open(config.clone(), env()).await;
         assert!(matches!(opened, Err(JournalError::Corrupt(_))), "with {left:?} left");

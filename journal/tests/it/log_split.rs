@@ -3,13 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
-
-use duractor_journal::{
-    AppendBatch, EntityId, Env, EventRecord, Journal, JournalError, LogConfig, LogJournal,
-    NewEvent, Position, ReplayRange, Seq, ShardId, Term, Timestamp,
-};
-use futures_util::{StreamExt, TryStreamExt};
+use super::*;
 
 struct Log {
     journal: Arc<LogJournal>,
@@ -22,8 +16,10 @@ fn entities() -> impl Iterator<Item = EntityId> {
 
 fn batch(entity: EntityId, expected: u64, epoch: Term) -> AppendBatch {
     let payload = format!("{entity} {expected:>300}").into_bytes();
-    let (expected_seq, events) = (Seq(expected), vec![NewEvent::new("placed", 1, payload)]);
-    AppendBatch { entity, epoch, expected_seq, timestamp: Timestamp(1), request: None, events }
+    AppendBatch {
+        epoch,
+        ..new_batch(entity, expected, 1, vec![NewEvent::new("placed", 1, payload)])
+    }
 }
 
 impl Log {

@@ -1,8 +1,6 @@
 //! Runs the contract suite against the in-memory journal.
 
-use std::sync::Arc;
-
-use duractor_journal::{Journal, Limits, MemoryJournal, contract::Provider};
+use super::*;
 
 struct Memory;
 

@@ -2,27 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-use std::sync::{Arc, Mutex};
-
-use duractor_journal::{
-    AppendBatch, EntityId, Journal, JournalError, Limits, MemoryJournal, NewEvent, ReplayRange,
-    Seq, ShardId, Term, Timestamp,
-};
-use futures_util::{FutureExt, StreamExt};
+use super::*;
 
 fn entity(key: &str) -> EntityId {
     EntityId::new("hook", key).unwrap()
 }
 
 fn batch(key: &str, expected: u64, events: usize) -> AppendBatch {
-    AppendBatch {
-        entity: entity(key),
-        epoch: Term(1),
-        expected_seq: Seq(expected),
-        timestamp: Timestamp(7),
-        request: None,
-        events: vec![NewEvent::new("e", 1, vec![1u8]); events],
-    }
+    new_batch(entity(key), expected, 7, vec![NewEvent::new("e", 1, vec![1u8]); events])
 }
 
 async fn journal() -> Arc<MemoryJournal> {
@@ -129,20 +116,15 @@ async fn callbacks_can_submit_and_stay_ordered() {
     journal.hold();
     for n in 0..3u64 {
         let (completed, again) = (completed.clone(), journal.clone());
-        journal.submit(
-            batch("a", n, 1),
-            Box::new(move |result| {
-                completed.lock().unwrap().push(result.unwrap().last_seq.0);
-                if n == 0 {
-                    again.submit(
-                        batch("a", 3, 1),
-                        Box::new(move |result| {
-                            completed.lock().unwrap().push(result.unwrap().last_seq.0);
-                        }),
-                    );
-                }
-            }),
-        );
+        let done = move |result: Result<Appended, JournalError>| {
+            completed.lock().unwrap().push(result.unwrap().last_seq.0);
+            if n == 0 {
+                let done: AppendDone =
+                    Box::new(move |it| completed.lock().unwrap().push(it.unwrap().last_seq.0));
+                again.submit(batch("a", 3, 1), done);
+            }
+        };
+        journal.submit(batch("a", n, 1), Box::new(done));
     }
     journal.release();
     assert_eq!(*completed.lock().unwrap(), [1, 2, 3, 4]);

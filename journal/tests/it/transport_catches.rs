@@ -24,29 +24,6 @@ use futures_util::FutureExt;
 
 use crate::transport_memory::Memory;
 
-/// A violation of the transport contract.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Bug {
-    None,
-    FrameTwice,
-    FrameLost,
-    FramesSwapped,
-    FrameChanged,
-    AnyChannel,
-    AcceptsUnknownPeer,
-    AnyLength,
-    NeverFull,
-    ControlBehindBulk,
-    NoDown,
-    FrameAfterDown,
-    FrameBeforeUp,
-    OldSessionNumber,
-    NewReceiverNotNotified,
-    ForgetsNothing,
-    VersionKnownLate,
-    VersionsDiffer,
-}
-
 struct Nodes(Memory, Bug);
 
 impl Provider for Nodes {
@@ -223,8 +200,16 @@ impl Receiver for Relay {
     }
 }
 
+/// Declares each bug, and a test that the given case catches it.
 macro_rules! catches {
-    ($($test:ident: $bug:ident by $case:ident;)+) => {$(
+    ($($test:ident: $bug:ident by $case:ident;)+) => {
+        /// A violation of the transport contract, or `None` for the correct transport.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        enum Bug { None, $($bug),+ }
+
+        $(catches!($test, $bug, $case);)+
+    };
+    ($test:ident, $bug:ident, $case:ident) => {
         /// A hang counts as caught. The clock is paused, so the timeout takes no real time.
         #[tokio::test(start_paused = true)]
         async fn $test() {
@@ -235,7 +220,7 @@ macro_rules! catches {
             let caught = AssertUnwindSafe(case).catch_unwind().await;
             assert!(caught.is_err(), "{} passes with {:?}", stringify!($case), Bug::$bug);
         }
-    )+};
+    };
 }
 
 catches! {

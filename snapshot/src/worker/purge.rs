@@ -8,9 +8,7 @@ use crate::{error::SnapshotError, port::Keep};
 impl Worker {
     /// Replaces the file with one that has only the kept snapshots.
     pub(super) fn purge(&mut self, keep: &Keep) -> Result<(), SnapshotError> {
-        if let Some(cause) = &self.failed {
-            return Err(SnapshotError::Failed { cause: cause.clone() });
-        }
+        self.check_not_failed()?;
         let copied = match &*self.shared.file() {
             File::Open(file) => self.place.copy(file, keep),
             File::Broken(error) => Err(error.clone()),
@@ -31,13 +29,9 @@ impl Worker {
         let opened = self.place.open(false);
         let result = opened.as_ref().map(drop).map_err(SnapshotError::clone);
         if let Ok(file) = &opened {
-            self.shared.file_bytes.store(file.len(), Ordering::Relaxed);
+            self.shared.file_bytes.store(file.paged.len(), Ordering::Relaxed);
         }
-        if let File::Open(mut old) =
-            self.shared.replace(opened.map_or_else(File::Broken, File::Open))
-        {
-            old.close_without_commit();
-        }
+        self.shared.discard_for(opened.map_or_else(File::Broken, File::Open));
         self.shared.opened.fetch_add(1, Ordering::AcqRel);
         result
     }

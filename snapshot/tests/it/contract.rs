@@ -1,12 +1,6 @@
 //! Runs the contract suite against both stores.
 
-use std::sync::Arc;
-
-use duractor_journal::{EntityId, Env, Seq, Timestamp};
-use duractor_snapshot::{
-    MemorySnapshots, RedbSnapshots, Retention, Snapshot, SnapshotError, SnapshotOptions,
-    SnapshotStore, contract::Subject,
-};
+use super::*;
 
 struct Memory(Arc<MemorySnapshots>);
 
@@ -30,9 +24,7 @@ impl Subject for Redb {
 
     async fn open(&self) -> Arc<dyn SnapshotStore> {
         let path = self.0.path().join("made/as/needed/snapshots.redb");
-        RedbSnapshots::open(path, SnapshotOptions::default(), Env::production())
-            .await
-            .expect("the store opens")
+        open_file(&path).await.expect("the store opens")
     }
 }
 
@@ -40,8 +32,7 @@ impl Subject for Redb {
 async fn entities_are_listed_once_each() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("snapshots.redb");
-    let store = RedbSnapshots::open(path, SnapshotOptions::default(), Env::production());
-    let store = store.await.expect("the store opens");
+    let store = open_file(&path).await.expect("the store opens");
     assert_eq!(store.entities(), Ok(vec![]));
     let ids = ["1", "12", "2"].map(|key| EntityId::new("order", key).expect("valid"));
     let snapshot = |entity: &EntityId, seq| Snapshot {

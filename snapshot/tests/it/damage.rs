@@ -1,18 +1,7 @@
 //! Tests that corrupt arbitrary parts of the file. The store must never return a wrong state or let
 //! a panic escape, and must keep working.
 
-use std::panic;
-
-use duractor_journal::{
-    Seq,
-    disk::crash::{CrashDisk, Fault},
-};
-use duractor_snapshot::{
-    Compression, Criteria, OnDamage, RedbSnapshots, Retention, Snapshot, SnapshotError,
-    SnapshotOptions, SnapshotStore,
-};
-
-use crate::support::{Random, create, disk_with, id, open, open_with, path, snap};
+use super::*;
 
 /// Key counts: `KEYS` is small enough to be fast, and `DEEP_KEYS` is large enough for a three-level
 /// tree.

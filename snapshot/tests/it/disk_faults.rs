@@ -1,14 +1,6 @@
 //! Tests of crashes at every step, a full disk, failed writes and syncs, and concurrent opens.
 
-use duractor_journal::{
-    CommitStatus, Env, Seq,
-    disk::crash::{CrashDisk, Fault},
-};
-use duractor_snapshot::{
-    Criteria, RedbSnapshots, Retention, SnapshotError, SnapshotOptions, SnapshotStore,
-};
-
-use crate::support::{self, Random, crashed, create, id, open, snap};
+use super::*;
 
 /// Returns the number of mutating disk operations needed to create a store.
 async fn steps_of_creation() -> u64 {
@@ -195,14 +187,13 @@ async fn failed_sync_or_write_stops_saves_but_not_loads() {
 async fn second_open_fails_with_locked() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("snapshots.redb");
-    let open = || RedbSnapshots::open(&path, SnapshotOptions::default(), Env::production());
-    let first = open().await.expect("opens");
-    let second = open().await.map(drop);
+    let first = open_file(&path).await.expect("opens");
+    let second = open_file(&path).await.map(drop);
     let lock = dir.path().join("snapshots.redb.lock");
     assert_eq!(second, Err(SnapshotError::Locked { path: lock }));
     first.save(vec![snap("1", 5)], Retention::All).await.expect("saves");
     first.shutdown().await;
-    let second = open().await.expect("opens once the first is closed");
+    let second = open_file(&path).await.expect("opens once the first is closed");
     assert_eq!(second.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 5))));
 }
 
@@ -253,7 +244,7 @@ async fn queued_saves_share_a_sync() {
 async fn saves_beyond_queue_limit_are_rejected() {
     let disk = CrashDisk::default();
     let options = SnapshotOptions { max_queued_bytes: 4096, ..SnapshotOptions::default() };
-    let store = support::open_with(&disk, options).await.expect("opens");
+    let store = open_with(&disk, options).await.expect("opens");
     let saves: Vec<_> =
         (0..10).map(|k| store.save(vec![snap(&k.to_string(), 6)], Retention::All)).collect();
     let mut rejected = 0;

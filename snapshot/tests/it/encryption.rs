@@ -2,18 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::sync::Arc;
-
-use duractor_journal::{
-    Env,
-    disk::crash::{CrashDisk, Fault},
-    encryption::{Keyring, MasterKey},
-};
-use duractor_snapshot::{
-    Criteria, RedbSnapshots, Retention, SnapshotError, SnapshotOptions, SnapshotStore,
-};
-
-use crate::support::{Random, crashed, env, id, path, snap};
+use super::*;
 
 const KEYS: [&str; 3] = ["MARKER-1", "MARKER-2", "MARKER-3"];
 

@@ -8,10 +8,7 @@
 //! | `snapshots-1-killed.redb.lz4` | commit `ed55841f`, redb 4.4.0 | killed after a save |
 //! | `snapshots-1-torn.redb.lz4` | commit `ed55841f`, redb 4.4.0 | power lost during a save |
 
-use duractor_journal::disk::crash::CrashDisk;
-use duractor_snapshot::{Criteria, Retention, SnapshotOptions, SnapshotStore};
-
-use crate::support::{create, disk_with, id, open, open_with, path, snap};
+use super::*;
 
 const CLOSED: &[u8] = include_bytes!("../golden/snapshots-1.redb.lz4");
 const KILLED: &[u8] = include_bytes!("../golden/snapshots-1-killed.redb.lz4");

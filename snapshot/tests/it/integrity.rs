@@ -1,12 +1,7 @@
 //! Systematic tests of the check on open: damage to any page or header field either loses nothing
 //! or is reported.
 
-use duractor_journal::{Seq, disk::crash::CrashDisk};
-use duractor_snapshot::{
-    Criteria, OnDamage, RedbSnapshots, Retention, SnapshotError, SnapshotOptions, SnapshotStore,
-};
-
-use crate::support::{create, disk_with, id, open, open_with, path, snap};
+use super::*;
 
 const KEYS: u64 = 12;
 const PAGE: usize = 4096;

@@ -8,3 +8,19 @@ mod encryption;
 mod golden;
 mod integrity;
 mod support;
+
+use std::{panic, sync::Arc};
+
+use duractor_journal::{
+    CommitStatus, EntityId, Env, Seq, Timestamp,
+    disk::crash::{CrashDisk, Fault},
+    encryption::{Keyring, MasterKey},
+};
+use duractor_snapshot::{
+    Compression, Criteria, MemorySnapshots, OnDamage, RedbSnapshots, Retention, Snapshot,
+    SnapshotError, SnapshotOptions, SnapshotStore, contract::Subject,
+};
+
+use self::support::{
+    Random, crashed, create, disk_with, env, id, open, open_file, open_with, path, snap,
+};

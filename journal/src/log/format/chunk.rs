@@ -245,14 +245,8 @@ mod tests {
         let (from, at) = (ImageCursor::Entity(order("a")), Position::new(3, 0));
 
         let mut builder = ChunkBuilder::new(&cut, &from);
-        let header = Header {
-            len: 0,
-            flush: 0,
-            kind: Kind::Batch,
-            shard: cut.shard,
-            position: at,
-            term: Term(2),
-        };
+        let header =
+            Header { shard: cut.shard, position: at, term: Term(2), ..Header::new(Kind::Batch, 0) };
         builder.batch(&header, PAYLOAD);
         builder.entity(&order("b"), Seq(1), Seq(0));
         builder.end();

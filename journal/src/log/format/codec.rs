@@ -368,20 +368,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{
-        id::{ShardId, Term},
-        log::format::frame::Kind,
-    };
+    use crate::{id::Term, log::format::frame::Kind};
 
     fn header() -> Header {
-        Header {
-            len: 0,
-            flush: 0,
-            kind: Kind::Batch,
-            shard: ShardId(0),
-            position: Position::new(5, 2),
-            term: Term(3),
-        }
+        Header { position: Position::new(5, 2), term: Term(3), ..Header::new(Kind::Batch, 0) }
     }
 
     fn sample() -> AppendBatch {

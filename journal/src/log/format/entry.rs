@@ -7,6 +7,8 @@
 //! Frames are encoded once, when the entry is proposed. The network carries them unchanged, and the
 //! writer only stamps them with their location.
 
+use std::mem::take;
+
 use bytes::{Bytes, BytesMut};
 
 use super::frame::{HEADER_BYTES, Header, Kind};
@@ -39,6 +41,11 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    /// Returns the entry's writes, if it has any.
+    pub(crate) fn ops(&self) -> Option<&Ops> {
+        if let Body::Ops(ops) = &self.body { Some(ops) } else { None }
+    }
+
     /// Returns the entry's approximate size, in memory and on disk.
     pub(crate) fn bytes(&self) -> usize {
         HEADER_BYTES
@@ -95,13 +102,18 @@ impl Ops {
         &self.bytes
     }
 
+    /// Returns the size of the frames in a segment that adds `overhead` bytes to each.
+    pub(crate) fn stored_bytes(&self, overhead: usize) -> usize {
+        self.bytes.len() + self.count as usize * overhead
+    }
+
     /// Validates untrusted bytes. Returns `None` unless they are well-formed write frames.
     pub(crate) fn parse(shard: ShardId, bytes: Bytes) -> Option<Self> {
         let (mut at, mut count, mut records) = (0, 0, 0u32);
         // Number of batches still expected in the current atomic append.
         let mut linked = 0;
         while at < bytes.len() {
-            let header = Header::parse_unstamped(&bytes[at..])?;
+            let header = Header::parse(&bytes[at..])?;
             let fits = header.shard == shard
                 && header.kind.is_write()
                 && (header.kind != Kind::Split || header.frame_bytes() == bytes.len())
@@ -131,7 +143,7 @@ impl Ops {
 
     /// Returns the split, if that is what the entry holds.
     pub(crate) fn split(&self) -> Option<Op> {
-        let header = Header::parse_unstamped(&self.bytes).filter(|it| it.kind == Kind::Split)?;
+        let header = Header::parse(&self.bytes).filter(|it| it.kind == Kind::Split)?;
         Some(Op { header, payload: self.bytes.slice(HEADER_BYTES..header.frame_bytes()) })
     }
 
@@ -139,7 +151,7 @@ impl Ops {
     pub(crate) fn iter(&self) -> impl Iterator<Item = Op> + '_ {
         let mut at = 0;
         std::iter::from_fn(move || {
-            let header = Header::parse_unstamped(self.bytes.get(at..)?)?;
+            let header = Header::parse(self.bytes.get(at..)?)?;
             let end = at + header.frame_bytes();
             let payload = self.bytes.slice(at + HEADER_BYTES..end);
             at = end;
@@ -176,14 +188,9 @@ impl OpsBuilder {
 
     /// Adds a write, given as a frame with space reserved for the header, as produced by the codec.
     pub(crate) fn push(&mut self, kind: Kind, epoch: Term, records: u32, frame: &[u8]) {
-        let header = Header {
-            len: (frame.len() - HEADER_BYTES) as u32,
-            flush: 0,
-            kind,
-            shard: self.shard,
-            position: Position::new(0, self.records as u16),
-            term: epoch,
-        };
+        let position = Position::new(0, self.records as u16);
+        let header = Header::new(kind, frame.len() - HEADER_BYTES);
+        let header = Header { shard: self.shard, position, term: epoch, ..header };
         self.bytes.extend_from_slice(&header.unstamped());
         self.bytes.extend_from_slice(&frame[HEADER_BYTES..]);
         self.count += 1;
@@ -193,8 +200,6 @@ impl OpsBuilder {
     /// Returns the collected writes and resets the builder.
     pub(crate) fn take(&mut self) -> Ops {
         let bytes = self.bytes.split().freeze();
-        let (count, records) = (self.count, self.records);
-        (self.count, self.records) = (0, 0);
-        Ops { bytes, count, records, tag: 0 }
+        Ops { bytes, count: take(&mut self.count), records: take(&mut self.records), tag: 0 }
     }
 }

@@ -97,6 +97,12 @@ pub(crate) struct Header {
 }
 
 impl Header {
+    /// Returns the header of a frame that has `len` bytes of payload and belongs to no group.
+    pub(crate) fn new(kind: Kind, len: usize) -> Self {
+        let position = Position::ZERO;
+        Self { len: len as u32, flush: 0, kind, shard: ShardId(0), position, term: Term(0) }
+    }
+
     /// Returns the size of the header and payload in bytes.
     pub(crate) fn frame_bytes(&self) -> usize {
         HEADER_BYTES + self.len as usize
@@ -104,15 +110,6 @@ impl Header {
 
     /// Encodes the header without a checksum or location.
     pub(crate) fn unstamped(self) -> [u8; HEADER_BYTES] {
-        self.to_bytes()
-    }
-
-    /// Parses the header of an unstamped frame, or returns `None` if it is invalid.
-    pub(crate) fn parse_unstamped(bytes: &[u8]) -> Option<Header> {
-        Header::parse(bytes)
-    }
-
-    fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[4..8].copy_from_slice(&self.len.to_le_bytes());
         bytes[8..12].copy_from_slice(&self.flush.to_le_bytes());
@@ -125,7 +122,7 @@ impl Header {
 
     /// Parses the header at the start of `bytes`, or returns `None` if it is invalid. Does not
     /// verify the checksum.
-    fn parse(bytes: &[u8]) -> Option<Header> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Header> {
         let bytes: &[u8; HEADER_BYTES] = bytes.get(..HEADER_BYTES)?.try_into().ok()?;
         let u32_at = |at: usize| {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
@@ -158,7 +155,7 @@ pub(crate) fn bound_crc(salt: u64, offset: u64, bytes: &[u8]) -> u32 {
 /// frame, which must be reserved for it.
 pub(crate) fn stamp(frame: &mut [u8], salt: u64, offset: u64, header: Header) {
     debug_assert_eq!(header.frame_bytes(), frame.len());
-    frame[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
+    frame[..HEADER_BYTES].copy_from_slice(&header.unstamped());
     let crc = bound_crc(salt, offset, &frame[4..]);
     frame[..4].copy_from_slice(&crc.to_le_bytes());
 }

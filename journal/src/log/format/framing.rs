@@ -17,7 +17,6 @@ use crate::{
     disk::DiskFile,
     encryption::{DataKey, Keyring, TRAILER_BYTES, WRAPPED_BYTES},
     error::JournalError,
-    id::{Position, ShardId, Term},
 };
 
 /// The size of the `Key` frame, which directly follows the header of an encrypted file.
@@ -91,14 +90,7 @@ fn context(header: Header, offset: u64) -> [u8; HEADER_BYTES] {
 /// Generates the data key of a new file. Returns it with the file's header and `Key` frame.
 pub(crate) fn new_key(keyring: &Keyring, file: FileHeader) -> io::Result<(DataKey, Vec<u8>)> {
     let (key, wrapped) = keyring.new_data_key().map_err(io::Error::other)?;
-    let header = Header {
-        len: WRAPPED_BYTES as u32,
-        flush: 0,
-        kind: Kind::Key,
-        shard: ShardId(0),
-        position: Position::ZERO,
-        term: Term(0),
-    };
+    let header = Header::new(Kind::Key, WRAPPED_BYTES);
     let mut bytes = file.to_bytes_as(Encoding::Encrypted).to_vec();
     let frame = [&[0; HEADER_BYTES][..], &wrapped[..]].concat();
     Framing::plain(file.salt).push(&mut bytes, 0, header, &frame);

@@ -107,8 +107,11 @@ impl<'a> Outline<'a> {
 mod tests {
     use super::*;
     use crate::{
-        AppendBatch, EntityId, NewEvent, Seq, Term, Timestamp,
-        log::format::{codec::encode_batch, frame::HEADER_BYTES},
+        EntityId, NewEvent,
+        log::{
+            format::{codec::encode_batch, frame::HEADER_BYTES},
+            tests::new_batch,
+        },
     };
 
     #[test]
@@ -117,18 +120,13 @@ mod tests {
             tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
             ..NewEvent::new(name, 1, &b"payload"[..])
         };
-        let frame = encode_batch(&AppendBatch {
-            entity: EntityId::in_tenant("acme", "order", "17").expect("valid"),
-            epoch: Term(1),
-            expected_seq: Seq::ZERO,
-            timestamp: Timestamp(5),
-            request: None,
-            events: vec![
-                event("placed", &["eu", "big", "eu"]),
-                event("paid", &["eu"]),
-                event("placed", &[]),
-            ],
-        });
+        let entity = EntityId::in_tenant("acme", "order", "17").expect("valid");
+        let events = vec![
+            event("placed", &["eu", "big", "eu"]),
+            event("paid", &["eu"]),
+            event("placed", &[]),
+        ];
+        let frame = encode_batch(&new_batch(entity, 0, events));
         let mut found = Vec::new();
         Outline::read(&frame[HEADER_BYTES..]).and_then(|it| it.labels(&mut found)).expect("valid");
         let mut expected = [

@@ -211,7 +211,7 @@ pub(crate) fn create_atomically<T>(
         _ => {}
     }
     let file = disk.create(&temporary)?;
-    let result = fill(&*file).and_then(|filled| {
+    let filled = fill(&*file).and_then(|filled| {
         file.sync_data()?;
         disk.rename(&temporary, &dir.join(name))?;
         if let Err(error) = disk.sync_dir(dir) {
@@ -222,14 +222,9 @@ pub(crate) fn create_atomically<T>(
         }
         Ok(filled)
     });
-    match result {
-        Ok(filled) => Ok((file, filled)),
-        Err(error) => {
-            // Best effort: free the space immediately in case the disk is full.
-            let _ = disk.remove(&temporary);
-            Err(error)
-        }
-    }
+    // Best effort: free the space immediately in case the disk is full.
+    let filled = filled.inspect_err(|_| drop(disk.remove(&temporary)))?;
+    Ok((file, filled))
 }
 
 /// The contents of `META`.
@@ -254,14 +249,13 @@ impl Meta {
         known: Option<u64>,
     ) -> Result<Meta, JournalError> {
         let path = Meta::path(dir);
+        let corrupt = |what| Err(JournalError::corrupt(&path, 0, what));
         match (Meta::read(disk, dir)?, known) {
-            (Some(meta), Some(known)) if meta.log_id != known => Err(JournalError::corrupt(
-                path,
-                0,
-                "the directory contains a different log than expected",
-            )),
+            (Some(meta), Some(known)) if meta.log_id != known => {
+                corrupt("the directory contains a different log than expected")
+            }
             (Some(meta), _) => Ok(meta),
-            (None, Some(_)) => Err(JournalError::corrupt(path, 0, "the expected log is missing")),
+            (None, Some(_)) => corrupt("the expected log is missing"),
             (None, None) => {
                 Meta::create(disk, dir, new).map_err(|e| JournalError::io("creating", path, &e))
             }

@@ -159,11 +159,19 @@ fn put_applied(out: &mut Vec<u8>, applied: &Applied) {
         put_varint(out, amended.deleted_to.map_or(0, |to| to.0.saturating_add(1)));
         before = amended.position.to_u64();
     }
-    out.push(u8::from(applied.membership.is_some()));
-    if let Some((id, members)) = &applied.membership {
+    put_membership(out, applied.membership.as_ref());
+}
+
+pub(crate) fn put_membership(out: &mut Vec<u8>, membership: Option<&(LogId, Bytes)>) {
+    out.push(u8::from(membership.is_some()));
+    if let Some((id, members)) = membership {
         put_id(out, *id);
         put_bytes(out, members);
     }
+}
+
+pub(crate) fn read_membership(reader: &mut Reader<'_>) -> Option<Option<(LogId, Bytes)>> {
+    read_optional(reader, |reader| Some((read_id(reader)?, read_bytes(reader)?)))
 }
 
 fn read_applied(reader: &mut Reader<'_>) -> Option<Applied> {
@@ -177,8 +185,7 @@ fn read_applied(reader: &mut Reader<'_>) -> Option<Applied> {
         let deleted_to = reader.varint()?.checked_sub(1).map(Seq);
         amended.push(Amended { position: Position::from_u64(position), deleted_to });
     }
-    let membership = read_optional(reader, |r| Some((read_id(r)?, read_bytes(r)?)))?;
-    Some(Applied { upto, epoch, amended, membership })
+    Some(Applied { upto, epoch, amended, membership: read_membership(reader)? })
 }
 
 /// Decodes the payload of an `Applied` frame.

@@ -9,13 +9,12 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use tokio::sync::{MutexGuard, OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{MutexGuard, OwnedSemaphorePermit, mpsc};
 
-pub(crate) use super::state::{apply::Outcome, group_state::GroupState, shared::Flushed};
 use super::{
     format::{
         codec::Name,
-        entry::{Body, Entry, LogId},
+        entry::{Body, Entry, LogId, Ops},
     },
     read::{
         changes::changes,
@@ -33,10 +32,10 @@ use super::{
         read_mode::{ReadMiss, ReadMode, cached_first},
     },
     state::{
-        apply::{Fetched, Machine, Need, Pause, Placed, fetch},
+        apply::{Machine, Pause, Placed, fetch},
         group_state::{Group, Replica},
         recovery_flag,
-        shared::{LogContext, Task},
+        shared::{LogContext, Task, until_flushed},
         vote_floor,
     },
 };
@@ -48,6 +47,8 @@ use crate::{
     journal::Deletions,
     wait::until,
 };
+
+pub(crate) use super::state::{apply::Outcome, group_state::GroupState, shared::Flushed};
 
 /// Maximum size of a cached read that is performed on the calling thread. Up to this size,
 /// offloading would take longer.
@@ -140,9 +141,7 @@ impl GroupLog {
         if self.group.replica().entries.is_durable() {
             return Ok(());
         }
-        let (done, flushed) = oneshot::channel();
-        self.append(Vec::new(), Box::new(move |result| drop(done.send(result))));
-        flushed.await.unwrap_or(Err(JournalError::Closed))
+        until_flushed(|done| self.append(Vec::new(), done)).await
     }
 
     /// Persists the replica's vote. The vote may be granted once `done` reports that it is durable.
@@ -155,20 +154,7 @@ impl GroupLog {
 
     fn send(&self, task: Task) {
         if let Err(mpsc::error::SendError(task)) = self.queue.send(task) {
-            let error = self.shared.check_open().err().unwrap_or(JournalError::Closed);
-            match task {
-                Task::Append { bytes, done, .. } => {
-                    self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-                    done(Err(error));
-                }
-                Task::Vote { done, .. } | Task::Mark(done) => done(Err(error)),
-                Task::Roll(_)
-                | Task::Install(..)
-                | Task::CarryOver(..)
-                | Task::RewriteUnapplied(..)
-                | Task::Close
-                | Task::Stop => {}
-            }
+            self.shared.reject(task, self.shared.stop_error());
         }
     }
 
@@ -304,7 +290,7 @@ impl GroupLog {
         let mut applied = None;
         let mut failed = None;
         for (entry, spot) in entries.iter().zip(self.spots(entries)) {
-            if let Some(op) = split::of(entry).filter(|_| spot.is_some()) {
+            if let Some(op) = entry.ops().and_then(Ops::split).filter(|_| spot.is_some()) {
                 if let Some(upto) = applied.take() {
                     self.applied(upto, membership.take());
                 }
@@ -351,12 +337,8 @@ impl GroupLog {
         entry: &Entry,
         spot: Option<EntryLocation>,
     ) -> Result<Vec<Outcome>, JournalError> {
-        let unknown = || {
-            let cause = format!(
-                "entry {} of {} is not the next to apply",
-                entry.id.index, self.group.shard
-            );
-            JournalError::Failed { cause }
+        let unknown = || JournalError::Failed {
+            cause: format!("entry {} of {} is not the next to apply", entry.id.index, self.shard()),
         };
         let spot = spot.ok_or_else(unknown)?;
         let live = live_of(&self.shared.files.now(), spot).ok_or_else(unknown)?;
@@ -367,17 +349,13 @@ impl GroupLog {
                 Ok(outcomes) => return Ok(outcomes),
                 Err(Pause::Failed(error)) => return Err(error),
                 Err(Pause::Needs(need)) => {
-                    let fetched = self.fetch(need).await?;
+                    let files = self.shared.files.clone();
+                    let fetched = self.env().offload(move || fetch(&files, need)).await;
+                    let fetched = fetched.unwrap_or(Err(JournalError::Closed))?;
                     self.group.machine().fetched(fetched);
                 }
             }
         }
-    }
-
-    async fn fetch(&self, need: Need) -> Result<Fetched, JournalError> {
-        let files = self.shared.files.clone();
-        let job = move || fetch(&files, need);
-        self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
     fn applied(&self, upto: LogId, membership: Option<(LogId, Bytes)>) {
@@ -574,11 +552,7 @@ impl GroupLog {
         // create it and all commits would stall.
         let _turn = self.shared.installing.lock().await;
         self.shared.wait_for_segment().await;
-        let stop_error = || self.shared.check_open().err().unwrap_or(JournalError::Closed);
-        let (done, installed) = oneshot::channel();
-        let task = Task::Install(Box::new(staged), done);
-        self.queue.send(task).map_err(|_| stop_error())?;
-        let done = installed.await.map_err(|_| stop_error())?;
+        let done = self.shared.ask(&self.queue, |done| Task::Install(Box::new(staged), done)).await;
         match &done {
             Ok(()) => self.shared.full.copies.installed(),
             Err(error) => self.record_checkpoint_failure(error, Duration::ZERO),

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use super::GroupLog;
 use crate::{
@@ -16,14 +15,14 @@ use crate::{
     log::{
         format::{
             codec::Reader,
-            entry::{Body, Entry, LogId, Op},
+            entry::{LogId, Op, Ops},
             splits,
         },
         segment::footer::Base,
         state::{
             apply::Machine,
             group_state::{Group, Replica},
-            shared::Task,
+            shared::{Task, until_flushed},
         },
     },
     shard_map::{ShardMap, SharedShardMap},
@@ -35,14 +34,6 @@ const MIN_CACHED_HEADS: usize = 16;
 
 /// The size of the entries that [`GroupLog::apply_through`] reads at a time.
 const APPLY_BYTES: usize = 1 << 20;
-
-/// Returns the split that an entry holds, if any.
-pub(super) fn of(entry: &Entry) -> Option<Op> {
-    match &entry.body {
-        Body::Ops(ops) => ops.split(),
-        Body::Blank | Body::Membership(_) => None,
-    }
-}
 
 impl GroupLog {
     pub(crate) fn map(&self) -> &SharedShardMap {
@@ -129,18 +120,11 @@ impl GroupLog {
         }
         let is_ours =
             |map: &ShardMap| map.splits().last().is_some_and(|it| it.parent == self.shard());
-        let map =
-            splits::read_map(&mut Reader::new(&op.payload)).filter(is_ours).ok_or_else(|| {
-                JournalError::corrupt(
-                    "the log",
-                    0,
-                    format!("the split in entry {} is malformed", at.index),
-                )
-            })?;
+        let map = splits::read_map(&mut Reader::new(&op.payload)).filter(is_ours);
+        let what = || format!("the split in entry {} is malformed", at.index);
+        let map = map.ok_or_else(|| JournalError::corrupt("the log", 0, what()))?;
         // Earlier entries must never be decided again, because the new shard changes their inputs.
-        let (done, marked) = oneshot::channel();
-        self.send(Task::Mark(Box::new(move |result| drop(done.send(result)))));
-        marked.await.unwrap_or(Err(JournalError::Closed))?;
+        until_flushed(|done| self.send(Task::Mark(done))).await?;
         self.adopt(&map.committed(Term(at.term), at.index)).await?;
         let child = self.sibling(ShardId(map.count() - 1));
         let has_run = *child.group.applier.lock().await > 0;
@@ -187,7 +171,8 @@ impl GroupLog {
             let entries = self.read(next, u64::MAX, APPLY_BYTES).await?;
             let Some(last) = entries.last() else { return Ok(found) };
             next = last.id.index + 1;
-            found = entries.iter().rfind(|it| of(it).is_some()).map(|it| it.id.index).or(found);
+            let split = entries.iter().rfind(|it| it.ops().and_then(Ops::split).is_some());
+            found = split.map(|it| it.id.index).or(found);
         }
     }
 }

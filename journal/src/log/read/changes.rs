@@ -1,6 +1,6 @@
 //! Reading a range of a shard's log with its deletions.
 
-use super::replay::{Extent, places_after, read_frames, take_chunk};
+use super::replay::{places_after, read_frames, take_chunk};
 use crate::{
     changes::Changes,
     error::JournalError,
@@ -36,8 +36,7 @@ pub(crate) fn changes(
                     changes.through = at;
                     break 'files;
                 }
-                let extents =
-                    take_chunk(&mut places, |p| Extent { offset: p.offset, len: p.len.into() });
+                let extents = take_chunk(&mut places);
                 read_frames(source, &extents, ReadMode::Blocking, |header, frame| {
                     decoder.batch(header, frame, |_| true, &mut changes.records)
                 })

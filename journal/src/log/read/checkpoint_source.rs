@@ -5,13 +5,13 @@ use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 
-use super::replay::{Extent, read_frames, take_chunk};
+use super::replay::{read_frames, take_chunk};
 use crate::{
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId, Term},
     log::{
         format::{
-            chunk::{ChunkBuilder, Cut, ImageCursor},
+            chunk::{ChunkBuilder, Cut, ImageCursor, damaged},
             codec::decode_batch_head,
             entry::LogId,
             frame::{Header, Kind},
@@ -121,15 +121,8 @@ impl Image {
             });
         }
         let erased = files.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?.clone();
-        let image = Image {
-            cut,
-            map,
-            parts,
-            place: ImageCursor::Start,
-            current: None,
-            exact: false,
-            erased,
-        };
+        let place = ImageCursor::Start;
+        let image = Image { cut, map, parts, place, current: None, exact: false, erased };
         if image.erased.omitted_after(at.index) { Err(image.rewritten()) } else { Ok(image) }
     }
 
@@ -189,15 +182,15 @@ impl Image {
     ///
     /// Returns [`JournalError::Corrupt`] if the cursor is malformed, or any read error.
     pub(crate) fn seek(&mut self, cursor: &[u8]) -> Result<(), JournalError> {
-        let place = ImageCursor::decode(cursor)
-            .ok_or_else(|| crate::log::format::chunk::damaged("the cursor is malformed"))?;
+        let place =
+            ImageCursor::decode(cursor).ok_or_else(|| damaged("the cursor is malformed"))?;
         self.current = None;
         let entity = match &place {
-            ImageCursor::Batch(entity, _) | ImageCursor::Entity(entity) => Some(entity.clone()),
+            ImageCursor::Batch(entity, _) | ImageCursor::Entity(entity) => Some(entity),
             ImageCursor::Start | ImageCursor::End => None,
         };
         for part in &mut self.parts {
-            part.seek(entity.as_ref(), &self.map, &self.cut)?;
+            part.seek(entity, &self.map, &self.cut)?;
         }
         match &place {
             ImageCursor::Entity(entity) => {
@@ -206,9 +199,7 @@ impl Image {
                 }
             }
             ImageCursor::Batch(entity, seq) => {
-                let mut current = self.begin(entity.clone())?;
-                current.sent = *seq;
-                self.current = Some(current);
+                self.current = Some(Current { sent: *seq, ..self.begin(entity.clone())? });
             }
             ImageCursor::Start | ImageCursor::End => {}
         }
@@ -341,10 +332,7 @@ impl Part {
             let end = places.partition_point(|place| cut.holds(place.position));
             // Anything indexed from now on is after the cut, and later in the file than these
             // batches.
-            let after = |place: &crate::log::segment::index::BatchLocation| {
-                place.offset + u64::from(place.len)
-            };
-            end.checked_sub(1).map_or(0, |last| after(&places[last]))
+            places[..end].last().map_or(0, |place| place.offset + u64::from(place.len))
         });
         let entities = live.entities(label.shard).map(|id| (id.hash64(), id));
         let mut entities: Vec<_> =
@@ -476,7 +464,7 @@ impl Current {
                 file_batches.runs.pop_front();
             }
         }
-        let extents = take_chunk(&mut file_batches.runs, Extent::from);
+        let extents = take_chunk(&mut file_batches.runs);
         let (entity, batches) = (&self.entity, &mut self.batches);
         let read =
             read_frames(&file_batches.source, &extents, ReadMode::Blocking, |header, payload| {

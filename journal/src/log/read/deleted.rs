@@ -54,10 +54,7 @@ impl DeletedFilter {
     ) -> Result<(), JournalError> {
         let mut sources: Vec<_> = set.of(self.shard).iter().rev().collect();
         sources.retain(|source| source.last_segment() >= from.first_segment());
-        sources.retain(|source| match source {
-            Source::Live(live) => live.with(|index| index.has_deletions()),
-            Source::Sealed(sealed) => sealed.trailer.deletions > 0,
-        });
+        sources.retain(|source| source.has_deletions());
         if sources.iter().all(|source| matches!(source, Source::Live(_))) {
             self.files.clear();
         }

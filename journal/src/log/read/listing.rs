@@ -19,21 +19,7 @@ use crate::{
 /// Returns up to `max` entities of a shard after `after`, ordered by hash and id. Returns fewer
 /// only if there are no more. Call this on a thread that may block.
 ///
-/// # Errors
-///
-/// Returns any read error.
-pub(crate) fn entities_after(
-    files: &FileSet,
-    shard: ShardId,
-    after: Option<&EntityId>,
-    max: usize,
-) -> Result<Vec<EntityId>, JournalError> {
-    let listed = list(files, shard, None, after, max)?;
-    Ok(listed.into_iter().map(|(entity, _)| entity).collect())
-}
-
-/// Like [`entities_after`], with the name of the newest event of each entity of `kind`. That takes
-/// one more read per entity.
+/// Each entity of `kind` comes with the name of its newest event, which takes one more read.
 pub(crate) fn list(
     files: &FileSet,
     shard: ShardId,

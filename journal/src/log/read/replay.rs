@@ -46,6 +46,12 @@ impl From<Run> for Extent {
     }
 }
 
+impl From<BatchLocation> for Extent {
+    fn from(place: BatchLocation) -> Self {
+        Extent { offset: place.offset, len: place.len.into() }
+    }
+}
+
 /// Reads the extents, coalescing nearby ones into large reads, and passes each frame to `each`.
 pub(crate) fn read_frames(
     source: &Source,
@@ -63,12 +69,8 @@ pub(crate) fn read_frames(
     while let Some(first) = rest.first() {
         let (count, end) = coalesce(rest);
         if end > len {
-            return Err(JournalError::corrupt(
-                path,
-                first.offset,
-                "the file ends before the indexed data",
-            )
-            .into());
+            let what = "the file ends before the indexed data";
+            return Err(JournalError::corrupt(path, first.offset, what).into());
         }
         let mut buffer = BytesMut::zeroed((end - first.offset) as usize);
         access.read(path, &**file, first.offset, &mut buffer)?;
@@ -113,15 +115,12 @@ fn coalesce(extents: &[Extent]) -> (usize, u64) {
 }
 
 /// Takes items from the front until they add up to one chunk.
-pub(crate) fn take_chunk<T: Copy>(
-    items: &mut VecDeque<T>,
-    extent: impl Fn(T) -> Extent,
-) -> Vec<Extent> {
+pub(crate) fn take_chunk(items: &mut VecDeque<impl Into<Extent>>) -> Vec<Extent> {
     let (mut taken, mut bytes) = (Vec::new(), 0);
     while bytes < CHUNK_BYTES
         && let Some(item) = items.pop_front()
     {
-        let extent = extent(item);
+        let extent: Extent = item.into();
         bytes += extent.len;
         taken.push(extent);
     }
@@ -226,7 +225,7 @@ impl Replay {
         access: ReadMode,
         out: &mut Vec<EventRecord>,
     ) -> Result<u64, ReadMiss> {
-        let extents = take_chunk(&mut self.runs, Extent::from);
+        let extents = take_chunk(&mut self.runs);
         let (decoder, range) = (&mut self.decoder, &mut self.range);
         let mut gap = None;
         read_frames(source, &extents, access, |header, frame| {
@@ -301,8 +300,7 @@ impl Tail {
                 break;
             }
             let Some(source) = self.source.clone() else { break };
-            let extents =
-                take_chunk(&mut self.places, |p| Extent { offset: p.offset, len: p.len.into() });
+            let extents = take_chunk(&mut self.places);
             let decoder = &mut self.decoder;
             read_frames(&source, &extents, ReadMode::Blocking, |header, frame| {
                 decoder.batch(header, frame, |_| true, &mut records)

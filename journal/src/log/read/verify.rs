@@ -32,15 +32,13 @@ pub(crate) fn verify(set: &FileSet) -> Result<u64, JournalError> {
 pub(crate) fn verify_source(set: &FileSet, source: &Source) -> Result<u64, JournalError> {
     // Drops the blocks that a packed file has cached.
     durable(source).0.evict(0, 0);
-    match source {
-        Source::Sealed(sealed) if has_replaced(set, source, sealed) => {
-            verify_unreplaced(set, source, sealed)
-        }
-        _ => {
-            let (file, salt, end) = durable(source);
-            Ok(verify_frames(source.path(), file, salt, FILE_HEADER_BYTES..end)?.0)
-        }
+    if let Source::Sealed(sealed) = source
+        && has_replaced(set, source, sealed)
+    {
+        return verify_unreplaced(set, source, sealed);
     }
+    let (file, salt, end) = durable(source);
+    Ok(verify_frames(source.path(), file, salt, FILE_HEADER_BYTES..end)?.0)
 }
 
 /// Returns whether a file may have events of a shard that a later file replaces.
@@ -81,17 +79,14 @@ pub(crate) fn verify_step(source: &Source, from: u64) -> Result<(u64, bool), Jou
 /// Verifies a file in which some shards were replaced. Frames of the replaced shards are skipped:
 /// they may be corrupted and are never read.
 fn verify_unreplaced(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<u64, JournalError> {
-    let counts = |row: &&ShardRow| !set.replaced_after(row.shard, sealed.header.last);
-    let rows: Vec<&ShardRow> = sealed.shards.iter().filter(counts).collect();
+    let is_current = |shard| !set.replaced_after(shard, sealed.header.last);
     let mut frames = 0;
-    for row in &rows {
+    for row in sealed.shards.iter().filter(|row| is_current(row.shard)) {
         frames += order(sealed, row)?;
     }
-    let is_current = |shard| !set.replaced_after(shard, sealed.header.last);
-    let counts = |hash: u64| is_current(set.map().of_hash(hash));
     for page in 0..if set.shards_in(source).any(is_current) { sealed.trailer.pages } else { 0 } {
         for (hash, offset) in sealed.page(page, ReadMode::Blocking).map_err(ReadMiss::into_error)? {
-            if counts(hash) {
+            if is_current(set.map().of_hash(hash)) {
                 frames += entity(source, sealed, offset)?;
             }
         }

@@ -52,14 +52,7 @@ impl Live {
         capacity: u64,
         keyring: Option<&Keyring>,
     ) -> io::Result<Live> {
-        let header = FileHeader {
-            kind: FileKind::Segment,
-            first: id,
-            last: id,
-            generation: 0,
-            salt,
-            log_id,
-        };
+        let header = segment_header(id, salt, log_id);
         // Check first, because on a full disk this is retried repeatedly and would take the last
         // free space from other writers each time.
         disk.check_space(dir, capacity)?;
@@ -102,8 +95,7 @@ impl Live {
         id: u64,
         log_id: u64,
     ) -> io::Result<()> {
-        let (kind, salt) = (FileKind::Segment, self.salt);
-        let header = FileHeader { kind, first: id, last: id, generation: 0, salt, log_id };
+        let header = segment_header(id, self.salt, log_id);
         let encoding = self.key.as_ref().map_or(Encoding::Plain, |_| Encoding::Encrypted);
         self.file.write_at(0, &header.to_bytes_as(encoding))?;
         self.file.sync_data()?;
@@ -142,12 +134,8 @@ impl Live {
             let chunk: Vec<_> = self.with(|index| {
                 let known = index.shards.get(&shard).map_or(&[][..], |known| &known.entities);
                 let ids = index.entities.keys();
-                known
-                    .iter()
-                    .skip(from)
-                    .take(ENTITIES_PER_LOCK)
-                    .map(|at| ids[*at as usize].clone())
-                    .collect()
+                let next = known.iter().skip(from).take(ENTITIES_PER_LOCK);
+                next.map(|at| ids[*at as usize].clone()).collect()
             });
             from += chunk.len();
             (!chunk.is_empty()).then_some(chunk)
@@ -172,6 +160,10 @@ impl Live {
             places[start..].iter().take(max).copied().collect()
         })
     }
+}
+
+fn segment_header(id: u64, salt: u64, log_id: u64) -> FileHeader {
+    FileHeader { kind: FileKind::Segment, first: id, last: id, generation: 0, salt, log_id }
 }
 
 fn zero(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {

@@ -16,7 +16,6 @@ use super::{
     footer::{
         Checkpoint, ORDER_PLACES, PAGE_BYTES, PAGE_ROWS, ROW_BYTES, ShardRow, Trailer,
         decode_order, decode_page, encode_entity, encode_order, encode_order_top, encode_shards,
-        index_header,
     },
     index::{BatchLocation, EntityIndex, Run, SegmentIndex},
     packed::{Packer, Packing},
@@ -79,16 +78,6 @@ struct SortedRun {
     /// Start and end offsets of the frames that hold the remaining batches.
     at: u64,
     end: u64,
-}
-
-/// Summary of a shard's commit order after it is written.
-#[derive(Default)]
-struct Ordered {
-    first: Option<Position>,
-    last: Position,
-    events: u64,
-    /// Offset of the `OrderTop` frame, or 0 if there is none.
-    top: u64,
 }
 
 impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
@@ -176,10 +165,9 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
     ) -> io::Result<()> {
         let mut index = std::mem::take(&mut self.current);
         (index.last_seq, index.deleted_to) = (last_seq, deleted_to);
-        self.rows.push((entity.hash64(), self.at()));
         self.deletions += u64::from(deleted_to.is_some());
-        let frame = encode_entity(entity, &index);
-        self.push(index_header(Kind::Entity, &frame), &frame)?;
+        let offset = self.push_index(Kind::Entity, &encode_entity(entity, &index))?;
+        self.rows.push((entity.hash64(), offset));
         self.spill_if_full()
     }
 
@@ -210,7 +198,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             places.sort_unstable_by_key(|place| place.position);
             let at = self.at();
             for part in places.chunks(ORDER_PLACES) {
-                self.part(part)?;
+                self.push_index(Kind::Order, &encode_order(part))?;
             }
             let sorted_run = SortedRun { places: Vec::new().into_iter(), at, end: self.at() };
             self.spilled.entry(*shard).or_default().push(sorted_run);
@@ -237,10 +225,8 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         frame.resize(len, 0);
         read(&mut frame)?;
         if verify(&frame, self.salt, at).is_none() {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the index failed verification",
-            ));
+            let what = "the index failed verification";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         Ok(frame)
     }
@@ -254,8 +240,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             deletions: self.deletions,
             ..Trailer::default()
         };
-        let end = vec![0; HEADER_BYTES];
-        self.push(index_header(Kind::End, &end), &end)?;
+        self.push_index(Kind::End, &[0; HEADER_BYTES])?;
         if !self.spilled.is_empty() || !self.pages.is_empty() {
             // Flush, because the spilled data is about to be read back.
             self.flush()?;
@@ -264,8 +249,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         trailer.directory = self.at();
         for at in std::mem::take(&mut self.pages) {
             trailer.pages += 1;
-            let frame = self.read_back(at)?;
-            self.push(index_header(Kind::Directory, &frame), &frame)?;
+            self.append(&self.read_back(at)?)?;
         }
         let rows = std::mem::take(&mut self.rows);
         for page in rows.chunks(PAGE_ROWS) {
@@ -277,14 +261,11 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             trailer.filter = self.filter(trailer.directory, trailer.pages)?;
         }
         let root = std::mem::take(&mut self.event_index).finish(&mut self)?;
-        trailer.shards = self.at();
-        let frame = encode_shards(&shards);
-        self.push(index_header(Kind::Shards, &frame), &frame)?;
+        trailer.shards = self.push_index(Kind::Shards, &encode_shards(&shards))?;
         if let Some(root) = root {
             self.append(&root)?;
         }
-        let frame = trailer.encode();
-        self.push(index_header(Kind::Trailer, &frame), &frame)?;
+        self.push_index(Kind::Trailer, &trailer.encode())?;
         self.flush()?;
         self.packer.take().map_or(Ok(()), |packer| packer.finish(&*self.file))
     }
@@ -298,25 +279,22 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             index.places.sort_unstable_by_key(|place| place.position);
             let mut sorted_runs = self.spilled.remove(&shard).unwrap_or_default();
             sorted_runs.push(SortedRun { places: index.places.into_iter(), at: 0, end: 0 });
-            let ordered = self.order(sorted_runs)?;
             rows.push(ShardRow {
                 shard,
-                first: ordered.first.unwrap_or_default(),
-                last_batch: ordered.last,
                 last: index.last,
                 epoch: index.epoch,
-                top: ordered.top,
                 term: marks.get(&shard).map_or(index.term, |mark| mark.term),
-                events: ordered.events,
                 checkpoint: marks.get(&shard).and_then(|mark| mark.checkpoint.clone()),
+                ..self.order(sorted_runs)?
             });
         }
         Ok(rows)
     }
 
-    /// Merges the sorted runs and writes them as a shard's commit order.
-    fn order(&mut self, mut sorted_runs: Vec<SortedRun>) -> io::Result<Ordered> {
-        let mut ordered = Ordered::default();
+    /// Merges the sorted runs and writes them as a shard's commit order. Returns a row with only
+    /// the fields that describe that order.
+    fn order(&mut self, mut sorted_runs: Vec<SortedRun>) -> io::Result<ShardRow> {
+        let mut row = ShardRow::default();
         let (mut parts, mut part) = (Vec::new(), Vec::new());
         // A heap of each run's next batch, because a large shard has hundreds of runs.
         let mut fronts: BinaryHeap<Reverse<(Position, usize)>> = BinaryHeap::new();
@@ -326,24 +304,21 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         while let Some(Reverse((_, n))) = fronts.pop() {
             let Some(place) = sorted_runs[n].places.next() else { continue };
             fronts.extend(self.front(&mut sorted_runs[n])?.map(|front| Reverse((front, n))));
-            ordered.first.get_or_insert(place.position);
-            ordered.last = place.last();
-            ordered.events += u64::from(place.records);
+            if row.events == 0 {
+                row.first = place.position;
+            }
+            row.last_batch = place.last();
+            row.events += u64::from(place.records);
             part.push(place);
-            if part.len() == ORDER_PLACES {
-                parts.push((ordered.last, self.part(&part)?));
+            if part.len() == ORDER_PLACES || fronts.is_empty() {
+                parts.push((row.last_batch, self.push_index(Kind::Order, &encode_order(&part))?));
                 part.clear();
             }
         }
-        if !part.is_empty() {
-            parts.push((ordered.last, self.part(&part)?));
-        }
         if !parts.is_empty() {
-            ordered.top = self.at();
-            let frame = encode_order_top(&parts);
-            self.push(index_header(Kind::OrderTop, &frame), &frame)?;
+            row.top = self.push_index(Kind::OrderTop, &encode_order_top(&parts))?;
         }
-        Ok(ordered)
+        Ok(row)
     }
 
     /// Returns the position of a sorted run's next batch.
@@ -357,14 +332,6 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         Ok(sorted_run.places.as_slice().first().map(|place| place.position))
     }
 
-    /// Writes one part of a shard's commit order and returns its offset.
-    fn part(&mut self, places: &[BatchLocation]) -> io::Result<u64> {
-        let at = self.at();
-        let frame = encode_order(places);
-        self.push(index_header(Kind::Order, &frame), &frame)?;
-        Ok(at)
-    }
-
     fn page(&mut self, rows: &[(u64, u64)]) -> io::Result<()> {
         let mut frame = Vec::with_capacity(HEADER_BYTES + PAGE_ROWS * ROW_BYTES);
         frame.resize(HEADER_BYTES, 0);
@@ -373,7 +340,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             frame.extend_from_slice(&offset.to_le_bytes());
         }
         frame.resize(HEADER_BYTES + PAGE_ROWS * ROW_BYTES, 0);
-        self.push(index_header(Kind::Directory, &frame), &frame)
+        self.append(&frame).map(drop)
     }
 
     /// Writes the Bloom filter and returns its offset. Reads the directory back, because it may not
@@ -388,7 +355,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             for (hash, _) in rows {
                 // Hashes are sorted, so all pages before this hash's page are complete.
                 while complete < page_of(hash, pages) {
-                    self.push(index_header(Kind::Directory, &page), &page)?;
+                    self.append(&page)?;
                     page.fill(0);
                     complete += 1;
                 }
@@ -396,10 +363,16 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             }
         }
         for _ in complete..pages {
-            self.push(index_header(Kind::Directory, &page), &page)?;
+            self.append(&page)?;
             page.fill(0);
         }
         Ok(start)
+    }
+
+    /// Appends a frame other than a batch, and returns its offset.
+    fn push_index(&mut self, kind: Kind, frame: &[u8]) -> io::Result<u64> {
+        let offset = self.at();
+        self.push(Header::new(kind, frame.len() - HEADER_BYTES), frame).map(|()| offset)
     }
 
     /// Appends a frame, stamped for its new offset.
@@ -430,8 +403,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
 
 impl<F: Deref<Target = dyn DiskFile>> Output for Builder<F> {
     fn append(&mut self, frame: &[u8]) -> io::Result<u64> {
-        let offset = self.at();
-        self.push(index_header(Kind::Directory, frame), frame).map(|()| offset)
+        self.push_index(Kind::Directory, frame)
     }
 
     fn read(&mut self, offset: u64) -> io::Result<Vec<u8>> {

@@ -167,14 +167,8 @@ impl CheckpointReceiver {
                 self.frame.clear();
                 self.frame.resize(HEADER_BYTES, 0);
                 self.frame.extend_from_slice(payload);
-                let header = Header {
-                    len: payload.len() as u32,
-                    flush: 0,
-                    kind: Kind::Batch,
-                    shard: self.cut.shard,
-                    position,
-                    term: epoch,
-                };
+                let header = Header::new(Kind::Batch, payload.len());
+                let header = Header { shard: self.cut.shard, position, term: epoch, ..header };
                 let last = head.first_seq.plus(head.count - 1);
                 let added = builder.batch(header, &self.frame, (head.first_seq.0, last.0));
                 added.map_err(|e| failed(&self.temporary.path, &e))?;
@@ -207,11 +201,7 @@ impl CheckpointReceiver {
         if !self.cut.holds(position) {
             return Err(damaged("a batch was written after the cut"));
         }
-        match &self.place {
-            ImageCursor::Batch(entity, _) if *entity == head.entity => {}
-            ImageCursor::Batch(..) => return Err(damaged("an entity's end record is missing")),
-            _ => self.check_order(&head.entity)?,
-        }
+        self.check_order(&head.entity)?;
         if first <= self.last_seq {
             return Err(damaged("an entity's batches are not in order"));
         }
@@ -227,11 +217,7 @@ impl CheckpointReceiver {
         last_seq: Seq,
         deleted_to: Seq,
     ) -> Result<(), JournalError> {
-        match &self.place {
-            ImageCursor::Batch(current, _) if current == entity => {}
-            ImageCursor::Batch(..) => return Err(damaged("an entity's end record is missing")),
-            _ => self.check_order(entity)?,
-        }
+        self.check_order(entity)?;
         let complete =
             self.last_seq == last_seq || (self.last_seq < last_seq && deleted_to == last_seq);
         if !complete || last_seq == Seq::ZERO || deleted_to > last_seq {
@@ -247,7 +233,9 @@ impl CheckpointReceiver {
         let follows = match &self.place {
             ImageCursor::Start => true,
             ImageCursor::Entity(before) => (before.hash64(), before) < (entity.hash64(), entity),
-            ImageCursor::Batch(..) | ImageCursor::End => false,
+            ImageCursor::Batch(current, _) if current == entity => return Ok(()),
+            ImageCursor::Batch(..) => return Err(damaged("an entity's end record is missing")),
+            ImageCursor::End => false,
         };
         if !follows {
             return Err(damaged("entities are not in order"));

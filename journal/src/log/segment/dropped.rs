@@ -76,27 +76,14 @@ mod tests {
         super::footer::{Checkpoint, ShardRow, decode_shards, encode_shards},
         *,
     };
-    use crate::{
-        id::{Position, Term},
-        log::format::frame::HEADER_BYTES,
-    };
+    use crate::log::format::frame::HEADER_BYTES;
 
     /// These bytes are on users' disks. Never change the expected values.
     #[test]
     fn rows_match_golden_bytes() {
         for (base, tag) in [(Base::Dropped, 3), (Base::Refilled, 4)] {
-            let (shard, zero, none) = (ShardId(7), Position::ZERO, Term(0));
-            let rows = vec![ShardRow {
-                shard,
-                first: zero,
-                last_batch: zero,
-                last: zero,
-                epoch: none,
-                top: 0,
-                term: none,
-                events: 0,
-                checkpoint: Some(Checkpoint { membership: None, base }),
-            }];
+            let checkpoint = Some(Checkpoint { membership: None, base });
+            let rows = vec![ShardRow { shard: ShardId(7), checkpoint, ..ShardRow::default() }];
             let golden = [1, 7, 0, 0, 0, 0, 0, 0, 0, tag, 0];
             assert_eq!(encode_shards(&rows)[HEADER_BYTES..], golden);
             assert_eq!(decode_shards(&golden), Some(rows));

@@ -24,6 +24,14 @@ struct EntrySlot {
     len: u32,
 }
 
+impl EntrySlot {
+    /// Returns the id and location of the entry, which is the one at `index`.
+    fn located(&self, index: u64) -> (LogId, EntryLocation) {
+        let Self { term, segment, offset, len } = *self;
+        (LogId { term, index }, EntryLocation { segment, offset: offset.into(), len })
+    }
+}
+
 /// The result of a lookup: cached entries, or their locations on disk.
 pub(crate) enum Lookup {
     Memory(Vec<Entry>),
@@ -89,11 +97,7 @@ impl Entries {
     /// Returns the entry's location, or `None` if it is not durable or has been replaced.
     pub(crate) fn spot(&self, id: LogId) -> Option<EntryLocation> {
         let slot = self.slots.get(self.slot(id.index)?)?;
-        (slot.term == id.term && slot.segment > 0).then_some(EntryLocation {
-            segment: slot.segment,
-            offset: slot.offset.into(),
-            len: slot.len,
-        })
+        (slot.term == id.term && slot.segment > 0).then(|| slot.located(id.index).1)
     }
 
     /// Appends an entry. Returns `false` if it does not directly follow the last one.
@@ -239,33 +243,19 @@ impl Entries {
         let to = usize::try_from(to - self.first()).ok()?.min(self.slots.len());
         let in_memory = self.slots.len() - self.recent.len();
         let mut bytes = 0;
+        let mut fits = |size: usize| {
+            let is_first = bytes == 0;
+            bytes += size;
+            is_first || bytes <= max_bytes
+        };
         if at >= in_memory {
             let wanted = self.recent.range(at - in_memory..to - in_memory);
-            return Some(Lookup::Memory(
-                wanted
-                    .take_while(|entry| {
-                        let first = bytes == 0;
-                        bytes += entry.bytes();
-                        first || bytes <= max_bytes
-                    })
-                    .cloned()
-                    .collect(),
-            ));
+            let wanted = wanted.take_while(|entry| fits(entry.bytes()));
+            return Some(Lookup::Memory(wanted.cloned().collect()));
         }
-        let on_disk = at..to.min(in_memory);
-        let ids = on_disk.map(|at| {
-            let slot = self.slots[at];
-            let id = LogId { term: slot.term, index: self.first() + at as u64 };
-            (id, EntryLocation { segment: slot.segment, offset: slot.offset.into(), len: slot.len })
-        });
-        Some(Lookup::Disk(
-            ids.take_while(|(_, spot)| {
-                let first = bytes == 0;
-                bytes += spot.len as usize;
-                first || bytes <= max_bytes
-            })
-            .collect(),
-        ))
+        let on_disk = (at..to.min(in_memory)).zip(from..);
+        let found = on_disk.map(|(at, index)| self.slots[at].located(index));
+        Some(Lookup::Disk(found.take_while(|(_, spot)| fits(spot.len as usize)).collect()))
     }
 
     /// Returns entries from before `term` and after `after` with which to probe another replica:
@@ -300,10 +290,7 @@ impl Entries {
         let found = self.slots.iter().zip(self.first()..);
         let ids = found.filter(|(slot, _)| slot.segment > 0 && slot.segment < segment);
         ids.filter(|(_, index)| after.is_none_or(|after| *index > after.index))
-            .map(|(slot, index)| {
-                let (segment, offset, len) = (slot.segment, slot.offset.into(), slot.len);
-                (LogId { term: slot.term, index }, EntryLocation { segment, offset, len })
-            })
+            .map(|(slot, index)| slot.located(index))
             .collect()
     }
 
@@ -317,10 +304,7 @@ impl Entries {
         found
             .take_while(|(slot, index)| *index <= upto && (self.moved || slot.segment == segment))
             .filter(|(slot, _)| slot.segment == segment)
-            .map(|(slot, index)| {
-                let spot = EntryLocation { segment, offset: slot.offset.into(), len: slot.len };
-                (LogId { term: slot.term, index }, spot)
-            })
+            .map(|(slot, index)| slot.located(index))
             .collect()
     }
 }

@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 
 use super::{
     index::Run,
@@ -17,15 +17,14 @@ use super::{
 };
 use crate::{
     disk::DiskFile,
-    erasure::{Erasure, register_of},
+    erasure::Erasure,
     error::JournalError,
-    id::{EntityId, Seq, ShardId},
+    id::{EntityId, Seq},
     log::format::{
         codec::Decoder,
         frame::{HEADER_BYTES, Kind},
         framing::Framing,
     },
-    shard_map::ShardMap,
 };
 
 /// The most runs of one file that are read on a thread that must not block.
@@ -56,11 +55,7 @@ pub(crate) struct Erased {
 }
 
 impl Erased {
-    pub(super) fn new(shard: ShardId, map: &ShardMap) -> Arc<Self> {
-        Arc::new(Self::unread(register_of(shard, map)))
-    }
-
-    fn unread(register: EntityId) -> Self {
+    pub(super) fn unread(register: EntityId) -> Self {
         Self {
             register,
             floor: None,
@@ -109,13 +104,11 @@ impl Erased {
                     let offset = run.offset + (run.len as usize - bytes.len()) as u64;
                     let corrupt = || JournalError::corrupt(path, offset, "an erasure is damaged");
                     let (header, stored) = framing.open(&mut bytes, offset).ok_or_else(corrupt)?;
-                    let mut frame = bytes.split_to(stored);
+                    let frame = bytes.split_to(stored).freeze();
                     if header.kind == Kind::Batch {
-                        frame.advance(HEADER_BYTES);
-                        let payload = frame.split_to(header.len as usize).freeze();
-                        decoder
-                            .batch(&header, &payload, |_| true, &mut records)
-                            .ok_or_else(corrupt)?;
+                        let payload = frame.slice(HEADER_BYTES..header.frame_bytes());
+                        let decoded = decoder.batch(&header, &payload, |_| true, &mut records);
+                        decoded.ok_or_else(corrupt)?;
                     }
                 }
                 let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);

@@ -20,6 +20,7 @@ use super::{
     sealed::Sealed,
 };
 use crate::{
+    erasure::register_of,
     error::JournalError,
     id::{EntityId, Position, Seq, ShardId},
     journal::Head,
@@ -55,6 +56,14 @@ impl Source {
         match self {
             Source::Live(live) => live.id,
             Source::Sealed(sealed) => sealed.header.last,
+        }
+    }
+
+    /// Returns whether the file records any deletion.
+    pub(crate) fn has_deletions(&self) -> bool {
+        match self {
+            Source::Live(live) => live.with(|index| index.has_deletions()),
+            Source::Sealed(sealed) => sealed.trailer.deletions > 0,
         }
     }
 
@@ -167,7 +176,7 @@ impl FileSet {
             }
         }
         for shard in self.map.shards().skip(self.erased.len()) {
-            self.erased.push(Erased::new(shard, &self.map));
+            self.erased.push(Arc::new(Erased::unread(register_of(shard, &self.map))));
         }
         for n in 0..self.erased.len() {
             let floor = self.checkpoint(ShardId(n as u16)).map(|(file, _)| file.header.salt);
@@ -257,10 +266,8 @@ impl FileSet {
                 return Some(Label { shard, through, last: last.min(through) });
             }
             let split = self.map.origin(shard)?;
-            if self
-                .checkpoint(shard)
-                .is_some_and(|(file, _)| source.first_segment() > file.header.last)
-            {
+            let checkpoint = self.checkpoint(shard);
+            if checkpoint.is_some_and(|(file, _)| source.first_segment() > file.header.last) {
                 return None;
             }
             (shard, through) = (split.parent, through.min(split.position()));
@@ -268,10 +275,7 @@ impl FileSet {
     }
 
     /// Returns the shards that may have records in a file.
-    pub(crate) fn shards_in<'a>(
-        &'a self,
-        source: &'a Source,
-    ) -> impl Iterator<Item = ShardId> + 'a {
+    pub(crate) fn shards_in(&self, source: &Source) -> impl Iterator<Item = ShardId> {
         self.map.shards().filter(|shard| self.label(*shard, source).is_some())
     }
 
@@ -393,12 +397,7 @@ impl FileSet {
 
     /// Returns whether any file after segment `after` contains deletions.
     pub(crate) fn has_deletions_after(&self, after: u64) -> bool {
-        self.chain.iter().filter(|source| source.last_segment() > after).any(
-            |source| match source {
-                Source::Live(live) => live.with(|index| index.has_deletions()),
-                Source::Sealed(sealed) => sealed.trailer.deletions > 0,
-            },
-        )
+        self.chain.iter().any(|source| source.last_segment() > after && source.has_deletions())
     }
 
     /// Returns an entity's latest deletion in the files after segment `after`, among the entries
@@ -456,12 +455,8 @@ impl FileSet {
             }
             Source::Sealed(sealed) => {
                 let runs = runs.iter().filter(|run| run.last_seq >= from.0).copied().collect();
-                RegisterRuns {
-                    path: &sealed.path,
-                    file: &*sealed.file,
-                    framing: Framing::plain(sealed.header.salt),
-                    runs,
-                }
+                let framing = Framing::plain(sealed.header.salt);
+                RegisterRuns { path: &sealed.path, file: &*sealed.file, framing, runs }
             }
         });
         erased.read(files.collect(), head.last_seq, access)?;

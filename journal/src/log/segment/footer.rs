@@ -7,9 +7,10 @@ use super::index::{BatchLocation, EntityIndex, Run};
 use crate::{
     id::{EntityId, Position, Seq, ShardId, Term},
     log::format::{
-        codec::{Reader, put_bytes, put_entity, put_varint},
+        codec::{Reader, put_entity, put_varint},
         entry::LogId,
-        frame::{HEADER_BYTES, Header, Kind},
+        frame::HEADER_BYTES,
+        markers::{put_membership, read_membership},
     },
 };
 
@@ -52,16 +53,9 @@ pub(crate) struct Trailer {
 impl Trailer {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; HEADER_BYTES];
-        for n in [
-            self.entities_end,
-            self.directory,
-            self.pages,
-            self.shards,
-            self.entities,
-            self.events,
-            self.deletions,
-            self.filter,
-        ] {
+        let Self { entities_end, directory, pages, shards, entities, events, deletions, filter } =
+            *self;
+        for n in [entities_end, directory, pages, shards, entities, events, deletions, filter] {
             out.extend_from_slice(&n.to_le_bytes());
         }
         out
@@ -85,7 +79,7 @@ impl Trailer {
 }
 
 /// A sealed file's metadata for one shard.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShardRow {
     pub shard: ShardId,
     /// Positions of the first and last batch in the file. Both are zero if it has none.
@@ -186,12 +180,7 @@ fn put_group(out: &mut Vec<u8>, row: &ShardRow) {
     if let Base::Inherited { from } = checkpoint.base {
         put_varint(out, from);
     }
-    out.push(u8::from(checkpoint.membership.is_some()));
-    if let Some((id, members)) = &checkpoint.membership {
-        put_varint(out, id.term);
-        put_varint(out, id.index);
-        put_bytes(out, members);
-    }
+    put_membership(out, checkpoint.membership.as_ref());
 }
 
 fn read_group(reader: &mut Reader<'_>, row: &mut ShardRow) -> Option<()> {
@@ -205,15 +194,7 @@ fn read_group(reader: &mut Reader<'_>, row: &mut ShardRow) -> Option<()> {
         INHERITED => Base::Inherited { from: reader.varint()? },
         _ => return None,
     };
-    let membership = match reader.byte()? {
-        0 => None,
-        1 => {
-            let id = LogId { term: reader.varint()?, index: reader.index()? };
-            Some((id, Bytes::copy_from_slice(reader.bytes()?)))
-        }
-        _ => return None,
-    };
-    row.checkpoint = Some(Checkpoint { membership, base });
+    row.checkpoint = Some(Checkpoint { membership: read_membership(reader)?, base });
     Some(())
 }
 
@@ -228,9 +209,7 @@ pub(crate) fn decode_shards(payload: &[u8]) -> Option<Vec<ShardRow>> {
             last: Position::from_u64(reader.varint()?),
             epoch: Term(reader.varint()?),
             top: reader.varint()?,
-            term: Term(0),
-            events: 0,
-            checkpoint: None,
+            ..ShardRow::default()
         });
     }
     if reader.remaining() > 0 {
@@ -359,16 +338,4 @@ pub(crate) fn decode_order_top(payload: &[u8]) -> Option<Vec<(Position, u64)>> {
     let mut reader = Reader::new(payload);
     let count = reader.varint()?;
     (0..count).map(|_| Some((Position::from_u64(reader.varint()?), reader.varint()?))).collect()
-}
-
-/// Returns the header for a sealed file's frame other than a batch.
-pub(crate) fn index_header(kind: Kind, frame: &[u8]) -> Header {
-    Header {
-        len: (frame.len() - HEADER_BYTES) as u32,
-        flush: 0,
-        kind,
-        shard: ShardId(0),
-        position: Position::ZERO,
-        term: Term(0),
-    }
 }

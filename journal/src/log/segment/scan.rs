@@ -31,7 +31,7 @@ use bytes::Bytes;
 use crate::{
     disk::DiskFile,
     error::JournalError,
-    id::{Position, ShardId, Term},
+    id::ShardId,
     log::format::{
         entry::LogId,
         frame::{
@@ -65,6 +65,7 @@ pub(crate) fn verify_frames(
 }
 
 /// The result of scanning a segment. Excludes the individual writes of entries.
+#[derive(Default)]
 pub(crate) struct Scanned {
     /// The records, in write order.
     pub items: Vec<(ShardId, Item)>,
@@ -97,16 +98,6 @@ pub(crate) enum Item {
     Group(Carried),
 }
 
-impl Item {
-    /// Returns the offset of an entry, or 0 for other records.
-    pub(crate) fn offset(&self) -> u64 {
-        match self {
-            Item::Entry { offset, .. } => *offset,
-            Item::Vote(_) | Item::Applied(_) | Item::Group(_) => 0,
-        }
-    }
-}
-
 /// The state allowed at the end of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tail {
@@ -127,15 +118,7 @@ pub(crate) fn scan(
     let len = file.len().map_err(|e| JournalError::read(path, &e))?;
     let mut window = Window { path, file, len, start: 0, bytes: Vec::new() };
     let mut chain = Chain(start);
-    let mut scanned = Scanned {
-        items: Vec::new(),
-        start,
-        end: start,
-        last_commit: start,
-        complete: false,
-        torn: 0,
-        may_be_acknowledged: false,
-    };
+    let mut scanned = Scanned { start, end: start, last_commit: start, ..Scanned::default() };
     let mut open = None;
     while !scanned.complete {
         let bytes = window.frame_at(scanned.end)?;
@@ -225,9 +208,7 @@ fn record_frame(
 ) -> Option<()> {
     let (shard, offset) = (header.shard, scanned.end);
     let item = match (header.kind, &mut *open) {
-        (kind, Some(_)) if kind.is_write() => {
-            return record_write(scanned, open, header).then_some(());
-        }
+        (kind, Some(_)) if kind.is_write() => return record_write(scanned, open, header),
         (_, Some(_)) => return None,
         (Kind::Mark | Kind::End, None) => return Some(()),
         (Kind::Entry, None) => {
@@ -250,28 +231,22 @@ fn record_frame(
     Some(())
 }
 
-/// Records a write of the open entry. Returns `false` if it does not belong to that entry.
-fn record_write(scanned: &mut Scanned, open: &mut Option<OpenEntry>, header: &Header) -> bool {
-    let Some(entry) = open else { return false };
+/// Records a write of the open entry. Returns `None` if it does not belong to that entry.
+fn record_write(
+    scanned: &mut Scanned,
+    open: &mut Option<OpenEntry>,
+    header: &Header,
+) -> Option<()> {
+    let is_own =
+        |it: &&mut OpenEntry| it.shard == header.shard && it.id.index == header.position.index();
+    let entry = open.as_mut().filter(is_own)?;
     let bytes = header.frame_bytes() as u64;
-    let fits = header.shard == entry.shard
-        && header.position.index() == entry.id.index
-        && entry.bytes >= bytes;
-    if !fits {
-        return false;
-    }
+    entry.bytes = entry.bytes.checked_sub(bytes)?;
     entry.count -= 1;
-    entry.bytes -= bytes;
-    if entry.count == 0 {
-        let (id, offset) = (entry.id, entry.offset);
-        let len = scanned.end + bytes - offset;
-        let item = (entry.shard, Item::Entry { id, offset, len: len as u32 });
-        let whole = entry.bytes == 0;
-        *open = None;
-        scanned.items.push(item);
-        return whole;
-    }
-    true
+    let Some(entry) = open.take_if(|entry| entry.count == 0) else { return Some(()) };
+    let len = (scanned.end + bytes - entry.offset) as u32;
+    scanned.items.push((entry.shard, Item::Entry { id: entry.id, offset: entry.offset, len }));
+    (entry.bytes == 0).then_some(())
 }
 
 /// Finds the first valid frame after `end` that was written once all data up to `end` was durable.
@@ -310,9 +285,8 @@ fn measure_tail(
         return Ok(());
     }
     let end = scanned.end;
-    let (kind, shard, position, term) = (Kind::Mark, ShardId(0), Position::ZERO, Term(0));
     let mut mark = [0; HEADER_BYTES];
-    stamp(&mut mark, salt, end, Header { len: 0, flush: end as u32, kind, shard, position, term });
+    stamp(&mut mark, salt, end, Header { flush: end as u32, ..Header::new(Kind::Mark, 0) });
     let mut foreign = 0_u64;
     while let Some(at) = window.next_nonzero(end + scanned.torn)? {
         foreign += u64::from(window.at_least(at, 1)?.first() != mark.get((at - end) as usize));
@@ -359,9 +333,8 @@ impl Window<'_> {
         if offset < self.start || (offset + wanted as u64 > have && have < self.len) {
             let n = WINDOW_BYTES.max(wanted).min(self.len.saturating_sub(offset) as usize);
             self.bytes.resize(n, 0);
-            self.file
-                .read_exact_at(offset, &mut self.bytes)
-                .map_err(|e: io::Error| JournalError::read(self.path, &e))?;
+            let read = self.file.read_exact_at(offset, &mut self.bytes);
+            read.map_err(|e| JournalError::read(self.path, &e))?;
             self.start = offset;
         }
         let from = (offset - self.start) as usize;

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     disk::{Disk, DiskFile},
     error::JournalError,
-    id::{EntityId, Seq, ShardId},
+    id::{Seq, ShardId},
     log::format::{
         codec::decode_batch_name,
         frame::{HEADER_BYTES, Header, Kind},
@@ -82,17 +82,8 @@ impl Sealing<'_> {
                     true => deleted_to.max(Some(known.last_seq)),
                     false => deleted_to,
                 };
-                let from = (live.path.as_path(), live.framing());
-                read_runs(
-                    &*live.file,
-                    from,
-                    &kept(&known.runs, deleted_to),
-                    &mut buffer,
-                    |run, bytes| {
-                        self.check_stopped()?;
-                        copy(builder, bytes, from, run, (shard, deleted_to))
-                    },
-                )?;
+                let from = (&*live.file, live.path.as_path(), live.framing());
+                self.copy_runs(builder, from, &known.runs, (shard, deleted_to), &mut buffer)?;
                 builder.entity(entity, known.last_seq, deleted_to)?;
             }
             Ok(())
@@ -112,11 +103,10 @@ impl Sealing<'_> {
         self.mark_children((first.header.first, last_segment), &mut marks);
         self.build((first.header.first, last_segment, generation), &marks, |builder| {
             let mut buffer = Vec::new();
-            let mut cursors = Vec::new();
-            for input in inputs {
-                cursors.push(current_entities(self.set, input, |_| true)?);
-            }
-            while let Some(entity) = least(&cursors) {
+            let cursors = inputs.iter().map(|input| current_entities(self.set, input, |_| true));
+            let mut cursors = cursors.collect::<Result<Vec<_>, _>>()?;
+            while let Some((_, entity)) = cursors.iter().filter_map(Cursor::front).min() {
+                let entity = entity.clone();
                 self.check_stopped()?;
                 let mut last_seq = Seq::ZERO;
                 let mut deleted_to = self.set.deleted_after(&entity, last_segment, self.marked)?;
@@ -133,17 +123,9 @@ impl Sealing<'_> {
                 }
                 let shard = self.set.holder(self.set.map().of(&entity));
                 for (input, runs) in &parts {
-                    let from = (input.path.as_path(), Framing::plain(input.header.salt));
-                    read_runs(
-                        &*input.file,
-                        from,
-                        &kept(runs, deleted_to),
-                        &mut buffer,
-                        |run, bytes| {
-                            self.check_stopped()?;
-                            copy(builder, bytes, from, run, (shard, deleted_to))
-                        },
-                    )?;
+                    let framing = Framing::plain(input.header.salt);
+                    let from = (&*input.file, input.path.as_path(), framing);
+                    self.copy_runs(builder, from, runs, (shard, deleted_to), &mut buffer)?;
                 }
                 builder.entity(&entity, last_seq, deleted_to)?;
             }
@@ -166,6 +148,39 @@ impl Sealing<'_> {
                 mark.last = labels.map(|label| label.last).fold(mark.last, Ord::max);
             }
         }
+    }
+
+    /// Copies the runs that contain undeleted events. Contiguous runs are read together.
+    fn copy_runs(
+        &self,
+        builder: &mut Builder<&dyn DiskFile>,
+        (file, path, framing): (&dyn DiskFile, &Path, Framing<'_>),
+        runs: &[Run],
+        (shard, deleted_to): (ShardId, Option<Seq>),
+        buffer: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        let deleted = deleted_to.unwrap_or_default().0;
+        let kept: Vec<_> = runs.iter().filter(|run| run.last_seq > deleted).collect();
+        let mut runs = &kept[..];
+        while let Some(first) = runs.first() {
+            let (mut count, mut len) = (1, u64::from(first.len));
+            while let Some(next) = runs.get(count)
+                && next.offset == first.offset + len
+                && len < READ_BYTES
+            {
+                len += u64::from(next.len);
+                count += 1;
+            }
+            buffer.resize(len as usize, 0);
+            file.read_exact_at(first.offset, buffer).map_err(|e| JournalError::read(path, &e))?;
+            for run in &runs[..count] {
+                self.check_stopped()?;
+                let bytes = &mut buffer[(run.offset - first.offset) as usize..][..run.len as usize];
+                copy(builder, bytes, (path, framing), run, (shard, deleted_to))?;
+            }
+            runs = &runs[count..];
+        }
+        Ok(())
     }
 
     fn check_stopped(&self) -> Result<(), Failure> {
@@ -222,39 +237,6 @@ impl From<JournalError> for Failure {
     fn from(error: JournalError) -> Self {
         Failure::Read(error)
     }
-}
-
-/// Returns the runs that contain undeleted events.
-fn kept(runs: &[Run], deleted_to: Option<Seq>) -> Vec<Run> {
-    let deleted = deleted_to.unwrap_or_default().0;
-    runs.iter().filter(|run| run.last_seq > deleted).copied().collect()
-}
-
-/// Reads `runs`, coalescing contiguous ones, and passes each to `each` with its bytes.
-fn read_runs(
-    file: &dyn DiskFile,
-    (path, _): (&Path, Framing<'_>),
-    mut runs: &[Run],
-    buffer: &mut Vec<u8>,
-    mut each: impl FnMut(&Run, &mut [u8]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    while let Some(first) = runs.first() {
-        let (mut count, mut len) = (1, u64::from(first.len));
-        while let Some(next) = runs.get(count)
-            && next.offset == first.offset + len
-            && len < READ_BYTES
-        {
-            len += u64::from(next.len);
-            count += 1;
-        }
-        buffer.resize(len as usize, 0);
-        file.read_exact_at(first.offset, buffer).map_err(|e| JournalError::read(path, &e))?;
-        for run in &runs[..count] {
-            each(run, &mut buffer[(run.offset - first.offset) as usize..][..run.len as usize])?;
-        }
-        runs = &runs[count..];
-    }
-    Ok(())
 }
 
 /// Copies the batches of a run that contain undeleted events, and lists them under `shard`.
@@ -320,9 +302,4 @@ pub(crate) fn current_entities(
     let replaced: Vec<bool> = map.shards().map(is_replaced).collect();
     let filter = move |hash| wanted(hash) && !replaced[usize::from(map.of_hash(hash).0)];
     Cursor::new(sealed.clone(), Box::new(filter))
-}
-
-/// Returns the smallest entity at the front of any cursor.
-fn least(cursors: &[Cursor]) -> Option<EntityId> {
-    cursors.iter().filter_map(Cursor::front).min().map(|(_, entity)| entity.clone())
 }

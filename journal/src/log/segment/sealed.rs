@@ -97,12 +97,11 @@ impl Sealed {
     pub(crate) fn open(path: PathBuf, file: Arc<dyn DiskFile>) -> Result<Sealed, JournalError> {
         let header = FileHeader::read(&path, &*file)?;
         let len = file.len().map_err(|e| JournalError::read(&path, &e))?;
-        let none = Trailer::default();
         let mut sealed = Sealed {
             path,
             file,
             header,
-            trailer: none,
+            trailer: Trailer::default(),
             shards: Vec::new(),
             event_index: StoredIndex::default(),
             len,
@@ -122,29 +121,14 @@ impl Sealed {
             bytes.and_then(|bytes| bytes.checked_add(start)).is_some_and(|end| end <= len)
         };
         if !is_within(directory, PAGE_BYTES) || !is_within(filter, FILTER_BYTES) {
-            return Err(JournalError::corrupt(
-                sealed.path,
-                at,
-                "directory extends past the end of the file",
-            ));
+            let what = "directory extends past the end of the file";
+            return Err(JournalError::corrupt(sealed.path, at, what));
         }
         let decode = |payload: &[u8]| Some((decode_shards(payload)?, payload.len()));
         let (shards, bytes) = sealed.frame_blocking(sealed.trailer.shards, Kind::Shards, decode)?;
         let end = sealed.trailer.shards + (HEADER_BYTES + bytes) as u64;
         (sealed.shards, sealed.event_index.root) = (shards, (end < at).then_some(end));
         Ok(sealed)
-    }
-
-    /// Reads, verifies and decodes the frame of the given kind at `offset`.
-    fn frame<T>(
-        &self,
-        offset: u64,
-        kind: Kind,
-        access: ReadMode,
-        decode: impl FnOnce(&[u8]) -> Option<T>,
-    ) -> Result<T, ReadMiss> {
-        // Most index frames fit in the first read.
-        self.read_frame((offset, PAGE_BYTES), kind, access, decode)
     }
 
     /// Like [`frame_blocking`](Self::frame_blocking), for a frame of about `bytes` bytes.
@@ -155,11 +139,13 @@ impl Sealed {
         kind: Kind,
         decode: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T, JournalError> {
-        let read = self.read_frame((offset, bytes), kind, ReadMode::Blocking, decode);
+        let read = self.frame((offset, bytes), kind, ReadMode::Blocking, decode);
         read.map_err(ReadMiss::into_error)
     }
 
-    fn read_frame<T>(
+    /// Reads, verifies and decodes the frame of the given kind at `offset`. Most index frames fit
+    /// in a `first_read` of [`PAGE_BYTES`].
+    fn frame<T>(
         &self,
         (offset, first_read): (u64, usize),
         kind: Kind,
@@ -189,7 +175,7 @@ impl Sealed {
         kind: Kind,
         decode: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T, JournalError> {
-        self.frame(offset, kind, ReadMode::Blocking, decode).map_err(ReadMiss::into_error)
+        self.frame_of_size(offset, PAGE_BYTES, kind, decode)
     }
 
     /// Reads up to `len` bytes at `offset`.
@@ -258,7 +244,10 @@ impl Sealed {
         while low < high {
             let rows = self.page(guess, access)?;
             let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else {
-                return Err(self.bad_page(guess).into());
+                let offset = self.trailer.directory + guess * PAGE_BYTES as u64;
+                return Err(
+                    JournalError::corrupt(&self.path, offset, "empty directory page").into()
+                );
             };
             if *last < hash {
                 low = guess + 1;
@@ -281,12 +270,7 @@ impl Sealed {
     /// Reads the rows of a directory page: hashes and `Entity` frame offsets.
     pub(crate) fn page(&self, page: u64, access: ReadMode) -> Result<Vec<(u64, u64)>, ReadMiss> {
         let offset = self.trailer.directory + page * PAGE_BYTES as u64;
-        self.frame(offset, Kind::Directory, access, decode_page)
-    }
-
-    fn bad_page(&self, page: u64) -> JournalError {
-        let offset = self.trailer.directory + page * PAGE_BYTES as u64;
-        JournalError::corrupt(&self.path, offset, "empty directory page")
+        self.frame((offset, PAGE_BYTES), Kind::Directory, access, decode_page)
     }
 
     /// Returns a shard's row.
@@ -327,6 +311,6 @@ impl Sealed {
         offset: u64,
         access: ReadMode,
     ) -> Result<(EntityId, EntityIndex), ReadMiss> {
-        self.frame(offset, Kind::Entity, access, decode_entity)
+        self.frame((offset, PAGE_BYTES), Kind::Entity, access, decode_entity)
     }
 }

@@ -21,7 +21,7 @@ use crate::{
                 BatchName, Name, Reader, decode_batch_head, decode_batch_name, decode_delete,
                 decode_request, decode_together,
             },
-            entry::{Body, Entry, LogId, Op, Ops},
+            entry::{Entry, LogId, Op, Ops},
             frame::Kind,
             markers::Amended,
         },
@@ -88,7 +88,7 @@ pub(crate) struct Deletion {
 }
 
 /// The state machine of a group.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Machine {
     shard: ShardId,
     pub epoch: Term,
@@ -121,16 +121,7 @@ pub(crate) struct Placed<'a> {
 
 impl Machine {
     pub(crate) fn new(shard: ShardId, epoch: Term, cached_heads: usize) -> Self {
-        Self {
-            shard,
-            epoch,
-            heads: HeadCache::new(cached_heads),
-            partial: Vec::new(),
-            fetched: None,
-            checked: Vec::new(),
-            amended: Vec::new(),
-            deletions: Vec::new(),
-        }
+        Self { shard, epoch, heads: HeadCache::new(cached_heads), ..Self::default() }
     }
 
     /// Returns whether an entry is partially applied.
@@ -175,21 +166,17 @@ impl Machine {
         }
         let mut updates = Vec::new();
         let mut outcomes = std::mem::take(&mut self.partial);
-        let decided = match &placed.entry.body {
-            Body::Ops(ops) => self.ops(placed, ops, files, &mut updates, &mut outcomes),
-            Body::Blank | Body::Membership(_) => Ok(()),
-        };
+        let decide = |ops| self.ops(placed, ops, files, &mut updates, &mut outcomes);
+        let decided = placed.entry.ops().map_or(Ok(()), decide);
         if decided.is_ok() {
             updates.push(IndexUpdate::Other(self.epoch, last_position(placed.entry)));
         }
         self.update(placed.live, id, &mut updates);
-        match decided {
-            Ok(()) => Ok(outcomes),
-            Err(pause) => {
-                self.partial = outcomes;
-                Err(pause)
-            }
+        if let Err(pause) = decided {
+            self.partial = outcomes;
+            return Err(pause);
         }
+        Ok(outcomes)
     }
 
     fn ops(
@@ -212,8 +199,8 @@ impl Machine {
                 continue;
             }
             if op.header.kind == Kind::Together {
-                let count = decode_together(&op.payload)
-                    .ok_or_else(|| Pause::Failed(malformed_write(placed.entry.id)))?;
+                let count =
+                    decode_together(&op.payload).ok_or_else(|| malformed(placed.entry.id.index))?;
                 let batches: Vec<_> =
                     writes.by_ref().take(count).map(|(_, op, at)| (op, at)).collect();
                 let decided = self.together(placed, &batches, files, updates)?;
@@ -225,7 +212,7 @@ impl Machine {
             }
             if op.header.kind == Kind::Skip {
                 let (_, placeholder, at) =
-                    writes.next().ok_or_else(|| Pause::Failed(malformed_write(placed.entry.id)))?;
+                    writes.next().ok_or_else(|| malformed(placed.entry.id.index))?;
                 let outcome = self.skip(placed, (&op, &placeholder, at), files, updates)?;
                 outcomes.extend([outcome.clone(), outcome]);
                 continue;
@@ -331,8 +318,7 @@ impl Machine {
         let mut appended = Vec::with_capacity(batches.len());
         for ((op, at), head) in batches.iter().zip(heads) {
             let (name, last) = fits(placed.entry.id, op)?;
-            let entity =
-                name.name.to_id().ok_or_else(|| Pause::Failed(malformed_write(placed.entry.id)))?;
+            let entity = name.name.to_id().ok_or_else(|| malformed(placed.entry.id.index))?;
             let position = Position::new(index, op.header.position.offset());
             let end = Position::from_u64(position.to_u64() + name.count - 1);
             updates.push(batch_update(entity.clone(), &name, last, op, (position, *at)));
@@ -353,7 +339,7 @@ impl Machine {
     ) -> Result<Outcome, Pause> {
         let id = placed.entry.id;
         let (batch, to) = fits(id, placeholder)?;
-        let entity = batch.name.to_id().ok_or_else(|| Pause::Failed(malformed_write(id)))?;
+        let entity = batch.name.to_id().ok_or_else(|| malformed(id.index))?;
         // A suspension between the two updates would show readers a gap.
         let head = loop {
             match self.heads.get(batch.name) {
@@ -383,9 +369,7 @@ impl Machine {
         }
         let expected = Seq(batch.first_seq.0.saturating_sub(1));
         let Some((entity, head)) = self.heads.get(batch.name) else {
-            return Err(
-                need_head(batch.name, false).unwrap_or_else(|| Pause::Failed(malformed_write(id)))
-            );
+            return Err(need_head(batch.name, false, id.index));
         };
         if head.last_seq == expected {
             return Ok(Ok(*head));
@@ -416,15 +400,12 @@ impl Machine {
             }
             Kind::Batch => self.batch(op, position, offset, updates),
             Kind::Delete => self.delete(op, position, updates),
-            _ => Err(Pause::Failed(malformed_write(id))),
+            _ => Err(malformed(id.index)),
         }
     }
 
     fn check_epoch(&self, epoch: Term) -> Result<(), JournalError> {
-        if planted!(EpochUnchecked) {
-            return Ok(());
-        }
-        if epoch == self.epoch {
+        if epoch == self.epoch || planted!(EpochUnchecked) {
             return Ok(());
         }
         Err(JournalError::StaleEpoch { shard: self.shard, stale: epoch, current: self.epoch })
@@ -442,14 +423,13 @@ impl Machine {
         offset: u64,
         updates: &mut Vec<IndexUpdate>,
     ) -> Result<Outcome, Pause> {
-        let bad = || Pause::Failed(malformed_write(LogId { term: 0, index: position.index() }));
-        let batch = decode_batch_name(&op.payload).ok_or_else(bad)?;
+        let batch = decode_batch_name(&op.payload).ok_or_else(|| malformed(position.index()))?;
         if let Err(stale) = self.check_epoch(op.header.term) {
             return Ok(self.reject(position, stale));
         }
         let expected = Seq(batch.first_seq.0.saturating_sub(1));
         let Some((entity, head)) = self.heads.get(batch.name) else {
-            return Err(need_head(batch.name, false).ok_or_else(bad)?);
+            return Err(need_head(batch.name, false, position.index()));
         };
         let last = expected.plus(batch.count);
         let actual = head.last_seq;
@@ -484,13 +464,9 @@ impl Machine {
         if let Some(found) = self.fetched.take() {
             return Ok(found);
         }
-        match decode_request(&op.payload) {
-            Some(request) => {
-                let range = ReplayRange { from, to, max: u64::MAX };
-                Err(Pause::Needs(Need::Duplicate(entity.clone(), range, request)))
-            }
-            None => Ok(None),
-        }
+        let Some(request) = decode_request(&op.payload) else { return Ok(None) };
+        let range = ReplayRange { from, to, max: u64::MAX };
+        Err(Pause::Needs(Need::Duplicate(entity.clone(), range, request)))
     }
 
     fn delete(
@@ -499,15 +475,15 @@ impl Machine {
         position: Position,
         updates: &mut Vec<IndexUpdate>,
     ) -> Result<Outcome, Pause> {
-        let bad = || Pause::Failed(malformed_write(LogId { term: 0, index: position.index() }));
-        let (name, wanted) = decode_delete(&op.payload).ok_or_else(bad)?;
+        let (name, wanted) =
+            decode_delete(&op.payload).ok_or_else(|| malformed(position.index()))?;
         if let Err(stale) = self.check_epoch(op.header.term) {
             return Ok(self.reject(position, stale));
         }
         let Some((entity, CachedHead { last_seq, deleted_to: Some(deleted_to) })) =
             self.heads.get(name)
         else {
-            return Err(need_head(name, true).ok_or_else(bad)?);
+            return Err(need_head(name, true, position.index()));
         };
         let (before, to) = (*deleted_to, wanted.min(*last_seq));
         if to <= before {
@@ -529,11 +505,19 @@ impl Machine {
             return;
         }
         live.with(|index| {
-            for mut update in updates.drain(..) {
-                if let IndexUpdate::Batch(.., place, _) = &mut update {
-                    place.len += live.framing().overhead() as u32;
+            for update in updates.drain(..) {
+                match update {
+                    IndexUpdate::Batch(entity, seqs, epoch, mut place, payload) => {
+                        place.len += live.framing().overhead() as u32;
+                        index.batch(&entity, seqs, self.shard, epoch, (place, &payload));
+                    }
+                    IndexUpdate::Delete(entity, to, epoch, position) => {
+                        index.delete(&entity, to, self.shard, epoch, position);
+                    }
+                    IndexUpdate::Other(epoch, position) => {
+                        index.shard(self.shard, epoch, position);
+                    }
                 }
-                apply_update(index, self.shard, update);
             }
             if let Some(known) = index.shards.get_mut(&self.shard) {
                 known.term = Term(id.term);
@@ -544,7 +528,7 @@ impl Machine {
 
 /// Returns the offset of an entry's first write. Encryption adds `overhead` bytes to each.
 fn first_write(spot: EntryLocation, ops: &Ops, overhead: usize) -> u64 {
-    spot.offset + u64::from(spot.len) - (ops.bytes().len() + ops.count() as usize * overhead) as u64
+    spot.offset + u64::from(spot.len) - ops.stored_bytes(overhead) as u64
 }
 
 /// Returns the index update for a batch.
@@ -563,23 +547,9 @@ fn batch_update(
 /// Decodes a batch's entity and sequence numbers, and returns them with its last sequence number.
 fn fits(id: LogId, op: &Op) -> Result<(BatchName<'_>, Seq), Pause> {
     let batch = decode_batch_name(&op.payload).filter(|_| op.header.kind == Kind::Batch);
-    let batch = batch.ok_or_else(|| Pause::Failed(malformed_write(id)))?;
+    let batch = batch.ok_or_else(|| malformed(id.index))?;
     let last = batch.first_seq.plus(batch.count.saturating_sub(1));
     Ok((batch, last))
-}
-
-fn apply_update(index: &mut SegmentIndex, shard: ShardId, update: IndexUpdate) {
-    match update {
-        IndexUpdate::Batch(entity, seqs, epoch, place, payload) => {
-            index.batch(&entity, seqs, shard, epoch, (place, &payload))
-        }
-        IndexUpdate::Delete(entity, to, epoch, position) => {
-            index.delete(&entity, to, shard, epoch, position);
-        }
-        IndexUpdate::Other(epoch, position) => {
-            index.shard(shard, epoch, position);
-        }
-    }
 }
 
 /// Re-indexes an entry that was applied before, using the recorded amendments instead of any
@@ -590,7 +560,7 @@ pub(crate) fn reindex(
     (entry, spot, overhead): (&Entry, EntryLocation, usize),
     amended: impl Fn(Position) -> Option<Amended>,
 ) -> Option<()> {
-    if let Body::Ops(ops) = &entry.body {
+    if let Some(ops) = entry.ops() {
         let mut offset = first_write(spot, ops, overhead);
         for op in ops.iter() {
             let position = Position::new(entry.id.index, op.header.position.offset());
@@ -621,22 +591,22 @@ pub(crate) fn reindex(
     Some(())
 }
 
-/// Returns a request to read the entity's head, or `None` if the name is not a valid id.
-fn need_head(name: Name<'_>, deletions: bool) -> Option<Pause> {
-    name.to_id().map(|entity| Pause::Needs(Need::Head { entity, deletions }))
+/// Returns a request to read the head of an entity that is named in the entry at `index`.
+fn need_head(name: Name<'_>, deletions: bool, index: u64) -> Pause {
+    name.to_id()
+        .map_or_else(|| malformed(index), |entity| Pause::Needs(Need::Head { entity, deletions }))
 }
 
 /// Returns the last position of an entry.
 fn last_position(entry: &Entry) -> Position {
-    let records = match &entry.body {
-        Body::Ops(ops) => ops.records(),
-        Body::Blank | Body::Membership(_) => 0,
-    };
+    let records = entry.ops().map_or(0, Ops::records);
     Position::new(entry.id.index, records.saturating_sub(1) as u16)
 }
 
-fn malformed_write(id: LogId) -> JournalError {
-    JournalError::corrupt("the log", 0, format!("a write in entry {} is malformed", id.index))
+/// Returns the failure for a malformed write in the entry at `index`.
+fn malformed(index: u64) -> Pause {
+    let what = format!("a write in entry {index} is malformed");
+    Pause::Failed(JournalError::corrupt("the log", 0, what))
 }
 
 /// Reads the data that a decision needs. Call this on a thread that may block.

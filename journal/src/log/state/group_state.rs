@@ -67,19 +67,11 @@ pub(crate) struct Replica {
     pub vote_floor: Option<LogId>,
 }
 
-/// A marker that is about to be written: its frame payload and the state that it records.
-pub(crate) struct Mark<T> {
-    pub payload: T,
+/// The state that a marker records, while it is about to be written.
+pub(crate) struct Mark {
     pub marked: Marked,
     /// Number of amended writes that it records.
     amended: usize,
-}
-
-impl<T> Mark<T> {
-    /// Returns the marker without its payload, for use once its frame has been encoded.
-    pub(crate) fn done(&self) -> Mark<()> {
-        Mark { payload: (), marked: self.marked.clone(), amended: self.amended }
-    }
 }
 
 impl Replica {
@@ -100,43 +92,38 @@ impl Replica {
     }
 
     /// Returns the marker to write in this segment, if anything was applied since the last one.
-    pub(crate) fn mark(&self, segment: u64) -> Option<Mark<Applied>> {
+    pub(crate) fn mark(&self, segment: u64) -> Option<(Applied, Mark)> {
         if self.staged.applied == self.applied {
             return None;
         }
-        let membership = self.membership.clone();
-        let changed = membership.filter(|(id, _)| self.staged.membership != Some(*id));
-        let payload = Applied {
-            upto: self.applied,
-            epoch: self.epoch,
-            amended: self.amended.clone(),
-            membership: changed,
-        };
-        Some(Mark { payload, marked: self.marked_in(segment), amended: self.amended.len() })
+        let (mut applied, mark) = self.marker(segment);
+        applied.membership.take_if(|(id, _)| self.staged.membership == Some(*id));
+        Some((applied, mark))
     }
 
     /// Returns the state with which a new segment must start, if there is any.
-    pub(crate) fn carry(&self, segment: u64) -> Option<Mark<Carried>> {
+    pub(crate) fn carry(&self, segment: u64) -> Option<(Carried, Mark)> {
         if self.applied.is_none() && self.vote.is_none() {
             return None;
         }
+        let (applied, mark) = self.marker(segment);
+        Some((Carried { applied, vote: self.vote.clone() }, mark))
+    }
+
+    fn marker(&self, segment: u64) -> (Applied, Mark) {
         let applied = Applied {
             upto: self.applied,
             epoch: self.epoch,
             amended: self.amended.clone(),
             membership: self.membership.clone(),
         };
-        let payload = Carried { applied, vote: self.vote.clone() };
-        Some(Mark { payload, marked: self.marked_in(segment), amended: self.amended.len() })
-    }
-
-    fn marked_in(&self, segment: u64) -> Marked {
         let membership = self.membership.as_ref().map(|(id, _)| *id);
-        Marked { applied: self.applied, membership, segment }
+        let marked = Marked { applied: self.applied, membership, segment };
+        (applied, Mark { marked, amended: self.amended.len() })
     }
 
     /// Records that the marker is in the writer's buffer.
-    pub(crate) fn stage<T>(&mut self, mark: &Mark<T>) {
+    pub(crate) fn stage(&mut self, mark: &Mark) {
         self.amended.drain(..mark.amended);
         self.staged = mark.marked.clone();
     }

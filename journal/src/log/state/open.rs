@@ -31,7 +31,7 @@ use crate::{
             active::Live,
             file_set::Files,
             footer::ShardRow,
-            scan::{Scanned, Tail, scan, zero_tail},
+            scan::{Item, Scanned, Tail, scan, zero_tail},
             sealed::Sealed,
         },
     },
@@ -242,12 +242,9 @@ fn check_header(
             reason: "the file belongs to another log".into(),
         });
     }
-    let kinds = if path.extension().is_some_and(|e| e == "log") {
-        FileKind::Segment
-    } else {
-        FileKind::Sealed
-    };
-    if (header.first, header.last) != (first, last) || header.kind != kinds {
+    let is_segment = path.extension().is_some_and(|e| e == "log");
+    let kind = if is_segment { FileKind::Segment } else { FileKind::Sealed };
+    if (header.first, header.last) != (first, last) || header.kind != kind {
         return Err(JournalError::corrupt(path, 0, "the file's header does not match its name"));
     }
     Ok(())
@@ -306,14 +303,6 @@ fn settle(live: &Live, scanned: &Scanned) -> io::Result<()> {
     live.file.sync_data()
 }
 
-/// Returns whether the groups must assume that they have lost acknowledged writes.
-fn needs_recovery(scanned: &Scanned) -> bool {
-    if planted!(TailForgotten) || planted!(CutAtDamage) {
-        return false;
-    }
-    scanned.may_be_acknowledged
-}
-
 impl Opened {
     /// Zeroes a segment's torn tail, if any, after recording that the groups must recover from it.
     fn discard_tail(
@@ -322,7 +311,7 @@ impl Opened {
         live: &Live,
         scanned: &Scanned,
     ) -> Result<(), JournalError> {
-        if needs_recovery(scanned) {
+        if scanned.may_be_acknowledged && !planted!(TailForgotten) && !planted!(CutAtDamage) {
             let flagged = recovery_flag::set_all(disk, &self.dir, self.groups.len() as u16);
             flagged.map_err(|error| match error.kind() {
                 io::ErrorKind::StorageFull => JournalError::DiskFull { message: error.to_string() },
@@ -365,7 +354,7 @@ impl Opened {
         settle(&live, &scanned).map_err(|e| JournalError::io("syncing", &live.path, &e))?;
         live.written.store(scanned.end, Ordering::Release);
         for (shard, item) in scanned.items {
-            let at = item.offset();
+            let at = if let Item::Entry { offset, .. } = item { offset } else { 0 };
             if self.group(&live.path, shard)?.item((live.id, sealed), item).is_none() {
                 let what = format!("entries of {shard} are missing before this one");
                 return Err(JournalError::corrupt(live.path, at, what));

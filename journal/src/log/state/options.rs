@@ -164,6 +164,16 @@ impl LogConfig {
     pub fn stored_shards(&self, disk: &dyn Disk) -> Result<Option<u16>, JournalError> {
         Ok(Meta::read(disk, &self.dir)?.map(|meta| meta.shards))
     }
+
+    /// Reads the shard map of the log, without opening it. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the map's file is unreadable or damaged.
+    pub fn shard_map(&self, disk: &dyn Disk) -> Result<ShardMap, JournalError> {
+        let names = disk.list(&self.dir).unwrap_or_default();
+        splits::load(disk, &self.dir, &names, self.shards)
+    }
 }
 
 /// The disk usage of a log.
@@ -175,16 +185,4 @@ pub struct LogUsage {
     pub segments: usize,
     /// The total size of these files in bytes.
     pub bytes: u64,
-}
-
-impl LogConfig {
-    /// Reads the shard map of the log, without opening it. Blocks on the disk.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the map's file is unreadable or damaged.
-    pub fn shard_map(&self, disk: &dyn Disk) -> Result<ShardMap, JournalError> {
-        let names = disk.list(&self.dir).unwrap_or_default();
-        splits::load(disk, &self.dir, &names, self.shards)
-    }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{
-    sync::{Notify, Semaphore, oneshot},
+    sync::{Notify, Semaphore, mpsc::UnboundedSender, oneshot},
     time::timeout,
 };
 
@@ -66,17 +66,27 @@ pub(crate) enum Task {
     /// Write the pending markers.
     Mark(Flushed),
     /// Start a new segment.
-    Roll(oneshot::Sender<Result<(), JournalError>>),
+    Roll(Reply),
     /// Replace a shard's data with a checkpoint.
-    Install(Box<StagedCheckpoint>, oneshot::Sender<Result<(), JournalError>>),
+    Install(Box<StagedCheckpoint>, Reply),
     /// Rewrite the entries that are in segments older than their shard's checkpoint.
-    CarryOver(ShardId, oneshot::Sender<Result<(), JournalError>>),
+    CarryOver(ShardId, Reply),
     /// Rewrite a shard's unapplied entries.
-    RewriteUnapplied(ShardId, oneshot::Sender<Result<(), JournalError>>),
+    RewriteUnapplied(ShardId, Reply),
     /// Close gracefully.
     Close,
     /// Stop writing immediately.
     Stop,
+}
+
+/// The channel on which a request's result is sent.
+pub(crate) type Reply = oneshot::Sender<Result<(), JournalError>>;
+
+/// Passes a callback to `submit`, and waits for the result with which it is called.
+pub(crate) async fn until_flushed(submit: impl FnOnce(Flushed)) -> Result<(), JournalError> {
+    let (done, flushed) = oneshot::channel();
+    submit(Box::new(move |result| drop(done.send(result))));
+    flushed.await.unwrap_or(Err(JournalError::Closed))
 }
 
 /// The data directory lock, held until every component of the log is dropped.
@@ -286,7 +296,7 @@ impl LogContext {
         if !self.stopped.load(Ordering::Acquire) {
             return Ok(());
         }
-        match self.state() {
+        match self.state.lock().unwrap_or_else(PoisonError::into_inner).clone() {
             State::Open => Ok(()),
             State::Closed => Err(JournalError::Closed),
             State::Failed(cause) => Err(JournalError::Failed { cause }),
@@ -309,8 +319,36 @@ impl LogContext {
         }
     }
 
-    pub(crate) fn state(&self) -> State {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns the error for a request that a worker can no longer answer.
+    pub(crate) fn stop_error(&self) -> JournalError {
+        self.check_open().err().unwrap_or(JournalError::Closed)
+    }
+
+    /// Sends a request to a worker and waits for its result.
+    pub(crate) async fn ask<T>(
+        &self,
+        worker: &UnboundedSender<T>,
+        request: impl FnOnce(Reply) -> T,
+    ) -> Result<(), JournalError> {
+        let (reply, result) = oneshot::channel();
+        worker.send(request(reply)).map_err(|_| self.stop_error())?;
+        result.await.map_err(|_| self.stop_error())?
+    }
+
+    /// Fails a task that the writer will not perform.
+    pub(crate) fn reject(&self, task: Task, error: JournalError) {
+        match task {
+            Task::Append { bytes, done, .. } => {
+                self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                done(Err(error));
+            }
+            Task::Vote { done, .. } | Task::Mark(done) => done(Err(error)),
+            Task::Roll(done)
+            | Task::Install(_, done)
+            | Task::CarryOver(_, done)
+            | Task::RewriteUnapplied(_, done) => drop(done.send(Err(error))),
+            Task::Close | Task::Stop => {}
+        }
     }
 
     /// Returns whether the log has stopped writing.

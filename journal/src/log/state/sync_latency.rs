@@ -69,20 +69,23 @@ mod tests {
 
     use super::*;
 
+    /// Measures a commit that takes `took`. `more` is whether writes are pending afterwards.
+    async fn commit(sync_latency: &SyncLatency, took: Duration, more: bool) {
+        sync_latency.write_queued();
+        advance(took).await;
+        sync_latency.commit_finished(|| more);
+    }
+
     /// Cause: the smoothed latency needed four commits of 1.5 s to reach 1 s, and until then the
     /// delay dropped after each. Consequence: the node was marked unhealthy after 11 s instead of
     /// 6 s. Fix: a slow commit is reported as it is.
     #[tokio::test(start_paused = true)]
     async fn slow_disk_is_reported_without_gaps_and_one_slow_commit_only_briefly() {
         let (sync_latency, took) = (SyncLatency::default(), Duration::from_millis(1_500));
-        sync_latency.write_queued();
-        advance(took).await;
-        sync_latency.commit_finished(|| false);
+        commit(&sync_latency, took, false).await;
         advance(2 * SLOW).await;
         assert_eq!(sync_latency.delay_ms(), 375);
-        sync_latency.write_queued();
-        advance(took).await;
-        sync_latency.commit_finished(|| true);
+        commit(&sync_latency, took, true).await;
         for _ in 0..15 {
             assert_eq!(sync_latency.delay_ms(), 1_500);
             advance(took / 15).await;
@@ -101,15 +104,11 @@ mod tests {
         sync_latency.commit_finished(|| false);
         assert_eq!(sync_latency.delay_ms(), 200, "a quarter of 800 ms");
         for _ in 0..20 {
-            sync_latency.write_queued();
-            advance(Duration::from_millis(2)).await;
-            sync_latency.commit_finished(|| false);
+            commit(&sync_latency, Duration::from_millis(2), false).await;
         }
         assert!(sync_latency.delay_ms() < 4, "{}", sync_latency.delay_ms());
         // Another slow write, and then the log goes idle.
-        sync_latency.write_queued();
-        advance(Duration::from_millis(8_000)).await;
-        sync_latency.commit_finished(|| false);
+        commit(&sync_latency, Duration::from_millis(8_000), false).await;
         assert!(sync_latency.delay_ms() >= 2_000);
         advance(MEASUREMENT_TTL).await;
         assert_eq!(sync_latency.delay_ms(), 0);

@@ -1,45 +1,6 @@
 //! Tests of specific cases.
 
-use std::{
-    path::Path,
-    pin::pin,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
-};
-
-use futures_util::{FutureExt, future::BoxFuture};
-use tokio::time::{Instant, sleep};
-
-use super::{
-    super::{
-        group_log::GroupLog,
-        node_log::{LogRequest, NodeLog},
-    },
-    Opened, append, commit, config, env,
-    model::{Op, entity, logged},
-    open, vote,
-};
-use crate::{
-    disk::{
-        Disk,
-        crash::{CrashDisk, Keep},
-    },
-    env::{Env, Offload},
-    error::JournalError,
-    id::ShardId,
-    log::{
-        format::{
-            entry::{Body, Entry},
-            layout::{FileHeader, segment_name},
-        },
-        segment::{active::Live, checkpoint_receiver::Staged, file_set::Files},
-        state::shared::LogContext,
-        write::writer::Writer,
-    },
-};
+use super::*;
 
 fn batch(expected: u64, size: usize) -> Op {
     Op::event(0, expected, vec![5; size])
@@ -273,11 +234,7 @@ async fn segment_is_sealed_once_all_groups_release_it() {
 #[tokio::test(start_paused = true)]
 async fn leftover_of_torn_tail_does_not_chain() {
     let segment = Path::new("/log/0000000000000001.log");
-    let read = |disk: &CrashDisk| {
-        let mut bytes = vec![0; 16 << 10];
-        disk.open(segment).unwrap().read_exact_at(0, &mut bytes).unwrap();
-        bytes
-    };
+    let read = |disk: &CrashDisk| disk.read(segment);
     let ends = |bytes: &[u8]| {
         let (mut at, mut ends) = (64, vec![64]);
         while bytes[at..at + 4] != [0; 4] {

@@ -1,25 +1,8 @@
 //! Tests of the event index: its format, what a query reads, and missing or damaged indexes.
 
-use std::{fs, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration};
+use std::os::unix::fs::FileExt;
 
-use futures_util::{StreamExt, future::try_join_all};
-
-use crate::{
-    AppendBatch, EntityId, Env, EventRecord, Journal, JournalError, LogConfig, LogJournal,
-    NewEvent, Position, Seq, ShardId, Term, Timestamp,
-    disk::{Disk, StdDisk},
-    encryption::{Keyring, MasterKey},
-    erasure::{self, Erasure},
-    follow::{Backlog, Filter},
-    log::{
-        format::{
-            codec::encode_batch,
-            frame::{Header, Kind, stamp},
-        },
-        read::follow::Follow,
-        segment::{file_set::Files, footer::index_header, read_mode::ReadMode, sealed::Sealed},
-    },
-};
+use super::*;
 
 const SHARD: ShardId = ShardId(0);
 const ENTITIES: u64 = 10;
@@ -33,14 +16,9 @@ fn batch(n: u64) -> AppendBatch {
     event.tags =
         [Some(format!("n{n}")), is_rare.then(|| "rare".into())].into_iter().flatten().collect();
     let kind = if entity == 0 { "payment" } else { "order" };
-    AppendBatch {
-        entity: EntityId::new(kind, &entity.to_string()).unwrap(),
-        epoch: Term(1),
-        expected_seq: Seq(n / ENTITIES),
-        timestamp: Timestamp(if is_rare { 7 } else { 1_000 + n }),
-        request: None,
-        events: vec![event],
-    }
+    let entity = EntityId::new(kind, &entity.to_string()).unwrap();
+    let timestamp = Timestamp(if is_rare { 7 } else { 1_000 + n });
+    AppendBatch { timestamp, ..new_batch(entity, n / ENTITIES, vec![event]) }
 }
 
 fn number(record: &EventRecord) -> u64 {
@@ -69,8 +47,8 @@ fn build(count: u64) -> Sealed {
             for n in (first..count).step_by(ENTITIES as usize) {
                 let (frame, position) = (encode_batch(&batch(n)), Position::new(n + 1, 0));
                 last_seq += 1;
-                let header =
-                    Header { position, term: Term(1), ..index_header(Kind::Batch, &frame) };
+                let header = Header::new(Kind::Batch, frame.len() - HEADER_BYTES);
+                let header = Header { position, term: Term(1), ..header };
                 builder.batch(header, &frame, (last_seq, last_seq)).unwrap();
             }
             builder.entity(&batch(first).entity, Seq(last_seq), None).unwrap();
@@ -254,7 +232,7 @@ async fn missing_or_damaged_index_is_bypassed_and_rebuilt() {
         if is_missing {
             // In the files of earlier releases, the trailer directly follows the shards.
             let mut trailer = old.trailer.encode();
-            let header = index_header(Kind::Trailer, &trailer);
+            let header = Header::new(Kind::Trailer, trailer.len() - HEADER_BYTES);
             stamp(&mut trailer, old.header.salt, root, header);
             file.set_len(root).and_then(|()| file.write_all_at(&trailer, root)).unwrap();
         } else {

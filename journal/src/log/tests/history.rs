@@ -1,42 +1,14 @@
 //! Random histories of a log with two groups. Each process lifetime ends in a power failure at some
 //! disk operation, and the log is checked against the model after each start.
 
-use std::{sync::Arc, time::Duration};
-
-use futures_util::StreamExt;
-use tokio::time::timeout;
-
-use super::{
-    super::{group_log::GroupLog, node_log::NodeLog},
-    append,
-    model::{Applied, Logged, Op, Verdict, entity, logged},
-    open, release, vote,
-};
-use crate::{
-    disk::crash::{CrashDisk, Fault, Keep},
-    error::JournalError,
-    id::{Position, ShardId},
-    journal::ReplayRange,
-    log::format::entry::LogId,
-};
+use super::*;
 
 const ENTITIES: usize = 3;
 /// An operation that takes longer than this is considered hung.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % n
-    }
-}
-
 /// The model of a group.
+#[derive(Default)]
 struct Group {
     shard: u16,
     term: u64,
@@ -63,7 +35,7 @@ impl Group {
         state
     }
 
-    fn ops(&mut self, rng: &mut Rng, state: &mut Applied) -> Vec<Op> {
+    fn ops(&mut self, rng: &mut Random, state: &mut Applied) -> Vec<Op> {
         let mut ops = Vec::new();
         for _ in 0..rng.below(5) {
             let n = rng.below(ENTITIES as u64) as usize;
@@ -105,7 +77,7 @@ impl Group {
 
     /// Generates an atomic write of batches for several entities. Occasionally one batch has the
     /// wrong expected sequence number.
-    fn together(&mut self, rng: &mut Rng, state: &Applied, epoch: u64) -> Op {
+    fn together(&mut self, rng: &mut Random, state: &Applied, epoch: u64) -> Op {
         let first = rng.below(ENTITIES as u64) as usize;
         let batches = (first..ENTITIES).map(|entity| {
             let len = state.streams[entity].events.len() as u64;
@@ -120,7 +92,7 @@ impl Group {
     }
 
     /// Adds random entries to the expected log.
-    fn write(&mut self, rng: &mut Rng) -> Vec<Logged> {
+    fn write(&mut self, rng: &mut Random) -> Vec<Entry> {
         let mut state = self.state_at(self.wanted.len());
         let mut new = Vec::new();
         for _ in 0..1 + rng.below(4) {
@@ -133,7 +105,7 @@ impl Group {
             self.wanted.push(logged.clone());
             self.possible.push(self.wanted.clone());
         }
-        new
+        new.into_iter().map(|logged| logged.entry).collect()
     }
 
     /// Records that all submitted writes are durable.
@@ -176,11 +148,7 @@ impl Group {
             let head = log.head(&id).await.expect("the head is readable");
             let expected = (stream.events.len() as u64, stream.deleted_to);
             assert_eq!((head.last_seq.0, head.deleted_to.0), expected, "{what}: {id}");
-            let mut records = Vec::new();
-            let mut chunks = log.replay(&id, ReplayRange::ALL);
-            while let Some(chunk) = chunks.next().await {
-                records.extend(chunk.expect("readable"));
-            }
+            let records = log.replay(&id, ReplayRange::ALL).try_concat().await.expect("readable");
             let wanted = &stream.events[stream.deleted_to as usize..];
             assert_eq!(records.len(), wanted.len(), "{what}: {id}");
             for (record, (payload, request)) in records.iter().zip(wanted) {
@@ -237,7 +205,7 @@ impl Group {
 /// Runs one process lifetime, from startup until it crashes or completes its steps.
 async fn run_lifetime(
     disk: &CrashDisk,
-    rng: &mut Rng,
+    rng: &mut Random,
     groups: &mut [Group],
     steps: u64,
     what: &str,
@@ -268,10 +236,8 @@ async fn run_lifetime(
         group.votes = (found, found);
         let model = group.state_at(applied);
         assert_eq!(state.epoch.0, model.epoch, "{what}");
-        let membership = group.wanted[..applied]
-            .iter()
-            .rev()
-            .find(|l| matches!(l.entry.body, crate::log::format::entry::Body::Membership(_)));
+        let is_membership = |it: &&Logged| matches!(it.entry.body, Body::Membership(_));
+        let membership = group.wanted[..applied].iter().rfind(is_membership);
         assert_eq!(state.membership.map(|m| m.0), membership.map(|l| l.entry.id), "{what}");
         group.check_applied(&log, applied, what).await;
     }
@@ -294,20 +260,18 @@ async fn run_lifetime(
 async fn step(
     log: &Arc<NodeLog>,
     group: &mut Group,
-    rng: &mut Rng,
+    rng: &mut Random,
     kind: u64,
 ) -> Result<(), JournalError> {
     let handle = log.group(ShardId(group.shard));
     match kind {
         0..5 => {
-            let new = group.write(rng);
-            append(&handle, new.into_iter().map(|logged| logged.entry).collect()).await?;
+            append(&handle, group.write(rng)).await?;
             group.durable();
         }
         5 => {
             // Do not wait for this append.
-            let new = group.write(rng);
-            handle.append(new.into_iter().map(|l| l.entry).collect(), Box::new(|_| {}));
+            handle.append(group.write(rng), Box::new(|_| {}));
         }
         6 => {
             group.votes.1 += 1;
@@ -323,8 +287,7 @@ async fn step(
             group.possible.push(group.wanted.clone());
             handle.truncate_after(group.wanted.last().map(|l| l.entry.id));
             group.term += 1;
-            let new = group.write(rng);
-            append(&handle, new.into_iter().map(|logged| logged.entry).collect()).await?;
+            append(&handle, group.write(rng)).await?;
             group.durable();
         }
         7 => group.term += 1,
@@ -362,20 +325,10 @@ async fn step(
 }
 
 async fn history(seed: u64) {
-    let mut rng = Rng(seed);
+    let mut rng = Random(seed);
     let mut disk = CrashDisk::default();
-    let mut groups: Vec<_> = (0..2)
-        .map(|shard| Group {
-            shard,
-            term: 1,
-            possible: vec![Vec::new()],
-            wanted: Vec::new(),
-            committed: 0,
-            votes: (0, 0),
-            payloads: 0,
-            requests: Vec::new(),
-        })
-        .collect();
+    let group = |shard| Group { shard, term: 1, possible: vec![Vec::new()], ..Group::default() };
+    let mut groups = [0, 1].map(group);
     for life in 0..2 + rng.below(5) {
         let what = format!("seed {seed}, lifetime {life}");
         let early = 1 + rng.below(12);

@@ -1,41 +1,9 @@
 //! Tests of sealing, merging and compaction: the space they reclaim, what must not block them, and
 //! which files are read.
 
-use std::{
-    path::Path,
-    sync::{Arc, Mutex, mpsc as threads},
-    time::Duration,
-};
+use std::sync::mpsc as threads;
 
-use futures_util::{StreamExt, TryStreamExt, future::BoxFuture};
-use tokio::sync::mpsc;
-
-use super::{
-    append, commit, config, env,
-    model::{Op, entity, logged},
-    vote,
-};
-use crate::{
-    disk::{
-        Disk, DiskFile,
-        crash::{CrashDisk, Keep, Operation},
-    },
-    env::{Env, Offload},
-    error::JournalError,
-    id::{Seq, ShardId},
-    journal::ReplayRange,
-    log::{
-        format::entry::LogId,
-        group_log::GroupLog,
-        node_log::{LogRequest, NodeLog},
-        read::digest::first_range,
-        segment::{
-            footer::{PAGE_BYTES, Trailer},
-            sealed::Sealed,
-        },
-        state::options::LogConfig,
-    },
-};
+use super::*;
 
 /// A log whose shard 0 applies and releases every entry immediately.
 struct Fixture {
@@ -98,6 +66,14 @@ impl Fixture {
     async fn delete(&mut self, of: usize, to: u64) {
         self.write(vec![Op::Delete { entity: of, epoch: 1, to }]).await;
         assert_eq!(self.log.head(&entity(0, of)).await.unwrap().deleted_to, Seq(to));
+    }
+
+    fn applied(&self) -> u64 {
+        self.group.state().applied.unwrap().index
+    }
+
+    async fn digest(&self, index: u64) -> Result<u64, JournalError> {
+        Ok(self.group.digest(index, first_range()).await?.0.hash)
     }
 
     /// Returns the sealed files, oldest first.
@@ -538,16 +514,6 @@ async fn worker_panic_fails_the_log() {
     }
 }
 
-impl Fixture {
-    fn applied(&self) -> u64 {
-        self.group.state().applied.unwrap().index
-    }
-
-    async fn digest(&self, index: u64) -> Result<u64, JournalError> {
-        Ok(self.group.digest(index, first_range()).await?.0.hash)
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn digest_depends_only_on_the_contents_at_its_cut() {
     let mut fixture = Fixture::new(1 << 20).await;
@@ -582,21 +548,14 @@ async fn digest_depends_only_on_the_contents_at_its_cut() {
 /// Looking up every entity in every newer file would make a projection's rebuild quadratic.
 #[tokio::test(start_paused = true)]
 async fn tail_stops_looking_for_deletions_of_kinds_that_have_none() {
-    use crate::{AppendBatch, EntityId, NewEvent, Timestamp, probe::Probe};
     const FILES: u64 = 16;
     let disk = CrashDisk::default();
     let config = LogConfig { shards: 1, merged_bytes: 0, ..config() };
     let log = Probe::open(config, env(&disk, 1)).await.unwrap();
     log.members(ShardId(0), "members".into()).await.unwrap();
     let epoch = log.claim(ShardId(0)).await.unwrap();
-    let batch = |entity: &EntityId| AppendBatch {
-        entity: entity.clone(),
-        epoch,
-        expected_seq: Seq::ZERO,
-        timestamp: Timestamp(0),
-        request: None,
-        events: vec![NewEvent::new("placed", 1, "")],
-    };
+    let events = vec![NewEvent::new("placed", 1, "")];
+    let batch = |id: &EntityId| AppendBatch { epoch, ..new_batch(id.clone(), 0, events.clone()) };
     for file in 0..FILES {
         for n in 0..20 {
             let order = EntityId::new("order", &format!("{file}-{n}")).unwrap();

@@ -13,21 +13,68 @@ mod model;
 mod planted;
 pub(crate) mod sealed_file;
 
-use std::{path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::Range,
+    path::Path,
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
-use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, oneshot};
+use bytes::Bytes;
+use futures_util::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::{BoxFuture, try_join_all},
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, timeout},
+};
 
+use self::model::{Applied, Logged, Op, Verdict, entity, logged};
 use super::{
-    format::entry::Entry,
-    group_log::GroupLog,
+    format::{
+        codec::{encode_batch, encode_delete, encode_together},
+        entry::{Body, Entry, LogId, OpsBuilder},
+        frame::{HEADER_BYTES, Header, Kind, stamp},
+        layout::{FileHeader, FileKind, segment_name},
+    },
+    group_log::{GroupLog, Outcome},
     node_log::{LogRequest, NodeLog},
-    state::options::LogConfig,
+    read::{digest::first_range, follow::Follow},
+    segment::{
+        active::Live,
+        build::Builder,
+        checkpoint_receiver::Staged,
+        file_set::Files,
+        footer::{PAGE_BYTES, Trailer},
+        read_mode::ReadMode,
+        sealed::Sealed,
+    },
+    state::{options::LogConfig, shared::LogContext},
+    write::writer::Writer,
 };
 use crate::{
-    disk::crash::CrashDisk,
+    EventRecord, Journal, LogJournal,
+    contract::Random,
+    disk::{
+        Disk, DiskFile, StdDisk,
+        crash::{CrashDisk, Fault, Keep, Operation},
+    },
+    encryption::{Keyring, MasterKey},
     env::{Entropy, Env, Offload},
+    erasure::{self, Erasure},
     error::JournalError,
+    follow::{Backlog, Filter},
+    id::{EntityId, Position, Seq, ShardId, Term, Timestamp},
+    journal::ReplayRange,
+    probe::Probe,
+    record::{AppendBatch, NewEvent, Request, RequestId},
 };
 
 /// Runs all jobs on the calling thread.
@@ -61,17 +108,31 @@ pub(crate) fn env(disk: &CrashDisk, seed: u64) -> Env {
 }
 
 fn config() -> LogConfig {
-    let mut config = LogConfig::new(Path::new("/log"));
-    config.shards = 2;
-    config.segment_bytes = 16 << 10;
-    config.merged_bytes = 64 << 10;
-    config.unsealed_segments = 1;
-    config.recent_bytes = 4 << 10;
-    config.cached_heads = 8;
-    config
+    LogConfig {
+        shards: 2,
+        segment_bytes: 16 << 10,
+        merged_bytes: 64 << 10,
+        unsealed_segments: 1,
+        recent_bytes: 4 << 10,
+        cached_heads: 8,
+        ..LogConfig::new(Path::new("/log"))
+    }
 }
 
 type Opened = (Arc<NodeLog>, mpsc::UnboundedReceiver<LogRequest>);
+
+/// Returns a batch without a request, in epoch 1 and at time 0.
+pub(crate) fn new_batch(entity: EntityId, expected: u64, events: Vec<NewEvent>) -> AppendBatch {
+    let expected_seq = Seq(expected);
+    AppendBatch {
+        entity,
+        epoch: Term(1),
+        expected_seq,
+        timestamp: Timestamp(0),
+        request: None,
+        events,
+    }
+}
 
 async fn open(disk: &CrashDisk, seed: u64) -> Result<Opened, JournalError> {
     NodeLog::open(config(), env(disk, seed)).await

@@ -1,18 +1,6 @@
 //! The reference model of a group: its log and a minimal state machine.
 
-use bytes::Bytes;
-
-use super::super::group_log::Outcome;
-use crate::{
-    error::JournalError,
-    id::{EntityId, Seq, ShardId, Term, Timestamp},
-    log::format::{
-        codec::{encode_batch, encode_delete, encode_together},
-        entry::{Body, Entry, LogId, OpsBuilder},
-        frame::{HEADER_BYTES, Kind},
-    },
-    record::{AppendBatch, NewEvent, Request, RequestId},
-};
+use super::*;
 
 /// A write.
 #[derive(Debug, Clone)]

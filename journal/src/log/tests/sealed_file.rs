@@ -1,18 +1,6 @@
 //! Helpers for tests that build a sealed file directly.
 
-use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc};
-
-use crate::{
-    disk::{Disk, DiskFile, crash::CrashDisk},
-    id::{EntityId, Position, ShardId, Term},
-    log::{
-        format::{
-            frame::{Header, Kind},
-            layout::{FileHeader, FileKind},
-        },
-        segment::{build::Builder, sealed::Sealed},
-    },
-};
+use super::*;
 
 /// Builds the sealed file of one segment on a disk of its own. `fill` writes its contents.
 pub(crate) fn build(segment: u64, fill: impl FnOnce(&mut Builder<Arc<dyn DiskFile>>)) -> Sealed {

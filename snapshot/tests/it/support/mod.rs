@@ -1,6 +1,9 @@
 //! Test data, and an environment with an in-memory disk that runs everything on the test's thread.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, Env, Seq, Timestamp, disk::crash::CrashDisk, env::Offload};
@@ -49,6 +52,11 @@ pub(crate) fn path() -> PathBuf {
 
 pub(crate) async fn open(disk: &CrashDisk) -> Result<Arc<RedbSnapshots>, SnapshotError> {
     open_with(disk, SnapshotOptions { cache_bytes: 1 << 20, ..SnapshotOptions::default() }).await
+}
+
+/// Opens a store in the real file system.
+pub(crate) async fn open_file(path: &Path) -> Result<Arc<RedbSnapshots>, SnapshotError> {
+    RedbSnapshots::open(path, SnapshotOptions::default(), Env::production()).await
 }
 
 /// Returns a new disk and an empty store on it.

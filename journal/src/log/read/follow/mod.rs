@@ -152,8 +152,7 @@ impl Follow {
         places: &[BatchLocation],
         access: ReadMode,
     ) -> Result<Vec<EventRecord>, ReadMiss> {
-        let extent = |place: &BatchLocation| Extent { offset: place.offset, len: place.len.into() };
-        let extents: Vec<_> = places.iter().map(extent).collect();
+        let extents: Vec<_> = places.iter().copied().map(Extent::from).collect();
         let (mut records, mut expected) = (Vec::new(), places.iter());
         read_frames(source, &extents, access, |header, frame| {
             expected
@@ -195,9 +194,8 @@ impl Follow {
     fn next_timestamp(&mut self, end: Position) -> Result<Option<Timestamp>, ReadMiss> {
         let (set, mut time) = (self.files.now(), None);
         while let Some(window) = self.lookup.window(&set, (self.after, end), ReadMode::Blocking)? {
-            if let Some(place) = window.places.front() {
-                let extent = Extent { offset: place.offset, len: place.len.into() };
-                read_frames(&window.source, &[extent], ReadMode::Blocking, |_, frame| {
+            if let Some(&place) = window.places.front() {
+                read_frames(&window.source, &[place.into()], ReadMode::Blocking, |_, frame| {
                     time = Some(Timestamp(Outline::read(frame)?.timestamp));
                     Some(())
                 })?;

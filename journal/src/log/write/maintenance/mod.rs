@@ -11,10 +11,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::Instant,
-};
+use tokio::{sync::mpsc, time::Instant};
 
 use super::{
     preallocate::PreallocatedSegments,
@@ -29,7 +26,7 @@ use crate::{
         segment::{active::Live, file_set::FileSet},
         state::{
             group_state::Obstacle,
-            shared::{LogContext, SharedLock, Task},
+            shared::{LogContext, Reply, SharedLock, Task},
         },
     },
 };
@@ -45,9 +42,6 @@ const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// lagging replicas.
 const LAGGING_REPLICA_FACTOR: usize = 4;
 
-/// A request to seal, merge and compact everything now.
-pub(crate) type Request = oneshot::Sender<Result<(), JournalError>>;
-
 /// The state of the maintenance worker.
 pub(crate) struct Maintenance {
     /// Dropped before `requests`, so that the directory is unlocked by the time that channel is
@@ -56,7 +50,8 @@ pub(crate) struct Maintenance {
     lock: SharedLock,
     shared: Arc<LogContext>,
     preallocated: Arc<Mutex<PreallocatedSegments>>,
-    requests: mpsc::UnboundedReceiver<Request>,
+    /// Requests to seal, merge and compact everything now.
+    requests: mpsc::UnboundedReceiver<Reply>,
     log_requests: mpsc::UnboundedSender<LogRequest>,
     queue: mpsc::WeakUnboundedSender<Task>,
     damages: DamagedFiles,
@@ -79,11 +74,9 @@ impl Maintenance {
     pub(crate) fn new(
         shared: Arc<LogContext>,
         preallocated: Arc<Mutex<PreallocatedSegments>>,
-        (requests, lock): (mpsc::UnboundedReceiver<Request>, SharedLock),
+        (requests, lock): (mpsc::UnboundedReceiver<Reply>, SharedLock),
         (log_requests, queue): (mpsc::UnboundedSender<LogRequest>, mpsc::WeakUnboundedSender<Task>),
     ) -> Self {
-        let (damages, stuck, last_requested) =
-            (DamagedFiles::default(), Mutex::default(), Mutex::default());
         Self {
             lock,
             shared,
@@ -91,9 +84,9 @@ impl Maintenance {
             requests,
             log_requests,
             queue,
-            damages,
-            stuck,
-            last_requested,
+            damages: DamagedFiles::default(),
+            stuck: Mutex::default(),
+            last_requested: Mutex::default(),
         }
     }
 
@@ -211,10 +204,8 @@ impl Maintenance {
     fn request_release(&self, allowed: usize) -> Option<ShardId> {
         let set = self.shared.files.now();
         let newest = newest_excess_segment(&set, allowed)?;
-        let last = newest_excess_segment(
-            &set,
-            LAGGING_REPLICA_FACTOR * self.shared.config.unsealed_segments,
-        );
+        let limit = LAGGING_REPLICA_FACTOR * self.shared.config.unsealed_segments;
+        let last = newest_excess_segment(&set, limit);
         let must = |shard| match self.shared.group(shard).replica().sealing_obstacle(last?.id)? {
             Obstacle::Entries(id) => Some(id.index),
             Obstacle::Mark => None,

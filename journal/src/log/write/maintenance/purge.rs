@@ -27,9 +27,6 @@ impl Maintenance {
                 && self.damages.is_intact(&sealed.path)
         };
         let of_dropped = || dropped::due(&set).find(|it| self.damages.is_intact(&it.path));
-        match set.sealed.iter().find(is_due).or_else(of_dropped) {
-            Some(sealed) => self.replace(&set, std::slice::from_ref(sealed)),
-            None => Ok(false),
-        }
+        self.rewrite_file(&set, set.sealed.iter().find(is_due).or_else(of_dropped))
     }
 }

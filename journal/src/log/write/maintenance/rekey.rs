@@ -74,11 +74,8 @@ impl Maintenance {
         let mut stale = set.sealed.iter().filter(is_stale).peekable();
         let waits = stale_segment.is_some() || stale.peek().is_some();
         // A damaged file must be repaired first.
-        match stale.find(|sealed| self.damages.is_intact(&sealed.path)) {
-            Some(sealed) => {
-                self.replace(&set, std::slice::from_ref(sealed)).map(|_| Some(Duration::ZERO))
-            }
-            None => Ok(waits.then_some(RETRY_DELAY)),
-        }
+        let intact = stale.find(|sealed| self.damages.is_intact(&sealed.path));
+        let is_rewritten = self.rewrite_file(&set, intact)?;
+        Ok(if is_rewritten { Some(Duration::ZERO) } else { waits.then_some(RETRY_DELAY) })
     }
 }

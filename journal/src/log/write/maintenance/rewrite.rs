@@ -36,14 +36,15 @@ impl Maintenance {
         if matches!(condemned, Ok(true)) {
             return condemned;
         }
-        match self.merge(all) {
+        let merged = self.merge(all);
+        if matches!(merged, Ok(true)) {
+            return merged;
+        }
+        match self.compact(all) {
             Ok(true) => Ok(true),
-            merged => match self.compact(all) {
-                Ok(true) => Ok(true),
-                compacted => {
-                    condemned.and(merged).and(compacted).and_then(|_| self.rewrite_unindexed())
-                }
-            },
+            compacted => {
+                condemned.and(merged).and(compacted).and_then(|_| self.rewrite_unindexed())
+            }
         }
     }
 
@@ -53,10 +54,7 @@ impl Maintenance {
         let is_due = |sealed: &&Arc<Sealed>| {
             self.shared.condemned.contains(&sealed.path) && self.damages.is_intact(&sealed.path)
         };
-        match set.sealed.iter().find(is_due) {
-            Some(sealed) => self.replace(&set, std::slice::from_ref(sealed)),
-            None => Ok(false),
-        }
+        self.rewrite_file(&set, set.sealed.iter().find(is_due))
     }
 
     /// Rewrites a file whose event index a reader found to be missing or damaged.
@@ -65,10 +63,7 @@ impl Maintenance {
         let is_due = |sealed: &&Arc<Sealed>| {
             self.damages.is_intact(&sealed.path) && sealed.event_index.take_request()
         };
-        match set.sealed.iter().find(is_due) {
-            Some(sealed) => self.replace(&set, std::slice::from_ref(sealed)),
-            None => Ok(false),
-        }
+        self.rewrite_file(&set, set.sealed.iter().find(is_due))
     }
 
     fn sealing<'a>(
@@ -195,19 +190,21 @@ impl Maintenance {
                 && gone * 100 >= percent * sealed.trailer.events
                 && self.damages.is_intact(&sealed.path)
         });
-        match due.min_by_key(|sealed| remaining_bytes(&set, sealed)) {
-            Some(sealed) => self.replace(&set, std::slice::from_ref(sealed)),
-            None => Ok(false),
-        }
+        self.rewrite_file(&set, due.min_by_key(|sealed| remaining_bytes(&set, sealed)))
+    }
+
+    /// Rewrites a file on its own. Returns `false` if there is none.
+    pub(super) fn rewrite_file(
+        &self,
+        set: &FileSet,
+        file: Option<&Arc<Sealed>>,
+    ) -> Result<bool, JournalError> {
+        file.map_or(Ok(false), |sealed| self.replace(set, std::slice::from_ref(sealed)))
     }
 
     /// Replaces `inputs` with one file. Also returns `true` if an input is corrupted, because other
     /// work may be due once that file is excluded.
-    pub(super) fn replace(
-        &self,
-        set: &FileSet,
-        inputs: &[Arc<Sealed>],
-    ) -> Result<bool, JournalError> {
+    fn replace(&self, set: &FileSet, inputs: &[Arc<Sealed>]) -> Result<bool, JournalError> {
         // Without enough disk space, the rewrite would use up the rest and still fail.
         let bytes = inputs.iter().map(|sealed| remaining_bytes(set, sealed)).sum();
         let free_space = self.shared.env.disk.check_space(self.shared.dir(), bytes);

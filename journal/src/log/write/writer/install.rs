@@ -6,15 +6,13 @@ use std::{
     sync::{Arc, PoisonError},
 };
 
-use tokio::sync::oneshot;
-
 use super::Writer;
 use crate::{
     error::JournalError,
     id::ShardId,
     log::{
         format::{
-            entry::{Body, Entry, LogId},
+            entry::{Entry, LogId},
             frame::{HEADER_BYTES, Kind},
         },
         segment::{
@@ -24,7 +22,7 @@ use crate::{
             footer::Base,
             sealed::Sealed,
         },
-        state::shared::Flushed,
+        state::shared::Reply,
         write::preallocate::PreallocatedSegments,
     },
 };
@@ -36,17 +34,12 @@ impl Writer {
     /// A single rename is the commit point. An error before the current segment is ended changes
     /// nothing; a later error stops the log. After a crash in between, the id belongs either to the
     /// checkpoint or to the preallocated segment.
-    pub(super) fn install(
-        &mut self,
-        staged: StagedCheckpoint,
-        done: oneshot::Sender<Result<(), JournalError>>,
-    ) {
+    pub(super) fn install(&mut self, staged: StagedCheckpoint, done: Reply) {
         self.commit();
         let (cut, membership, base) = (staged.cut, staged.membership.clone(), staged.base);
-        let kept = self.prepare(&staged).and_then(|(kept, free_space)| {
-            self.replace(staged, free_space)?;
-            Ok(kept)
-        });
+        let kept = self
+            .prepare(&staged)
+            .and_then(|(kept, space)| self.replace(staged, space).map(|()| kept));
         let kept = match kept {
             Ok(kept) => kept,
             Err(error) => return drop(done.send(Err(error))),
@@ -67,7 +60,7 @@ impl Writer {
         group.durable.notify_waiters();
         group.was_applied();
         self.carry_here();
-        self.bring_over(cut.shard, kept, done);
+        self.bring_over(cut.shard, Ok(kept), done);
         self.shared.work.notify_one();
     }
 
@@ -158,30 +151,26 @@ impl Writer {
         Ok((sealed, next))
     }
 
-    /// Rewrites entries from segments that are no longer valid for the shard.
+    /// Rewrites entries from segments that are no longer valid for the shard, or replies with the
+    /// error of reading them.
     pub(super) fn bring_over(
         &mut self,
         shard: ShardId,
-        entries: Vec<Entry>,
-        done: oneshot::Sender<Result<(), JournalError>>,
+        entries: Result<Vec<Entry>, JournalError>,
+        done: Reply,
     ) {
-        let done: Flushed = Box::new(move |result| drop(done.send(result)));
-        self.append(shard, entries, 0, done);
+        match entries {
+            Ok(entries) => self.append(shard, entries, 0, Box::new(move |it| drop(done.send(it)))),
+            Err(error) => drop(done.send(Err(error))),
+        }
     }
 
     /// Rewrites all unapplied entries of a shard, with no other record of the shard in between,
     /// because they must stay consecutive after the earlier segments are removed.
-    pub(super) fn renew(
-        &mut self,
-        shard: ShardId,
-        done: oneshot::Sender<Result<(), JournalError>>,
-    ) {
+    pub(super) fn renew(&mut self, shard: ShardId, done: Reply) {
         // Commit first, because staged entries would otherwise be written before them.
         self.commit();
-        match self.unapplied(shard) {
-            Ok(entries) => self.bring_over(shard, entries, done),
-            Err(error) => drop(done.send(Err(error))),
-        }
+        self.bring_over(shard, self.unapplied(shard), done);
     }
 
     /// Reads a shard's durable but unapplied entries, and ensures that the next segment can hold
@@ -196,7 +185,7 @@ impl Writer {
         let applied = self.shared.group(shard).replica().applied;
         let entries = self.entries_before(shard, u64::MAX, applied)?;
         let stored = |entry: &Entry| {
-            let writes = if let Body::Ops(ops) = &entry.body { ops.count() as usize } else { 0 };
+            let writes = entry.ops().map_or(0, |ops| ops.count() as usize);
             entry.bytes() + HEADER_BYTES + (1 + writes) * self.overhead()
         };
         let bytes: usize = entries.iter().map(stored).sum();

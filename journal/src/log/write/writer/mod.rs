@@ -31,7 +31,7 @@ use crate::{
     id::{Position, ShardId, Term},
     log::{
         format::{
-            entry::{Body, Entry, LogId},
+            entry::{Entry, LogId},
             frame::{HEADER_BYTES, Header, Kind},
             layout::RESERVED_BYTES,
             markers::{encode_applied, encode_begin, encode_carried, encode_vote},
@@ -75,6 +75,16 @@ enum Staged {
         marked: Marked,
     },
     Callback(Flushed),
+}
+
+impl Staged {
+    fn into_callback(self) -> Option<Flushed> {
+        match self {
+            Self::Entries { done, .. } => done,
+            Self::Vote { done, .. } | Self::Callback(done) => Some(done),
+            Self::Marked { .. } => None,
+        }
+    }
 }
 
 /// State of the writer task.
@@ -203,10 +213,7 @@ impl Writer {
                 drop(done.send(rolled.and_then(|()| self.shared.check_not_failed())));
             }
             Task::Install(staged, done) => self.install(*staged, done),
-            Task::CarryOver(shard, done) => match self.left_behind(shard) {
-                Ok(entries) => self.bring_over(shard, entries, done),
-                Err(error) => drop(done.send(Err(error))),
-            },
+            Task::CarryOver(shard, done) => self.bring_over(shard, self.left_behind(shard), done),
             Task::RewriteUnapplied(shard, done) => self.renew(shard, done),
             Task::Close => self.close(),
             Task::Stop => self.closed = true,
@@ -248,10 +255,7 @@ impl Writer {
         let mut spots = Vec::with_capacity(entries.len());
         while let Some(entry) = entries.front() {
             let begin = encode_begin(entry);
-            let ops = match &entry.body {
-                Body::Ops(ops) => ops.bytes().len() + ops.count() as usize * self.overhead(),
-                Body::Blank | Body::Membership(_) => 0,
-            };
+            let ops = entry.ops().map_or(0, |ops| ops.stored_bytes(self.overhead()));
             let len = self.stored(&begin) + ops;
             if !self.fits(len, true) {
                 // The entries staged so far go into the current segment.
@@ -300,10 +304,14 @@ impl Writer {
             len: len as u32,
         };
         let index = entry.id.index;
-        self.push_frame(Kind::Entry, shard, Position::new(index, 0), Term(entry.id.term), &begin);
-        if let Body::Ops(ops) = &entry.body {
-            let (framing, mut rest) = (self.active.framing(), &ops.bytes()[..]);
-            while let Some(header) = Header::parse_unstamped(rest) {
+        let framing = self.active.framing();
+        let header = self.header(Kind::Entry, shard, &begin);
+        let header =
+            Header { position: Position::new(index, 0), term: Term(entry.id.term), ..header };
+        framing.push(&mut self.buffer, self.end, header, &begin);
+        if let Some(ops) = entry.ops() {
+            let mut rest = &ops.bytes()[..];
+            while let Some(header) = Header::parse(rest) {
                 let position = Position::new(index, header.position.offset());
                 let header = Header { flush: self.end as u32, position, ..header };
                 let (frame, next) = rest.split_at(header.frame_bytes());
@@ -322,7 +330,7 @@ impl Writer {
             tracing::error!(%error, "no disk space to write a Raft vote");
             return done(Err(error));
         }
-        self.push_frame(Kind::Vote, shard, Position::ZERO, Term(0), &frame);
+        self.push_frame(Kind::Vote, shard, &frame);
         self.staged.push(Staged::Vote { shard, vote, done });
     }
 
@@ -398,20 +406,19 @@ impl Writer {
         self.roll(0)
     }
 
-    fn carried_state(&self, segment: u64) -> Vec<(ShardId, Vec<u8>, Mark<()>)> {
+    fn carried_state(&self, segment: u64) -> Vec<(ShardId, Vec<u8>, Mark)> {
         let of = |group: &Arc<crate::log::state::group_state::Group>| {
-            let mark = group.replica().carry(segment)?;
-            let frame = encode_carried(&mark.payload);
-            Some((group.shard, frame, mark.done()))
+            let (carried, mark) = group.replica().carry(segment)?;
+            Some((group.shard, encode_carried(&carried), mark))
         };
         self.shared.groups.iter().filter_map(of).collect()
     }
 
-    fn stage_carried(&mut self, carried: Vec<(ShardId, Vec<u8>, Mark<()>)>) {
+    fn stage_carried(&mut self, carried: Vec<(ShardId, Vec<u8>, Mark)>) {
         for (shard, frame, mark) in carried {
             self.shared.group(shard).replica().stage(&mark);
             self.supersedes_state = true;
-            self.push_frame(Kind::Group, shard, Position::ZERO, Term(0), &frame);
+            self.push_frame(Kind::Group, shard, &frame);
             self.staged.push(Staged::Marked { shard, marked: mark.marked });
         }
     }
@@ -426,8 +433,8 @@ impl Writer {
                 continue;
             }
             let mut replica = group.replica();
-            let Some(mark) = replica.mark(self.active.id) else { continue };
-            let frame = encode_applied(&mark.payload);
+            let Some((applied, mark)) = replica.mark(self.active.id) else { continue };
+            let frame = encode_applied(&applied);
             if !self.has_space(self.stored(&frame)) {
                 group.unmarked.store(true, Ordering::Release);
                 all = false;
@@ -435,8 +442,8 @@ impl Writer {
             }
             replica.stage(&mark);
             drop(replica);
-            self.supersedes_state |= mark.payload.membership.is_some();
-            self.push_frame(Kind::Applied, group.shard, Position::ZERO, Term(0), &frame);
+            self.supersedes_state |= applied.membership.is_some();
+            self.push_frame(Kind::Applied, group.shard, &frame);
             self.staged.push(Staged::Marked { shard: group.shard, marked: mark.marked });
         }
         all
@@ -463,14 +470,7 @@ impl Writer {
         self.shared
             .sync_latency
             .commit_finished(|| self.shared.queued_bytes.load(Ordering::Relaxed) > 0);
-        for what in staged.drain(..) {
-            match what {
-                Staged::Entries { done: Some(done), .. }
-                | Staged::Vote { done, .. }
-                | Staged::Callback(done) => done(Ok(())),
-                Staged::Entries { .. } | Staged::Marked { .. } => {}
-            }
-        }
+        staged.drain(..).filter_map(Staged::into_callback).for_each(|done| done(Ok(())));
         self.staged = staged;
     }
 
@@ -524,15 +524,8 @@ impl Writer {
         let cause = format!("{}: {error}", self.active.path.display());
         self.shared.stop(State::Failed(cause.clone()));
         self.buffer.clear();
-        for staged in std::mem::take(&mut self.staged) {
-            match staged {
-                Staged::Entries { done: Some(done), .. }
-                | Staged::Vote { done, .. }
-                | Staged::Callback(done) => {
-                    done(Err(JournalError::FailedUnderWay { cause: cause.clone() }));
-                }
-                Staged::Entries { .. } | Staged::Marked { .. } => {}
-            }
+        for done in std::mem::take(&mut self.staged).into_iter().filter_map(Staged::into_callback) {
+            done(Err(JournalError::FailedUnderWay { cause: cause.clone() }));
         }
         self.reject_all(&JournalError::Failed { cause: cause.clone() });
         self.shared.wake_all();
@@ -551,20 +544,8 @@ impl Writer {
     }
 
     fn reject(&mut self, task: Task, error: &JournalError) {
-        match task {
-            Task::Append { bytes, done, .. } => {
-                self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-                done(Err(error.clone()));
-            }
-            Task::Vote { done, .. } | Task::Mark(done) => done(Err(error.clone())),
-            Task::Roll(done)
-            | Task::Install(_, done)
-            | Task::CarryOver(_, done)
-            | Task::RewriteUnapplied(_, done) => {
-                drop(done.send(Err(error.clone())));
-            }
-            Task::Close | Task::Stop => self.closed = true,
-        }
+        self.closed |= matches!(task, Task::Close | Task::Stop);
+        self.shared.reject(task, error.clone());
     }
 
     /// Ends the segment and starts the next one, with space for the carried-over state plus `bytes`
@@ -624,10 +605,7 @@ impl Writer {
     /// corruption from a torn tail.
     fn mark_end(&mut self) -> io::Result<()> {
         self.mark_at = None;
-        if planted!(LeftoverTail) {
-            return Ok(());
-        }
-        if self.end + HEADER_BYTES as u64 > self.active.capacity {
+        if planted!(LeftoverTail) || self.end + HEADER_BYTES as u64 > self.active.capacity {
             return Ok(());
         }
         self.control_frame(Kind::Mark);
@@ -637,39 +615,31 @@ impl Writer {
     }
 
     fn control_frame(&mut self, kind: Kind) {
-        self.push_frame(kind, ShardId(0), Position::ZERO, Term(0), &[0; HEADER_BYTES]);
+        self.push_frame(kind, ShardId(0), &[0; HEADER_BYTES]);
     }
 
     /// Appends `frame`, which starts with space for its header, to the buffer and stamps it for its
     /// offset.
-    fn push_frame(
-        &mut self,
-        kind: Kind,
-        shard: ShardId,
-        position: Position,
-        term: Term,
-        frame: &[u8],
-    ) {
-        let len = (frame.len() - HEADER_BYTES) as u32;
-        let header = Header { len, flush: self.end as u32, kind, shard, position, term };
+    fn push_frame(&mut self, kind: Kind, shard: ShardId, frame: &[u8]) {
+        let header = self.header(kind, shard, frame);
         self.active.framing().push(&mut self.buffer, self.end, header, frame);
+    }
+
+    /// Returns the header of a frame in the current group commit.
+    fn header(&self, kind: Kind, shard: ShardId, frame: &[u8]) -> Header {
+        Header { flush: self.end as u32, shard, ..Header::new(kind, frame.len() - HEADER_BYTES) }
     }
 
     fn write_buffer(&mut self) -> io::Result<()> {
         self.active.file.write_at(self.end, &self.buffer)?;
         let began = Instant::now();
-        self.sync()?;
+        if !planted!(AckBeforeFsync) {
+            self.active.file.sync_data()?;
+        }
         self.shared.fsyncs.record(began.elapsed());
         self.end += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        if planted!(AckBeforeFsync) {
-            return Ok(());
-        }
-        self.active.file.sync_data()
     }
 }
 
