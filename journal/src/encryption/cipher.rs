@@ -63,8 +63,10 @@ impl DataKey {
     pub fn seal(&self, context: &[u8], message: &mut [u8]) {
         let (text, trailer) = message.split_at_mut(message.len() - TRAILER_BYTES);
         let count = self.used.fetch_add(1, Ordering::Relaxed);
-        let number = self.first_nonce.wrapping_add(count.into()).to_le_bytes();
-        let nonce: [u8; NONCE_LEN] = std::array::from_fn(|at| number[at]);
+        let mut nonce = [0; NONCE_LEN];
+        nonce.copy_from_slice(
+            &self.first_nonce.wrapping_add(count.into()).to_le_bytes()[..NONCE_LEN],
+        );
         trailer[..NONCE_LEN].copy_from_slice(&nonce);
         let nonce = Nonce::assume_unique_for_key(nonce);
         let tag = self.key.seal_in_place_separate_tag(nonce, Aad::from(context), text);

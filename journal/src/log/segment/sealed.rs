@@ -245,9 +245,8 @@ impl Sealed {
             let rows = self.page(guess, access)?;
             let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else {
                 let offset = self.trailer.directory + guess * PAGE_BYTES as u64;
-                return Err(
-                    JournalError::corrupt(&self.path, offset, "empty directory page").into()
-                );
+                let error = JournalError::corrupt(&self.path, offset, "empty directory page");
+                return Err(error.into());
             };
             if *last < hash {
                 low = guess + 1;

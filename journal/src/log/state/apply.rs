@@ -593,8 +593,8 @@ pub(crate) fn reindex(
 
 /// Returns a request to read the head of an entity that is named in the entry at `index`.
 fn need_head(name: Name<'_>, deletions: bool, index: u64) -> Pause {
-    name.to_id()
-        .map_or_else(|| malformed(index), |entity| Pause::Needs(Need::Head { entity, deletions }))
+    let Some(entity) = name.to_id() else { return malformed(index) };
+    Pause::Needs(Need::Head { entity, deletions })
 }
 
 /// Returns the last position of an entry.

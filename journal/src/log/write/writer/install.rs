@@ -37,9 +37,10 @@ impl Writer {
     pub(super) fn install(&mut self, staged: StagedCheckpoint, done: Reply) {
         self.commit();
         let (cut, membership, base) = (staged.cut, staged.membership.clone(), staged.base);
-        let kept = self
-            .prepare(&staged)
-            .and_then(|(kept, space)| self.replace(staged, space).map(|()| kept));
+        let kept = self.prepare(&staged).and_then(|(kept, free_space)| {
+            self.replace(staged, free_space)?;
+            Ok(kept)
+        });
         let kept = match kept {
             Ok(kept) => kept,
             Err(error) => return drop(done.send(Err(error))),
