@@ -1,33 +1,15 @@
 //! `admin`: the throughput that remains while the admin server is scraped and polled.
 
-use std::{
-    net::SocketAddr,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
-
-use duractor::Node;
-use duractor_admin::Admin;
-use duractor_testkit::Rng;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    task::JoinSet,
-    time::{Instant, sleep_until, timeout},
 };
 
 use crate::{
-    cli,
     entity::{self, Note},
     in_process,
     load::payload,
-    report::Row,
-    run::{Failure, Run},
-    system,
+    prelude::*,
 };
 
 const TOKEN: &str = "the-benchmark-token";
@@ -62,7 +44,7 @@ impl Work {
     }
 }
 
-pub(crate) async fn run(run: &Run, args: &cli::Admin) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &cli::Admin) -> Result {
     let (dir, before) = (run.new_dir()?, run.probe(args.event_bytes).await?);
     let (nodes, servers) = start(&dir, args).await?;
     let time = Duration::from_secs_f64(args.window_seconds * (2 * args.pairs + 1) as f64);
@@ -91,7 +73,7 @@ pub(crate) async fn run(run: &Run, args: &cli::Admin) -> Result<(), Failure> {
 }
 
 /// Starts the nodes, each with an admin server, and waits until no shard is moving.
-async fn start(dir: &Path, args: &cli::Admin) -> Result<(Vec<Node>, Vec<SocketAddr>), Failure> {
+async fn start(dir: &Path, args: &cli::Admin) -> Result<(Vec<Node>, Vec<SocketAddr>)> {
     let (configs, mut admins, mut servers) =
         (in_process::configs(dir, args.nodes)?, vec![], vec![]);
     for mut config in configs.iter().cloned() {
@@ -106,14 +88,10 @@ async fn start(dir: &Path, args: &cli::Admin) -> Result<(Vec<Node>, Vec<SocketAd
 }
 
 /// Runs the load, and returns the quiet and the watched window of each pair.
-async fn measure(
-    node: &Node,
-    servers: &[SocketAddr],
-    args: &cli::Admin,
-) -> Result<Vec<[Work; 2]>, Failure> {
+async fn measure(node: &Node, servers: &[SocketAddr], args: &cli::Admin) -> Result<Vec<[Work; 2]>> {
     let entities = entity::activate(node, args.entities).await?;
     let (done, data) = (Arc::new(AtomicU64::new(0)), payload(args.event_bytes));
-    let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
+    let mut callers: JoinSet<Result> = JoinSet::new();
     for caller in 0..args.callers {
         let (entities, done, data) = (entities.clone(), done.clone(), data.clone());
         callers.spawn(async move {
@@ -144,11 +122,7 @@ async fn measure(
 }
 
 /// Measures one window, in which each server is scraped and the first is polled like a dashboard.
-async fn window(
-    done: &AtomicU64,
-    servers: &[SocketAddr],
-    length: Duration,
-) -> Result<Work, Failure> {
+async fn window(done: &AtomicU64, servers: &[SocketAddr], length: Duration) -> Result<Work> {
     let (began, commands, cpu) = (Instant::now(), done.load(Relaxed), system::cpu_seconds()?);
     for second in 0..length.as_secs_f64().ceil() as u64 {
         sleep_until(began + Duration::from_secs(second)).await;
@@ -166,7 +140,7 @@ async fn window(
     })
 }
 
-async fn get(server: SocketAddr, path: &str) -> Result<(), Failure> {
+async fn get(server: SocketAddr, path: &str) -> Result {
     let (mut stream, mut response) = (TcpStream::connect(server).await?, Vec::new());
     let headers = format!("host: {server}\r\nauthorization: Bearer {TOKEN}\r\nconnection: close");
     stream.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await?;

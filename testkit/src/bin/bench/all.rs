@@ -5,7 +5,7 @@ use clap::Parser;
 use crate::{
     cli::{All, Cli},
     perform,
-    run::{Failure, Run},
+    prelude::*,
 };
 
 /// The command line of each benchmark.
@@ -55,7 +55,7 @@ const QUICK: &[&str] = &[
     "project --parts delay,query,memory --events 20000 --entities 100 --seconds 0.5",
 ];
 
-pub(crate) async fn run(run: &Run, args: &All) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &All) -> Result {
     for line in if args.quick { QUICK } else { FULL } {
         let words = std::iter::once("bench").chain(line.split(' '));
         // The lists do not include `all`, so this recursion ends.

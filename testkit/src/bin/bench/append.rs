@@ -1,34 +1,18 @@
 //! `append`: durable writes.
 
-use std::{path::Path, sync::Arc, time::Duration};
-
-use duractor::{
-    EntityRef, Node,
-    config::{Config, LogCompression},
-    encryption::{Keyring, MasterKey},
-};
-use duractor_journal::{EntityId, Env, Journal, JournalError, LogJournal, Seq};
-use duractor_testkit::Rng;
-use serde::{Deserialize, Serialize};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep_until},
-};
+use duractor::config::LogCompression;
+use duractor_journal::Journal;
 
 use crate::{
-    cli::{Append, Target},
+    cli::Target,
     entity::{self, Count, Note, Notes},
-    latency::{Latency, Summary},
     load::{self, Events, Log},
-    report::Row,
-    run::{Failure, Run},
-    system,
-    tool::finish,
+    prelude::*,
 };
 
 const DEFAULT_ENTITIES: usize = 1000;
 
-pub(crate) async fn run(run: &Run, args: &Append) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Append) -> Result {
     for &writers in &args.writers {
         let dir = run.new_dir()?;
         let before = run.probe(args.event_bytes).await?;
@@ -104,10 +88,10 @@ impl Measured {
 
 /// Waits for all tasks and returns the measurements.
 pub(crate) async fn join(
-    tasks: JoinSet<Result<(), Failure>>,
+    tasks: JoinSet<Result>,
     window: Window,
     latency: &Latency,
-) -> Result<Measured, Failure> {
+) -> Result<Measured> {
     let cpu = async {
         sleep_until(window.start).await;
         let before = system::cpu_seconds()?;
@@ -119,7 +103,7 @@ pub(crate) async fn join(
 }
 
 /// Returns the default settings for a node in `dir`, with the chosen encryption and compression.
-fn storage(dir: &Path, args: &Append) -> Result<Config, Failure> {
+fn storage(dir: &Path, args: &Append) -> Result<Config> {
     let (mut config, env) = (Config::default(), Env::production());
     config.node.data_dir = dir.to_owned();
     config.log_compression = if args.compress { LogCompression::Lz4 } else { LogCompression::None };
@@ -129,7 +113,7 @@ fn storage(dir: &Path, args: &Append) -> Result<Config, Failure> {
     Ok(config)
 }
 
-async fn journal(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Measured), Failure> {
+async fn journal(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Measured)> {
     let load = Load::new(args, writers)?;
     let config = storage(dir, args)?.log_config();
     let log = Log::claim(LogJournal::open(config, Env::production()).await?).await?;
@@ -149,7 +133,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn new(args: &Append, writers: usize) -> Result<Self, Failure> {
+    pub(crate) fn new(args: &Append, writers: usize) -> Result<Self> {
         let entities = args.entities.unwrap_or(writers);
         if entities < writers {
             return Err("each journal writer needs its own entity; increase --entities".into());
@@ -159,7 +143,7 @@ impl Load {
     }
 
     /// Appends for the configured time. The log must have no events of these entities yet.
-    pub(crate) async fn run(&self, log: &Log) -> Result<Measured, Failure> {
+    pub(crate) async fn run(&self, log: &Log) -> Result<Measured> {
         let mut owned = vec![Vec::new(); self.writers];
         for (i, entity) in load::entities("bench", self.entities)?.into_iter().enumerate() {
             owned[i % self.writers].push((entity, Seq::ZERO));
@@ -184,7 +168,7 @@ pub(crate) async fn write(
     mut entities: Vec<(EntityId, Seq)>,
     events: &Events,
     should_continue: impl Fn(Instant) -> bool,
-) -> Result<(), Failure> {
+) -> Result {
     loop {
         for (entity, seq) in &mut entities {
             let began = Instant::now();
@@ -205,7 +189,7 @@ pub(crate) async fn write(
     }
 }
 
-async fn entities(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Measured), Failure> {
+async fn entities(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Measured)> {
     let count = args.entities.unwrap_or(DEFAULT_ENTITIES);
     let node = Node::builder(dir).storage(&storage(dir, args)?);
     let node = node.register(Notes::for_callers(writers)).start().await?;
@@ -223,10 +207,10 @@ pub(crate) async fn call(
     callers: usize,
     seconds: f64,
     note: Option<Note>,
-) -> Result<Measured, Failure> {
+) -> Result<Measured> {
     let latency = Arc::new(Latency::new()?);
     let window = Window::new(seconds);
-    let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
+    let mut tasks: JoinSet<Result> = JoinSet::new();
     for task in 0..callers {
         let (entities, latency, note) = (entities.clone(), latency.clone(), note.clone());
         tasks.spawn(async move {

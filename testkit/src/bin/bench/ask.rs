@@ -1,17 +1,10 @@
 //! `ask`: commands to entities, and their replies.
 
-use std::time::Duration;
-
-use duractor::{EntitySettings, Node};
-use serde::{Deserialize, Serialize};
-
 use crate::{
     append::{Measured, call},
-    cli::Ask,
     entity::{self, Note},
     load::payload,
-    report::Row,
-    run::{Failure, Run},
+    prelude::*,
 };
 
 /// Callers that each send one command at a time.
@@ -26,14 +19,14 @@ pub(crate) struct Load {
 
 impl Load {
     /// Activates all entities, then sends commands for the configured time.
-    pub(crate) async fn run(&self, node: &Node) -> Result<Measured, Failure> {
+    pub(crate) async fn run(&self, node: &Node) -> Result<Measured> {
         let entities = entity::activate(node, self.entities).await?;
         let note = self.bytes.map(|bytes| Note { data: payload(bytes), times: 1 });
         call(&entities, self.callers, self.seconds, note).await
     }
 }
 
-pub(crate) async fn run(run: &Run, args: &Ask) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Ask) -> Result {
     for &callers in &args.callers {
         let dir = run.new_dir()?;
         let before = run.probe(0).await?;

@@ -1,29 +1,15 @@
 //! `backup`: the throughput that remains with archiving or encryption, and the speed of a restore.
 
-use std::{path::Path, sync::Arc, time::Duration};
-
-use bytes::Bytes;
-use duractor::{
-    EntityRef, EntitySettings, Env, Node,
-    config::BackupSection,
-    encryption::{Keyring, MasterKey},
-};
+use duractor::{Env, config::BackupSection};
 use duractor_backup::{Backup, Location, Target};
-use duractor_journal::{Journal, NewEvent, Seq};
-use duractor_testkit::Rng;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::{task::JoinSet, time::Instant};
+use duractor_journal::Journal;
 
 use crate::{
     append::Load,
-    cli,
     entity::{self, Note, Notes},
     in_process,
-    latency::Latency,
     load::{self, Events, Log},
-    report::Row,
-    run::{Failure, Run, measure_in_child},
-    system,
+    prelude::*,
 };
 
 const SETUPS: [&str; 3] = ["plain", "archived", "encrypted"];
@@ -46,12 +32,12 @@ impl Payloads {
     }
 }
 
-fn location(dir: &Path) -> Result<Location, Failure> {
+fn location(dir: &Path) -> Result<Location> {
     let url = format!("file://{}", std::path::absolute(dir.join("backups"))?.display());
     Ok(Location::open(&url, None, Env::production())?)
 }
 
-pub(crate) async fn run(run: &Run, args: &cli::Backup) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &cli::Backup) -> Result {
     let bytes = args.event_bytes;
     let payloads = Payloads { pool: load::payload(POOL_BYTES + bytes), bytes };
     compare_setups(run, args, &payloads).await?;
@@ -73,7 +59,7 @@ struct Setup {
 }
 
 impl Setup {
-    async fn start(name: &str, dir: &Path, args: &cli::Backup) -> Result<Self, Failure> {
+    async fn start(name: &str, dir: &Path, args: &cli::Backup) -> Result<Self> {
         let (mut configs, env) = (in_process::configs(dir, args.nodes)?, Env::production());
         for config in configs.iter_mut().filter(|_| name == "encrypted") {
             config.encryption.set_keyring(Keyring::new(MasterKey::generate(&env)?, &env)?);
@@ -87,7 +73,7 @@ impl Setup {
         setup.flush().await.map(|()| setup)
     }
 
-    async fn flush(&self) -> Result<(), Failure> {
+    async fn flush(&self) -> Result {
         if let Some(backup) = self.backups.first() {
             backup.flush().await?;
         }
@@ -95,11 +81,11 @@ impl Setup {
     }
 
     /// Runs the load for one window, which lasts until its last event is archived.
-    async fn window(&mut self, args: &cli::Backup, payloads: &Payloads) -> Result<(), Failure> {
+    async fn window(&mut self, args: &cli::Backup, payloads: &Payloads) -> Result {
         let (began, cpu, before) =
             (Instant::now(), system::cpu_seconds()?, self.latency.total().count);
         let end = began + Duration::from_secs_f64(args.window_seconds);
-        let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
+        let mut callers: JoinSet<Result> = JoinSet::new();
         for caller in 0..args.callers {
             let (entities, latency) = (self.entities.clone(), self.latency.clone());
             let (mut rng, payloads) = (Rng::new(before + caller as u64), payloads.clone());
@@ -127,7 +113,7 @@ impl Setup {
     }
 }
 
-async fn compare_setups(run: &Run, args: &cli::Backup, payloads: &Payloads) -> Result<(), Failure> {
+async fn compare_setups(run: &Run, args: &cli::Backup, payloads: &Payloads) -> Result {
     let (dir, before) = (run.new_dir()?, run.probe(args.event_bytes).await?);
     let mut setups = Vec::new();
     for name in SETUPS {
@@ -168,12 +154,7 @@ async fn compare_setups(run: &Run, args: &cli::Backup, payloads: &Payloads) -> R
     Ok(std::fs::remove_dir_all(&dir)?)
 }
 
-async fn restore(
-    run: &Run,
-    args: &cli::Backup,
-    events: usize,
-    payloads: &Payloads,
-) -> Result<(), Failure> {
+async fn restore(run: &Run, args: &cli::Backup, events: usize, payloads: &Payloads) -> Result {
     let (dir, before) = (run.new_dir()?, run.probe(args.event_bytes).await?);
     let bar = run.progress(&format!("restore, {events} events"), None);
     let (source, ids) = (dir.join("source"), load::entities("bench", WRITERS)?);
@@ -227,7 +208,7 @@ async fn restore(
 }
 
 /// Restores the backup, and prints the seconds taken and the peak resident memory in bytes.
-pub(crate) async fn child(dir: &Path) -> Result<(), Failure> {
+pub(crate) async fn child(dir: &Path) -> Result {
     let began = Instant::now();
     location(dir)?.restore(Target::Latest).run(dir.join("restored")).await?;
     println!("{} {}", began.elapsed().as_secs_f64(), system::peak_rss_bytes()?);

@@ -2,12 +2,10 @@
 
 use std::fs;
 
-use serde_json::Value;
-
 use crate::{
     cli::Chart,
     draw::{Series, Text, bars, lines},
-    run::Failure,
+    prelude::*,
 };
 
 /// The definition of one chart.
@@ -128,7 +126,7 @@ struct Results {
 }
 
 /// Draws every chart for which there are results.
-pub(crate) fn run(args: &Chart) -> Result<(), Failure> {
+pub(crate) fn run(args: &Chart) -> Result {
     let mut runs = vec![Results::default()];
     for file in &args.files {
         let text =
@@ -155,19 +153,14 @@ pub(crate) fn run(args: &Chart) -> Result<(), Failure> {
 
 fn notes(row: &Value) -> Vec<String> {
     let text = |field: &str| row[field].as_str().unwrap_or_default().to_owned();
-    let machine = format!(
-        "{} × {}, {} GiB, {}",
-        row["cores"],
-        text("cpu"),
-        row["memory_gib"],
-        text("system")
-    );
+    let [cpu, system] = ["cpu", "system"].map(text);
+    let machine = format!("{} × {cpu}, {} GiB, {system}", row["cores"], row["memory_gib"]);
     vec![machine, format!("bench {}", text("command"))]
 }
 
 impl Picture {
     /// Renders the chart, or returns `None` if there are no results for it.
-    fn draw(&self, runs: &[Results]) -> Result<Option<String>, Failure> {
+    fn draw(&self, runs: &[Results]) -> Result<Option<String>> {
         let (mut notes, mut series) = (Vec::<String>::new(), Vec::new());
         for run in runs {
             let rows: Vec<_> = run.rows.iter().filter(|row| row["bench"] == self.bench).collect();

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use plotters::prelude::*;
 
-use crate::run::Failure;
+use crate::tool::Failure;
 
 const WIDTH: u32 = 860;
 const BACKGROUND: RGBColor = RGBColor(250, 250, 248);

@@ -1,18 +1,11 @@
 //! The entity used by the benchmarks, and a node that hosts it.
 
-use std::{path::Path, sync::Arc};
-
-use bytes::Bytes;
-use duractor::{
-    Command, Context, Effect, EntityRef, EntitySettings, Event, EventSourced, Handle, Node, Persist,
-};
-use duractor_journal::NewEvent;
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use serde::{Deserialize, Serialize};
+use duractor::{Command, Context, Effect, Event, Handle, Persist};
+use futures_util::Stream;
 
 use crate::{
     load::{Events, payload},
-    run::Failure,
+    prelude::*,
 };
 
 /// The event that `Note` persists.
@@ -81,7 +74,7 @@ impl Handle<Count> for Notes {
 }
 
 /// Starts a node in `dir`.
-pub(crate) async fn start(dir: &Path, settings: EntitySettings) -> Result<Node, Failure> {
+pub(crate) async fn start(dir: &Path, settings: EntitySettings) -> Result<Node> {
     Ok(Node::builder(dir).register(Notes { settings }).start().await?)
 }
 
@@ -91,21 +84,21 @@ pub(crate) fn log_dir(dir: &Path) -> std::path::PathBuf {
 }
 
 /// Returns the entity's events, encoded as the node would append them.
-pub(crate) fn events(bytes: usize, batch: usize) -> Result<Events, Failure> {
+pub(crate) fn events(bytes: usize, batch: usize) -> Result<Events> {
     let noted = Noted { data: payload(bytes) };
     let schema = noted.schema();
     Ok(Events { event: NewEvent::new(schema.name, schema.version, noted.encode()?), batch })
 }
 
 /// Returns references to entities `0..n`.
-pub(crate) fn references(node: &Node, n: usize) -> Result<Arc<[EntityRef<Notes>]>, Failure> {
+pub(crate) fn references(node: &Node, n: usize) -> Result<Arc<[EntityRef<Notes>]>> {
     (0..n).map(|i| Ok(node.entity::<Notes>(&i.to_string())?)).collect()
 }
 
 /// Activates entities `0..n`, and returns references to them.
-pub(crate) async fn activate(node: &Node, n: usize) -> Result<Arc<[EntityRef<Notes>]>, Failure> {
+pub(crate) async fn activate(node: &Node, n: usize) -> Result<Arc<[EntityRef<Notes>]>> {
     let entities = references(node, n)?;
-    counts(entities.iter().cloned(), 256).try_for_each(|_| std::future::ready(Ok(()))).await?;
+    counts(entities.iter().cloned(), 256).map_ok(drop).try_collect::<()>().await?;
     Ok(entities)
 }
 
@@ -115,25 +108,22 @@ pub(crate) async fn ask_each(
     callers: usize,
     expected: u64,
     on_reply: impl Fn(),
-) -> Result<(), Failure> {
-    counts(entities, callers)
-        .try_for_each(|count| {
-            on_reply();
-            let checked = if count == expected {
-                Ok(())
-            } else {
-                Err(format!("an entity has {count} events instead of {expected}").into())
-            };
-            std::future::ready(checked)
-        })
-        .await
+) -> Result {
+    let mut counts = counts(entities, callers);
+    while let Some(count) = counts.try_next().await? {
+        on_reply();
+        if count != expected {
+            return Err(format!("an entity has {count} events instead of {expected}").into());
+        }
+    }
+    Ok(())
 }
 
 /// Returns each entity's count, in the order in which the replies arrive.
 fn counts(
     entities: impl Iterator<Item = EntityRef<Notes>>,
     callers: usize,
-) -> impl Stream<Item = Result<u64, Failure>> {
+) -> impl Stream<Item = Result<u64>> + Unpin {
     stream::iter(entities)
         .map(|entity| tokio::spawn(async move { entity.ask(Count).await }))
         .buffer_unordered(callers)

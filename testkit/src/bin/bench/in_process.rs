@@ -1,20 +1,13 @@
 //! Standalone nodes and clusters that run in the benchmark's own process.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::collections::BTreeSet;
 
-use duractor::{
-    Node,
-    config::{Config, Loader},
-    link::dev::free_addresses,
-};
-use tokio::time::{Instant, sleep};
-
-use crate::{entity::Notes, run::Failure};
+use crate::{entity::Notes, prelude::*};
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the configurations of `count` nodes, which connect without TLS.
-pub(crate) fn configs(dir: &Path, count: u32) -> Result<Vec<Config>, Failure> {
+pub(crate) fn configs(dir: &Path, count: u32) -> Result<Vec<Config>> {
     let addresses = free_addresses(count as usize)?;
     let config = |(number, address): (u32, _)| {
         let data = dir.join(format!("node{number}")).display().to_string();
@@ -33,7 +26,7 @@ pub(crate) fn configs(dir: &Path, count: u32) -> Result<Vec<Config>, Failure> {
 }
 
 /// Starts the nodes, and waits until no shard is moving.
-pub(crate) async fn start(configs: &[Config], callers: usize) -> Result<Vec<Node>, Failure> {
+pub(crate) async fn start(configs: &[Config], callers: usize) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for config in configs {
         let builder = match configs.len() {

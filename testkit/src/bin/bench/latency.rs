@@ -1,7 +1,7 @@
 //! Latency recording from many concurrent tasks.
 
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -27,16 +27,15 @@ impl Latency {
     /// Records one call by the given task.
     pub(crate) fn record(&self, task: usize, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(LONGEST).clamp(1, LONGEST);
-        let part = &self.parts[task % PARTS];
-        part.lock().unwrap_or_else(PoisonError::into_inner).saturating_record(nanos);
+        lock(&self.parts[task % PARTS]).saturating_record(nanos);
     }
 
     /// Merges all stripes into a summary.
     pub(crate) fn total(&self) -> Summary {
-        let mut all = self.parts[0].lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut all = lock(&self.parts[0]).clone();
         for part in &self.parts[1..] {
             // All stripes have the same bounds, so merging cannot fail.
-            let _ = all.add(&*part.lock().unwrap_or_else(PoisonError::into_inner));
+            let _ = all.add(&*lock(part));
         }
         let micros = |quantile| all.value_at_quantile(quantile) as f64 / 1000.0;
         Summary { count: all.len(), p50_us: micros(0.5), p99_us: micros(0.99) }
@@ -49,4 +48,9 @@ pub(crate) struct Summary {
     pub count: u64,
     pub p50_us: f64,
     pub p99_us: f64,
+}
+
+/// Locks a mutex, even a poisoned one.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

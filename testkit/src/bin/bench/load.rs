@@ -1,17 +1,8 @@
 //! Opening a log in a directory and filling it.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use duractor_journal::{Journal, Term};
 
-use bytes::Bytes;
-use duractor_journal::{
-    AppendBatch, EntityId, Env, Journal, JournalError, LogConfig, LogJournal, NewEvent, Seq,
-    ShardId, Term, Timestamp,
-};
-use duractor_testkit::Rng;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::time::{Instant, sleep};
-
-use crate::run::{Failure, Run};
+use crate::prelude::*;
 
 /// Maximum uncommitted bytes while filling a log.
 const FILL_BYTES: usize = 16 << 20;
@@ -29,12 +20,12 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) async fn open(dir: &Path) -> Result<Self, Failure> {
+    pub(crate) async fn open(dir: &Path) -> Result<Self> {
         Self::claim(LogJournal::open(LogConfig::new(dir), Env::production()).await?).await
     }
 
     /// Claims all shards of an open log. This process must lead all of them.
-    pub(crate) async fn claim(journal: Arc<LogJournal>) -> Result<Self, Failure> {
+    pub(crate) async fn claim(journal: Arc<LogJournal>) -> Result<Self> {
         let mut epochs = Vec::new();
         for shard in 0..journal.shards() {
             epochs.push(claim(&journal, ShardId(shard)).await?);
@@ -89,19 +80,20 @@ pub(crate) fn payload(bytes: usize) -> Bytes {
 }
 
 /// Returns the ids of entities `0..n` of a kind.
-pub(crate) fn entities(kind: &str, n: usize) -> Result<Vec<EntityId>, Failure> {
+pub(crate) fn entities(kind: &str, n: usize) -> Result<Vec<EntityId>> {
     (0..n).map(|i| Ok(EntityId::new(kind, &i.to_string())?)).collect()
 }
 
-/// Appends `per_entity` events to each entity, one batch at a time in round-robin order, then waits
-/// for background maintenance to finish.
+/// Creates a log in `dir`, and appends `per_entity` events to each entity, one batch at a time in
+/// round-robin order. Closes the log once background maintenance has finished.
 pub(crate) async fn fill(
     run: &Run,
-    log: &Log,
+    dir: &Path,
     entities: &[EntityId],
     per_entity: usize,
     events: &Events,
-) -> Result<(), Failure> {
+) -> Result {
+    let log = &Log::open(dir).await?;
     let rounds = per_entity.div_ceil(events.batch);
     let bar = run.progress("filling the log", Some((rounds * entities.len()) as u64));
     let batch_bytes = (events.event.payload.len() + 64) * events.batch;
@@ -112,27 +104,18 @@ pub(crate) async fn fill(
         let events = Events { batch, ..events.clone() };
         entities.iter().map(move |entity| log.batch(entity, Seq(first as u64), &events))
     });
-    stream::iter(batches)
-        .map(|batch| log.journal.append(batch))
-        .buffered(at_once)
-        .try_for_each(|_| {
-            bar.inc(1);
-            std::future::ready(Ok(()))
-        })
-        .await?;
+    let appends = stream::iter(batches).map(|batch| log.journal.append(batch)).buffered(at_once);
+    appends.map_ok(|_| bar.inc(1)).try_collect::<()>().await?;
     bar.finish_and_clear();
-    let bar = run.progress("waiting for the log to settle", None);
-    settle(log).await;
-    bar.finish_and_clear();
+    run.busy("waiting for the log to settle", settle(log)).await;
+    log.journal.shutdown().await;
     Ok(())
 }
 
 /// Seals all segments of the closed log in `dir`, and merges its files.
-pub(crate) async fn maintain(run: &Run, dir: &Path) -> Result<(), Failure> {
+pub(crate) async fn maintain(run: &Run, dir: &Path) -> Result {
     let log = Log::open(dir).await?;
-    let bar = run.progress("maintenance", None);
-    log.journal.maintain().await?;
-    bar.finish_and_clear();
+    run.busy("maintenance", log.journal.maintain()).await?;
     log.journal.shutdown().await;
     Ok(())
 }

@@ -11,6 +11,7 @@
 //! | `system` | resident memory, the page cache and file system types |
 //! | `probe` | the disk's raw rate of writes with fdatasync |
 //! | `run` | context shared by all benchmarks: directory, report, progress bars and probe |
+//! | `prelude` | the imports that most of the following modules need |
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
@@ -33,6 +34,7 @@ mod in_process;
 mod latency;
 mod load;
 mod open;
+mod prelude;
 mod probe;
 mod project;
 mod recover;
@@ -50,7 +52,8 @@ use std::{path::Path, process::ExitCode};
 use clap::Parser;
 
 use cli::{Benchmark, Child, Cli};
-use run::{Failure, Run};
+use run::Run;
+use tool::Failure;
 
 /// The allocator that docs/reference/performance.md recommends for services. With glibc's, a busy node spends
 /// a tenth of its time allocating.
@@ -121,14 +124,14 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
 
 async fn measure_as_child(child: &Child) -> Result<(), Failure> {
     match child {
-        Child::Spawn { folder: dir, entities } => spawn::child(dir, *entities).await,
-        Child::Primary { folder: dir, address, nodes, seconds } => {
-            standby::child(dir, *address, *nodes, *seconds).await
+        Child::Spawn { folder, entities } => spawn::child(folder, *entities).await,
+        Child::Primary { folder, address, nodes, seconds } => {
+            standby::child(folder, *address, *nodes, *seconds).await
         }
-        Child::Restore { folder: dir } => backup::child(dir).await,
-        Child::Project { folder: dir, events, entities, encrypt } => {
-            project::child(dir, (*events, *entities), *encrypt != 0).await
+        Child::Restore { folder } => backup::child(folder).await,
+        Child::Project { folder, events, entities, encrypt } => {
+            project::child(folder, (*events, *entities), *encrypt != 0).await
         }
-        Child::Open { folder: dir } => open::child(dir).await,
+        Child::Open { folder } => open::child(folder).await,
     }
 }

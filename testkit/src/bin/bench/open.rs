@@ -1,30 +1,22 @@
 //! `open`: startup time by log size.
 
-use std::path::Path;
-
-use duractor_journal::{Env, Journal, LogConfig, LogJournal};
-use tokio::time::Instant;
+use duractor_journal::Journal;
 
 use crate::{
     cli::Open,
-    load::{self, Events, Log},
-    report::Row,
-    run::{Failure, Run, blocking, measure_in_child},
-    system,
+    load::{self, Events},
+    prelude::*,
 };
 
 /// Events per append.
 const BATCH: usize = 100;
 
-pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Open) -> Result {
     for &events in &args.events {
         let dir = run.new_dir()?;
         let entities = load::entities("bench", events.div_ceil(args.stream_events))?;
-        let log = Log::open(&dir).await?;
         let batch = Events::new(args.event_bytes, BATCH.min(args.stream_events));
-        load::fill(run, &log, &entities, args.stream_events, &batch).await?;
-        log.journal.shutdown().await;
-        drop(log);
+        load::fill(run, &dir, &entities, args.stream_events, &batch).await?;
         for cold in [true, false] {
             let before = run.probe(args.event_bytes).await?;
             let (log_dir, whole) = (dir.clone(), args.drop_caches);
@@ -32,9 +24,8 @@ pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
                 true => Some(blocking(move || system::drop_cache(&log_dir, whole)).await??),
                 false => None,
             };
-            let bar = run.progress("open", None);
-            let [seconds, rss, disk] = measure_in_child("open", &dir, &[]).await?;
-            bar.finish_and_clear();
+            let [seconds, rss, disk] =
+                run.busy("open", measure_in_child("open", &dir, &[])).await?;
             let probe = before.and(run.probe(args.event_bytes).await?);
             let row = Row::new("open")
                 .with("events", entities.len() * args.stream_events)
@@ -54,7 +45,7 @@ pub(crate) async fn run(run: &Run, args: &Open) -> Result<(), Failure> {
 
 /// Opens the log and prints the seconds taken, the resident bytes afterwards and the bytes read
 /// from disk.
-pub(crate) async fn child(dir: &Path) -> Result<(), Failure> {
+pub(crate) async fn child(dir: &Path) -> Result {
     let disk = system::disk_read_bytes();
     let began = Instant::now();
     let journal = LogJournal::open(LogConfig::new(dir), Env::production()).await?;

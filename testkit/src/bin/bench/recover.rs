@@ -1,27 +1,18 @@
 //! `recover`: time from a node restart to the entities' first replies.
 
-use duractor::EntitySettings;
-use duractor_journal::Journal;
-use tokio::time::Instant;
-
 use crate::{
     cli::Recover,
     entity::{self, Notes},
-    load::{self, Log},
-    report::Row,
-    run::{Failure, Run},
-    system,
+    load,
+    prelude::*,
 };
 
-pub(crate) async fn run(run: &Run, args: &Recover) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Recover) -> Result {
     let dir = run.new_dir()?;
     let log_dir = entity::log_dir(&dir);
-    let log = Log::open(&log_dir).await?;
     let entities = load::entities("notes", args.entities)?;
     let events = entity::events(args.event_bytes, 1)?;
-    load::fill(run, &log, &entities, args.events, &events).await?;
-    log.journal.shutdown().await;
-    drop(log);
+    load::fill(run, &log_dir, &entities, args.events, &events).await?;
 
     for clustered in [false, true] {
         if clustered {

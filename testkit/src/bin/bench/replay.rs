@@ -1,27 +1,16 @@
 //! `replay`: read throughput of the journal.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
-
-use duractor_journal::{EntityId, Journal, ReplayRange};
-use duractor_testkit::Rng;
-use futures_util::{StreamExt, stream};
-use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use duractor_journal::{Journal, ReplayRange};
 
 use crate::{
-    cli::{Replay, Streams},
+    cli::Streams,
     load::{self, Events, Log},
+    prelude::*,
     probe::Probe,
-    report::Row,
-    run::{Failure, Run, blocking},
-    system,
     tool::shuffle,
 };
 
-pub(crate) async fn run(run: &Run, args: &Replay) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Replay) -> Result {
     for streams in kinds(args) {
         let dir = run.new_dir()?;
         measure(run, args, streams, &dir).await?;
@@ -52,20 +41,10 @@ pub(crate) fn describe(row: Row, args: &Replay, streams: Streams) -> Row {
         .with("stream_events", each)
 }
 
-async fn measure(run: &Run, args: &Replay, streams: Streams, dir: &Path) -> Result<(), Failure> {
+async fn measure(run: &Run, args: &Replay, streams: Streams, dir: &Path) -> Result {
     let (entities, each) = shape(args, streams);
-    let log = Log::open(dir).await?;
-    load::fill(
-        run,
-        &log,
-        &load::entities("bench", entities)?,
-        each,
-        &Events::new(args.event_bytes, 1),
-    )
-    .await?;
-
-    log.journal.shutdown().await;
-    drop(log);
+    let events = Events::new(args.event_bytes, 1);
+    load::fill(run, dir, &load::entities("bench", entities)?, each, &events).await?;
 
     for clustered in [false, true] {
         if clustered {
@@ -106,7 +85,7 @@ impl Pass {
     }
 
     /// Measures the pass on the log in `dir`. A hot pass is preceded by an uncounted one.
-    pub(crate) async fn run(&self, log: &Log, dir: PathBuf) -> Result<Read, Failure> {
+    pub(crate) async fn run(&self, log: &Log, dir: PathBuf) -> Result<Read> {
         let Self { entities, readers, limit, cold, drop_caches } = *self;
         let mut entities = load::entities("bench", entities)?;
         shuffle(&mut entities, &mut Rng::new(1));
@@ -143,7 +122,7 @@ pub(crate) struct Read {
 
 impl Read {
     /// Prints the result after the fields of `row`.
-    pub(crate) fn print(self, run: &Run, row: Row, probe: Probe) -> Result<(), Failure> {
+    pub(crate) fn print(self, run: &Run, row: Row, probe: Probe) -> Result {
         let rate = self.events as f64 / self.seconds;
         let row = row
             .with("cache", if self.cold_by.is_some() { "cold" } else { "hot" })
@@ -158,12 +137,7 @@ impl Read {
 
 /// Reads the entities' events until done or until `limit` has elapsed. Returns the number of events
 /// read.
-async fn read(
-    log: &Log,
-    entities: &[EntityId],
-    readers: usize,
-    limit: Duration,
-) -> Result<u64, Failure> {
+async fn read(log: &Log, entities: &[EntityId], readers: usize, limit: Duration) -> Result<u64> {
     let end = Instant::now() + limit;
     // Use one task per reader so that decoding runs on all cores.
     let per_reader = entities.len().div_ceil(readers);

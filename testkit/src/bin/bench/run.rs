@@ -3,7 +3,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -11,13 +11,12 @@ use duractor_journal::Env;
 use indicatif::ProgressBar;
 
 use crate::{
+    latency::lock,
     probe::Probe,
     report::{Report, Row},
     system,
-    tool::progress_bar,
+    tool::{Result, progress_bar},
 };
-
-pub(crate) use crate::tool::Failure;
 
 /// Approximate size of a frame excluding the event payload: header, entity id, numbers and event
 /// name.
@@ -44,7 +43,7 @@ impl Run {
     }
 
     /// Prints the machine description and the command line.
-    pub(crate) fn print_machine(&self) -> io::Result<()> {
+    pub(crate) fn print_machine(&self) -> io::Result {
         let command: Vec<_> = std::env::args().skip(1).collect();
         let row = system::machine()?.with("command", command.join(" "));
         lock(&self.report).print(&row)
@@ -60,26 +59,25 @@ impl Run {
     }
 
     /// Measures the disk's current raw rate for events of `event_bytes`.
-    pub(crate) async fn probe(&self, event_bytes: usize) -> Result<Probe, Failure> {
+    pub(crate) async fn probe(&self, event_bytes: usize) -> Result<Probe> {
         self.probes(event_bytes, 1).await
     }
 
     /// Measures the per-file raw rate with `files` files written concurrently.
-    pub(crate) async fn probes(&self, event_bytes: usize, files: u32) -> Result<Probe, Failure> {
-        let bar = self.progress("measuring the disk's raw rate", None);
+    pub(crate) async fn probes(&self, event_bytes: usize, files: u32) -> Result<Probe> {
         let time = self.probe_time;
         let probe = |file: u32| {
             let path = self.dir.join(format!("probe-{file}.raw"));
             blocking(move || Probe::measure(&path, event_bytes + FRAME_OVERHEAD, time))
         };
-        let probes = futures_util::future::try_join_all((0..files).map(probe)).await?;
-        bar.finish_and_clear();
+        let probes = futures_util::future::try_join_all((0..files).map(probe));
+        let probes = self.busy("measuring the disk's raw rate", probes).await?;
         let together = probes.into_iter().reduce(|all, one| Ok(all?.and(one?)));
         Ok(together.unwrap_or_else(|| Ok(Probe::default()))?)
     }
 
     /// Prints a result, adding the disk's raw rate and the ratio of `rate` to it.
-    pub(crate) fn print(&self, row: Row, rate: f64, probe: Probe) -> Result<(), Failure> {
+    pub(crate) fn print(&self, row: Row, rate: f64, probe: Probe) -> Result {
         let raw = probe.per_second();
         let row = row
             .number("fdatasync_per_s", raw)
@@ -101,6 +99,13 @@ impl Run {
             bar.enable_steady_tick(Duration::from_millis(100));
         }
         bar
+    }
+
+    /// Runs `work` while showing its elapsed time.
+    pub(crate) async fn busy<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
+        // The bar clears itself when it is dropped.
+        let _bar = self.progress(what, None);
+        work.await
     }
 
     /// Runs `work` while showing a progress bar based on elapsed time.
@@ -132,7 +137,7 @@ pub(crate) async fn measure_in_child<const N: usize>(
     what: &str,
     dir: &Path,
     args: &[&str],
-) -> Result<[f64; N], Failure> {
+) -> Result<[f64; N]> {
     let output = tokio::process::Command::new(std::env::current_exe()?)
         .args(["child", what])
         .arg(dir)
@@ -152,14 +157,6 @@ pub(crate) async fn measure_in_child<const N: usize>(
 /// Runs blocking work off the runtime's threads.
 pub(crate) async fn blocking<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Failure> {
-    Env::production()
-        .offload(job)
-        .await
-        .ok_or_else(|| "a blocking job panicked or was cancelled".into())
-}
-
-/// Locks a mutex, even a poisoned one.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+) -> Result<T> {
+    Ok(Env::production().offload(job).await.ok_or("a blocking job panicked or was cancelled")?)
 }

@@ -1,23 +1,13 @@
 //! `soak`: memory over time.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::EntitySettings;
-use duractor_testkit::Rng;
-use tokio::{task::JoinSet, time::Instant};
-
 use crate::{
     cli::Soak,
     entity::{self, Note, Notes},
-    latency::Latency,
     load,
-    report::Row,
-    run::{Failure, Run},
-    system,
-    tool::finish,
+    prelude::*,
 };
 
-pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Soak) -> Result {
     let dir = run.new_dir()?;
     let before = run.probe(args.event_bytes).await?;
     let settings = EntitySettings::default()
@@ -29,7 +19,7 @@ pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
     let time = Duration::from_secs_f64(args.seconds);
     let (began, end) = (Instant::now(), Instant::now() + time);
     let data = load::payload(args.event_bytes);
-    let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
+    let mut callers: JoinSet<Result> = JoinSet::new();
     for task in 0..args.callers {
         let (node, data, latency) = (node.clone(), data.clone(), latency.clone());
         let entities = args.entities as u64;
@@ -71,7 +61,7 @@ pub(crate) async fn run(run: &Run, args: &Soak) -> Result<(), Failure> {
 
 /// Samples resident memory in MiB every second, or every twentieth of the run if that is shorter.
 /// Also returns the number of active entities at the end.
-async fn sample(node: &duractor::Node, end: Instant) -> Result<(Vec<f64>, usize), Failure> {
+async fn sample(node: &duractor::Node, end: Instant) -> Result<(Vec<f64>, usize)> {
     let every = (end - Instant::now()).div_f64(20.0).min(Duration::from_secs(1));
     let mut ticks = tokio::time::interval(every);
     let mut samples = Vec::new();

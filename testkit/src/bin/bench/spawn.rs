@@ -1,29 +1,21 @@
 //! `spawn`: idle entities.
 
-use std::{path::Path, time::Duration};
-
-use duractor::EntitySettings;
-use tokio::time::Instant;
-
 use crate::{
     cli::Spawn,
     entity::{self, Notes},
-    report::Row,
-    run::{Failure, Run, measure_in_child},
-    system,
+    prelude::*,
 };
 
 /// Number of entities activated before the measurement starts.
 const WARM: usize = 1000;
 const CALLERS: usize = 256;
 
-pub(crate) async fn run(run: &Run, args: &Spawn) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Spawn) -> Result {
     let dir = run.new_dir()?;
     let before = run.probe(0).await?;
-    let bar = run.progress("spawn", None);
     let entities = args.entities.to_string();
-    let [seconds, grown, total] = measure_in_child("spawn", &dir, &[&entities]).await?;
-    bar.finish_and_clear();
+    let [seconds, grown, total] =
+        run.busy("spawn", measure_in_child("spawn", &dir, &[&entities])).await?;
     let probe = before.and(run.probe(0).await?);
     std::fs::remove_dir_all(&dir)?;
     let rate = args.entities as f64 / seconds;
@@ -37,7 +29,7 @@ pub(crate) async fn run(run: &Run, args: &Spawn) -> Result<(), Failure> {
 
 /// Activates the entities and prints the seconds taken, the growth of resident memory in bytes, and
 /// its final size.
-pub(crate) async fn child(dir: &Path, entities: usize) -> Result<(), Failure> {
+pub(crate) async fn child(dir: &Path, entities: usize) -> Result {
     let settings =
         EntitySettings::default().idle_timeout(Duration::from_secs(3600)).active_limit(usize::MAX);
     let node = entity::start(dir, settings).await?;

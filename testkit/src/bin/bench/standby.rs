@@ -1,34 +1,18 @@
 //! `standby`: the lag of a standby site at half of the primary's maximum load, and its promotion.
 
-use std::{
-    net::SocketAddr,
-    path::Path,
-    process::Stdio,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::process::Stdio;
 
-use duractor::{Node, link::dev::free_addresses};
-use duractor_admin::Admin;
 use duractor_backup::site::Promotion;
-use duractor_testkit::Rng;
 use futures_util::future::try_join_all;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::Command,
-    task::JoinSet,
-    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use crate::{
-    cli,
     entity::{self, Note},
     in_process,
-    report::Row,
-    run::{Failure, Run},
+    prelude::*,
 };
 
 const TOKEN: &str = "the-benchmark-token";
@@ -40,7 +24,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 const CAUGHT_UP: Duration = Duration::from_secs(1);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(crate) async fn run(run: &Run, args: &cli::Standby) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &cli::Standby) -> Result {
     let (dir, probe) = (run.new_dir()?, run.probe(EVENT_BYTES).await?);
     let (address, time) = (free_addresses(1)?[0], Duration::from_secs_f64(args.seconds));
     let mut primary = Command::new(std::env::current_exe()?)
@@ -61,10 +45,8 @@ pub(crate) async fn run(run: &Run, args: &cli::Standby) -> Result<(), Failure> {
         }
         site.status().await
     };
-    let copied = timeout(CATCH_UP_TIMEOUT, catch_up)
-        .await
-        .map_err(|_| "the standby does not catch up")??
-        .events;
+    let caught_up = timeout(CATCH_UP_TIMEOUT, catch_up).await;
+    let copied = caught_up.map_err(|_| "the standby does not catch up")??.events;
     let (copy_time, began, mut lags) = (began.elapsed(), Instant::now(), Vec::new());
     while lags.is_empty() || began.elapsed() < time {
         sleep(SAMPLE_INTERVAL).await;
@@ -78,10 +60,8 @@ pub(crate) async fn run(run: &Run, args: &cli::Standby) -> Result<(), Failure> {
     let promotion = killed.elapsed();
     for some in entity::references(&nodes[0], ENTITIES)?.chunks(CALLERS) {
         let note = || Note { data: vec![0; EVENT_BYTES].into(), times: 1 };
-        try_join_all(
-            some.iter().map(|entity| entity.ask(note()).with_generated_request_id().into_future()),
-        )
-        .await?;
+        let asks = some.iter().map(|entity| entity.ask(note()).with_generated_request_id());
+        try_join_all(asks.map(IntoFuture::into_future)).await?;
     }
     let recovery = killed.elapsed();
     for node in &nodes {
@@ -106,7 +86,7 @@ async fn start(
     nodes: u32,
     primary: SocketAddr,
     is_standby: bool,
-) -> Result<(Vec<Node>, Vec<Admin>), Failure> {
+) -> Result<(Vec<Node>, Vec<Admin>)> {
     let (mut configs, mut admins) = (in_process::configs(dir, nodes)?, Vec::new());
     for config in &mut configs {
         (config.admin.token, config.site.token) = (TOKEN.into(), TOKEN.into());
@@ -127,17 +107,12 @@ async fn start(
 }
 
 /// Runs the primary: prints its maximum rate, and then writes at half of that until it is killed.
-pub(crate) async fn child(
-    dir: &Path,
-    address: SocketAddr,
-    nodes: u32,
-    seconds: f64,
-) -> Result<(), Failure> {
+pub(crate) async fn child(dir: &Path, address: SocketAddr, nodes: u32, seconds: f64) -> Result {
     let (nodes, _admins) = start(dir, nodes, address, false).await?;
     let entities = entity::activate(&nodes[0], ENTITIES).await?;
     let done = Arc::new(AtomicU64::new(0));
     let load = |pace: Duration| {
-        let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
+        let mut callers: JoinSet<Result> = JoinSet::new();
         for caller in 0..CALLERS {
             let (entities, done) = (entities.clone(), done.clone());
             callers.spawn(async move {

@@ -13,12 +13,13 @@ use tokio::{
 
 /// An error that aborts the program.
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
+pub(crate) type Result<T = (), E = Failure> = std::result::Result<T, E>;
 
 /// The name of the program, which starts its messages.
 const PROGRAM: &str = env!("CARGO_BIN_NAME");
 
 /// Returns the program's exit code, and prints its failure.
-pub(crate) fn exit_code(result: Result<ExitCode, Failure>) -> ExitCode {
+pub(crate) fn exit_code(result: Result<ExitCode>) -> ExitCode {
     result.unwrap_or_else(|failure| {
         eprintln!("{PROGRAM}: {failure}");
         ExitCode::FAILURE
@@ -26,9 +27,7 @@ pub(crate) fn exit_code(result: Result<ExitCode, Failure>) -> ExitCode {
 }
 
 /// Runs the work of a child process.
-pub(crate) fn run_child(
-    work: impl Future<Output = Result<(), Failure>>,
-) -> Result<ExitCode, Failure> {
+pub(crate) fn run_child(work: impl Future<Output = Result>) -> Result<ExitCode> {
     Runtime::new()?.block_on(work).map(|()| ExitCode::SUCCESS)
 }
 
@@ -36,8 +35,8 @@ pub(crate) fn run_child(
 /// is removed only after the runtime has shut down, which stops all writers, even after Ctrl-C.
 pub(crate) fn run_in_dir(
     parent: &Path,
-    work: impl AsyncFnOnce(&Path) -> Result<ExitCode, Failure>,
-) -> Result<ExitCode, Failure> {
+    work: impl AsyncFnOnce(&Path) -> Result<ExitCode>,
+) -> Result<ExitCode> {
     let runtime = Runtime::new()?;
     fs::create_dir_all(parent)?;
     let dir = tempfile::Builder::new().prefix(&format!("{PROGRAM}-")).tempdir_in(parent)?;
@@ -93,7 +92,7 @@ pub(crate) fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
 }
 
 /// Waits for all tasks, or for the first one that fails.
-pub(crate) async fn finish(mut tasks: JoinSet<Result<(), Failure>>) -> Result<(), Failure> {
+pub(crate) async fn finish(mut tasks: JoinSet<Result>) -> Result {
     while let Some(done) = tasks.join_next().await {
         done??;
     }

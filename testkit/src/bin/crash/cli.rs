@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use duractor_testkit::process::wire::NodeConfig;
 
 use crate::tool::nodes;
 
@@ -121,16 +122,6 @@ pub(crate) enum Target {
     Entity,
 }
 
-impl Target {
-    /// Returns the command-line name.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Target::Journal => "journal",
-            Target::Entity => "entity",
-        }
-    }
-}
-
 /// The workload to run on a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
@@ -138,16 +129,6 @@ pub(crate) enum Scenario {
     Write,
     /// Transfer money between entities in transactions.
     Transfer,
-}
-
-impl Scenario {
-    /// Returns the command-line name.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Scenario::Write => "write",
-            Scenario::Transfer => "transfer",
-        }
-    }
 }
 
 /// A planted bug affects one write in this many.
@@ -164,13 +145,12 @@ pub(crate) enum Plant {
     Differ,
 }
 
-impl Plant {
-    /// Returns the command-line name.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Plant::Lose => "lose",
-            Plant::Duplicate => "duplicate",
-            Plant::Differ => "differ",
-        }
-    }
+/// Returns the command-line name of a value.
+pub(crate) fn name(value: impl ValueEnum) -> String {
+    value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
+}
+
+/// Returns the bug that is planted in a cluster node, if any.
+pub(crate) fn plant_of(config: &NodeConfig) -> Option<Plant> {
+    Plant::from_str(config.plant.as_deref()?, false).ok()
 }

@@ -1,8 +1,6 @@
 //! The entity target's expected state, and its comparison with the actual state.
 
-use std::collections::BTreeMap;
-
-use crate::{findings::Findings, lines::Line, place::ENTITIES};
+use crate::prelude::*;
 
 /// A command that was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

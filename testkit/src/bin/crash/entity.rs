@@ -1,26 +1,9 @@
 //! The entity target: the worker writes, and the parent retries and reads.
 
-use std::{collections::BTreeMap, future::IntoFuture, path::Path, sync::Arc};
-
-use duractor::{
-    Command, Context, Effect, EntityRef, EntitySettings, Event, EventSourced, Handle, Node,
-    Persist, RequestId,
-};
-use duractor_journal::{Env, LogJournal};
-use duractor_testkit::Rng;
+use duractor::{Command, Context, Effect, Event, EventSourced, Handle, Node, Persist};
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
-use crate::{
-    Failure,
-    cli::{PLANT_EVERY, Plant, Worker},
-    commands::Commands,
-    findings::Findings,
-    lines::Line,
-    place::{ENTITIES, TASKS, log_config},
-    tool::finish,
-};
+use crate::{cli::Worker, commands::Commands, prelude::*};
 
 /// Commands in flight per task.
 const IN_FLIGHT: usize = 4;
@@ -83,7 +66,7 @@ impl Handle<Values> for Register {
     }
 }
 
-async fn start(dir: &Path, dir_seed: u64) -> Result<Node, Failure> {
+async fn start(dir: &Path, dir_seed: u64) -> Result<Node> {
     let journal = LogJournal::open(log_config(dir, dir_seed), Env::production()).await?;
     let mut rng = Rng::new(dir_seed);
     let mut settings = EntitySettings::default()
@@ -96,22 +79,22 @@ async fn start(dir: &Path, dir_seed: u64) -> Result<Node, Failure> {
     Ok(Node::builder(dir).journal(journal).register(Register { settings }).start().await?)
 }
 
-fn references(node: &Node) -> Result<Arc<[EntityRef<Register>]>, Failure> {
+fn references(node: &Node) -> Result<Arc<[EntityRef<Register>]>> {
     (0..ENTITIES).map(|number| Ok(node.entity::<Register>(&number.to_string())?)).collect()
 }
 
 /// Sends a command with a request id derived from its value.
-async fn ask(entity: EntityRef<Register>, add: Add) -> Result<u64, Failure> {
+async fn ask(entity: EntityRef<Register>, add: Add) -> Result<u64> {
     let id = RequestId::new(&add.value.to_string())?;
-    Ok(entity.ask(add).request_id(id).into_future().await?)
+    Ok(entity.ask(add).request_id(id).await?)
 }
 
 /// Sends commands until the process is killed.
-pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
+pub(crate) async fn work(args: &Worker) -> Result {
     let node = start(&args.dir, args.folder_seed).await?;
     let entities = references(&node)?;
     let mut rng = Rng::new(args.seed);
-    let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
+    let mut tasks: JoinSet<Result> = JoinSet::new();
     for task in 0..(TASKS * IN_FLIGHT) as u64 {
         let (entities, mut rng, plant) = (entities.clone(), rng.fork(), args.plant);
         let first = u64::from(args.run) << 32 | task << 24;
@@ -145,7 +128,7 @@ pub(crate) async fn verify(
     rng: &mut Rng,
     commands: &mut Commands,
     findings: &mut Findings,
-) -> Result<(), Failure> {
+) -> Result {
     let node = start(dir, dir_seed).await?;
     for (number, entity) in references(&node)?.iter().enumerate() {
         let (open, closed): (BTreeMap<_, _>, BTreeMap<_, _>) =

@@ -1,15 +1,9 @@
 //! Fault injection for clusters of real processes.
 
-use std::time::Duration;
-
-use duractor_testkit::{
-    Rng,
-    process::{Cluster, Cut, Proxy, wire::Request},
-};
+use duractor_testkit::process::{Cut, Proxy};
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
 
-use crate::{Failure, tool::shuffle, transfer_order::Order};
+use crate::{prelude::*, tool::shuffle, transfer_order::Order};
 
 /// Timeout for a replaced node to become a voter in all groups.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,10 +44,7 @@ impl Fault {
             5 => Fault::Freeze { name: "freeze_leader", nodes: vec![leader] },
             6 => Fault::Freeze { name: "freeze_majority", nodes: some },
             7 => Fault::Replace { node: one },
-            8 => {
-                let directions = both(one, two).to_vec();
-                Fault::Cut { name: "cut_pair", directions, how }
-            }
+            8 => Fault::Cut { name: "cut_pair", directions: both(one, two).to_vec(), how },
             9 => {
                 let directions = others(leader).flat_map(|other| both(leader, other)).collect();
                 Fault::Cut { name: "cut_off_leader", directions, how }
@@ -87,7 +78,7 @@ impl Fault {
 
     /// Injects the fault, waits, and reverts it. Returns once all nodes are running and all
     /// connections work.
-    pub(crate) async fn inject(&self, cluster: &Cluster, rng: &mut Rng) -> Result<(), Failure> {
+    pub(crate) async fn inject(&self, cluster: &Cluster, rng: &mut Rng) -> Result {
         let part = rng.below(1_000_000) as f64 / 1e6;
         let duration = Duration::from_secs_f64(1.2 * part * part);
         match self {
@@ -128,7 +119,7 @@ impl Fault {
 }
 
 /// Drains, restarts and resumes a node, as an operator would for maintenance.
-async fn drain(cluster: &Cluster, node: u32) -> Result<(), Failure> {
+async fn drain(cluster: &Cluster, node: u32) -> Result {
     let other =
         cluster.nodes().find(|other| *other != node).ok_or("the cluster has only one node")?;
     let end = Instant::now() + ADOPT_TIMEOUT;
@@ -145,7 +136,7 @@ async fn drain(cluster: &Cluster, node: u32) -> Result<(), Failure> {
 }
 
 /// Sends a request to a node, retrying because the cluster may be busy with another change.
-async fn at<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> Result<T, Failure> {
+async fn at<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> Result<T> {
     let order = serde_json::to_value(super::order::Order::Transfers(order))?;
     let end = Instant::now() + ADOPT_TIMEOUT;
     loop {
@@ -157,7 +148,7 @@ async fn at<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> 
     }
 }
 
-async fn start(cluster: &Cluster, nodes: &[u32]) -> Result<(), Failure> {
+async fn start(cluster: &Cluster, nodes: &[u32]) -> Result {
     let started = nodes.iter().map(|node| cluster.restart(*node));
     futures_util::future::try_join_all(started).await?;
     Ok(())

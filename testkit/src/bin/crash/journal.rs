@@ -1,28 +1,12 @@
 //! The journal target: the worker writes, and the parent reads.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
-
-use duractor_journal::{
-    AppendBatch, EntityId, Env, EventRecord, Journal, LogJournal, Position, ReplayRange, Seq,
-    ShardId, Term, Timestamp,
-};
-use duractor_testkit::Rng;
+use duractor_journal::{AppendBatch, EntityId, Position, ReplayRange, Term, Timestamp};
 use futures_util::StreamExt;
-use tokio::task::JoinSet;
 
-use crate::{
-    Failure,
-    cli::{PLANT_EVERY, Plant, Worker},
-    findings::Findings,
-    lines::Line,
-    mark::Mark,
-    place::{ENTITIES, ENTITIES_EACH, TASKS, entity, log_config},
-    streams::ReadStream,
-    tool::finish,
-};
+use crate::{cli::Worker, place::entity, prelude::*, streams::ReadStream};
 
 /// Writes until the process is killed.
-pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
+pub(crate) async fn work(args: &Worker) -> Result {
     let config = log_config(&args.dir, args.folder_seed);
     let journal = LogJournal::open(config, Env::production()).await?;
     let mut epochs = Vec::new();
@@ -31,7 +15,7 @@ pub(crate) async fn work(args: &Worker) -> Result<(), Failure> {
     }
     let epochs: Arc<[Term]> = epochs.into();
     let mut rng = Rng::new(args.seed);
-    let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
+    let mut tasks: JoinSet<Result> = JoinSet::new();
     for task in 0..TASKS {
         let mut writer = Writer {
             journal: journal.clone(),
@@ -55,7 +39,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(&mut self, task: usize) -> Result<(), Failure> {
+    async fn run(&mut self, task: usize) -> Result {
         let mut entities = Vec::new();
         for number in task * ENTITIES_EACH..(task + 1) * ENTITIES_EACH {
             let id = entity(number)?;
@@ -73,12 +57,7 @@ impl Writer {
     }
 
     /// Appends a few pipelined batches and prints each acknowledgement.
-    async fn append(
-        &mut self,
-        number: usize,
-        id: &EntityId,
-        mut last: Seq,
-    ) -> Result<Seq, Failure> {
+    async fn append(&mut self, number: usize, id: &EntityId, mut last: Seq) -> Result<Seq> {
         let mut in_flight = Vec::new();
         for _ in 0..1 + self.rng.index(3) {
             let mut first = self.mark.next_batch(&mut self.rng);
@@ -106,7 +85,7 @@ impl Writer {
         Ok(last)
     }
 
-    async fn delete(&mut self, number: usize, id: &EntityId, last: Seq) -> Result<(), Failure> {
+    async fn delete(&mut self, number: usize, id: &EntityId, last: Seq) -> Result {
         let to = 1 + self.rng.below(last.0);
         // Print the intent first, because the deletion may take effect without being acknowledged.
         Line::Deleting { entity: number, to }.print()?;
@@ -136,7 +115,7 @@ pub(crate) async fn read(
     dir: &Path,
     dir_seed: u64,
     findings: &mut Findings,
-) -> Result<Vec<ReadStream>, Failure> {
+) -> Result<Vec<ReadStream>> {
     let journal = LogJournal::open(log_config(dir, dir_seed), Env::production()).await?;
     let streams = read_all(&journal, findings, |_| {}).await?;
     journal.shutdown().await;
@@ -149,7 +128,7 @@ pub(crate) async fn read_all(
     journal: &LogJournal,
     findings: &mut Findings,
     mut each: impl FnMut(&EventRecord),
-) -> Result<Vec<ReadStream>, Failure> {
+) -> Result<Vec<ReadStream>> {
     let mut streams = Vec::new();
     let mut last_positions = vec![Position::ZERO; usize::from(journal.shards())];
     for number in 0..ENTITIES {
@@ -181,7 +160,7 @@ async fn tail(
     last: Position,
     streams: &[ReadStream],
     findings: &mut Findings,
-) -> Result<(), Failure> {
+) -> Result {
     let mut expected = BTreeMap::new();
     for (number, stream) in streams.iter().enumerate() {
         if entity(number)?.shard(journal.shards()) == shard {

@@ -17,6 +17,7 @@
 //! | `mark` | self-describing payloads |
 //! | `lines` | the worker's output format |
 //! | `place` | log settings and entity ids of a data directory |
+//! | `prelude` | the imports that most of the following modules need |
 //! | `streams` | journal target: the expected state and its comparison |
 //! | `journal` | journal target: the worker writes, and the parent reads |
 //! | `commands` | entity target: the expected state and its comparison |
@@ -35,6 +36,7 @@ mod lines;
 mod mark;
 mod order;
 mod place;
+mod prelude;
 mod replicated;
 mod single_node;
 mod streams;

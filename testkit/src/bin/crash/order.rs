@@ -1,9 +1,6 @@
 //! Requests from the parent process to a node.
 
-use duractor_journal::{Head, Seq};
-use serde::{Deserialize, Serialize};
-
-use crate::{mark::Mark, streams::ReadStream};
+use crate::{prelude::*, streams::ReadStream};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Order {

@@ -1,24 +1,14 @@
 //! Trials on a single node: start a worker, kill it, verify its data directory.
 
-use std::{
-    path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
-};
+use std::process::Stdio;
 
-use duractor_testkit::Rng;
-use tokio::{
-    io::AsyncReadExt,
-    process::Command,
-    time::{sleep, timeout},
-};
+use tokio::{io::AsyncReadExt, process::Command, time::timeout};
 
 use crate::{
-    Failure,
-    cli::{Args, Target},
+    cli::{Target, name},
     commands::Commands,
     entity, journal,
-    lines::Line,
+    prelude::*,
     streams::Streams,
     trials::{Fixture, Results},
 };
@@ -37,7 +27,7 @@ pub(crate) struct SingleNode {
 impl Fixture for SingleNode {
     const DIR: &str = "node";
 
-    async fn start(_: &Args, dir: &Path, rng: &mut Rng) -> Result<Self, Failure> {
+    async fn start(_: &Args, dir: &Path, rng: &mut Rng) -> Result<Self> {
         let (streams, commands) = (Streams::new(), Commands::new());
         Ok(Self { dir: dir.to_owned(), seed: rng.next_u64(), streams, commands })
     }
@@ -48,7 +38,7 @@ impl Fixture for SingleNode {
         run: u32,
         rng: &mut Rng,
         results: &mut Results,
-    ) -> Result<(), Failure> {
+    ) -> Result {
         let findings = &mut results.findings;
         let printed = Line::read(&self.run_and_kill(args, run, rng).await?)?;
         match args.target {
@@ -59,8 +49,7 @@ impl Fixture for SingleNode {
             }
             Target::Entity => {
                 self.commands.printed(&printed, findings);
-                let commands = &mut self.commands;
-                entity::verify(&self.dir, self.seed, rng, commands, findings).await?;
+                entity::verify(&self.dir, self.seed, rng, &mut self.commands, findings).await?;
             }
         }
         Ok(())
@@ -69,13 +58,13 @@ impl Fixture for SingleNode {
 
 impl SingleNode {
     /// Starts a worker, kills it at a random time, and returns its output.
-    async fn run_and_kill(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<Vec<u8>, Failure> {
+    async fn run_and_kill(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<Vec<u8>> {
         let mut worker = Command::new(std::env::current_exe()?);
-        worker.arg("worker").arg(&self.dir).args(["--target", args.target.name()]);
+        worker.arg("worker").arg(&self.dir).args(["--target", &name(args.target)]);
         worker.args(["--folder-seed", &self.seed.to_string()]);
         worker.args(["--seed", &rng.next_u64().to_string(), "--run", &run.to_string()]);
         if let Some(plant) = args.plant {
-            worker.args(["--plant", plant.name()]);
+            worker.args(["--plant", &name(plant)]);
         }
         let part = rng.below(1_000_000) as f64 / 1e6;
         let delay = Duration::from_secs_f64(0.002 + 0.198 * part * part);

@@ -1,10 +1,8 @@
 //! The journal target's expected state, and its comparison with the actual state.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
-use duractor_journal::Head;
-
-use crate::{findings::Findings, lines::Line, mark::Mark, place::ENTITIES};
+use crate::prelude::*;
 
 /// The model of a data directory.
 #[derive(Clone, Default)]

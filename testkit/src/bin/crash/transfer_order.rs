@@ -1,9 +1,6 @@
 //! Requests from the parent process for a node's entities.
 
-use std::path::PathBuf;
-
-use duractor_testkit::bank::Parts;
-use serde::{Deserialize, Serialize};
+use crate::prelude::*;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Order {

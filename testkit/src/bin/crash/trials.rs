@@ -1,15 +1,10 @@
 //! The trial loop that all scenarios share, and its report.
 
-use std::{collections::BTreeMap, fs, path::Path, process::ExitCode, time::Duration};
+use std::{fs, process::ExitCode};
 
-use duractor_journal::Env;
-use duractor_testkit::{
-    Rng,
-    process::{Cluster, Setup},
-};
-use tokio::time::Instant;
+use duractor_testkit::process::Setup;
 
-use crate::{Failure, cli::Args, findings::Findings, tool::progress_bar};
+use crate::{cli::name, prelude::*, tool::progress_bar};
 
 /// A system under test and its expected contents. It is reused for `--rounds` trials.
 pub(crate) trait Fixture: Sized {
@@ -17,7 +12,7 @@ pub(crate) trait Fixture: Sized {
     const DIR: &str;
 
     /// Sets the system up in an empty directory.
-    async fn start(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Self, Failure>;
+    async fn start(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Self>;
 
     /// Runs trial number `run`. An error counts as a violation.
     async fn trial(
@@ -26,7 +21,7 @@ pub(crate) trait Fixture: Sized {
         run: u32,
         rng: &mut Rng,
         results: &mut Results,
-    ) -> Result<(), Failure>;
+    ) -> Result;
 
     /// Returns the fixture's cluster, if it has one.
     fn cluster(&self) -> Option<&Cluster> {
@@ -49,7 +44,7 @@ pub(crate) struct Results {
 /// Runs trials until all have passed or one finds a violation, and prints the result.
 ///
 /// The last fixture's directory is left in `dir` for the caller to remove.
-pub(crate) async fn run<F: Fixture>(args: &Args, dir: &Path) -> Result<ExitCode, Failure> {
+pub(crate) async fn run<F: Fixture>(args: &Args, dir: &Path) -> Result<ExitCode> {
     let seed = args.seed.unwrap_or_else(|| Env::production().entropy.next_u64() >> 16);
     if !args.json {
         println!("seed {seed}");
@@ -85,12 +80,7 @@ pub(crate) async fn run<F: Fixture>(args: &Args, dir: &Path) -> Result<ExitCode,
 }
 
 /// Records a trial's failure, and the nodes that exited on their own during it.
-async fn record(
-    trial: u64,
-    outcome: Result<(), Failure>,
-    cluster: Option<&Cluster>,
-    findings: &mut Findings,
-) {
+async fn record(trial: u64, outcome: Result, cluster: Option<&Cluster>, findings: &mut Findings) {
     if let Err(failure) = outcome {
         let statuses = match cluster {
             Some(cluster) => cluster.statuses().await,
@@ -106,7 +96,7 @@ async fn record(
 }
 
 /// Returns the setup of a cluster with a random shard count and random log settings.
-pub(crate) fn cluster_setup(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Setup, Failure> {
+pub(crate) fn cluster_setup(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Setup> {
     let mut setup = Setup::new(dir)?;
     setup.nodes = args.nodes;
     setup.shards = 1 + rng.below(6) as u16;
@@ -114,7 +104,7 @@ pub(crate) fn cluster_setup(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Se
     let random_kib = 64 << (2 * rng.below(4));
     setup.segment_bytes = Some(args.segment_kib.unwrap_or(random_kib) << 10);
     setup.fan_in = Some(2 + rng.index(3));
-    setup.plant = args.plant.map(|plant| plant.name().to_owned());
+    setup.plant = args.plant.map(name);
     Ok(setup)
 }
 
@@ -123,14 +113,14 @@ fn report(args: &Args, seed: u64, trials: u64, results: &Results, took: Duration
     let (is_cluster, slowest_ms) = (args.nodes != 1, slowest.as_millis() as u64);
     let Findings { acked, lost, duplicated, other, notes } = findings;
     let seconds = (took.as_secs_f64() * 10.0).round() / 10.0;
-    let target = args.target.name();
+    let target = name(args.target);
     if args.json {
         let mut result = serde_json::json!({
             "target": target, "nodes": args.nodes, "trials": trials, "acked": acked, "lost": lost,
             "duplicated": duplicated, "other": other, "seed": seed, "seconds": seconds,
         });
         if is_cluster {
-            result["scenario"] = args.scenario.name().into();
+            result["scenario"] = name(args.scenario).into();
             result["replicas_equal"] = (*replicas_equal).into();
             result["faults"] = serde_json::json!(faults);
             result["slowest_ms"] = slowest_ms.into();
@@ -157,9 +147,9 @@ fn report(args: &Args, seed: u64, trials: u64, results: &Results, took: Duration
     if !findings.is_clean() {
         let segments =
             args.segment_kib.map_or(String::new(), |kib| format!(" --segment-kib {kib}"));
-        let scenario = args.scenario.name();
+        let scenario = name(args.scenario);
         let (nodes, rounds, trials) = (args.nodes, args.rounds, args.trials);
-        let plant = args.plant.map_or(String::new(), |plant| format!(" --plant {}", plant.name()));
+        let plant = args.plant.map_or(String::new(), |plant| format!(" --plant {}", name(plant)));
         eprintln!(
             "crash: run again with: crash --target {target} --scenario {scenario} --nodes \
              {nodes} --trials {trials} --rounds {rounds} --seed {seed}{segments}{plant}"

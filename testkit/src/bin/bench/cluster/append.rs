@@ -1,19 +1,12 @@
 //! `append --nodes 3`: durable writes on a quorum.
 
-use std::time::Duration;
-
 use super::{
     node::Order,
     start::{LEADER, ask, cluster_row, cpu_seconds, start_gathered},
 };
-use crate::{
-    append::Load,
-    cli::{Append, Target},
-    latency::Summary,
-    run::{Failure, Run},
-};
+use crate::{append::Load, cli::Target, prelude::*};
 
-pub(crate) async fn run(run: &Run, args: &Append) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Append) -> Result {
     if args.target == Target::Entity {
         return Err("--target entity requires a single node; clusters are measured with --target \
                     journal"

@@ -1,20 +1,10 @@
 //! `ask --nodes 3`: commands to local and remote entities.
 
-use std::{path::Path, sync::Arc, time::Duration};
-
-use duractor_testkit::process::Cluster;
-
 use super::{
     node::Order,
     start::{LEADER, ask, cpu_seconds, start_gathered},
 };
-use crate::{
-    ask::Load,
-    cli::{Ask, GroupArgs},
-    latency::Summary,
-    report::Row,
-    run::{Failure, Run},
-};
+use crate::{ask::Load, prelude::*};
 
 /// The node whose callers are remote from the entities.
 pub(super) const OTHER: u32 = 2;
@@ -23,7 +13,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of the event that a persisting command writes.
 const EVENT_BYTES: usize = 256;
 
-pub(crate) async fn run(run: &Run, args: &Ask) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Ask) -> Result {
     let (nodes, groups) = (args.cluster.nodes, &args.cluster.groups);
     for &callers in &args.callers {
         let dir = run.new_dir()?;
@@ -65,7 +55,7 @@ pub(super) async fn start_hosts(
     dir: &Path,
     (nodes, groups): (u32, &GroupArgs),
     callers: usize,
-) -> Result<Arc<Cluster>, Failure> {
+) -> Result<Arc<Cluster>> {
     let cluster = start_gathered(run, dir, nodes, groups).await?;
     for node in 1..=nodes {
         ask::<()>(&cluster, node, &Order::Host { callers }, READY_TIMEOUT).await?;
@@ -79,7 +69,7 @@ pub(super) async fn measure(
     cluster: &Cluster,
     node: u32,
     load: &Load,
-) -> Result<Summary, Failure> {
+) -> Result<Summary> {
     let (time, order) = (Duration::from_secs_f64(load.seconds), Order::Ask(load.clone()));
     let work = ask::<Summary>(cluster, node, &order, time + READY_TIMEOUT);
     run.timed(&format!("{} callers on node {node}", load.callers), time, work).await

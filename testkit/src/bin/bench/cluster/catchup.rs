@@ -1,18 +1,10 @@
 //! `catchup`: a node that missed many events, and a node with an empty disk.
 
-use std::time::Duration;
-
-use duractor_testkit::process::Cluster;
-use tokio::time::{Instant, sleep};
-
 use super::{
     flow::Flow,
     start::{LEADER, cluster_row, start_gathered},
 };
-use crate::{
-    cli::Catchup,
-    run::{Failure, Run},
-};
+use crate::{cli::Catchup, prelude::*};
 
 /// The node that falls behind.
 const LATE: u32 = 3;
@@ -21,7 +13,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// The node has caught up once it has applied what the leader had applied this long ago.
 const TICK: Duration = Duration::from_millis(100);
 
-pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Catchup) -> Result {
     let dir = run.new_dir()?;
     let cluster = start_gathered(run, &dir, 3, &args.groups).await?;
     let flow = Flow::start(&cluster, args.writers, args.event_bytes).await?;
@@ -63,7 +55,7 @@ pub(crate) async fn run(run: &Run, args: &Catchup) -> Result<(), Failure> {
 }
 
 /// Waits until the lagging node has applied what the leader had applied one tick earlier.
-async fn caught_up(cluster: &Cluster) -> Result<(), Failure> {
+async fn caught_up(cluster: &Cluster) -> Result {
     let end = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let leader = cluster.status(LEADER).await?;

@@ -1,10 +1,5 @@
 //! `compare`: entity commands on three nodes against one insert per transaction in PostgreSQL.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_sinks::postgres::{Postgres, tokio_postgres::Client};
-use tokio::{task::JoinSet, time::Instant};
-
 use super::{
     ask::{OTHER, measure, start_hosts},
     start::LEADER,
@@ -14,16 +9,14 @@ use crate::{
     ask::Load,
     cli::Compare,
     in_process,
-    latency::{Latency, Summary},
     load::payload,
-    report::Row,
-    run::{Failure, Run},
+    prelude::*,
 };
 
 const NODES: u32 = 3;
 const EVENT_BYTES: usize = 256;
 
-pub(crate) async fn run(run: &Run, args: &Compare) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Compare) -> Result {
     let database = Postgres::new(&args.postgres)?;
     let admin = database.connect().await?;
     let synchronous = "SELECT count(*) FROM pg_stat_replication \
@@ -91,7 +84,7 @@ async fn on_backend(
     args: &Compare,
     (schema, count): (&str, u32),
     load: &Load,
-) -> Result<Summary, Failure> {
+) -> Result<Summary> {
     let mut configs = in_process::configs(&run.new_dir()?, NODES)?;
     configs.truncate(count as usize);
     for config in &mut configs {
@@ -116,7 +109,7 @@ async fn insert(
     table: &str,
     callers: usize,
     seconds: f64,
-) -> Result<Summary, Failure> {
+) -> Result<Summary> {
     // An event store needs a unique index for appends, and another for reading in global order.
     let create = format!(
         "CREATE TABLE {table} (position bigserial UNIQUE, stream text, seq bigint,
@@ -131,7 +124,7 @@ async fn insert(
         connections.push((client.prepare(&sql).await?, client));
     }
     let (latency, window) = (Arc::new(Latency::new()?), Window::new(seconds));
-    let mut tasks: JoinSet<Result<(), Failure>> = JoinSet::new();
+    let mut tasks: JoinSet<Result> = JoinSet::new();
     for (task, (statement, client)) in connections.into_iter().enumerate() {
         let (latency, stream, data) = (latency.clone(), task.to_string(), payload(EVENT_BYTES));
         tasks.spawn(async move {

@@ -1,28 +1,12 @@
 //! `failover`: the leader is killed or restarted gracefully.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
-use duractor_testkit::{
-    Rng,
-    process::{Client, Cluster, client::Deadline},
-};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use duractor_testkit::process::{Client, client::Deadline};
 
 use super::{
     node::{Order, entity_of},
     start::{cluster_row, groups_of, start},
 };
-use crate::{
-    cli::Failover,
-    run::{Failure, Run, lock},
-    tool::finish,
-};
+use crate::{cli::Failover, prelude::*};
 
 /// Timeout for a group to accept writes again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +14,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const QUIET: Duration = Duration::from_millis(300);
 const TICK: Duration = Duration::from_millis(2);
 
-pub(crate) async fn run(run: &Run, args: &Failover) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Failover) -> Result {
     let dir = run.new_dir()?;
     let before = run.probes(args.event_bytes, 3).await?;
     let cluster = start(run, &dir, 3, &args.groups).await?;
@@ -52,7 +36,7 @@ pub(crate) async fn run(run: &Run, args: &Failover) -> Result<(), Failure> {
         bar.inc(1);
     }
     bar.finish_and_clear();
-    let acked = load.acked();
+    let acked = load.total.load(Relaxed);
     let seconds = load.stop().await?;
     cluster.shutdown().await?;
     std::fs::remove_dir_all(&dir)?;
@@ -71,11 +55,7 @@ pub(crate) async fn run(run: &Run, args: &Failover) -> Result<(), Failure> {
 
 /// Kills a group's leader and restarts it once the other nodes have taken over. Returns the
 /// downtime of this group and of every group that the node led.
-async fn kill(
-    cluster: &Cluster,
-    load: &Load,
-    shard: u16,
-) -> Result<(Duration, Vec<Duration>), Failure> {
+async fn kill(cluster: &Cluster, load: &Load, shard: u16) -> Result<(Duration, Vec<Duration>)> {
     let victim = led_by(cluster, shard).await?;
     let led = groups_of(cluster, victim).await?;
     load.forget();
@@ -95,7 +75,7 @@ async fn kill(
 
 /// Restarts a group's leader gracefully. Returns the longest time without an acknowledged write in
 /// any group that it led.
-async fn restart(cluster: &Cluster, load: &Load, shard: u16) -> Result<Duration, Failure> {
+async fn restart(cluster: &Cluster, load: &Load, shard: u16) -> Result<Duration> {
     let node = led_by(cluster, shard).await?;
     let led = groups_of(cluster, node).await?;
     load.forget();
@@ -113,14 +93,14 @@ async fn restart(cluster: &Cluster, load: &Load, shard: u16) -> Result<Duration,
     Ok(led.iter().map(|group| load.longest_gap(*group, began, end)).max().unwrap_or_default())
 }
 
-async fn led_by(cluster: &Cluster, shard: u16) -> Result<u32, Failure> {
+async fn led_by(cluster: &Cluster, shard: u16) -> Result<u32> {
     cluster.wait_led(RECOVERY_TIMEOUT).await?;
     let leader = cluster.leader(shard).await;
     leader.map(|(node, _)| node).ok_or_else(|| format!("shard {shard} has no leader").into())
 }
 
 /// Waits until a restarted node has applied what the leaders had applied when it came back.
-async fn wait_caught_up(cluster: &Cluster, node: u32) -> Result<(), Failure> {
+async fn wait_caught_up(cluster: &Cluster, node: u32) -> Result {
     let end = Instant::now() + RECOVERY_TIMEOUT;
     for shard in 0..cluster.setup().shards {
         let (_, there) = cluster.leader(shard).await.ok_or("a group has no leader")?;
@@ -145,18 +125,18 @@ struct Acked {
 /// Writers for all groups, and the times at which their writes were acknowledged.
 struct Load {
     groups: Arc<Vec<Mutex<Vec<Acked>>>>,
-    total: Arc<std::sync::atomic::AtomicU64>,
-    writers: JoinSet<Result<(), Failure>>,
+    total: Arc<AtomicU64>,
+    writers: JoinSet<Result>,
     stop: Arc<Deadline>,
     began: Instant,
 }
 
 impl Load {
-    fn start(cluster: &Arc<Cluster>, args: &Failover) -> Result<Self, Failure> {
+    fn start(cluster: &Arc<Cluster>, args: &Failover) -> Result<Self> {
         let shards = args.groups.shards;
         let client = Arc::new(Client::new(cluster.clone()));
         let groups = Arc::new((0..shards).map(|_| Mutex::default()).collect::<Vec<_>>());
-        let total = Arc::new(std::sync::atomic::AtomicU64::new(0));
+        let total = Arc::new(AtomicU64::new(0));
         let (mut writers, stop) = (JoinSet::new(), Arc::new(Deadline::default()));
         let mut wanted = vec![args.writers; usize::from(shards)];
         for entity in 0.. {
@@ -182,7 +162,7 @@ impl Load {
                     let written = client.write(shard, order, || stop.is_over()).await;
                     written.map_err(|unfinished| unfinished.trouble)?;
                     let acked = Acked { at: Instant::now(), by: client.leader(shard) };
-                    total.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                    total.fetch_add(1, Relaxed);
                     let group: &Mutex<Vec<Acked>> = &groups[usize::from(shard)];
                     lock(group).push(acked);
                 }
@@ -192,38 +172,25 @@ impl Load {
         Ok(Self { groups, total, writers, stop, began: Instant::now() })
     }
 
-    fn group<T>(&self, shard: u16, see: impl FnOnce(&mut Vec<Acked>) -> T) -> T {
-        let group = &self.groups[usize::from(shard)];
-        see(&mut lock(group))
-    }
-
     /// Discards all recorded acknowledgements except each group's latest.
     fn forget(&self) {
-        for shard in 0..self.groups.len() as u16 {
-            self.group(shard, |acked| *acked = acked.last().copied().into_iter().collect());
+        for mut acked in self.groups.iter().map(lock) {
+            *acked = acked.last().copied().into_iter().collect();
         }
     }
 
     /// Waits for the group's first write acknowledged after `began` by a node other than `node`,
     /// and returns its time.
-    async fn first_from_another(
-        &self,
-        shard: u16,
-        node: u32,
-        began: Instant,
-    ) -> Result<Instant, Failure> {
+    async fn first_from_another(&self, shard: u16, node: u32, began: Instant) -> Result<Instant> {
         loop {
-            let first = self.group(shard, |acked| {
-                acked.iter().find(|acked| acked.at > began && acked.by != node).copied()
-            });
-            if let Some(first) = first {
+            let is_first = |acked: &&Acked| acked.at > began && acked.by != node;
+            if let Some(first) = lock(&self.groups[usize::from(shard)]).iter().find(is_first) {
                 return Ok(first.at);
             }
             if began.elapsed() > RECOVERY_TIMEOUT {
-                return Err(format!(
-                    "shard {shard} still accepts no writes after {RECOVERY_TIMEOUT:?}"
-                )
-                .into());
+                let why =
+                    format!("shard {shard} still accepts no writes after {RECOVERY_TIMEOUT:?}");
+                return Err(why.into());
             }
             sleep(TICK).await;
         }
@@ -231,16 +198,12 @@ impl Load {
 
     /// Returns the longest time without an acknowledged write between `began` and `end`.
     fn longest_gap(&self, shard: u16, began: Instant, end: Instant) -> Duration {
-        let times = self.group(shard, |acked| acked.iter().map(|acked| acked.at).collect());
+        let times = lock(&self.groups[usize::from(shard)]).iter().map(|acked| acked.at).collect();
         longest_gap(times, began, end)
     }
 
-    fn acked(&self) -> u64 {
-        self.total.load(std::sync::atomic::Ordering::Relaxed)
-    }
-
     /// Stops all writers and returns how many seconds they ran.
-    async fn stop(self) -> Result<f64, Failure> {
+    async fn stop(self) -> Result<f64> {
         self.stop.set(RECOVERY_TIMEOUT);
         let seconds = self.began.elapsed().as_secs_f64();
         finish(self.writers).await.map(|()| seconds)

@@ -1,15 +1,10 @@
 //! A continuous load and its rate, controlled from the parent process.
 
-use std::time::Duration;
-
-use duractor_testkit::process::Cluster;
-use tokio::time::{Instant, sleep};
-
 use super::{
     node::Order,
     start::{LEADER, ask},
 };
-use crate::run::Failure;
+use crate::prelude::*;
 
 /// Timeout for requests to the node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,32 +28,32 @@ impl<'a> Flow<'a> {
         cluster: &'a Cluster,
         writers: usize,
         event_bytes: usize,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self> {
         ask::<()>(cluster, LEADER, &Order::Flow { writers, event_bytes }, REQUEST_TIMEOUT).await?;
         Ok(Self { cluster })
     }
 
-    pub(crate) async fn mark(&self) -> Result<Mark, Failure> {
+    pub(crate) async fn mark(&self) -> Result<Mark> {
         let events = ask(self.cluster, LEADER, &Order::Flown, REQUEST_TIMEOUT).await?;
         Ok(Mark { at: Instant::now(), events })
     }
 
     /// Returns events per second since `before`.
-    pub(crate) async fn rate_since(&self, before: Mark) -> Result<f64, Failure> {
+    pub(crate) async fn rate_since(&self, before: Mark) -> Result<f64> {
         let now = self.mark().await?;
         let seconds = (now.at - before.at).as_secs_f64().max(f64::EPSILON);
         Ok((now.events - before.events) as f64 / seconds)
     }
 
     /// Measures events per second over `time`.
-    pub(crate) async fn rate(&self, time: Duration) -> Result<f64, Failure> {
+    pub(crate) async fn rate(&self, time: Duration) -> Result<f64> {
         let before = self.mark().await?;
         sleep(time).await;
         self.rate_since(before).await
     }
 
     /// Waits until `events` more events have been written.
-    pub(crate) async fn wait(&self, events: u64) -> Result<(), Failure> {
+    pub(crate) async fn wait(&self, events: u64) -> Result {
         let before = self.mark().await?.events;
         while self.mark().await?.events < before + events {
             sleep(TICK).await;

@@ -1,18 +1,10 @@
 //! `handoff`: shards move between nodes while their entities handle commands.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_testkit::process::{Cluster, wire::Request};
-use tokio::time::sleep;
-
 use super::{
     start::{cluster_row, groups_of, setup, start_with},
     whole::{Callers, Observations, now_us, start_callers, stop},
 };
-use crate::{
-    cli::Handoff,
-    run::{Failure, Run},
-};
+use crate::{cli::Handoff, prelude::*};
 
 /// Timeout for a handoff and for requests to a node.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -27,7 +19,7 @@ const AFTER_US: u64 = 100_000;
 /// A delay longer than any run, so that moved leaderships are not rebalanced.
 const NEVER_MS: u64 = 3_600_000;
 
-pub(crate) async fn run(run: &Run, args: &Handoff) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Handoff) -> Result {
     let dir = run.new_dir()?;
     let before = run.probes(args.event_bytes, 3).await?;
     let mut setup = setup(&dir, 3, &args.groups)?;
@@ -86,7 +78,7 @@ struct Moves {
 
 impl Moves {
     /// Adds a round of handoffs, with the callers' observations since `began`.
-    async fn add(&mut self, cluster: &Cluster, moved: &[Move], began: u64) -> Result<(), Failure> {
+    async fn add(&mut self, cluster: &Cluster, moved: &[Move], began: u64) -> Result {
         let mut saw = Observations::default();
         saw.collect(cluster).await?;
         let ended = now_us();
@@ -99,7 +91,7 @@ impl Moves {
 }
 
 /// Measures the baseline without handoffs, which reflects the load and any disk stalls.
-async fn baseline(cluster: &Arc<Cluster>, shards: u16) -> Result<Moves, Failure> {
+async fn baseline(cluster: &Arc<Cluster>, shards: u16) -> Result<Moves> {
     let mut none = Moves::default();
     for _ in 0..BASELINE_SAMPLES {
         let began = now_us();
@@ -120,7 +112,7 @@ struct Move {
 }
 
 /// Hands off all shards that a node leads, one by one, alternating between the other two nodes.
-async fn hand_off_all(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>, Failure> {
+async fn hand_off_all(cluster: &Arc<Cluster>, node: u32) -> Result<Vec<Move>> {
     let led = groups_of(cluster, node).await?;
     let members: Vec<_> = cluster.members().into_iter().collect();
     let mut others = members.iter().filter(|member| member.node.0 != node).cycle();

@@ -1,20 +1,12 @@
 //! `idle`: CPU usage of groups without writes.
 
-use std::time::Duration;
-
-use tokio::time::sleep;
-
 use super::start::{cpu_seconds, start};
-use crate::{
-    cli::{GroupArgs, Idle},
-    report::Row,
-    run::{Failure, Run},
-};
+use crate::{cli::Idle, prelude::*};
 
 /// Time to let the cluster settle after startup.
 const SETTLED: Duration = Duration::from_secs(3);
 
-pub(crate) async fn run(run: &Run, args: &Idle) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Idle) -> Result {
     if args.one_dead && args.nodes == 1 {
         return Err("--one-dead needs at least three nodes".into());
     }

@@ -24,10 +24,10 @@ mod whole;
 
 use duractor_testkit::process::wire::NodeConfig;
 
-use crate::run::Failure;
+use crate::prelude::*;
 
 /// Runs a node process.
-pub(crate) async fn node(config: &str) -> Result<(), Failure> {
+pub(crate) async fn node(config: &str) -> Result {
     match serde_json::from_str::<NodeConfig>(config)?.whole {
         None => node::run(config).await,
         Some(_) => whole::run(config).await,

@@ -1,25 +1,18 @@
 //! The node process, which executes the benchmark's requests.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::atomic::Ordering;
 
-use duractor_journal::{EntityId, Journal, NewEvent, RequestId, Seq, ShardId};
-use duractor_testkit::process::{self, Handler, Node};
-use futures_util::{TryStreamExt, future::BoxFuture, stream::FuturesOrdered};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use tokio::task::JoinSet;
+use duractor_journal::{Journal, RequestId};
+use duractor_testkit::process::{Handler, Node};
+use futures_util::stream::FuturesOrdered;
 
 use crate::{
     append::{self, Load},
     ask,
     entity::Notes,
-    latency::Summary,
     load::{self, Events, Log, payload},
+    prelude::*,
     replay::Pass,
-    run::{Failure, lock},
     tool::host_builder,
 };
 
@@ -51,7 +44,7 @@ pub(crate) enum Order {
 }
 
 /// Serves requests until the parent process exits.
-pub(crate) async fn run(config: &str) -> Result<(), Failure> {
+pub(crate) async fn run(config: &str) -> Result {
     process::node::run(config, Arc::new(Worker::default())).await
 }
 
@@ -59,7 +52,7 @@ pub(crate) async fn run(config: &str) -> Result<(), Failure> {
 struct Worker {
     host: Mutex<Option<duractor::Node>>,
     events_written: Arc<AtomicU64>,
-    flow: Mutex<JoinSet<Result<(), Failure>>>,
+    flow: Mutex<JoinSet<Result>>,
 }
 
 impl Handler for Worker {
@@ -67,13 +60,13 @@ impl Handler for Worker {
         self: Arc<Self>,
         node: Arc<Node>,
         request: Value,
-    ) -> BoxFuture<'static, Result<Value, Failure>> {
+    ) -> BoxFuture<'static, Result<Value>> {
         Box::pin(async move { self.perform(&node, serde_json::from_value(request)?).await })
     }
 }
 
 impl Worker {
-    async fn perform(&self, node: &Node, order: Order) -> Result<Value, Failure> {
+    async fn perform(&self, node: &Node, order: Order) -> Result<Value> {
         let journal = &node.journal;
         Ok(match order {
             Order::Load(load) => {
@@ -100,8 +93,7 @@ impl Worker {
                 Value::Null
             }
             Order::Flown => {
-                let mut flow = lock(&self.flow);
-                if let Some(ended) = flow.try_join_next() {
+                if let Some(ended) = lock(&self.flow).try_join_next() {
                     ended??;
                 }
                 self.events_written.load(Ordering::Relaxed).into()
@@ -124,13 +116,12 @@ impl Worker {
         })
     }
 
-    fn start_flow(&self, log: &Log, writers: usize, event_bytes: usize) -> Result<(), Failure> {
+    fn start_flow(&self, log: &Log, writers: usize, event_bytes: usize) -> Result {
         let events = Events::new(event_bytes, 1);
         for entity in load::entities("flow", writers)? {
             let (log, events, events_written) =
                 (log.clone(), events.clone(), self.events_written.clone());
-            let mut flow = lock(&self.flow);
-            flow.spawn(async move {
+            lock(&self.flow).spawn(async move {
                 let note = |_| {
                     events_written.fetch_add(1, Ordering::Relaxed);
                     true
@@ -143,11 +134,11 @@ impl Worker {
 }
 
 /// Returns the id of the entity that [`Order::Write`] writes to for `number`.
-pub(crate) fn entity_of(number: usize) -> Result<EntityId, Failure> {
+pub(crate) fn entity_of(number: usize) -> Result<EntityId> {
     Ok(EntityId::new("written", &number.to_string())?)
 }
 
-async fn fill(log: &Log, entities: usize, each: usize, events: &Events) -> Result<(), Failure> {
+async fn fill(log: &Log, entities: usize, each: usize, events: &Events) -> Result {
     let entities = load::entities("bench", entities)?;
     let mut in_flight = FuturesOrdered::new();
     for round in 0..each {

@@ -1,25 +1,17 @@
 //! `rebalance`: a node joins and receives shards while entities handle commands.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_testkit::process::Cluster;
-use tokio::time::{Instant, sleep};
-
 use super::{
     start::{cluster_row, setup, start_with},
     whole::{Callers, NODES, Observations, Order, ask, start_callers, stop},
 };
-use crate::{
-    cli::Rebalance,
-    run::{Failure, Run},
-};
+use crate::{cli::Rebalance, prelude::*};
 
 /// Timeout for the cluster to become balanced.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Polling interval.
 const TICK: Duration = Duration::from_millis(100);
 
-pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result {
     let dir = run.new_dir()?;
     let probe = run.probes(args.event_bytes, 3).await?;
     let mut setup = setup(&dir, NODES + 1, &args.groups)?;
@@ -75,7 +67,7 @@ pub(crate) async fn run(run: &Run, args: &Rebalance) -> Result<(), Failure> {
 }
 
 /// Measures events per second over `time`.
-async fn rate(cluster: &Cluster, time: Duration) -> Result<f64, Failure> {
+async fn rate(cluster: &Cluster, time: Duration) -> Result<f64> {
     Observations::default().collect(cluster).await?;
     let began = Instant::now();
     sleep(time).await;
@@ -85,7 +77,7 @@ async fn rate(cluster: &Cluster, time: Duration) -> Result<f64, Failure> {
 }
 
 /// Waits until no moves are pending, accumulating the callers' observations in `seen`.
-async fn balanced(cluster: &Cluster, seen: &mut Observations) -> Result<(), Failure> {
+async fn balanced(cluster: &Cluster, seen: &mut Observations) -> Result {
     let end = Instant::now() + BALANCE_TIMEOUT;
     while ask::<usize>(cluster, 1, &Order::Unbalanced).await? > 0 {
         if Instant::now() > end {
@@ -99,7 +91,7 @@ async fn balanced(cluster: &Cluster, seen: &mut Observations) -> Result<(), Fail
 
 /// Waits until the new node has a replica. Before that, the plan may be empty because the node is
 /// not known yet.
-async fn joined(cluster: &Arc<Cluster>) -> Result<(), Failure> {
+async fn joined(cluster: &Arc<Cluster>) -> Result {
     let (end, new) = (Instant::now() + BALANCE_TIMEOUT, NODES + 1);
     loop {
         let groups = cluster.status(1).await?;

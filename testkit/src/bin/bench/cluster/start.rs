@@ -1,18 +1,9 @@
 //! Starting a cluster from the parent process, and requests shared by all benchmarks.
 
-use std::{path::Path, sync::Arc, time::Duration};
-
-use duractor_testkit::process::{Cluster, Setup, control::CallError, wire::Request};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use duractor_testkit::process::{Setup, control::CallError};
 
 use super::node::Order;
-use crate::{
-    cli::GroupArgs,
-    report::Row,
-    run::{Failure, Run},
-    system,
-};
+use crate::prelude::*;
 
 /// Timeout for moving all leaderships to one node.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +22,7 @@ pub(crate) async fn start(
     dir: &Path,
     nodes: u32,
     groups: &GroupArgs,
-) -> Result<Arc<Cluster>, Failure> {
+) -> Result<Arc<Cluster>> {
     start_with(run, setup(dir, nodes, groups)?).await
 }
 
@@ -41,7 +32,7 @@ pub(crate) async fn start_gathered(
     dir: &Path,
     nodes: u32,
     groups: &GroupArgs,
-) -> Result<Arc<Cluster>, Failure> {
+) -> Result<Arc<Cluster>> {
     let mut setup = setup(dir, nodes, groups)?;
     setup.timing = Some(STEADY_MS).filter(|_| !groups.default_timing);
     let cluster = start_with(run, setup).await?;
@@ -50,18 +41,15 @@ pub(crate) async fn start_gathered(
 }
 
 /// Builds a cluster's setup from the arguments.
-pub(crate) fn setup(dir: &Path, nodes: u32, groups: &GroupArgs) -> Result<Setup, Failure> {
+pub(crate) fn setup(dir: &Path, nodes: u32, groups: &GroupArgs) -> Result<Setup> {
     let mut setup = Setup::new(dir)?;
     (setup.nodes, setup.shards, setup.secure) = (nodes, groups.shards, !groups.insecure);
     Ok(setup)
 }
 
 /// Starts a cluster with the given setup.
-pub(crate) async fn start_with(run: &Run, setup: Setup) -> Result<Arc<Cluster>, Failure> {
-    let bar = run.progress("starting the nodes", None);
-    let cluster = Cluster::start(setup).await?;
-    bar.finish_and_clear();
-    Ok(cluster)
+pub(crate) async fn start_with(run: &Run, setup: Setup) -> Result<Arc<Cluster>> {
+    run.busy("starting the nodes", Cluster::start(setup)).await
 }
 
 /// Sends a request to a node and waits for the response.
@@ -70,20 +58,20 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     node: u32,
     order: &Order,
     longest: Duration,
-) -> Result<T, Failure> {
+) -> Result<T> {
     let request = Request::Own(serde_json::to_value(order)?);
     let response = async { cluster.running(node)?.call(&request, longest).await };
     response.await.map_err(|error: CallError| format!("node {node}: {error}").into())
 }
 
 /// Returns the total CPU time of all nodes, in seconds.
-pub(crate) fn cpu_seconds(cluster: &Cluster) -> Result<f64, Failure> {
+pub(crate) fn cpu_seconds(cluster: &Cluster) -> Result<f64> {
     let times = cluster.pids().into_iter().map(|pid| system::cpu_seconds_of(&pid.to_string()));
     Ok(times.sum::<Result<f64, _>>()?)
 }
 
 /// Returns the shards that a node leads.
-pub(crate) async fn groups_of(cluster: &Cluster, node: u32) -> Result<Vec<u16>, Failure> {
+pub(crate) async fn groups_of(cluster: &Cluster, node: u32) -> Result<Vec<u16>> {
     let groups = cluster.status(node).await?.into_iter().zip(0..);
     Ok(groups.filter(|(group, _)| group.leads).map(|(_, shard)| shard).collect())
 }

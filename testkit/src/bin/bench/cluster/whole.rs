@@ -1,27 +1,14 @@
 //! The process of a complete node: continuous callers and their observations.
 
-use std::{
-    collections::BTreeMap,
-    future::IntoFuture,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::collections::BTreeMap;
 
-use duractor::{EntitySettings, NodeBuilder, RequestId};
-use duractor_testkit::{
-    Rng,
-    process::{self, Application, Cluster, WholeNode, wire::Request},
-};
-use futures_util::future::BoxFuture;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::Value;
-use tokio::{task::JoinSet, time::Instant};
+use duractor::RequestId;
+use duractor_testkit::process::{Application, WholeNode};
 
 use crate::{
     entity::{self, Note, Notes},
     load::payload,
-    report::Row,
-    run::{Failure, lock},
+    prelude::*,
 };
 
 /// The number of nodes that have callers.
@@ -68,7 +55,7 @@ pub(crate) struct Observations {
 }
 
 /// Serves requests until the parent process exits.
-pub(crate) async fn run(config: &str) -> Result<(), Failure> {
+pub(crate) async fn run(config: &str) -> Result {
     process::whole::run(config, Arc::new(Hosted::default())).await
 }
 
@@ -100,7 +87,7 @@ impl Observations {
     }
 
     /// Adds the observations that the callers of all three nodes have made since the last time.
-    pub(crate) async fn collect(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+    pub(crate) async fn collect(&mut self, cluster: &Cluster) -> Result {
         for node in 1..=NODES {
             self.merge(ask(cluster, node, &Order::Look).await?);
         }
@@ -110,11 +97,6 @@ impl Observations {
     /// Adds the sample error to a result, if there is one.
     pub(crate) fn add_error(self, row: Row) -> Row {
         self.error.into_iter().fold(row, |row, error| row.with("error", error))
-    }
-
-    fn failed(&mut self, error: String) {
-        self.errors += 1;
-        self.error = Some(error);
     }
 }
 
@@ -127,16 +109,15 @@ pub(crate) fn now_us() -> u64 {
 
 impl Application for Hosted {
     fn register(&self, builder: NodeBuilder) -> NodeBuilder {
-        builder.register(Notes {
-            settings: EntitySettings::default().mailbox(MAILBOX).snapshot_every(200),
-        })
+        let settings = EntitySettings::default().mailbox(MAILBOX).snapshot_every(200);
+        builder.register(Notes { settings })
     }
 
     fn handle(
         self: Arc<Self>,
         node: Arc<WholeNode>,
         request: Value,
-    ) -> BoxFuture<'static, Result<Value, Failure>> {
+    ) -> BoxFuture<'static, Result<Value>> {
         Box::pin(async move {
             let saw = match serde_json::from_value(request)? {
                 Order::Unbalanced => {
@@ -159,7 +140,7 @@ impl Application for Hosted {
 }
 
 impl Hosted {
-    fn start(&self, node: &WholeNode, load: &Callers) -> Result<(), Failure> {
+    fn start(&self, node: &WholeNode, load: &Callers) -> Result {
         let entities = entity::references(&node.node, load.entities)?;
         let shards = node.cluster.groups().shards();
         let deadline = Duration::from_millis(load.deadline_ms);
@@ -173,14 +154,13 @@ impl Hosted {
                     let Ok(id) = RequestId::new(&format!("{name}-{number}")) else { return };
                     let note = Note { data: data.clone(), times: 1 };
                     let began = Instant::now();
-                    let asked = entity.ask(note).request_id(id).timeout(deadline).into_future();
-                    let reply = asked.await;
+                    let reply = entity.ask(note).request_id(id).timeout(deadline).await;
                     let mut seen = lock(&seen);
-                    match reply {
-                        Ok(_) => {
-                            seen.record_reply(entity.id().shard(shards).0, began.elapsed());
-                        }
-                        Err(error) => seen.failed(error.to_string()),
+                    if let Err(error) = reply {
+                        seen.errors += 1;
+                        seen.error = Some(error.to_string());
+                    } else {
+                        seen.record_reply(entity.id().shard(shards).0, began.elapsed());
                     }
                 }
             });
@@ -194,13 +174,13 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     cluster: &Cluster,
     node: u32,
     order: &Order,
-) -> Result<T, Failure> {
+) -> Result<T> {
     let request = Request::Own(serde_json::to_value(order)?);
     Ok(cluster.running(node)?.call(&request, LIMIT).await?)
 }
 
 /// Starts the same callers on each node. Their name becomes the node's number.
-pub(crate) async fn start_callers(cluster: &Cluster, load: Callers) -> Result<(), Failure> {
+pub(crate) async fn start_callers(cluster: &Cluster, load: Callers) -> Result {
     for node in 1..=NODES {
         let load = Callers { name: node.to_string(), ..load.clone() };
         ask::<Observations>(cluster, node, &Order::Start(load)).await?;
@@ -209,7 +189,7 @@ pub(crate) async fn start_callers(cluster: &Cluster, load: Callers) -> Result<()
 }
 
 /// Stops the callers, and then the cluster.
-pub(crate) async fn stop(cluster: &Cluster) -> Result<(), Failure> {
+pub(crate) async fn stop(cluster: &Cluster) -> Result {
     for node in 1..=NODES {
         ask::<Observations>(cluster, node, &Order::Stop).await?;
     }

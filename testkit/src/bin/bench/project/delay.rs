@@ -1,14 +1,6 @@
 //! The part `delay`: from a commit to the embedded read model, at half of the maximum write load.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::{EntityId, EntityRef, EventSourced, Node};
-use duractor_sinks::embedded::ReadModel;
-use duractor_testkit::Rng;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep_until},
-};
+use duractor::EntityId;
 
 use super::{
     history::{History, NAME},
@@ -17,12 +9,9 @@ use super::{
 use crate::{
     append::{Window, join},
     ask,
-    cli::Project,
     entity::{self, Note, Notes},
-    latency::Latency,
     load,
-    report::Row,
-    run::{Failure, Run},
+    prelude::*,
 };
 
 /// About this many commands per second are followed to the read model.
@@ -40,7 +29,7 @@ struct Target {
     delays: [Latency; 2],
 }
 
-pub(super) async fn run(run: &Run, args: &Project) -> Result<(), Failure> {
+pub(super) async fn run(run: &Run, args: &Project) -> Result {
     let (before, time) =
         (run.probe(args.event_bytes).await?, Duration::from_secs_f64(args.seconds));
     let (callers, entities, seconds) = (args.callers, args.entities, args.seconds);
@@ -84,7 +73,7 @@ async fn call(
     (caller, callers): (usize, usize),
     rate: f64,
     event_bytes: usize,
-) -> Result<(), Failure> {
+) -> Result {
     let (mut rng, data) = (Rng::new(caller as u64), load::payload(event_bytes));
     let (start, mut samples) = (Instant::now(), JoinSet::new());
     for turn in (caller..).step_by(callers) {
@@ -103,12 +92,7 @@ async fn call(
 }
 
 /// Waits until the read model has an entity's `count` events, and records the delays.
-async fn sample(
-    target: Arc<Target>,
-    key: usize,
-    count: u64,
-    times: [Instant; 2],
-) -> Result<(), Failure> {
+async fn sample(target: Arc<Target>, key: usize, count: u64, times: [Instant; 2]) -> Result {
     let token = target.node.consistency_token(&EntityId::new(Notes::KIND, &key.to_string())?).await;
     target.node.projections().wait_for(NAME, &token, TIMEOUT).await?;
     for (delays, since) in target.delays.iter().zip(times) {

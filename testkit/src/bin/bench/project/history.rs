@@ -1,23 +1,12 @@
 //! A data directory with stored events for the benchmark to read.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
-
-use duractor::{
-    EntityId, Env, EventSourced, Node, NodeBuilder,
-    config::Loader,
-    encryption::{Keyring, MasterKey},
-};
-use duractor_journal::{AppendBatch, Journal, LogConfig, LogJournal, Seq, Timestamp};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use duractor::{EntityId, Env};
+use duractor_journal::Journal;
 
 use crate::{
-    cli::Project,
     entity::{self, Notes},
     load::{self, Events, Log},
-    run::{Failure, Run},
+    prelude::*,
 };
 
 /// The name of every projection in this benchmark.
@@ -47,7 +36,7 @@ impl History {
     }
 
     /// Appends events to the entities in turn.
-    pub(super) async fn write(run: &Run, args: &Project, events: usize) -> Result<Self, Failure> {
+    pub(super) async fn write(run: &Run, args: &Project, events: usize) -> Result<Self> {
         let history = Self::at(&run.new_dir()?, events, args.encrypt);
         let (log, ids) = (history.log().await?, load::entities(Notes::KIND, args.entities)?);
         let full = entity::events(args.event_bytes, args.batch)?;
@@ -73,19 +62,19 @@ impl History {
     }
 
     /// Returns keys that are the same in every process.
-    fn keyring(&self) -> Result<Option<Keyring>, Failure> {
+    fn keyring(&self) -> Result<Option<Keyring>> {
         let key = MasterKey::from_bytes(&load::payload(32))?;
         Ok(self.encrypt.then(|| Keyring::new(key, &Env::production())).transpose()?)
     }
 
-    async fn log(&self) -> Result<Log, Failure> {
+    async fn log(&self) -> Result<Log> {
         let mut config = LogConfig::new(entity::log_dir(&self.dir));
         config.keyring = self.keyring()?;
         Log::claim(LogJournal::open(config, Env::production()).await?).await
     }
 
     /// Seals all segments and merges the files.
-    pub(super) async fn maintain(&self) -> Result<(), Failure> {
+    pub(super) async fn maintain(&self) -> Result {
         let log = self.log().await?;
         log.journal.maintain().await?;
         log.journal.shutdown().await;
@@ -93,7 +82,7 @@ impl History {
     }
 
     /// Returns the builder of a node on the directory.
-    pub(super) fn node(&self) -> Result<NodeBuilder, Failure> {
+    pub(super) fn node(&self) -> Result<NodeBuilder> {
         let mut config =
             Loader::new().set("node.data_dir", self.dir.display().to_string()).load()?;
         if let Some(keyring) = self.keyring()? {
@@ -102,13 +91,13 @@ impl History {
         Ok(Node::builder(&self.dir).storage(&config).register(Notes::default()))
     }
 
-    pub(super) fn remove(self) -> Result<(), Failure> {
+    pub(super) fn remove(self) -> Result {
         Ok(std::fs::remove_dir_all(self.dir)?)
     }
 }
 
 /// Waits until the projection has reached the end of every shard.
-pub(super) async fn catch_up(node: &Node) -> Result<(), Failure> {
+pub(super) async fn catch_up(node: &Node) -> Result {
     let shards = node.journal().shards();
     let mut ids: Vec<EntityId> = load::entities(Notes::KIND, 100 * usize::from(shards))?;
     ids.sort_by_key(|id| id.shard(shards));

@@ -6,23 +6,13 @@ mod postgres;
 mod query;
 mod tallies;
 
-use std::path::Path;
-
-use duractor_sinks::embedded::ReadModel;
-use tokio::time::Instant;
-
 use self::{
     history::{History, catch_up},
     tallies::{tally, with_tallies},
 };
-use crate::{
-    cli::{Part, Project},
-    report::Row,
-    run::{Failure, Run, measure_in_child},
-    system,
-};
+use crate::{cli::Part, prelude::*};
 
-pub(crate) async fn run(run: &Run, args: &Project) -> Result<(), Failure> {
+pub(crate) async fn run(run: &Run, args: &Project) -> Result {
     let has = |part| args.parts.as_ref().is_none_or(|parts| parts.contains(&part));
     match (&args.postgres, &args.parts) {
         _ if !has(Part::Postgres) => {}
@@ -65,7 +55,7 @@ async fn memory(
     args: &Project,
     history: &History,
     small_peak: Option<f64>,
-) -> Result<f64, Failure> {
+) -> Result<f64> {
     let before = run.probe(args.event_bytes).await?;
     let bar = run.progress(&format!("building from {} events", history.events), None);
     let numbers = [history.events, args.entities, args.encrypt.into()].map(|n| n.to_string());
@@ -85,11 +75,7 @@ async fn memory(
 
 /// Builds the read model and queries the rare tag. Prints the seconds that the build took, and the
 /// peak resident memory in bytes.
-pub(crate) async fn child(
-    dir: &Path,
-    (events, entities): (usize, usize),
-    encrypt: bool,
-) -> Result<(), Failure> {
+pub(crate) async fn child(dir: &Path, (events, entities): (usize, usize), encrypt: bool) -> Result {
     let (history, model) = (History::at(dir, events, encrypt), ReadModel::new());
     let began = Instant::now();
     let node = with_tallies(history.node()?, &model).start().await?;

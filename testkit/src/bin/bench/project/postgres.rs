@@ -1,16 +1,13 @@
 //! The part `postgres`: a rebuild through the sink against plain batched upserts.
 
-use duractor::{BoxError, Change, EventQuery, ProjectionSpec};
-use duractor_sinks::postgres::{Handler, Postgres, Transaction, tokio_postgres::Client};
-use tokio::{task::JoinSet, time::Instant};
+use duractor::BoxError;
+use duractor_sinks::postgres::{Handler, Transaction};
 
 use super::history::{History, NAME, catch_up};
 use crate::{
-    cli::Project,
     entity::{Noted, Notes},
     load,
-    report::Row,
-    run::{Failure, Run},
+    prelude::*,
 };
 
 /// Both sides use this many connections.
@@ -42,7 +39,7 @@ impl Handler<Noted> for Upserts {
     }
 }
 
-pub(super) async fn run(run: &Run, args: &Project, url: &str) -> Result<(), Failure> {
+pub(super) async fn run(run: &Run, args: &Project, url: &str) -> Result {
     let database = Postgres::new(url)?.max_connections(CONNECTIONS);
     let client = database.connect().await?;
     let schema = format!("duractor_bench_{:016x}", run.env.entropy.next_u64());
@@ -57,7 +54,7 @@ async fn measure(
     args: &Project,
     (database, client): (&Postgres, &Client),
     schema: &str,
-) -> Result<(), Failure> {
+) -> Result {
     let events = args.postgres_events;
     let history = History::write(run, args, events).await?;
     history.maintain().await?;
@@ -93,12 +90,12 @@ async fn plain(
     args: &Project,
     (database, client): (&Postgres, &Client),
     schema: &str,
-) -> Result<f64, Failure> {
+) -> Result<f64> {
     let (events, entities, schema) =
         (args.postgres_events, args.entities, format!("{schema}_plain"));
     let enter = format!("SET search_path = {schema}");
     client.batch_execute(&format!("CREATE SCHEMA {schema}; {enter}; {TABLE}")).await?;
-    let (mut writers, began) = (JoinSet::<Result<(), Failure>>::new(), Instant::now());
+    let (mut writers, began) = (JoinSet::<Result>::new(), Instant::now());
     for writer in 0..CONNECTIONS {
         let (database, enter, payload) =
             (database.clone(), enter.clone(), load::payload(args.event_bytes));
@@ -122,7 +119,7 @@ async fn plain(
     Ok(rate)
 }
 
-async fn check_rows(client: &Client, schema: &str, expected: usize) -> Result<(), Failure> {
+async fn check_rows(client: &Client, schema: &str, expected: usize) -> Result {
     let row = client.query_one(&format!("SELECT count(*) FROM {schema}.notes"), &[]).await?;
     match row.try_get::<_, i64>(0)? {
         rows if rows == expected as i64 => Ok(()),

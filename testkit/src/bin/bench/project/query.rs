@@ -1,25 +1,12 @@
 //! The part `query`: a rare tag and a short time range against a full scan.
 
-use duractor::{Change, EventQuery, Node};
-use duractor_journal::Timestamp;
-use futures_util::TryStreamExt;
-use tokio::time::Instant;
-
 use super::history::{History, ONE_IN, TAG, is_rare};
 use crate::{
-    cli::Project,
     entity::{self, Noted, Notes},
-    report::Row,
-    run::{Failure, Run, blocking},
-    system,
+    prelude::*,
 };
 
-pub(super) async fn run(
-    run: &Run,
-    args: &Project,
-    history: &History,
-    clustered: bool,
-) -> Result<(), Failure> {
+pub(super) async fn run(run: &Run, args: &Project, history: &History, clustered: bool) -> Result {
     let (before, log) = (run.probe(args.event_bytes).await?, entity::log_dir(&history.dir));
     blocking(move || system::fill_cache(&log)).await??;
     let (node, bar) = (history.node()?.start().await?, run.progress("querying", None));
@@ -52,7 +39,7 @@ fn matches(history: &History) -> usize {
 }
 
 /// Queries the rare tag, and returns the seconds taken.
-pub(super) async fn rare(node: &Node, history: &History) -> Result<f64, Failure> {
+pub(super) async fn rare(node: &Node, history: &History) -> Result<f64> {
     timed(node, EventQuery::of::<Notes>().tag(TAG), matches(history), |_| true).await
 }
 
@@ -62,7 +49,7 @@ async fn timed(
     query: EventQuery<Noted>,
     expected: usize,
     is_wanted: impl Fn(&Change<Noted>) -> bool,
-) -> Result<f64, Failure> {
+) -> Result<f64> {
     let (began, mut found) = (Instant::now(), 0);
     let mut events = std::pin::pin!(node.events_of(query));
     while let Some(change) = events.try_next().await? {

@@ -1,11 +1,9 @@
 //! The embedded read model that the benchmark projects into.
 
-use duractor::{EventQuery, EventSourced, NodeBuilder, ProjectionSpec};
-use duractor_sinks::embedded::{Index, ReadModel};
-use serde::{Deserialize, Serialize};
+use duractor_sinks::embedded::Index;
 
 use super::history::NAME;
-use crate::{entity::Notes, run::Failure};
+use crate::{entity::Notes, prelude::*};
 
 /// The embedded read model's row for one entity.
 #[derive(Default, Serialize, Deserialize)]
@@ -22,7 +20,7 @@ pub(super) fn with_tallies(builder: NodeBuilder, model: &ReadModel) -> NodeBuild
 }
 
 /// Returns the number of events that the read model has counted for an entity.
-pub(super) async fn tally(model: &ReadModel, key: usize) -> Result<u64, Failure> {
+pub(super) async fn tally(model: &ReadModel, key: usize) -> Result<u64> {
     let row = model.get::<Tally>(Notes::KIND, &key.to_string()).await?;
     Ok(row.map_or(0, |tally| tally.count))
 }

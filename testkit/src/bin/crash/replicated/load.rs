@@ -1,20 +1,6 @@
 //! Writers in the parent process that follow the leaders and record acknowledgements.
 
-use std::sync::Arc;
-
-use duractor_testkit::{
-    Rng,
-    process::{Client, client::Deadline},
-};
-use tokio::task::JoinSet;
-
-use crate::{
-    Failure,
-    lines::Line,
-    mark::Mark,
-    order::Order,
-    place::{ENTITIES_EACH, TASKS, entity},
-};
+use crate::{order::Order, place::entity, prelude::*};
 
 /// One writer, with its own entities.
 struct Writer {
@@ -30,7 +16,7 @@ struct Writer {
 
 /// The running writers.
 pub(crate) struct Load {
-    writers: JoinSet<(Vec<Line>, Result<(), Failure>)>,
+    writers: JoinSet<(Vec<Line>, Result)>,
     stop: Arc<Deadline>,
 }
 
@@ -62,7 +48,7 @@ impl Load {
     pub(crate) async fn finish(
         mut self,
         longest: std::time::Duration,
-    ) -> Result<(Vec<Line>, Vec<String>), Failure> {
+    ) -> Result<(Vec<Line>, Vec<String>)> {
         self.stop.set(longest);
         let (mut lines, mut errors) = (Vec::new(), Vec::new());
         while let Some(writer) = self.writers.join_next().await {
@@ -75,7 +61,7 @@ impl Load {
 }
 
 impl Writer {
-    async fn run(&mut self, stop: &Deadline) -> Result<(), Failure> {
+    async fn run(&mut self, stop: &Deadline) -> Result {
         while !stop.is_set() {
             let index = self.rng.index(ENTITIES_EACH);
             if self.rng.chance(0.03) && self.last[index] > 0 {
@@ -91,7 +77,7 @@ impl Writer {
     }
 
     /// Appends a few pipelined batches.
-    async fn append(&mut self, index: usize, stop: &Deadline) -> Result<(), Failure> {
+    async fn append(&mut self, index: usize, stop: &Deadline) -> Result {
         let number = self.task * ENTITIES_EACH + index;
         let batches = 1 + self.rng.index(3);
         let firsts: Vec<Mark> = (0..batches).map(|_| self.mark.next_batch(&mut self.rng)).collect();
@@ -112,7 +98,7 @@ impl Writer {
         })
     }
 
-    async fn delete(&mut self, index: usize, stop: &Deadline) -> Result<(), Failure> {
+    async fn delete(&mut self, index: usize, stop: &Deadline) -> Result {
         let (number, to) =
             (self.task * ENTITIES_EACH + index, 1 + self.rng.below(self.last[index]));
         let order = serde_json::to_value(Order::Delete { entity: number, to })?;

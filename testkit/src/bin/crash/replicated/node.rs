@@ -1,28 +1,16 @@
 //! The node process, which executes the parent's requests.
 
-use std::{
-    collections::BTreeMap,
-    hash::Hasher,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::hash::Hasher;
 
-use duractor_journal::{EventRecord, Journal, NewEvent, RequestId, Seq, ShardId};
-use duractor_testkit::process::{self, Handler, Node, wire::Written};
-use futures_util::future::BoxFuture;
-use serde_json::Value;
+use duractor_journal::{NewEvent, RequestId};
+use duractor_testkit::process::{Handler, Node, wire::Written};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::{
-    Failure,
-    cli::{PLANT_EVERY, Plant},
-    findings::Findings,
     journal::read_all,
-    mark::Mark,
     order::{Image, Order, Stream},
-    place::{ENTITIES, entity},
+    place::entity,
+    prelude::*,
     transfer::host::Bare,
 };
 
@@ -30,7 +18,7 @@ use crate::{
 const FAKE_SEQ: u64 = 1 << 40;
 
 /// Serves requests until the parent process exits.
-pub(crate) async fn run(config: &str) -> Result<(), Failure> {
+pub(crate) async fn run(config: &str) -> Result {
     process::node::run(config, Arc::new(Worker::default())).await
 }
 
@@ -45,7 +33,7 @@ impl Handler for Worker {
         self: Arc<Self>,
         node: Arc<Node>,
         request: Value,
-    ) -> BoxFuture<'static, Result<Value, Failure>> {
+    ) -> BoxFuture<'static, Result<Value>> {
         Box::pin(async move {
             Ok(match serde_json::from_value(request)? {
                 Order::Write { entity, firsts } => {
@@ -63,30 +51,22 @@ impl Handler for Worker {
 }
 
 impl Worker {
-    async fn write(
-        &self,
-        node: &Node,
-        number: usize,
-        firsts: Vec<Mark>,
-    ) -> Result<Written, Failure> {
+    async fn write(&self, node: &Node, number: usize, firsts: Vec<Mark>) -> Result<Written> {
         let mut batches: Vec<(RequestId, Vec<NewEvent>)> = Vec::new();
         // Each batch's index among those actually written, if it is written.
         let mut places = Vec::new();
         for first in firsts {
-            let planted = match &node.config.plant {
-                Some(plant) if self.batches.fetch_add(1, Ordering::Relaxed) % PLANT_EVERY == 7 => {
-                    plant.as_str()
-                }
-                _ => "",
-            };
+            let is_due =
+                |_: &Plant| self.batches.fetch_add(1, Ordering::Relaxed) % PLANT_EVERY == 7;
+            let planted = plant_of(&node.config).filter(is_due);
             let id = format!("{}-{}", first.run, first.batch);
-            if planted == Plant::Lose.name() {
+            if planted == Some(Plant::Lose) {
                 places.push(None);
                 continue;
             }
             places.push(Some(batches.len()));
             batches.push((RequestId::new(&id)?, first.events()));
-            if planted == Plant::Duplicate.name() {
+            if planted == Some(Plant::Duplicate) {
                 batches.push((RequestId::new(&format!("{id}-again"))?, first.events()));
             }
         }
@@ -99,7 +79,7 @@ impl Worker {
 }
 
 /// Reads everything in this replica, once it has all previously committed entries.
-async fn read(node: &Node, whole: bool) -> Result<Image, Failure> {
+async fn read(node: &Node, whole: bool) -> Result<Image> {
     for shard in 0..node.journal.shards() {
         node.journal.barrier(ShardId(shard)).await?;
     }
@@ -117,7 +97,7 @@ async fn read(node: &Node, whole: bool) -> Result<Image, Failure> {
         hash.update(format!("{:?}", stream.head).as_bytes());
         digests.push(hash.finish());
     }
-    if node.config.plant.as_deref() == Some(Plant::Differ.name()) && node.config.me.node.0 == 2 {
+    if plant_of(&node.config) == Some(Plant::Differ) && node.config.me.node.0 == 2 {
         streams[0].events.pop();
         digests[0] ^= 1;
     }

@@ -1,19 +1,10 @@
 //! Trials of the replicated journal: load, faults, healing and verification.
 
-use std::{path::Path, sync::Arc, time::Duration};
-
-use duractor_testkit::{
-    Rng,
-    process::{Client, Cluster, wire::Request},
-};
-use tokio::time::{Instant, sleep};
-
 use super::load::Load;
 use crate::{
-    Failure,
-    cli::Args,
     faults::Fault,
     order::{Image, Order},
+    prelude::*,
     streams::{ReadStream, Streams},
     trials::{Fixture, Results, cluster_setup},
 };
@@ -34,7 +25,7 @@ pub(crate) struct JournalCluster {
 impl Fixture for JournalCluster {
     const DIR: &str = "cluster";
 
-    async fn start(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Self, Failure> {
+    async fn start(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Self> {
         let mut rng = rng.fork();
         let setup = cluster_setup(args, dir, &mut rng)?;
         let cluster = Cluster::start(setup).await?;
@@ -42,13 +33,7 @@ impl Fixture for JournalCluster {
         Ok(Self { cluster, client, rng, streams: Streams::new() })
     }
 
-    async fn trial(
-        &mut self,
-        _: &Args,
-        run: u32,
-        _: &mut Rng,
-        results: &mut Results,
-    ) -> Result<(), Failure> {
+    async fn trial(&mut self, _: &Args, run: u32, _: &mut Rng, results: &mut Results) -> Result {
         results.replicas_equal.get_or_insert(true);
         let shards = self.cluster.setup().shards;
         let load = Load::start(&self.client, shards, run, &mut self.rng);
@@ -76,7 +61,7 @@ impl Fixture for JournalCluster {
 
 impl JournalCluster {
     /// Compares a random replica with the model, and all replicas with each other.
-    async fn verify(&mut self, run: u32, results: &mut Results) -> Result<(), Failure> {
+    async fn verify(&mut self, run: u32, results: &mut Results) -> Result {
         let findings = &mut results.findings;
         let nodes: Vec<u32> = self.cluster.nodes().collect();
         let whole = nodes[self.rng.index(nodes.len())];
@@ -104,7 +89,7 @@ impl JournalCluster {
 
     /// Reads a replica once it has caught up. Retries because a node that just recovered may have
     /// to find the leader first.
-    async fn read(&self, node: u32, whole: bool) -> Result<Image, Failure> {
+    async fn read(&self, node: u32, whole: bool) -> Result<Image> {
         let request = Request::Own(serde_json::to_value(Order::Read { whole })?);
         let end = Instant::now() + READ_TIMEOUT;
         loop {

@@ -8,13 +8,12 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, Read, Write},
-    path::Path,
-    time::Duration,
 };
 
-use duractor::{CoordinationError, Session};
+use duractor::CoordinationError;
 use rustix::fs::{FlockOperation, flock};
-use serde::{Deserialize, Serialize};
+
+use crate::prelude::*;
 
 /// The lock's name.
 const LOCK: &str = "counter";

@@ -1,32 +1,19 @@
 //! The node process, which hosts purses and runs transactions over the purses of all nodes.
 
-use std::{
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::sync::OnceLock;
 
-use duractor::{
-    CommitStatus, EntityRef, EntitySettings, NodeBuilder, RequestId, Session, SessionOptions,
-    TransactionError,
-    cluster::{Cluster, DrainMode},
-};
+use duractor::{CommitStatus, NodeBuilder, SessionOptions, TransactionError, cluster::DrainMode};
 use duractor_journal::NodeId;
 use duractor_testkit::{
-    bank::{Listing, Parts, Purse, Shift, Weigh},
-    process::{self, Application, Node, WholeNode},
+    bank::{Listing, Purse, Shift, Weigh},
+    process::{Application, Node, WholeNode},
 };
-use futures_util::future::BoxFuture;
-use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use super::counter;
 use crate::{
-    Failure,
-    cli::{PLANT_EVERY, Plant},
     order::Order as AnyOrder,
+    prelude::*,
     tool::host_builder,
     transfer_order::{Ended, Order},
 };
@@ -38,45 +25,36 @@ const SNAPSHOT_EVERY: u64 = 40;
 const LEASE: Duration = Duration::from_secs(1);
 
 /// Runs a complete node until the parent process exits.
-pub(crate) async fn run(config: &str) -> Result<(), Failure> {
-    process::whole::run(config, Arc::new(Whole::default())).await
+pub(crate) async fn run(config: &str) -> Result {
+    process::whole::run(config, Arc::new(Host::default())).await
 }
 
-/// The application on a complete node.
-#[derive(Default)]
-struct Whole {
-    host: Host,
-}
-
-impl Application for Whole {
+impl Application for Host {
     fn register(&self, builder: NodeBuilder) -> NodeBuilder {
-        builder.register(Purse { settings: settings() })
+        builder.register(purses())
     }
 
     fn handle(
         self: Arc<Self>,
         node: Arc<WholeNode>,
         request: Value,
-    ) -> BoxFuture<'static, Result<Value, Failure>> {
+    ) -> BoxFuture<'static, Result<Value>> {
         Box::pin(async move {
             match serde_json::from_value(request)? {
                 AnyOrder::Transfers(Order::Drain { node: which }) => {
-                    drain(&node.cluster, which).await
+                    let drain =
+                        node.cluster.drain(NodeId(which), DrainMode::Leaderships, "a trial");
+                    Ok(drain.await?.safe_to_stop.into())
                 }
                 AnyOrder::Transfers(Order::Resume { node: which }) => {
                     node.cluster.resume(NodeId(which), "the trial is over").await?;
                     Ok(Value::Null)
                 }
-                AnyOrder::Transfers(order) => self.host.perform(&node.node, None, order).await,
+                AnyOrder::Transfers(order) => self.perform(&node.node, None, order).await,
                 _ => Err("complete nodes only accept transfer requests".into()),
             }
         })
     }
-}
-
-async fn drain(cluster: &Cluster, node: u32) -> Result<Value, Failure> {
-    let drained = cluster.drain(NodeId(node), DrainMode::Leaderships, "a trial").await?;
-    Ok(drained.safe_to_stop.into())
 }
 
 /// The entities of a node that has only a journal and links. They are started on the first request.
@@ -88,9 +66,10 @@ pub(crate) struct Bare {
 
 impl Bare {
     /// Executes a request from the parent process.
-    pub(crate) async fn perform(&self, node: &Node, order: Order) -> Result<Value, Failure> {
-        let entities = self.entities.get_or_try_init(|| start(node)).await?;
-        self.host.perform(entities, node.config.plant.as_deref(), order).await
+    pub(crate) async fn perform(&self, node: &Node, order: Order) -> Result<Value> {
+        let start = || host_builder(node).register(purses()).start();
+        let entities = self.entities.get_or_try_init(start).await?;
+        self.host.perform(entities, plant_of(&node.config), order).await
     }
 }
 
@@ -105,18 +84,19 @@ impl Host {
     async fn perform(
         &self,
         entities: &duractor::Node,
-        plant: Option<&str>,
+        plant: Option<Plant>,
         order: Order,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value> {
         Ok(match order {
             Order::Transfer { number, parts, named, timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms);
-                let planted = self.planted(plant);
-                if planted == Some(Plant::Lose.name()) {
+                let nth = self.transfers.fetch_add(1, Ordering::Relaxed);
+                let planted = plant.filter(|_| nth % PLANT_EVERY == 7);
+                if planted == Some(Plant::Lose) {
                     return Ok(serde_json::to_value(Ended::Done)?);
                 }
                 let id = format!("transfer-{number}");
-                if planted == Some(Plant::Duplicate.name()) {
+                if planted == Some(Plant::Duplicate) {
                     let again = Some(format!("{id}-again"));
                     transfer(entities, number, parts.clone(), again, timeout).await?;
                 }
@@ -142,27 +122,16 @@ impl Host {
             }
         })
     }
-
-    /// Returns the planted bug to apply to this transfer, if any.
-    fn planted<'a>(&self, plant: Option<&'a str>) -> Option<&'a str> {
-        let nth = self.transfers.fetch_add(1, Ordering::Relaxed);
-        plant.filter(|_| nth % PLANT_EVERY == 7)
-    }
 }
 
-/// Returns the purses' settings. Events are never deleted, because a replaced bare node does not
+/// Returns the kind of the purses. Events are never deleted, because a replaced bare node does not
 /// receive the snapshots that would cover them.
-fn settings() -> EntitySettings {
-    EntitySettings::default()
-        .snapshot_every(SNAPSHOT_EVERY)
-        .idle_timeout(Duration::from_millis(500))
+fn purses() -> Purse {
+    let settings = EntitySettings::default().snapshot_every(SNAPSHOT_EVERY);
+    Purse { settings: settings.idle_timeout(Duration::from_millis(500)) }
 }
 
-async fn start(node: &Node) -> Result<duractor::Node, Failure> {
-    Ok(host_builder(node).register(Purse { settings: settings() }).start().await?)
-}
-
-fn purse_of(entities: &duractor::Node, purse: usize) -> Result<EntityRef<Purse>, Failure> {
+fn purse_of(entities: &duractor::Node, purse: usize) -> Result<EntityRef<Purse>> {
     Ok(entities.entity::<Purse>(&purse.to_string())?)
 }
 
@@ -172,7 +141,7 @@ async fn transfer(
     parts: Parts,
     id: Option<String>,
     timeout: Duration,
-) -> Result<Ended, Failure> {
+) -> Result<Ended> {
     let mut transaction = entities.transaction().timeout(timeout);
     if let Some(id) = id {
         transaction = transaction.request_id(RequestId::new(&id)?);
@@ -194,7 +163,7 @@ async fn read_balances(
     entities: &duractor::Node,
     purses: usize,
     timeout: Duration,
-) -> Result<Vec<i64>, Failure> {
+) -> Result<Vec<i64>> {
     let mut transaction = entities.transaction().timeout(timeout);
     let mut tickets = Vec::new();
     for purse in 0..purses {

@@ -1,25 +1,9 @@
 //! Clients in the parent process that transfer between purses and audit all of them, through any
 //! node.
 
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
-
-use duractor_testkit::{
-    Rng,
-    bank::{Book, Parts},
-    process::{Cluster, client::Deadline, wire::Request},
-};
-use tokio::{task::JoinSet, time::sleep};
-
 use super::counter::Counted;
 use crate::{
-    Failure,
+    prelude::*,
     transfer_order::{Ended, Order},
 };
 
@@ -63,7 +47,7 @@ impl Load {
     }
 
     /// Lets each client finish within `longest`, and returns their errors.
-    pub(super) async fn finish(mut self, longest: Duration) -> Result<Vec<String>, Failure> {
+    pub(super) async fn finish(mut self, longest: Duration) -> Result<Vec<String>> {
         self.stop.set(longest);
         let mut errors = Vec::new();
         while let Some(client) = self.clients.join_next().await {
@@ -123,8 +107,9 @@ impl TransferWorkload {
     async fn transfer(&mut self, named: bool) -> Result<(), String> {
         let (number, parts) = self.bank.book.begin(self.bank.purses, &mut self.rng);
         loop {
-            let ended = self.try_once(number, &parts, named).await;
-            let error = match ended {
+            let timeout_ms = 300 + self.rng.below(1_500);
+            let order = Order::Transfer { number, parts: parts.clone(), named, timeout_ms };
+            let error = match self.at_any(order, timeout_ms).await {
                 Ok(Ended::Done) => {
                     self.bank.book.acked(number);
                     return Ok(());
@@ -144,12 +129,6 @@ impl TransferWorkload {
             }
             sleep(Duration::from_millis(5 + self.rng.below(20))).await;
         }
-    }
-
-    async fn try_once(&mut self, number: u64, parts: &Parts, named: bool) -> Result<Ended, String> {
-        let timeout_ms = 300 + self.rng.below(1_500);
-        let order = Order::Transfer { number, parts: parts.clone(), named, timeout_ms };
-        self.at_any(order, timeout_ms).await
     }
 
     async fn audit(&mut self) -> Result<(), String> {

@@ -1,22 +1,12 @@
 //! Trials of transfers: load, faults, healing and verification.
 
-use std::{
-    path::Path,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
-
-use duractor_testkit::{Rng, bank::Book, process::Cluster};
-use tokio::time::{Instant, sleep};
-
 use super::{
     counter,
     load::{Bank, Counts, Load, ask},
 };
 use crate::{
-    Failure,
-    cli::Args,
     faults::Fault,
+    prelude::*,
     transfer_order::Order,
     trials::{Fixture, Results, cluster_setup},
 };
@@ -37,7 +27,7 @@ pub(crate) struct TransferCluster {
 impl Fixture for TransferCluster {
     const DIR: &str = "cluster";
 
-    async fn start(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Self, Failure> {
+    async fn start(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Self> {
         let mut rng = rng.fork();
         let mut setup = cluster_setup(args, dir, &mut rng)?;
         if args.plant.is_none() && rng.chance(0.5) {
@@ -50,13 +40,7 @@ impl Fixture for TransferCluster {
         Ok(Self { bank, rng, acked: 0 })
     }
 
-    async fn trial(
-        &mut self,
-        _: &Args,
-        _: u32,
-        _: &mut Rng,
-        results: &mut Results,
-    ) -> Result<(), Failure> {
+    async fn trial(&mut self, _: &Args, _: u32, _: &mut Rng, results: &mut Results) -> Result {
         let outcome = self.inject_and_verify(results).await;
         let acked = self.bank.book.counts().1;
         results.findings.acked += acked - self.acked;
@@ -71,7 +55,7 @@ impl Fixture for TransferCluster {
 
 impl TransferCluster {
     /// Injects a fault under load, and verifies the cluster once it has healed.
-    async fn inject_and_verify(&mut self, results: &mut Results) -> Result<(), Failure> {
+    async fn inject_and_verify(&mut self, results: &mut Results) -> Result {
         let cluster = self.bank.cluster.clone();
         let load = Load::start(&self.bank, &mut self.rng);
         sleep(Duration::from_millis(100 + self.rng.below(300))).await;
@@ -97,7 +81,7 @@ impl TransferCluster {
     }
 
     /// Reads each purse through a random node and compares them with the recorded transfers.
-    async fn verify(&mut self, end: Instant) -> Result<(), Failure> {
+    async fn verify(&mut self, end: Instant) -> Result {
         let nodes: Vec<u32> = self.bank.cluster.nodes().collect();
         let mut purses = Vec::new();
         for purse in 0..self.bank.purses {
