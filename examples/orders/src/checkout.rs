@@ -129,33 +129,21 @@ macro_rules! outcomes {
             }
         }
 
-        impl $name {
-            /// Returns the step's successful reply. Fails if the step was rejected or
-            /// dead-lettered, or if its reply cannot be decoded.
-            fn reply(&self) -> Result<<<$step as Command>::Reply as StepReply>::Success, StepFailure> {
-                match self.0.reply() {
-                    Ok(reply) => reply.into_result().map_err(|reason| StepFailure { reason, done: false }),
-                    Err(error) => {
-                        let done = matches!(error, DeliveryError::Unreadable(_));
-                        Err(StepFailure { reason: error.to_string(), done })
-                    }
-                }
-            }
-        }
     )*};
 }
 
-/// A reply that may be a rejection.
-trait StepReply {
-    type Success;
-    fn into_result(self) -> Result<Self::Success, String>;
-}
-
-impl<T, E: std::fmt::Display> StepReply for Result<T, E> {
-    type Success = T;
-    fn into_result(self) -> Result<T, String> {
-        self.map_err(|rejection| rejection.to_string())
-    }
+/// Returns a step's successful reply. Fails if the step was rejected or dead-lettered, or if its
+/// reply cannot be decoded.
+fn success<C, T, E>(outcome: &Outcome<C>) -> Result<T, StepFailure>
+where
+    C: Command<Reply = Result<T, E>>,
+    E: ToString,
+{
+    let reply = outcome.reply().map_err(|error| StepFailure {
+        reason: error.to_string(),
+        done: matches!(error, DeliveryError::Unreadable(_)),
+    })?;
+    reply.map_err(|rejection| StepFailure { reason: rejection.to_string(), done: false })
 }
 
 outcomes! {
@@ -267,7 +255,7 @@ impl Handle<Start> for Checkouts {
 impl Handle<AfterReserve> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterReserve, cx: &Context) -> Step {
         let pay = Pay { amount_cents: checkout.amount_cents };
-        match after.reply() {
+        match success(&after.0) {
             Ok(()) => Self::persist(Reserved)
                 .deliver_then::<Orders, Pay, AfterPay>(cx.key(), pay)
                 .no_reply(),
@@ -279,7 +267,7 @@ impl Handle<AfterReserve> for Checkouts {
 
 impl Handle<AfterPay> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterPay, cx: &Context) -> Step {
-        let order = match after.reply() {
+        let order = match success(&after.0) {
             Ok(order) => order,
             Err(failure) => return undo(checkout, failure, cx),
         };
@@ -294,7 +282,7 @@ impl Handle<AfterPay> for Checkouts {
 
 impl Handle<AfterDispatch> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterDispatch, cx: &Context) -> Step {
-        match after.reply() {
+        match success(&after.0) {
             Ok(tracking) => Self::persist(Dispatched { tracking: tracking.clone() })
                 .deliver_then::<Orders, Ship, AfterShip>(cx.key(), Ship { tracking })
                 .no_reply(),
@@ -306,7 +294,7 @@ impl Handle<AfterDispatch> for Checkouts {
 impl Handle<AfterShip> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterShip, cx: &Context) -> Step {
         let capture = Capture { order: cx.key().to_owned() };
-        match after.reply() {
+        match success(&after.0) {
             Err(failure) if !failure.done => undo(checkout, failure, cx),
             // The order has shipped, whether or not the reply can be decoded.
             _ => end(Shipped, cx, "shipped".to_owned())
@@ -318,7 +306,7 @@ impl Handle<AfterShip> for Checkouts {
 impl Handle<AfterRelease> for Checkouts {
     fn handle(&self, checkout: &Checkout, after: AfterRelease, cx: &Context) -> Step {
         let reason = checkout.why.clone().unwrap_or_default();
-        if let Err(StepFailure { reason: release_error, done: false }) = after.reply() {
+        if let Err(StepFailure { reason: release_error, done: false }) = success(&after.0) {
             // This needs an operator's attention: the money is still reserved.
             tracing::error!(
                 order = cx.key(),

@@ -232,22 +232,13 @@ async fn place(
     key: Key,
     Body(place): Body<Place>,
 ) -> Result<Response, ApiError> {
-    let id = new_id(&key);
+    // Each entity remembers the requests that it has handled, so a retry must reach the same entity
+    // as the original request. The ID is therefore derived from the key. If clients do not trust
+    // each other, include the client's name too.
+    let id = key.id.as_ref().map_or_else(random_id, |key| id_for_key(key.as_str()));
     let target = Target { order: node.tenant(key.tenant.clone()).entity(&id)?, key };
     let location = [(header::LOCATION, format!("/orders/{id}"))];
     Ok((location, target.write(StatusCode::CREATED, place).await?).into_response())
-}
-
-/// Returns the ID for a new order.
-///
-/// Each entity remembers the requests that it has handled, so a retry must reach the same entity as
-/// the original request. The ID is therefore derived from the key. If clients do not trust each
-/// other, include the client's name too.
-fn new_id(key: &Key) -> String {
-    match &key.id {
-        Some(key) => id_for_key(key.as_str()),
-        None => random_id(),
-    }
 }
 
 /// Returns the ID of the order that a request with this idempotency key places.

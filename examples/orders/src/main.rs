@@ -5,7 +5,6 @@
 
 use std::{
     error::Error,
-    fmt::Display,
     io::{IsTerminal, Write},
     net::SocketAddr,
     path::PathBuf,
@@ -168,45 +167,32 @@ async fn run(cli: Cli) -> Result<ExitCode, Box<dyn Error>> {
                 let _ = std::io::stdout().write_all(lines.as_bytes());
             };
             orders::serve_configured(config, mode, listen, &outside, ready).await?;
-            Ok(ExitCode::SUCCESS)
         }
-        Cli::Certs(options) => {
-            certs::run(&options)?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Cli::Certs(options) => certs::run(&options)?,
         Cli::Drain(change) => {
             operator::drain(&change).await?;
             println!("node {} leads no shards and is safe to stop", change.node);
-            Ok(ExitCode::SUCCESS)
         }
         Cli::Decommission(change) => {
             operator::decommission(&change).await?;
             println!("node {} has no replicas left: stop it, then remove it", change.node);
-            Ok(ExitCode::SUCCESS)
         }
         Cli::Resume(change) => {
             operator::resume(&change).await?;
             println!("node {} is back in service and will regain its leaderships", change.node);
-            Ok(ExitCode::SUCCESS)
         }
         Cli::Remove(change) => {
             operator::remove(&change).await?;
             println!("node {} was removed from the cluster", change.node);
-            Ok(ExitCode::SUCCESS)
         }
-        Cli::Nodes { at } => show(&operator::nodes(&at).await?),
-        Cli::Plan { without, at } => show(&operator::plan(&at, without).await?),
-        Cli::Pause(asked) => show(&operator::pause(&asked).await?),
-        Cli::Cancel(asked) => show(&operator::cancel(&asked).await?),
-        Cli::Unpause(asked) => show(&operator::unpause(&asked).await?),
-        Cli::Move(lead) => show(&operator::lead(&lead).await?),
-        Cli::Force { config, confirm } => show(&operator::force(&config, &confirm).await?),
-        Cli::Demo(options) => demo::run(&options).await,
+        Cli::Nodes { at } => print!("{}", operator::nodes(&at).await?),
+        Cli::Plan { without, at } => print!("{}", operator::plan(&at, without).await?),
+        Cli::Pause(asked) => print!("{}", operator::pause(&asked).await?),
+        Cli::Cancel(asked) => print!("{}", operator::cancel(&asked).await?),
+        Cli::Unpause(asked) => print!("{}", operator::unpause(&asked).await?),
+        Cli::Move(lead) => print!("{}", operator::lead(&lead).await?),
+        Cli::Force { config, confirm } => print!("{}", operator::force(&config, &confirm).await?),
+        Cli::Demo(options) => return demo::run(&options).await,
     }
-}
-
-/// Prints a value whose `Display` output includes its own line endings.
-fn show(what: &dyn Display) -> Result<ExitCode, Box<dyn Error>> {
-    print!("{what}");
     Ok(ExitCode::SUCCESS)
 }

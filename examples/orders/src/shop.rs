@@ -59,14 +59,9 @@ where
     E: EventSourced + Handle<C>,
     C: Command,
 {
-    Ok(node
-        .tenant(key.tenant.clone())
-        .entity::<E>(id)?
-        .ask(command)
-        .request_id(key.request()?)
-        .metadata(key.metadata)
-        .timeout(COMMAND_TIMEOUT)
-        .await?)
+    let entity = node.tenant(key.tenant.clone()).entity::<E>(id)?;
+    let ask = entity.ask(command).request_id(key.request()?).metadata(key.metadata);
+    Ok(ask.timeout(COMMAND_TIMEOUT).await?)
 }
 
 /// `POST /orders/{id}/checkout`. The checkout continues in the background after the response.

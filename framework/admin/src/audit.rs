@@ -149,12 +149,8 @@ pub(crate) struct AuditLog {
 
 impl AuditLog {
     pub(crate) fn new(env: Env, dir: &Path, encryption: EncryptionSection) -> Arc<Self> {
-        Arc::new(Self {
-            env,
-            dir: dir.to_owned(),
-            encryption: encryption.into(),
-            head: Mutex::default(),
-        })
+        let encryption = encryption.into();
+        Arc::new(Self { env, dir: dir.to_owned(), encryption, head: Mutex::default() })
     }
 
     pub(crate) fn path(&self) -> PathBuf {
@@ -226,11 +222,8 @@ impl AuditLog {
                 file.write_at(bytes.len() as u64, b"\n")?;
             }
         }
-        Ok(parse(&self.decrypted(&bytes)?)
-            .entries
-            .pop()
-            .map(|last| (last.seq, last.hash))
-            .unwrap_or_default())
+        let last = parse(&self.decrypted(&bytes)?).entries.pop();
+        Ok(last.map(|last| (last.seq, last.hash)).unwrap_or_default())
     }
 
     fn write(

@@ -15,6 +15,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, join_all},
 };
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -37,8 +38,24 @@ pub(crate) type Shared = Arc<Context>;
 
 /// A query that each node answers for itself. Register it with
 /// [`Registry::query`](crate::registry::Registry::query).
-pub(crate) trait Answer: NodeQuery + Clone {
+pub(crate) trait Answer:
+    Serialize + DeserializeOwned + Clone + Send + Sync + 'static
+{
+    /// The name under which nodes exchange the query.
+    const NAME: &'static str;
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+
     fn answer(self, context: Shared, node: Node) -> impl Future<Output = Self::Reply> + Send;
+}
+
+/// An [`Answer`] as the cluster sends it.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Sent<Q>(pub(crate) Q);
+
+impl<Q: Answer> NodeQuery for Sent<Q> {
+    const NAME: &'static str = Q::NAME;
+    type Reply = Q::Reply;
 }
 
 /// The settings and users that are in effect. A reload replaces them together.
@@ -148,7 +165,7 @@ impl Context {
             asking.push(Box::pin(async {
                 *reply = Some(match node.cluster() {
                     Some(cluster) if *member != cluster.me() => {
-                        cluster.query(*member, &query, QUERY_TIMEOUT).await
+                        cluster.query(*member, &Sent(query.clone()), QUERY_TIMEOUT).await
                     }
                     _ => Ok(self.answer(node, query.clone()).await),
                 });

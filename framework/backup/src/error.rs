@@ -117,6 +117,8 @@ pub enum BackupError {
     Snapshots(#[from] SnapshotError),
 }
 
+pub(crate) type Result<T, E = BackupError> = std::result::Result<T, E>;
+
 /// Delegates to `Display`, so that a `main` that returns this error prints a readable message.
 impl fmt::Debug for BackupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,11 +1,6 @@
 //! Requests to the admin API, and what their failures mean.
 
-use std::{
-    error::Error,
-    fmt::{Display, Write},
-    io, iter,
-    time::Duration,
-};
+use std::{error::Error, fmt::Display, io, iter, time::Duration};
 
 use axum::{
     body::{Body, Bytes},
@@ -30,7 +25,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// How often a rate-limited request is repeated, a second apart.
 const RATE_LIMIT_RETRIES: usize = 5;
 const JSON: &str = "application/json";
-const JSON_LINES: &str = "application/x-ndjson";
+pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 const NO_BODY: (&str, Bytes) = (JSON, Bytes::new());
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const ADDRESS_HINT: &str = "check that the node is running, and that --at has the address of its \
@@ -64,14 +59,11 @@ impl Route {
 }
 
 fn percent_encode(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut encoded, byte| {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(byte.into());
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-        encoded
-    })
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
 }
 
 /// A successful response: its JSON text, and the value of that.
@@ -96,7 +88,7 @@ impl<T> Reply<T> {
 pub(crate) struct Client {
     http: http::Client,
     base_url: String,
-    token: Option<String>,
+    pub(crate) token: Option<String>,
     timeout: Option<Duration>,
 }
 
@@ -105,10 +97,6 @@ impl Client {
         let (base_url, token) = (connection.base_url()?, connection.token()?);
         let http = http::client(&connection.tls()?).map_err(|error| Exit::Failed.because(error))?;
         Ok(Self { http, base_url, token, timeout: connection.timeout })
-    }
-
-    pub(crate) fn token(&self) -> Option<&str> {
-        self.token.as_deref()
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, route: Route) -> Result<Reply<T>> {
@@ -121,20 +109,18 @@ impl Client {
         body: impl Serialize,
     ) -> Result<Reply<T>> {
         let body = serde_json::to_string(&body).map_err(|error| Exit::Failed.because(error))?;
-        parse(self.post_as(&route, JSON, body.into()).await?, &Method::POST)
+        self.post_as(&route, JSON, body.into()).await
     }
 
-    /// Posts JSON lines.
-    pub(crate) async fn upload<T: DeserializeOwned>(
+    /// Posts a body of any media type.
+    pub(crate) async fn post_as<T: DeserializeOwned>(
         &self,
         route: &Route,
-        lines: Bytes,
+        media: &str,
+        body: Bytes,
     ) -> Result<Reply<T>> {
-        parse(self.post_as(route, JSON_LINES, lines).await?, &Method::POST)
-    }
-
-    async fn post_as(&self, route: &Route, media: &str, body: Bytes) -> Result<String> {
-        check(self.exchange(&Method::POST, route, (media, body)).await?, &Method::POST)
+        let post = &Method::POST;
+        parse(check(self.exchange(post, route, (media, body)).await?, post)?, post)
     }
 
     /// Opens a stream of JSON lines.

@@ -129,11 +129,9 @@ impl Facts {
                 faults.push(format!("for order {order} the receiver got {texts:?}"));
             }
         }
-        faults.extend(
-            notified
-                .keys()
-                .map(|order| format!("the receiver got a notice for unknown order {order}")),
-        );
+        for order in notified.keys() {
+            faults.push(format!("the receiver got a notice for unknown order {order}"));
+        }
         if !self.notices.iter().map(|notice| (notice.token, notice.number)).is_sorted() {
             faults.push("the receiver got notices out of order".to_owned());
         }

@@ -24,6 +24,7 @@ use super::{
     Options,
     audit::{Facts, Purchase},
     client::Client,
+    load,
     receiver::Receiver,
 };
 use crate::invoices::Book;
@@ -73,11 +74,7 @@ pub(super) async fn buy_all(
             }
         });
     }
-    let mut bought = Vec::new();
-    while let Some(some) = buying.join_next().await {
-        bought.extend(some.map_err(|error| error.to_string())??);
-    }
-    Ok(bought)
+    load::all(buying).await
 }
 
 fn name(buyer: u32) -> String {
@@ -117,12 +114,10 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
     let ships = !poor && !rare && !wrong_price;
     // An order with insufficient funds or the wrong amount was never paid, so it stays open.
     let cancelled = rare && !poor && !wrong_price;
-    let must_be = if ships {
-        "shipped"
-    } else if cancelled {
-        "cancelled"
-    } else {
-        "open"
+    let must_be = match (ships, cancelled) {
+        (true, _) => "shipped",
+        (_, true) => "cancelled",
+        _ => "open",
     };
     let (buyer, pieces, status) = (name(buyer), pieces.into(), String::new());
     Ok(Purchase { order, buyer, cents, pieces, ships, stage, status, must_be })

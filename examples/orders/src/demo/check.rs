@@ -91,15 +91,13 @@ impl Found {
             return;
         }
         if let Some(difference) = difference(expected, &found, actual) {
-            self.different += 1;
-            self.example(format!("order {id}: {difference}"));
+            self.wrong(format!("order {id}: {difference}"));
         }
     }
 
     /// Records a valid request that was rejected.
     pub fn refused(&mut self, rejection: &str) {
-        self.different += 1;
-        self.example(format!("rejected: {rejection}"));
+        self.wrong(format!("rejected: {rejection}"));
     }
 
     /// Records any other fault.

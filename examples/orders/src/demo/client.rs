@@ -44,9 +44,6 @@ const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(250);
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A response's status and JSON body.
-pub(crate) type JsonResponse = (StatusCode, Value);
-
 /// A response and the node that served it.
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
@@ -62,6 +59,7 @@ pub(crate) struct Client {
     shared: Arc<Shared>,
 }
 
+#[derive(Default)]
 struct Shared {
     addresses: Mutex<Vec<Server>>,
     /// Attempts so far.
@@ -125,19 +123,13 @@ impl Client {
         let mut pool = Pool::builder(TokioExecutor::new());
         let pool = pool.pool_idle_timeout(IDLE_TIMEOUT).pool_timer(TokioTimer::new());
         let pool = pool.retry_canceled_requests(send_again).build(connector);
-        let shared = Shared {
-            addresses: Mutex::new(addresses.into_iter().map(Server::new).collect()),
-            attempts: AtomicUsize::new(0),
-            sent: AtomicU64::new(0),
-            retry_stats: Mutex::default(),
-        };
-        Self { pool, shared: Arc::new(shared) }
+        let addresses = Mutex::new(addresses.into_iter().map(Server::new).collect());
+        Self { pool, shared: Arc::new(Shared { addresses, ..Shared::default() }) }
     }
 
     /// Replaces the server addresses with `address`.
     pub(crate) fn set_address(&self, address: SocketAddr) {
-        *self.shared.addresses.lock().unwrap_or_else(PoisonError::into_inner) =
-            vec![Server::new(address)];
+        *self.shared.servers() = vec![Server::new(address)];
     }
 
     /// Returns the number of requests sent, counting every attempt that reached a server.
@@ -157,7 +149,7 @@ impl Client {
         path: &str,
         key: Option<&str>,
         body: &Value,
-    ) -> Result<JsonResponse, String> {
+    ) -> Result<(StatusCode, Value), String> {
         let Reply { status, body, .. } = self.ask(method, path, key, body).await?;
         Ok((status, body))
     }
@@ -193,9 +185,8 @@ impl Client {
                 }
             };
             if begun.elapsed() > RETRY_TIMEOUT {
-                return Err(format!(
-                    "{method} {path}: no response within {RETRY_TIMEOUT:?}: {cause}"
-                ));
+                let problem = format!("no response within {RETRY_TIMEOUT:?}: {cause}");
+                return Err(format!("{method} {path}: {problem}"));
             }
             sleep(PAUSE).await;
         }

@@ -57,13 +57,8 @@ impl Drill {
             return Err(format!("{url} already has backups; the drill needs an empty location"));
         }
         let key_file = encryption.key_file.display().to_string();
-        Ok(Self {
-            env,
-            dir: dir.to_owned(),
-            location,
-            key_file,
-            timeline: Arc::new(Timeline::new()),
-        })
+        let timeline = Arc::new(Timeline::new());
+        Ok(Self { env, dir: dir.to_owned(), location, key_file, timeline })
     }
 
     /// Returns the settings of the nodes.

@@ -205,7 +205,9 @@ pub(crate) async fn place_all(options: &Options, work: &Arc<Work>) -> Result<Vec
     all(clients).await
 }
 
-async fn all<T: 'static>(mut tasks: JoinSet<Result<Vec<T>, String>>) -> Result<Vec<T>, String> {
+pub(super) async fn all<T: 'static>(
+    mut tasks: JoinSet<Result<Vec<T>, String>>,
+) -> Result<Vec<T>, String> {
     let mut results = Vec::new();
     while let Some(result) = tasks.join_next().await {
         results.extend(result.map_err(|error| error.to_string())??);

@@ -64,23 +64,15 @@ impl Nodes {
         });
         let ports = free_addresses(2 * usize::from(count)).map_err(|error| error.to_string())?;
         let (links, addresses) = ports.split_at(usize::from(count));
-        let options = certs::Options {
-            dir: dir.to_owned(),
-            cluster: "demo".to_owned(),
-            nodes: count,
-            first_port: 0,
-        };
+        let cluster = "demo".to_owned();
+        let options = certs::Options { dir: dir.to_owned(), cluster, nodes: count, first_port: 0 };
         let configs = certs::write(&options, links).map_err(|error| error.to_string())?;
         let peers =
             (1..).zip(addresses).map(|(number, address)| format!("--peer={number}={address}"));
         let outside = outside.iter().cloned().chain(peers).chain(reporting).collect();
         let addresses = addresses.to_vec();
-        let variables = variables
-            .iter()
-            .copied()
-            .chain(journal)
-            .map(|(name, value)| (name, value.to_owned()))
-            .collect();
+        let variables = variables.iter().copied().chain(journal);
+        let variables = variables.map(|(name, value)| (name, value.to_owned())).collect();
         let mut nodes = Self { configs, addresses, servers: Vec::new(), outside, variables, old };
         for number in 1..=count {
             let server = nodes.spawn(number, OLD, number == 1).await?;

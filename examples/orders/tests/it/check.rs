@@ -1,10 +1,8 @@
 //! Tests that the demo's check detects each fault, with no false positives.
 
-use orders::demo::{
-    check::{Actual, Expected, Found},
-    plan::steps,
-};
-use serde_json::{Value, json};
+use orders::demo::check::{Actual, Expected, Found};
+
+use crate::prelude::*;
 
 fn expected() -> Expected {
     let events: Vec<_> = steps(1).into_iter().flat_map(|step| step.events).collect();

@@ -2,37 +2,29 @@
 
 use std::{
     fmt::Debug,
-    path::Path,
     sync::{
-        Arc, Mutex,
+        Mutex,
         atomic::{AtomicU32, Ordering::SeqCst},
     },
-    time::Duration,
 };
 
-use axum::{
-    Router,
-    http::{HeaderMap, StatusCode, Uri},
-    routing::post,
-};
-use duractor::{Command, EntityRef, EventSourced, Node, Outcome, encode_reply, golden};
+use axum::http::{HeaderMap, Uri};
+use duractor::{Command, EntityRef, EventSourced, Outcome, encode_reply, golden};
 use orders::{
     Outside,
-    account::{Account, AccountEvent, Accounts, Deposit, LookAt, Reserve},
+    account::{Account, AccountEvent, Deposit, LookAt, Reserve},
     checkout::{
         AfterDispatch, AfterPay, AfterReserve, AfterShip, AlreadyStarted, Checkout, CheckoutEvent,
-        Checkouts, LookAtCheckout, Stage, Start,
+        LookAtCheckout, Stage, Start,
     },
     depot::{DEPOT, Depot, DepotEvent, Depots, Dispatch, LookInto, Stock},
-    domain::{Cancel, Line, Order, Orders, Pay, Place, Read, Ship, Status},
+    domain::{Cancel, Line, Order, Pay, Read, Ship, Status},
     kinds,
     outbox::{CountNotices, NUMBER, Notice, OUTBOX, Oldest, Outbox, OutboxEvent, TOKEN, mail},
     web,
 };
-use serde_json::json;
-use tokio::time::{Instant, sleep};
 
-use crate::common::serve;
+use crate::prelude::*;
 
 /// Timeout for every wait in these tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -116,10 +108,8 @@ async fn checkout_ships_or_is_fully_compensated() {
     place(&node, "large", 2).await;
     buy(&node, "large", 1000).await.unwrap();
     let large = ended(&node, "large").await;
-    assert_eq!(
-        (large.stage, large.why.as_deref()),
-        (Stage::Refused, Some("\"tea\" is out of stock"))
-    );
+    assert_eq!(large.stage, Stage::Refused);
+    assert_eq!(large.why.as_deref(), Some("\"tea\" is out of stock"));
     assert_eq!(status(&node, "large").await, Status::Cancelled);
     // Insufficient funds, the wrong amount, and an order that does not exist.
     place(&node, "dear", 5).await;

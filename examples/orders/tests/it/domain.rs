@@ -1,36 +1,18 @@
 //! Tests of the order's rules, run through the framework.
 
-use duractor::{EventSourced, Node, golden};
-use orders::{
-    account::Accounts,
-    checkout::Checkouts,
-    domain::{
-        AddLine, Cancel, IN_MEMORY, Line, MAX_LINES, MAX_QUANTITY, MAX_UNIT_CENTS, Order,
-        OrderEvent, Orders, Pay, Place, Read, Refused, RemoveLine, Ship, Status,
-    },
+use duractor::{EntityRef, EventSourced, golden};
+use orders::domain::{
+    AddLine, Cancel, IN_MEMORY, Line, MAX_LINES, MAX_QUANTITY, MAX_UNIT_CENTS, Order, OrderEvent,
+    Pay, Read, Refused, RemoveLine, Ship, Status,
 };
-use tempfile::TempDir;
 
-struct Service {
-    node: Node,
-    dir: TempDir,
-}
+use crate::prelude::*;
 
-impl Service {
-    async fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        Self { node: Node::builder(dir.path()).register(Orders).start().await.unwrap(), dir }
-    }
-
-    async fn restart(self) -> Self {
-        self.node.shutdown().await;
-        let node = Node::builder(self.dir.path()).register(Orders).start().await.unwrap();
-        Self { node, ..self }
-    }
-
-    fn order(&self) -> duractor::EntityRef<Orders> {
-        self.node.entity("one").unwrap()
-    }
+/// Starts a node in a directory, and returns it with its order.
+async fn start(dir: &TempDir) -> (Node, EntityRef<Orders>) {
+    let node = Node::builder(dir.path()).register(Orders).start().await.unwrap();
+    let order = node.entity("one").unwrap();
+    (node, order)
 }
 
 fn line(sku: &str, quantity: u32, unit_cents: u64) -> Line {
@@ -54,8 +36,8 @@ fn field(result: Result<Order, Refused>) -> String {
 
 #[tokio::test]
 async fn order_lifecycle_survives_restart() {
-    let service = Service::start().await;
-    let order = service.order();
+    let dir = tempfile::tempdir().unwrap();
+    let (node, order) = start(&dir).await;
     order.ask(place(vec![line("tea", 2, 500)])).await.unwrap().unwrap();
     order.ask(add("tea", 1, 500)).await.unwrap().unwrap();
     order.ask(add("pot", 1, 1999)).await.unwrap().unwrap();
@@ -64,22 +46,23 @@ async fn order_lifecycle_survives_restart() {
     assert_eq!((paid.status, paid.total_cents()), (Status::Paid, 1500));
     let shipped = order.ask(Ship { tracking: "p-1".into() }).await.unwrap().unwrap();
 
-    let service = service.restart().await;
-    assert_eq!(service.order().ask(Read).await.unwrap(), Ok(shipped.clone()));
+    node.shutdown().await;
+    let (node, order) = start(&dir).await;
+    assert_eq!(order.ask(Read).await.unwrap(), Ok(shipped.clone()));
     assert_eq!(shipped.lines, [line("tea", 3, 500)]);
-    let history = service.order().history(duractor::Seq(1), 100).await.unwrap();
+    let history = order.history(duractor::Seq(1), 100).await.unwrap();
     let seqs: Vec<_> = history.iter().map(|recorded| recorded.seq.0).collect();
     assert_eq!(seqs, [1, 2, 3, 4, 5, 6, 7]);
     assert_eq!(history[6].event, OrderEvent::Shipped { tracking: "p-1".into() });
-    let page = service.order().history(duractor::Seq(3), 2).await.unwrap();
+    let page = order.history(duractor::Seq(3), 2).await.unwrap();
     assert_eq!(page, history[2..4]);
-    service.node.shutdown().await;
+    node.shutdown().await;
 }
 
 #[tokio::test]
 async fn commands_invalid_for_order_state_are_rejected() {
-    let service = Service::start().await;
-    let order = service.order();
+    let dir = tempfile::tempdir().unwrap();
+    let (node, order) = start(&dir).await;
     assert_eq!(order.ask(Read).await.unwrap(), Err(Refused::NoSuchOrder));
     assert_eq!(order.ask(add("tea", 1, 1)).await.unwrap(), Err(Refused::NoSuchOrder));
     order.ask(place(vec![])).await.unwrap().unwrap();
@@ -102,13 +85,13 @@ async fn commands_invalid_for_order_state_are_rejected() {
     assert_eq!(again, Err(Refused::WrongStatus(Status::Cancelled)));
     // None of the rejected commands wrote an event.
     assert_eq!(order.history(duractor::Seq(1), 100).await.unwrap().len(), 4);
-    service.node.shutdown().await;
+    node.shutdown().await;
 }
 
 #[tokio::test]
 async fn input_is_validated_and_bad_line_rejects_whole_order() {
-    let service = Service::start().await;
-    let order = service.order();
+    let dir = tempfile::tempdir().unwrap();
+    let (node, order) = start(&dir).await;
     let customer = |customer: &str| Place { customer: customer.into(), lines: vec![] };
     for bad in ["", "  ", "a\nb", &"x".repeat(101)] {
         assert_eq!(field(order.ask(customer(bad)).await.unwrap()), "customer");
@@ -126,7 +109,7 @@ async fn input_is_validated_and_bad_line_rejects_whole_order() {
     assert_eq!(field(order.ask(add("a1", 1, MAX_UNIT_CENTS)).await.unwrap()), "quantity");
     assert_eq!(field(order.ask(add("a1", 1, MAX_UNIT_CENTS + 1)).await.unwrap()), "quantity");
     assert_eq!(field(order.ask(Cancel { reason: "".into() }).await.unwrap()), "reason");
-    service.node.shutdown().await;
+    node.shutdown().await;
 }
 
 /// Requests can name arbitrary entities of these kinds, and each named entity is activated.

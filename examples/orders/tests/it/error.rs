@@ -7,43 +7,41 @@ use duractor::{
 };
 use http_body_util::BodyExt;
 use orders::error::ApiError;
-use serde_json::Value;
 
-/// Returns the response's status, code, message and `Retry-After` value.
-async fn response_of(error: impl Into<ApiError>) -> (u16, String, String, Option<String>) {
+use crate::prelude::*;
+
+/// Checks the status and code of an error's response. Returns its message and `Retry-After` value.
+async fn check(error: impl Into<ApiError>, status: u16, code: &str) -> (String, Option<String>) {
     let response = error.into().into_response();
     let retry = response.headers().get(RETRY_AFTER);
     let retry = retry.map(|seconds| seconds.to_str().unwrap().to_owned());
-    let status = response.status().as_u16();
+    assert_eq!(response.status(), status, "{code}");
     let body = response.into_body().collect().await.unwrap().to_bytes();
     let body: Value = serde_json::from_slice(&body).unwrap();
-    let text = |field: &str| body["error"][field].as_str().unwrap().to_owned();
-    (status, text("code"), text("message"), retry)
+    assert_eq!(body["error"]["code"], code);
+    (body["error"]["message"].as_str().unwrap().to_owned(), retry)
 }
 
 #[tokio::test]
 async fn retryable_errors_say_when_and_how_to_retry() {
     let entity = EntityId::new("order", "one").unwrap();
     let soon = Some("1".to_owned());
-    let (status, code, message, retry) =
-        response_of(AskError::Busy { entity: entity.clone(), waiting: 9 }).await;
-    assert_eq!((status, code.as_str(), retry), (503, "busy", soon.clone()));
+    let busy = AskError::Busy { entity: entity.clone(), waiting: 9 };
+    let (message, retry) = check(busy, 503, "busy").await;
+    assert_eq!(retry, soon);
     assert!(!message.contains("Idempotency-Key"), "the request had no effect: {message}");
     let full = AskError::Journal(JournalError::DiskFull { message: "no space left".into() });
     for error in [AskError::ShuttingDown, full] {
-        let (status, code, _, retry) = response_of(error).await;
-        assert_eq!((status, code.as_str(), retry), (503, "unavailable", soon.clone()));
+        assert_eq!(check(error, 503, "unavailable").await.1, soon);
     }
-    let (status, code, message, retry) =
-        response_of(AskError::Timeout { entity: entity.clone() }).await;
-    assert_eq!((status, code.as_str(), retry), (503, "outcome-unknown", soon));
+    let late = AskError::Timeout { entity: entity.clone() };
+    let (message, retry) = check(late, 503, "outcome-unknown").await;
+    assert_eq!(retry, soon);
     assert!(message.contains("with the same Idempotency-Key"), "{message}");
-    let (status, code, _, retry) =
-        response_of(AskError::InvalidId(EntityId::new("account", "").unwrap_err())).await;
-    assert_eq!((status, code.as_str(), retry), (400, "bad-id", None));
+    let invalid = AskError::InvalidId(EntityId::new("account", "").unwrap_err());
+    assert_eq!(check(invalid, 400, "bad-id").await.1, None);
     let crashed = AskError::Crashed { entity, reason: "planted".into() };
-    let (status, code, _, retry) = response_of(crashed).await;
-    assert_eq!((status, code.as_str(), retry), (500, "internal", None));
+    assert_eq!(check(crashed, 500, "internal").await.1, None);
 }
 
 /// Cause: the client was advised to retry a request whose reply could not be decoded, like any
@@ -53,8 +51,8 @@ async fn retryable_errors_say_when_and_how_to_retry() {
 async fn undecodable_reply_is_not_retryable() {
     let (expected, found) = ("\"Pay\" version 2".to_owned(), "\"Pay\" version 1".to_owned());
     let reused = AskError::RequestIdReused(CodecError::OtherReply { expected, found });
-    let (status, code, message, retry) = response_of(reused).await;
-    assert_eq!((status, code.as_str(), retry), (409, "answer-unreadable", None));
+    let (message, retry) = check(reused, 409, "answer-unreadable").await;
+    assert_eq!(retry, None);
     assert!(message.contains("do not retry it"), "{message}");
 }
 
@@ -63,22 +61,18 @@ async fn cluster_errors_say_whether_the_cluster_may_have_changed() {
     let (node, shards) = (NodeId(2), vec![ShardId(0)]);
     let last = "it leads shard 3".to_owned();
     let late = ClusterError::TimedOut { what: "draining a node", after_ms: 60_000, last };
+    let quorum = RejectReason::WouldBreakQuorum { node, shards: shards.clone() };
     let expected: [(ClusterError, u16, &str); 7] = [
         (RejectReason::UnknownNode { node }.into(), 404, "no-such-node"),
         (RejectReason::UnknownShard { shard: ShardId(99) }.into(), 404, "no-such-shard"),
         (RejectReason::NoVote { node, shard: ShardId(0) }.into(), 409, "no-vote"),
-        (
-            RejectReason::WouldBreakQuorum { node, shards: shards.clone() }.into(),
-            409,
-            "would-break-quorum",
-        ),
+        (quorum.into(), 409, "would-break-quorum"),
         (RejectReason::NobodyTakesOver { node, shards }.into(), 409, "nobody-takes-over"),
         (RejectReason::NotNow { reason: "why".into() }.into(), 503, "unavailable"),
         (late, 503, "outcome-unknown"),
     ];
     for (error, status, code) in expected {
         let text = error.to_string();
-        let (has_status, has_code, message, _) = response_of(error).await;
-        assert_eq!((has_status, has_code.as_str(), message), (status, code, text));
+        assert_eq!(check(error, status, code).await.0, text);
     }
 }

@@ -1,17 +1,9 @@
 //! `GET /events`.
 
-use std::time::Duration;
-
 use duractor::Tenant;
-use orders::domain::{Orders, Place};
-use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::io::Lines;
 
-use crate::common::{Service, code};
+use crate::prelude::*;
 
 struct Feed {
     lines: Lines<BufReader<TcpStream>>,

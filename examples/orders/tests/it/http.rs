@@ -1,21 +1,12 @@
 //! Tests of the HTTP API, with a real server on a free port and a raw TCP client.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{convert::Infallible, future::pending};
 
-use axum::{
-    Router,
-    body::{Body, Bytes, to_bytes},
-};
+use axum::body::{Body, to_bytes};
 use futures_util::stream;
 use orders::connections::{self, Bounds, within};
-use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
-    time::timeout,
-};
 
-use crate::common::{Reply, Service, code};
+use crate::prelude::*;
 
 fn tea(quantity: u32) -> Value {
     json!({ "sku": "tea", "quantity": quantity, "unit_cents": 500 })
@@ -76,11 +67,8 @@ async fn retry_with_same_key_gets_same_response_and_changes_nothing() {
     let added = service.post(&path, Some("add"), tea(1)).await;
     assert_eq!(service.post(&path, None, tea(1)).await.json["total_cents"], 1000);
     let service = service.restart().await;
-    assert_eq!(
-        service.post(&path, Some("add"), tea(1)).await,
-        added,
-        "a duplicate gets the original response"
-    );
+    let again = service.post(&path, Some("add"), tea(1)).await;
+    assert_eq!(again, added, "a duplicate gets the original response");
     assert_eq!(service.post(&path, None, tea(1)).await.json["total_cents"], 1500);
 
     let pay = path.replace("/lines", "/pay");

@@ -1,9 +1,11 @@
 //! Tests of the invoice book and the writes that it rejects.
 
-use std::{fs, sync::Arc, thread, time::Duration};
+use std::thread;
 
-use duractor::{Node, SessionOptions};
+use duractor::SessionOptions;
 use orders::invoices::{Book, InvoiceError};
+
+use crate::prelude::*;
 
 #[test]
 fn invoices_are_numbered_consecutively_and_unique_per_order() {

@@ -1,9 +1,8 @@
 //! `GET /orders`.
 
 use duractor::EntityId;
-use serde_json::{Value, json};
 
-use crate::common::{Reply, Service, code};
+use crate::prelude::*;
 
 fn token(reply: &Reply) -> String {
     reply.header("consistency-token").unwrap().to_owned()

@@ -1,8 +1,6 @@
 //! Tests that the trace context and the correlation id of a request are stored with its events.
 
-use serde_json::{Value, json};
-
-use crate::common::{Reply, Service, code};
+use crate::prelude::*;
 
 const PARENT: &str = "00-000000000000000000000000000000a1-00000000000000b2-01";
 

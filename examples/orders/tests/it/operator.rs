@@ -1,42 +1,33 @@
 //! Tests of the operator commands, with the real binary and a real node. The demo covers draining
 //! in a three-node cluster.
 
-use std::{
-    path::Path,
-    process::Stdio,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering::SeqCst},
-    },
-};
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use axum::{
-    Json, Router,
-    routing::{get, post},
-};
-use duractor::{cluster::BalanceStatus, link::dev::free_addresses};
+use axum::{Json, routing::get};
+use duractor::cluster::BalanceStatus;
 use orders::certs;
-use serde_json::json;
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    net::TcpListener,
-    process::{Child, Command},
-    task::JoinHandle,
-};
+use tokio::task::JoinHandle;
 
-use crate::common::serve;
+use crate::prelude::*;
 
-/// Runs the binary to completion and returns its exit code, stdout and stderr.
-async fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
+/// Runs the binary to completion and checks its exit code. Returns its stdout and stderr.
+async fn run(code: i32, arguments: &[&str]) -> (String, String) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_orders"));
     // The tests also check the default log output.
     let done = program.args(arguments).env_remove("RUST_LOG").output().await.unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (done.status.code(), text(done.stdout), text(done.stderr))
+    let [output, error] = [done.stdout, done.stderr].map(|it| String::from_utf8(it).unwrap());
+    assert_eq!(done.status.code(), Some(code), "{arguments:?}: {error}");
+    (output, error)
 }
 
-async fn change(what: &str, node: &str, reason: &str, at: &str) -> (Option<i32>, String, String) {
-    run(&[what, "--node", node, "--reason", reason, "--at", at]).await
+/// Runs the binary, which must exit with this code and name this cause.
+async fn fails(code: i32, arguments: &[&str], cause: &str) {
+    let (_, error) = run(code, arguments).await;
+    assert!(error.contains(cause), "{arguments:?}: {error}");
+}
+
+fn change<'a>(what: &'a str, node: &'a str, reason: &'a str, at: &'a str) -> [&'a str; 7] {
+    [what, "--node", node, "--reason", reason, "--at", at]
 }
 
 /// Starts a single-node cluster and returns the process and its URL.
@@ -62,12 +53,9 @@ async fn start(data_dir: &Path) -> (Child, String) {
 async fn operator_sees_nodes_and_reasons_for_rejections() {
     let data_dir = tempfile::tempdir().unwrap();
     let (mut node, at) = start(data_dir.path()).await;
-    let (code, shown, error) = run(&["nodes", "--at", &at]).await;
-    assert_eq!(code, Some(0), "{error}");
-    assert!(
-        shown.starts_with("node 1: up, leads 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11\n"),
-        "{shown}"
-    );
+    let (shown, _) = run(0, &["nodes", "--at", &at]).await;
+    let line = "node 1: up, leads 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11\n";
+    assert!(shown.starts_with(line), "{shown}");
 
     let rejected = [
         ("drain", "1", "a new disk", "no node can take over the shards of node 1"),
@@ -79,17 +67,11 @@ async fn operator_sees_nodes_and_reasons_for_rejections() {
         ("remove", "9", "sold", "the cluster has no node 9"),
     ];
     for (what, number, reason, cause) in rejected {
-        let (code, _, error) = change(what, number, reason, &at).await;
-        assert_eq!(code, Some(1), "{what} {number}: {error}");
-        assert!(error.contains(cause), "{what} {number}: {error}");
+        fails(1, &change(what, number, reason, &at), cause).await;
     }
     // The node was not drained, so resuming it does nothing.
-    let (code, output, error) = change("resume", "1", "done", &at).await;
-    assert_eq!(
-        (code, output.as_str()),
-        (Some(0), "node 1 is back in service and will regain its leaderships\n"),
-        "{error}"
-    );
+    let (output, _) = run(0, &change("resume", "1", "done", &at)).await;
+    assert_eq!(output, "node 1 is back in service and will regain its leaderships\n");
     node.kill().await.unwrap();
 }
 
@@ -98,34 +80,25 @@ async fn operator_pauses_rebalancing_and_chooses_leaders() {
     let data_dir = tempfile::tempdir().unwrap();
     let (mut node, at) = start(data_dir.path()).await;
     let at = ["--at", at.as_str()];
-    let output = async |arguments: &[&str]| {
-        let (code, output, error) = run(&[arguments, &at[..]].concat()).await;
-        assert_eq!(code, Some(0), "{arguments:?}: {error}");
-        output
-    };
+    let output = async |arguments: &[&str]| run(0, &[arguments, &at[..]].concat()).await.0;
     // The cluster is balanced.
     let (nothing, held) = (": 0 of 12 shards move\n", "are executed: the night\n");
     assert!(output(&["plan"]).await.ends_with(nothing));
     assert!(output(&["pause", "--reason", "the night"]).await.ends_with(held));
-    assert!(
-        output(&["cancel", "--reason", "again"]).await.ends_with(held),
-        "rebalancing is already paused"
-    );
+    let cancelled = output(&["cancel", "--reason", "again"]).await;
+    assert!(cancelled.ends_with(held), "rebalancing is already paused");
     assert!(output(&["plan"]).await.ends_with(held));
     assert!(output(&["unpause", "--reason", "morning"]).await.ends_with(nothing));
 
     let lead = ["move", "--reason", "it is hot", "--shard"];
     assert!(output(&[&lead[..], &["3", "--node", "1"]].concat()).await.ends_with(nothing));
-    assert!(
-        output(&[&lead[..], &["3"]].concat()).await.ends_with(nothing),
-        "the preference can be cleared"
-    );
+    let cleared = output(&[&lead[..], &["3"]].concat()).await;
+    assert!(cleared.ends_with(nothing), "the preference can be cleared");
     for (shard, number, cause) in
         [("3", "9", "node 9 is not a voter in shard 3"), ("99", "1", "the cluster has no shard 99")]
     {
         let arguments = [&lead[..], &[shard, "--node", number], &at[..]].concat();
-        let (code, _, error) = run(&arguments).await;
-        assert!(code == Some(1) && error.contains(cause), "{error}");
+        fails(1, &arguments, cause).await;
     }
     node.kill().await.unwrap();
 }
@@ -151,13 +124,10 @@ async fn operator_sees_why_node_leads_nothing() {
     });
     let routes = Router::new().route("/cluster", get(move || async move { Json(status) }));
     let (server, at) = mock_node(routes).await;
-    let (code, shown, error) = run(&["nodes", "--at", &at]).await;
+    let (shown, _) = run(0, &["nodes", "--at", &at]).await;
     server.abort();
-    assert_eq!(code, Some(0), "{error}");
-    assert!(
-        shown.starts_with("node 2: up, leads nothing; unhealthy: its log is slow\n"),
-        "{shown}"
-    );
+    let line = "node 2: up, leads nothing; unhealthy: its log is slow\n";
+    assert!(shown.starts_with(line), "{shown}");
 }
 
 /// Copying can outlast one request, and never ends if another node is down, so the command logs the
@@ -179,9 +149,8 @@ async fn decommission_waits_until_node_has_no_replicas() {
     };
     let routes = Router::new().route("/cluster/nodes/2/decommission", post(decommission));
     let (server, at) = mock_node(routes).await;
-    let (code, output, error) = change("decommission", "2", "sold", &at).await;
+    let (output, error) = run(0, &change("decommission", "2", "sold", &at)).await;
     server.abort();
-    assert_eq!(code, Some(0), "{error}");
     assert_eq!(output, "node 2 has no replicas left: stop it, then remove it\n");
     assert_eq!(asked.load(SeqCst), 3);
     assert!(error.contains("without it, shard 3 would have no quorum"), "{error}");
@@ -192,16 +161,11 @@ async fn force_requires_stopped_node_and_confirmation() {
     let data_dir = tempfile::tempdir().unwrap();
     let (mut node, _) = start(data_dir.path()).await;
     let config = data_dir.path().join("node1.toml");
-    let force = async |confirm: &str| {
-        run(&["force", "--config", config.to_str().unwrap(), "--confirm", confirm]).await
-    };
-    let (code, _, error) = force("one/1").await;
-    assert!(code == Some(1) && error.contains("is in use by another process"), "{error}");
+    let force = |confirm| ["force", "--config", config.to_str().unwrap(), "--confirm", confirm];
+    fails(1, &force("one/1"), "is in use by another process").await;
     node.kill().await.unwrap();
-    let (code, _, error) = force("yes").await;
-    assert!(code == Some(1) && error.contains("confirm with the text \"one/1\""), "{error}");
-    let (code, output, error) = force("one/1").await;
-    assert_eq!(code, Some(0), "{error}");
+    fails(1, &force("yes"), "confirm with the text \"one/1\"").await;
+    let (output, _) = run(0, &force("one/1")).await;
     assert!(output.starts_with("node 1 is the only member of a new cluster: start it"), "{output}");
     assert!(output.ends_with("or from this node's outdated copy: nothing\n"), "{output}");
 }
@@ -209,9 +173,7 @@ async fn force_requires_stopped_node_and_confirmation() {
 #[tokio::test]
 async fn exit_code_says_whether_command_may_have_taken_effect() {
     let closed_port = format!("http://{}", free_addresses(1).unwrap()[0]);
-    let (code, _, error) = change("drain", "1", "a new disk", &closed_port).await;
-    assert_eq!(code, Some(1), "{error}");
-    assert!(error.contains("cannot be reached"), "{error}");
+    fails(1, &change("drain", "1", "a new disk", &closed_port), "cannot be reached").await;
 
     // A server that accepts the request and then closes the connection.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -220,12 +182,10 @@ async fn exit_code_says_whether_command_may_have_taken_effect() {
         let (stream, _) = listener.accept().await.unwrap();
         stream.readable().await.unwrap();
     });
-    let (code, _, error) = change("drain", "1", "a new disk", &dying).await;
+    let cause = "the command may still have taken effect";
+    fails(3, &change("drain", "1", "a new disk", &dying), cause).await;
     server.abort();
-    assert_eq!(code, Some(3), "{error}");
-    assert!(error.contains("the command may still have taken effect"), "{error}");
 
-    let (code, _, error) = change("drain", "1", "a new disk", "localhost:8081").await;
-    assert_eq!(code, Some(2), "{error}");
-    assert!(error.contains("expected a URL such as http://"), "{error}");
+    let cause = "expected a URL such as http://";
+    fails(2, &change("drain", "1", "a new disk", "localhost:8081"), cause).await;
 }

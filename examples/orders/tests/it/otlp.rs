@@ -1,22 +1,10 @@
 //! Tests the export of traces from a real process to a mock collector.
 
-use std::{process::Stdio, time::Duration};
-
-use axum::{
-    Router,
-    body::{Body, Bytes},
-    http::Request,
-    routing::post,
-};
+use axum::{body::Body, http::Request};
 use orders::connections::{ClientTls, client};
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::Command,
-    sync::mpsc,
-    time::timeout,
-};
+use tokio::sync::mpsc;
 
-use crate::common::serve;
+use crate::prelude::*;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 

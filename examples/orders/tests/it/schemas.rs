@@ -1,9 +1,9 @@
 //! Checks the service's types against the shapes in `schemas.jsonl`.
 
 use duractor::SchemaFile;
-use orders::{
-    account::Accounts, checkout::Checkouts, depot::Depots, domain::Orders, outbox::Outbox,
-};
+use orders::{depot::Depots, outbox::Outbox};
+
+use crate::prelude::*;
 
 #[test]
 fn stored_data_stays_readable() {

@@ -2,7 +2,7 @@
 
 use duractor::config::TenantsSection;
 
-use crate::common::{Reply, Service, code};
+use crate::prelude::*;
 
 async fn send(service: &Service, tenant: &str, target: &str, body: &str) -> Reply {
     service.request(target, &format!("x-tenant: {tenant}\r\n"), body).await

@@ -1,10 +1,9 @@
 //! The disaster drill's comparison of a restored order with its requests.
 
 use duractor::Timestamp;
-use orders::demo::{
-    plan::steps,
-    timeline::{Request, restored_requests},
-};
+use orders::demo::timeline::{Request, restored_requests};
+
+use crate::prelude::*;
 
 #[test]
 fn only_the_exact_prefix_passes() {

@@ -121,8 +121,7 @@ async fn audited(
     let (body, summary) = match access {
         Access::Upload => read_upload(&parts, body).await?,
         _ => {
-            let body =
-                read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
+            let body = read_body(&context, &parts, body).await?;
             (body.clone(), body)
         }
     };
@@ -159,7 +158,7 @@ pub(crate) async fn observed(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
-    let body = read_body(&parts, body, context.policy().config.admin.max_body_bytes).await?;
+    let body = read_body(&context, &parts, body).await?;
     let change = describe(&context, user, &parts, split_reason(&body).unwrap_or_default());
     let request = Request::from_parts(parts, body.into());
     detached(async move {
@@ -214,7 +213,8 @@ async fn read_upload(request: &Parts, body: Body) -> Result<(Bytes, Bytes), ApiE
     Ok((body, summary.to_string().into()))
 }
 
-async fn read_body(request: &Parts, body: Body, max: usize) -> Result<Bytes, ApiError> {
+async fn read_body(context: &Context, request: &Parts, body: Body) -> Result<Bytes, ApiError> {
+    let max = context.policy().config.admin.max_body_bytes;
     read_within(request, body, (max, "admin.max_body_bytes", BODY_TIMEOUT)).await
 }
 

@@ -29,7 +29,7 @@ pub(crate) use self::guard::{admit, observed};
 use crate::{
     access::{Access, scope},
     api::{ErrorBody, ErrorCode},
-    context::{Answer, Shared},
+    context::{Answer, Sent, Shared},
 };
 
 /// A function that makes a node answer one type of query.
@@ -98,7 +98,7 @@ impl Registry {
         self.queries.push(|context, node| {
             let (context, local) = (context.clone(), node.clone());
             if let Some(cluster) = node.cluster() {
-                cluster.answer(move |query: Q| context.answer(&local, query));
+                cluster.answer(move |Sent(query): Sent<Q>| context.answer(&local, query));
             }
         });
     }

@@ -37,19 +37,14 @@ struct ReadAudit {
     limit: usize,
 }
 
-impl NodeQuery for ReadAudit {
+impl Answer for ReadAudit {
     const NAME: &'static str = "duractor.admin.audit";
     type Reply = Result<AuditPage, Problem>;
-}
 
-impl Answer for ReadAudit {
     async fn answer(self, context: Shared, _: Node) -> Self::Reply {
         let node = context.me().node.0;
-        match context.audit.read(self.from, self.limit).await {
-            Ok(page) => Ok(AuditPage { node, ..page }),
-            Err(error) => {
-                Err(Problem { node, message: format!("cannot read the audit log: {error}") })
-            }
-        }
+        let failed =
+            |error| Problem { node, message: format!("cannot read the audit log: {error}") };
+        Ok(AuditPage { node, ..context.audit.read(self.from, self.limit).await.map_err(failed)? })
     }
 }

@@ -55,12 +55,10 @@ fn clock_offset(sent_ms: u64, round_trip: Duration, read_ms: u64) -> ClockOffset
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadClock {}
 
-impl NodeQuery for ReadClock {
+impl Answer for ReadClock {
     const NAME: &'static str = "duractor.admin.clock";
     type Reply = u64;
-}
 
-impl Answer for ReadClock {
     async fn answer(self, _: Shared, node: Node) -> u64 {
         node.env().clock.now().0
     }
@@ -69,12 +67,10 @@ impl Answer for ReadClock {
 #[derive(Clone, Serialize, Deserialize)]
 struct Measure {}
 
-impl NodeQuery for Measure {
+impl Answer for Measure {
     const NAME: &'static str = "duractor.admin.diagnostics";
     type Reply = NodeDiagnostics;
-}
 
-impl Answer for Measure {
     async fn answer(self, context: Shared, node: Node) -> NodeDiagnostics {
         let (policy, env) = (context.policy(), node.env());
         let (log, admin_cert) = (policy.config.log_config(), policy.config.admin.tls_cert.clone());

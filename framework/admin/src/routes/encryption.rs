@@ -49,12 +49,10 @@ struct Encryption {
     reload: bool,
 }
 
-impl NodeQuery for Encryption {
+impl Answer for Encryption {
     const NAME: &'static str = "duractor.admin.encryption";
     type Reply = Result<NodeEncryption, Problem>;
-}
 
-impl Answer for Encryption {
     async fn answer(self, context: Shared, local: Node) -> Self::Reply {
         let node = context.me().node.0;
         let problem = |message: String| Problem { node, message };

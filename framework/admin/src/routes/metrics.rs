@@ -68,12 +68,10 @@ async fn stats(State(context): State<Shared>) -> ApiResult<PerNode<NodeStats>> {
 #[derive(Clone, Serialize, Deserialize)]
 struct GetStats {}
 
-impl NodeQuery for GetStats {
+impl Answer for GetStats {
     const NAME: &'static str = "duractor.admin.stats";
     type Reply = NodeStats;
-}
 
-impl Answer for GetStats {
     async fn answer(self, context: Shared, node: Node) -> NodeStats {
         let disk = context.disk.read().await;
         let Traffic { commands, rejections, latency, entities_active, shards, .. } = node.traffic();

@@ -28,12 +28,10 @@ async fn config(State(context): State<Shared>) -> ApiResult<PerNode<NodeConfig>>
 #[derive(Clone, Serialize, Deserialize)]
 struct GetConfig {}
 
-impl NodeQuery for GetConfig {
+impl Answer for GetConfig {
     const NAME: &'static str = "duractor.admin.config";
     type Reply = NodeConfig;
-}
 
-impl Answer for GetConfig {
     async fn answer(self, context: Shared, node: Node) -> NodeConfig {
         let mut config = context.policy().config.clone();
         if let Some(current) = node.cluster().map(Cluster::current_config) {
@@ -57,12 +55,10 @@ async fn versions(State(context): State<Shared>) -> ApiResult<PerNode<NodeVersio
 #[derive(Clone, Serialize, Deserialize)]
 struct GetVersions {}
 
-impl NodeQuery for GetVersions {
+impl Answer for GetVersions {
     const NAME: &'static str = "duractor.admin.versions";
     type Reply = NodeVersions;
-}
 
-impl Answer for GetVersions {
     async fn answer(self, context: Shared, node: Node) -> NodeVersions {
         NodeVersions {
             node: context.me().node.0,
@@ -98,12 +94,10 @@ struct LogLevel {
     set: Option<String>,
 }
 
-impl NodeQuery for LogLevel {
+impl Answer for LogLevel {
     const NAME: &'static str = "duractor.admin.log-level";
     type Reply = Result<NodeLogLevel, Problem>;
-}
 
-impl Answer for LogLevel {
     async fn answer(self, context: Shared, _: Node) -> Self::Reply {
         let node = context.me().node.0;
         if let Some(filter) = self.set {

@@ -185,12 +185,10 @@ async fn skip_absent_voters(
 #[derive(Clone, Serialize, Deserialize)]
 struct SkipVoters {}
 
-impl NodeQuery for SkipVoters {
+impl Answer for SkipVoters {
     const NAME: &'static str = "duractor.admin.skip-voters";
     type Reply = SkippedVoters;
-}
 
-impl Answer for SkipVoters {
     async fn answer(self, context: Shared, node: Node) -> SkippedVoters {
         let shards = node.cluster().into_iter().flat_map(|cluster| cluster.skip_absent_voters());
         SkippedVoters { node: context.me().node.0, shards: shards.map(|shard| shard.0).collect() }

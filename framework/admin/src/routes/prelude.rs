@@ -1,7 +1,7 @@
 //! The items that most modules of routes need.
 
 pub(super) use axum::{Extension, Json, extract::State};
-pub(super) use duractor::{Node, cluster::NodeQuery};
+pub(super) use duractor::Node;
 pub(super) use serde::{Deserialize, Serialize};
 pub(super) use utoipa::IntoParams;
 

@@ -30,20 +30,16 @@ struct Scrub {
     start: bool,
 }
 
-impl NodeQuery for Scrub {
+impl Answer for Scrub {
     const NAME: &'static str = "duractor.admin.scrub";
     type Reply = Result<NodeScrub, Problem>;
-}
 
-impl Answer for Scrub {
     async fn answer(self, context: Shared, local: Node) -> Self::Reply {
         let (node, journal) = (context.me().node.0, local.journal());
         let status = journal.scrub_status();
         if self.start && !journal.start_scrub() {
-            return Err(Problem {
-                node,
-                message: "the scrub is disabled (scrub.interval_ms)".into(),
-            });
+            let message = "the scrub is disabled (scrub.interval_ms)".into();
+            return Err(Problem { node, message });
         }
         let (enabled, status) = (status.is_some(), status.unwrap_or_default());
         Ok(NodeScrub {

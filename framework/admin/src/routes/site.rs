@@ -119,11 +119,8 @@ fn role(role: duractor::site::SiteRole) -> SiteRole {
 
 fn promoted(result: Result<site::Promoted, SiteError>) -> ApiResult<Promoted> {
     let site::Promoted { lineage, pause, lost_after, .. } = result.map_err(unknown_outcome)?;
-    Ok(Json(Promoted {
-        lineage,
-        pause_ms: pause.map(millis),
-        lost_after_ms: lost_after.map(|it| it.0),
-    }))
+    let lost_after_ms = lost_after.map(|it| it.0);
+    Ok(Json(Promoted { lineage, pause_ms: pause.map(millis), lost_after_ms }))
 }
 
 fn status(status: site::SiteStatus) -> ApiResult<SiteStatus> {

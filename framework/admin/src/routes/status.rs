@@ -99,12 +99,10 @@ struct View {
     shards: Vec<ShardStatus>,
 }
 
-impl NodeQuery for GetView {
+impl Answer for GetView {
     const NAME: &'static str = "duractor.admin.view";
     type Reply = View;
-}
 
-impl Answer for GetView {
     async fn answer(self, context: Shared, node: Node) -> View {
         let (journal, me) = (node.journal(), context.me());
         let all = (0..journal.shards()).map(ShardId);
@@ -153,12 +151,10 @@ fn shard_status(group: &GroupStatus, me: Member, stats: &[ReplicaStats]) -> Shar
     let replica = |member: &Member| {
         let lag_entries = match group.leader == Some(me) {
             true if *member == me => Some(0),
-            true => group
-                .replicated
-                .get(member)
-                .copied()
-                .flatten()
-                .and_then(|index| Some(group.last_index?.saturating_sub(index))),
+            true => {
+                let index = group.replicated.get(member).copied().flatten();
+                group.last_index.zip(index).map(|(last, index)| last.saturating_sub(index))
+            }
             false => None,
         };
         let lag_ms = match lag_entries {
@@ -314,9 +310,6 @@ fn rebalance_status(balance: BalanceStatus) -> RebalanceStatus {
         copied_bytes: it.copied_bytes,
         since_ms: it.since_ms,
     });
-    RebalanceStatus {
-        suspended: balance.held_back,
-        moves: moves.collect(),
-        waiting: balance.waiting,
-    }
+    let suspended = balance.held_back;
+    RebalanceStatus { suspended, moves: moves.collect(), waiting: balance.waiting }
 }

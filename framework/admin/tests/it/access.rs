@@ -1,17 +1,8 @@
 //! Authentication, roles and limits.
 
-use std::collections::BTreeSet;
+use axum::routing::get;
 
-use axum::{
-    Router,
-    body::Body,
-    http::{Method, Request, StatusCode},
-    routing::get,
-};
-use duractor_admin::Admin;
-use serde_json::{Value, json};
-
-use crate::support::{PATIENCE, ROOT, USERS, config, send, serve, standalone, until};
+use crate::prelude::*;
 
 /// Returns the users who may call an operation. This is written independently of the document, so
 /// that a route that declares too little fails the test.
@@ -60,8 +51,7 @@ async fn every_route_enforces_its_role() {
                 let method = name.to_uppercase().parse().unwrap();
                 let request = served.request(method, &path, token.as_deref());
                 // Only the head is read, because one route is an endless stream.
-                let response = served.client().request(request.body(Body::empty()).unwrap());
-                let status = response.await.unwrap().status().as_u16();
+                let status = served.open(request).await.status().as_u16();
                 let what = format!("{name} {path} as {user}: {status}");
                 match (allowed(name, template).contains(&user), user) {
                     (true, _) => assert!(![401, 403, 405, 500].contains(&status), "{what}"),
@@ -89,10 +79,8 @@ async fn without_users_only_the_probes_answer() {
     let served = standalone(&[("admin.token", ""), ("admin.users_file", "")], |node| node).await;
     for token in [None, Some(""), Some(ROOT)] {
         let reply = served.get_as(token, "/api/v1/cluster/status").await;
-        assert_eq!(
-            (reply.status.as_u16(), &reply.headers["www-authenticate"]),
-            (401, &"Bearer".parse().unwrap())
-        );
+        assert_eq!(reply.status, 401);
+        assert_eq!(reply.headers["www-authenticate"], "Bearer");
         assert!(reply.body["message"].as_str().unwrap().contains("DURACTOR_ADMIN_TOKEN"));
     }
     let probes = async || {
@@ -120,14 +108,11 @@ async fn limits_name_their_setting() {
     let reply = served.get_as(Some(ROOT), "/api/v1/audit?limit=6").await;
     assert_eq!(message(&reply.body), "limit=6: expected 1 to 5 (admin.max_page)");
     for body in [json!([]), json!({ "reason": "a\u{1b}[2J" }), json!({ "raeson": "typo" })] {
-        assert_eq!(
-            served.post("/api/v1/cluster/scrub", body).await.body["code"],
-            "invalid-request"
-        );
+        let reply = served.post("/api/v1/cluster/scrub", body).await;
+        assert_eq!(reply.body["code"], "invalid-request");
     }
     let request = served.request(Method::POST, "/api/v1/cluster/scrub", Some(ROOT));
-    let request = request.header("sec-fetch-site", "cross-site").body(Body::empty()).unwrap();
-    assert_eq!(send(served.client(), request).await.status, 403);
+    assert_eq!(served.open(request.header("sec-fetch-site", "cross-site")).await.status(), 403);
     served.node.shutdown().await;
 }
 
@@ -195,7 +180,7 @@ async fn router_can_be_mounted_in_the_application() {
     let get = async |path: &str, token: &str| {
         let request = Request::get(format!("http://{address}{path}"));
         let request = request.header("authorization", format!("bearer {token}"));
-        send(served.client(), request.body(Body::empty()).unwrap()).await
+        send(&served.client, request.body(Body::empty()).unwrap()).await
     };
     assert_eq!(get("/", "").await.body, "app");
     assert_eq!(get("/admin/api/v1/cluster/status", "").await.status, 401);

@@ -1,14 +1,13 @@
 //! The audit log and its chain.
 
-use axum::{Router, http::Request, routing::post};
+use axum::routing::post;
 use duractor::cluster::ADMIN_AUDIT_FILE;
 use duractor_admin::{
     api::{AuditOutcome, AuditPage, PerNode},
     audit::{ChainError, parse, verify},
 };
-use serde_json::json;
 
-use crate::support::{Served, open, send, serve, standalone};
+use crate::prelude::*;
 
 async fn pages(served: &Served) -> Vec<AuditPage> {
     let (mut pages, mut from) = (Vec::new(), Some(1));
@@ -25,10 +24,8 @@ async fn pages(served: &Served) -> Vec<AuditPage> {
 async fn changes_are_chained_across_restarts_and_tampering_is_found() {
     let served = standalone(&[], |node| node).await;
     let reason = json!({ "reason": "check the \"new\" disk" });
-    assert_eq!(
-        served.post_as(Some("operator-token"), "/api/v1/cluster/scrub", reason).await.status,
-        200
-    );
+    let started = served.post_as(Some("operator-token"), "/api/v1/cluster/scrub", reason).await;
+    assert_eq!(started.status, 200);
     served.until("/api/v1/cluster/scrub", |scrub| scrub["nodes"][0]["passes"] == 1).await;
     served.node.shutdown().await;
 
@@ -83,7 +80,7 @@ async fn application_routes_are_recorded_and_otherwise_unchanged() {
     let routes = Router::new().route("/echo", post(async |body: String| body));
     let url = format!("http://{}/echo", serve(served.admin.audit("anonymous", routes)).await);
     let echo = async |body: &'static str| {
-        send(served.client(), Request::post(&url).body(body.into()).unwrap()).await.body
+        send(&served.client, Request::post(&url).body(body.into()).unwrap()).await.body
     };
     assert_eq!(echo(r#"{"reason": "why"}"#).await["reason"], "why");
     assert_eq!(echo("not JSON").await, "not JSON");

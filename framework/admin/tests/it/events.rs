@@ -1,24 +1,13 @@
 //! Cluster events in Rust, as server-sent events, and through the webhook.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex},
-};
+use std::collections::VecDeque;
 
-use axum::{
-    Json, Router,
-    body::Body,
-    http::{HeaderMap, Method, StatusCode},
-    routing::post,
-};
-use duractor::{EntityId, NodeEventKind, prelude::*};
-use duractor_admin::Admin;
-use duractor_journal::{Limits, MemoryJournal, NewEvent};
-use http_body_util::BodyExt;
-use serde_json::{Value, json};
-use tokio::{net::TcpListener, sync::mpsc, time::timeout};
+use axum::{Json, http::HeaderMap, routing::post};
+use duractor::NodeEventKind;
+use duractor_journal::{Limits, MemoryJournal};
+use tokio::sync::mpsc;
 
-use crate::support::{self, PATIENCE, ROOT, Served, shut_down};
+use crate::{prelude::*, support};
 
 const PATH: &str = "/api/v1/events";
 
@@ -33,13 +22,12 @@ impl Stream {
     async fn open(served: &Served, token: &str, last: Option<&str>) -> Result<Self, StatusCode> {
         let request = served.request(Method::GET, PATH, Some(token));
         let request = last.iter().fold(request, |it, id| it.header("last-event-id", *id));
-        let response = served.client().request(request.body(Body::empty()).unwrap());
-        let response = timeout(PATIENCE, response).await.unwrap().unwrap();
+        let response = served.open(request).await;
         if response.status() != StatusCode::OK {
             return Err(response.status());
         }
         assert_eq!(response.headers()["content-type"], "text/event-stream");
-        Ok(Self { body: Body::new(response.into_body()), text: String::new(), seen: Vec::new() })
+        Ok(Self { body: response.into_body(), text: String::new(), seen: Vec::new() })
     }
 
     /// Returns the next event, or `None` at the end of the stream.
@@ -50,9 +38,8 @@ impl Stream {
                     let block: String = self.text.drain(..end + 2).collect();
                     if let Some(data) = block.lines().find_map(|it| it.strip_prefix("data: ")) {
                         let event: Value = serde_json::from_str(data).unwrap();
-                        assert!(
-                            block.contains(&format!("id: {}\n", event["id"].as_str().unwrap()))
-                        );
+                        let id = event["id"].as_str().unwrap();
+                        assert!(block.contains(&format!("id: {id}\n")));
                         return Some(event);
                     }
                 }
@@ -80,10 +67,8 @@ async fn webhook(statuses: &[u16]) -> (String, mpsc::UnboundedReceiver<(HeaderMa
         let _ = sender.send((headers, event));
         StatusCode::from_u16(statuses.lock().unwrap().pop_front().unwrap_or(200)).unwrap()
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/hook", listener.local_addr().unwrap());
-    tokio::spawn(axum::serve(listener, Router::new().route("/hook", post(receive))).into_future());
-    (url, requests)
+    let address = serve(Router::new().route("/hook", post(receive))).await;
+    (format!("http://{address}/hook"), requests)
 }
 
 /// Starts a standalone node whose disk the test can fill.
@@ -106,10 +91,8 @@ async fn standalone_node_streams_resumes_and_ends() {
     let mut stream = Stream::open(&served, "viewer-token", None).await.unwrap();
     quarantine(&served.node, "<b>").await;
     let first = stream.next().await.unwrap();
-    assert_eq!(
-        [&first["type"], &first["node"], &first["kind"], &first["key"]],
-        [&json!("entity-quarantined"), &json!(1), &json!("notes"), &json!("<b>")]
-    );
+    let found = fields(&first, &["type", "node", "kind", "key"]);
+    assert_eq!(found, json!(["entity-quarantined", 1, "notes", "<b>"]));
     assert!(!first.to_string().contains("confidential"), "{first}");
     let entity = EntityId::new("notes", "<b>").unwrap();
     assert_eq!(typed.recv().await.unwrap().kind, NodeEventKind::EntityQuarantined { entity });

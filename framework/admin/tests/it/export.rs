@@ -1,9 +1,6 @@
 //! Export and import with a plain HTTP client.
 
-use axum::{body::Body, http::Method};
-use http_body_util::BodyExt;
-
-use crate::support::{ROOT, standalone};
+use crate::prelude::*;
 
 #[tokio::test]
 async fn whole_file_is_imported_and_a_failed_export_breaks_the_response() {
@@ -31,8 +28,7 @@ async fn whole_file_is_imported_and_a_failed_export_breaks_the_response() {
     assert_eq!(served.get_as(Some(ROOT), "/api/v1/export?since=1").await.status, 400);
     served.admin.announce_stop();
     let request = served.request(Method::GET, "/api/v1/export", Some(ROOT));
-    let response = served.client().request(request.body(Body::empty()).unwrap()).await;
-    let mut body = response.unwrap().into_body();
+    let mut body = served.open(request).await.into_body();
     let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
     assert!(first.starts_with(b"{\"export\":\"failed\""), "{first:?}");
     assert!(body.collect().await.is_err());

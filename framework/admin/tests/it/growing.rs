@@ -1,9 +1,6 @@
 //! Readiness, and changing the replication factor.
 
-use axum::http::StatusCode;
-use serde_json::json;
-
-use crate::support::{cluster, shut_down, standalone};
+use crate::prelude::*;
 
 const PATH: &str = "/api/v1/cluster/replication";
 

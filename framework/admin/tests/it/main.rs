@@ -12,6 +12,7 @@ mod export;
 mod growing;
 mod metrics;
 mod notes;
+mod prelude;
 mod reload;
 mod start;
 mod support;

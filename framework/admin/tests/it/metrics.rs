@@ -1,19 +1,10 @@
 //! `/metrics`, the statistics, and replication lag.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use axum::{
-    body::Body,
-    http::{Request, StatusCode},
-};
-use duractor::{Seq, prelude::*};
-use duractor_admin::{
-    Admin,
-    http::{ClientTls, client},
-};
-use serde_json::{Value, json};
+use duractor::Seq;
 
-use crate::support::{Note, Notes, PATIENCE, Served, cluster, config, send, shut_down, standalone};
+use crate::prelude::*;
 
 /// Keeps a busy machine from causing elections.
 const TIMING: &[(&str, &str)] = &[

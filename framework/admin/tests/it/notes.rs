@@ -1,6 +1,9 @@
 //! A test entity, and operations on its node. The tests of `duractor-cli` include this file too.
 
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use duractor::{EntityId, JournalError, prelude::*};
 use duractor_journal::{AppendBatch, NewEvent, Term};
@@ -61,4 +64,17 @@ pub(crate) async fn quarantine(node: &Node, key: &str, event: NewEvent) {
     append(node, ("notes", key), vec![event]).await;
     let asked = node.entity::<Notes>(key).unwrap().ask(Note(String::new())).await;
     assert!(matches!(asked, Err(AskError::Quarantined { .. })), "{asked:?}");
+}
+
+/// Returns the files below a directory that contain a text.
+pub(crate) fn files_with(path: &Path, text: &str) -> Vec<PathBuf> {
+    if path.is_dir() {
+        return path
+            .read_dir()
+            .unwrap()
+            .flat_map(|it| files_with(&it.unwrap().path(), text))
+            .collect();
+    }
+    let contents = std::fs::read(path).unwrap_or_default();
+    Vec::from_iter(String::from_utf8_lossy(&contents).contains(text).then(|| path.to_owned()))
 }

@@ -2,11 +2,9 @@
 
 use std::fs;
 
-use axum::http::StatusCode;
-use duractor::{Node, config::Loader};
-use serde_json::Value;
+use duractor::config::Loader;
 
-use crate::support::{ROOT, Served, shut_down};
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edits_take_effect_and_are_reported() {

@@ -1,15 +1,10 @@
 //! Starting a node with one call, and changing its log filter.
 
-use axum::{body::Body, http::Request};
-use duractor::{Node, link::dev::free_addresses};
-use duractor_admin::{
-    WithAdmin,
-    http::{ClientTls, client},
-};
-use serde_json::json;
-use tokio::time::{sleep, timeout};
+use duractor::link::dev::free_addresses;
+use duractor_admin::WithAdmin;
+use tokio::time::sleep;
 
-use crate::support::{PATIENCE, config, standalone};
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_answer_from_before_the_start_until_the_shutdown() {

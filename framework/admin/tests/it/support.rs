@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use axum::{
     Router,
     body::Body,
-    http::{HeaderMap, Method, Request, StatusCode},
+    http::{HeaderMap, Method, Request, Response, StatusCode, request::Builder},
 };
 use duractor::{
     config::{Config, Loader},
@@ -20,9 +20,11 @@ use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, time::timeout};
 
-pub(crate) use crate::notes::{Note, Noted, Notes, PATIENCE, append, note, quarantine};
+pub(crate) use crate::notes::{Note, Noted, Notes, PATIENCE, append, files_with, note, quarantine};
+
+pub(crate) const STATUS: &str = "/api/v1/cluster/status";
 
 /// The token with all rights.
 pub(crate) const ROOT: &str = "root-token";
@@ -65,7 +67,7 @@ pub(crate) struct Served {
     pub(crate) address: SocketAddr,
     /// Contains `users.toml` and `data`.
     pub(crate) dir: TempDir,
-    client: Client,
+    pub(crate) client: Client,
 }
 
 /// Returns a configuration with an admin server on a free port, and the users above.
@@ -126,16 +128,15 @@ pub(crate) async fn cluster(
     let voters = |shard: &Value| {
         shard["replicas"].as_array().unwrap().iter().filter(|it| it["voter"] == true).count()
     };
-    nodes[0]
-        .until("/api/v1/cluster/status", |status| {
-            let shards = status["shards"].as_array().unwrap();
-            let replicas = count.min(status["replication"].as_u64().unwrap() as usize);
-            status["health"] == "healthy"
-                && status["failures_survived"] == (replicas - 1) / 2
-                && shards.iter().all(|shard| voters(shard) == replicas)
-                && status["rebalance"]["moves"] == Value::Array(Vec::new())
-        })
-        .await;
+    let is_settled = |status: &Value| {
+        let shards = status["shards"].as_array().unwrap();
+        let replicas = count.min(status["replication"].as_u64().unwrap() as usize);
+        status["health"] == "healthy"
+            && status["failures_survived"] == (replicas - 1) / 2
+            && shards.iter().all(|shard| voters(shard) == replicas)
+            && status["rebalance"]["moves"] == Value::Array(Vec::new())
+    };
+    nodes[0].until(STATUS, is_settled).await;
     nodes
 }
 
@@ -149,7 +150,7 @@ pub(crate) async fn shut_down(nodes: Vec<Served>) {
 }
 
 pub(crate) async fn send(client: &Client, request: Request<Body>) -> Reply {
-    let response = tokio::time::timeout(PATIENCE, client.request(request)).await.unwrap().unwrap();
+    let response = timeout(PATIENCE, client.request(request)).await.unwrap().unwrap();
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await.unwrap().to_bytes();
     let text = || String::from_utf8_lossy(&bytes).into();
@@ -162,6 +163,11 @@ pub(crate) fn column(array: &Value, field: &str) -> Value {
     array.as_array().unwrap().iter().map(|it| it[field].clone()).collect()
 }
 
+/// Returns some fields of an object as an array.
+pub(crate) fn fields(object: &Value, names: &[&str]) -> Value {
+    names.iter().map(|name| object[name].clone()).collect()
+}
+
 /// Polls until a condition holds.
 pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
     let wait = async {
@@ -169,7 +175,7 @@ pub(crate) async fn until(condition: impl AsyncFn() -> bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap();
+    timeout(PATIENCE, wait).await.unwrap();
 }
 
 /// Serves an application's routes on a free port.
@@ -189,21 +195,17 @@ impl Served {
         Self { node, admin, address, dir, client: client(&ClientTls::default()).unwrap() }
     }
 
-    pub(crate) fn request(
-        &self,
-        method: Method,
-        path: &str,
-        token: Option<&str>,
-    ) -> axum::http::request::Builder {
+    pub(crate) fn request(&self, method: Method, path: &str, token: Option<&str>) -> Builder {
         let request =
             Request::builder().method(method).uri(format!("http://{}{path}", self.address));
-        token
-            .iter()
-            .fold(request, |it, token| it.header("authorization", format!("Bearer {token}")))
+        let bearer = token.map(|token| format!("Bearer {token}"));
+        bearer.into_iter().fold(request, |it, bearer| it.header("authorization", bearer))
     }
 
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
+    /// Sends a request without a body, and returns once the response's head has arrived.
+    pub(crate) async fn open(&self, request: Builder) -> Response<Body> {
+        let response = self.client.request(request.body(Body::empty()).unwrap());
+        timeout(PATIENCE, response).await.unwrap().unwrap().map(Body::new)
     }
 
     pub(crate) async fn call(

@@ -1,11 +1,6 @@
 //! Tenants, and users who are limited to one.
 
-use axum::body::Body;
-use duractor::Node;
-use duractor_admin::Admin;
-use serde_json::{Value, json};
-
-use crate::support::{Note, Notes, ROOT, Served, USERS, config};
+use crate::prelude::*;
 
 const ACME: Option<&str> = Some("acme-token");
 const ACME_USER: &str = "[[user]]\nname = 'ann'\nrole = 'admin'\npayloads = true\n\

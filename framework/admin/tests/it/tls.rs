@@ -1,12 +1,8 @@
 //! TLS and client certificates on the admin port.
 
-use std::path::{Path, PathBuf};
-
-use axum::{body::Body, http::Request};
-use duractor_admin::http::{ClientTls, client};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-use crate::support::{ROOT, send, standalone, until};
+use crate::prelude::*;
 
 /// Writes `ca.pem`, and a certificate and key for the server and for each of two clients.
 fn issue(dir: &Path) -> impl Fn(&str) -> (PathBuf, PathBuf) {

@@ -11,7 +11,7 @@ use super::{
     status::Activity,
 };
 use crate::{
-    error::{BackupError, show},
+    error::{BackupError, Result, show},
     format::{
         erasures::Erasures,
         manifest::{Full, Head, Manifest, Mark, Point, Writer},
@@ -42,7 +42,7 @@ impl<'a> Chain<'a> {
         writer: Writer,
         claim: Claim,
         latest: Latest,
-    ) -> Result<Self, BackupError> {
+    ) -> Result<Self> {
         let location = &session.context.location;
         let kept = latest.manifest.filter(|_| claim != Claim::Fresh);
         let erasures = match &kept {
@@ -67,7 +67,7 @@ impl<'a> Chain<'a> {
     }
 
     /// Archives cuts until another writer, or this cluster's data, contradicts the location.
-    pub(super) async fn run(mut self) -> Result<Infallible, BackupError> {
+    pub(super) async fn run(mut self) -> Result<Infallible> {
         let session = self.session;
         loop {
             let waiting = || {
@@ -79,7 +79,7 @@ impl<'a> Chain<'a> {
         }
     }
 
-    async fn archive(&mut self, cuts: Vec<Cut>) -> Result<(), BackupError> {
+    async fn archive(&mut self, cuts: Vec<Cut>) -> Result<()> {
         let (session, began) = (self.session, cuts[0].began);
         let (points, confirmed) = self.points(cuts)?;
         let is_settled = self.compacted_at.is_none_or(|at| at < began);
@@ -149,7 +149,7 @@ impl<'a> Chain<'a> {
     }
 
     /// Returns the distinct points of cuts with increasing times, and the time of the last cut.
-    fn points(&self, cuts: Vec<Cut>) -> Result<(Vec<Point>, Timestamp), BackupError> {
+    fn points(&self, cuts: Vec<Cut>) -> Result<(Vec<Point>, Timestamp)> {
         let confirmed = self.last.ranges.last().map(|range| range.last.time).unwrap_or_default();
         let (mut points, mut time) = (Vec::<Point>::new(), confirmed.max(self.last.time()));
         for Cut { point, .. } in cuts {
@@ -172,11 +172,7 @@ impl<'a> Chain<'a> {
         full
     }
 
-    async fn store_erasures(
-        &mut self,
-        next: &mut Manifest,
-        always: bool,
-    ) -> Result<(), BackupError> {
+    async fn store_erasures(&mut self, next: &mut Manifest, always: bool) -> Result<()> {
         let (context, location) = (&self.session.context, &self.session.context.location);
         let (erased, keys_used): (BTreeSet<_>, _) = {
             let mut work = self.session.work();
@@ -197,7 +193,7 @@ impl<'a> Chain<'a> {
     }
 
     /// Creates a manifest, unless another writer has created one with its number.
-    async fn commit(&self, next: &Manifest, is_first: bool) -> Result<(), BackupError> {
+    async fn commit(&self, next: &Manifest, is_first: bool) -> Result<()> {
         let (context, location) = (&self.session.context, &self.session.context.location);
         let name = names::manifest(next.number);
         let object = location.seal_json(&name, next).await?;

@@ -12,7 +12,7 @@ use duractor_journal::{AppendBatch, NewEvent, ReplayRange, Seq, ShardId, Term, T
 use futures_util::TryStreamExt;
 
 use crate::{
-    error::{BackupError, show},
+    error::{BackupError, Result, show},
     format::manifest::{Manifest, Writer},
     location::Latest,
 };
@@ -43,7 +43,7 @@ pub(super) enum Claim {
 
 impl Identity {
     /// Records a new session. `epoch` is the writer epoch of shard 0.
-    pub(super) async fn begin(node: &Node, epoch: Term) -> Result<Self, BackupError> {
+    pub(super) async fn begin(node: &Node, epoch: Term) -> Result<Self> {
         // The first node leads before its cluster has an id. Later leaders would not recognize a
         // session without it.
         if !node.knows_lineage() {
@@ -80,12 +80,7 @@ impl Identity {
 
     /// Decides how to continue a location. `take_over` is an operator's permission to replace the
     /// previous writer.
-    pub(super) fn claim(
-        &self,
-        latest: &Latest,
-        now: Timestamp,
-        take_over: bool,
-    ) -> Result<Claim, BackupError> {
+    pub(super) fn claim(&self, latest: &Latest, now: Timestamp, take_over: bool) -> Result<Claim> {
         let Some(manifest) = &latest.manifest else { return Ok(Claim::Fresh) };
         let Manifest { writer: theirs, number, fulls, .. } = manifest;
         if self.sessions.contains(&theirs.session) {

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::status::{Activity, BackupStatus, Problems};
 use crate::{
     capture::{calls::Calls, cut::Holder},
-    error::BackupError,
+    error::Result,
     format::erasures::Erasures,
     location::Location,
 };
@@ -52,15 +52,8 @@ impl Context {
     pub(super) fn new(node: Node, location: Location, settings: BackupSection) -> Arc<Self> {
         let started = node.env().clock.now();
         let (state, changed) = (Mutex::default(), Notify::new());
-        Arc::new(Self {
-            holder: Holder::start(&node),
-            node,
-            location,
-            settings,
-            started,
-            state,
-            changed,
-        })
+        let holder = Holder::start(&node);
+        Arc::new(Self { holder, node, location, settings, started, state, changed })
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -86,7 +79,7 @@ impl Context {
     }
 
     /// Records the outcome of an attempt.
-    pub(super) fn note<T>(&self, activity: Activity, result: Result<T, BackupError>) -> Option<T> {
+    pub(super) fn note<T>(&self, activity: Activity, result: Result<T>) -> Option<T> {
         let problems = &mut self.state().problems;
         match &result {
             Ok(_) => problems.succeeded(activity),
@@ -98,7 +91,7 @@ impl Context {
     /// Repeats an attempt until it succeeds.
     pub(super) async fn retry<T, F>(&self, activity: Activity, mut attempt: impl FnMut() -> F) -> T
     where
-        F: Future<Output = Result<T, BackupError>>,
+        F: Future<Output = Result<T>>,
     {
         let mut delay = Duration::from_millis(100);
         loop {

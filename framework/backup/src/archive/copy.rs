@@ -15,7 +15,7 @@ use crate::{
         calls::Call,
         reader::{self, Task},
     },
-    error::BackupError,
+    error::{BackupError, Result},
     format::{envelope, erasures::Erasures, manifest::ObjectRef, names},
 };
 
@@ -49,7 +49,7 @@ impl NodeQuery for CopyStep {
 impl Call<Copied> for CopyStep {
     type Context = Context;
 
-    async fn answer(self, context: Arc<Context>) -> Result<Copied, BackupError> {
+    async fn answer(self, context: Arc<Context>) -> Result<Copied> {
         let Self { prefix, erasures, mut tasks, max_bytes } = self;
         let keys = load_erasures(&context, erasures).await?;
         let (data, bytes) = reader::read(&context.node, &mut tasks, max_bytes).await?;
@@ -79,7 +79,7 @@ impl Call<Copied> for CopyStep {
 }
 
 /// Returns the erasures. Reading them also proves that this node uses the leader's location and key.
-async fn load_erasures(context: &Context, name: String) -> Result<Arc<Erasures>, BackupError> {
+async fn load_erasures(context: &Context, name: String) -> Result<Arc<Erasures>> {
     let cached = context.state().erasures.clone();
     if let Some((_, erasures)) = cached.filter(|(known, _)| *known == name) {
         return Ok(erasures);

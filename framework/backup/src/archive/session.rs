@@ -20,7 +20,7 @@ use crate::{
         reader::Task,
     },
     catalog::Catalog,
-    error::BackupError,
+    error::{BackupError, Result},
     format::{
         manifest::{Full, Head, Manifest, ObjectRef, Point, Writer},
         names,
@@ -168,10 +168,8 @@ impl Session {
                 let mut nodes: BTreeMap<Member, Vec<Task>> = BTreeMap::new();
                 for task in upload.tasks.iter().filter(|task| !task.is_done()) {
                     let Some(owner) = work.owners.get(&task.shard) else {
-                        outcome = Err(BackupError::unavailable(format!(
-                            "{} has no owner yet",
-                            task.shard
-                        )));
+                        let reason = format!("{} has no owner yet", task.shard);
+                        outcome = Err(BackupError::unavailable(reason));
                         continue;
                     };
                     nodes.entry(*owner).or_default().push(task.clone());
@@ -260,7 +258,7 @@ impl Session {
         }
     }
 
-    async fn sweep(&self, expired: bool) -> Result<(), BackupError> {
+    async fn sweep(&self, expired: bool) -> Result<()> {
         let location = &self.context.location;
         let (last, running) = {
             let work = self.work();

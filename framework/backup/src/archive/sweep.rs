@@ -3,7 +3,7 @@
 use futures_util::TryStreamExt;
 
 use crate::{
-    error::BackupError,
+    error::Result,
     format::{manifest::Manifest, names},
     location::{Location, request},
 };
@@ -12,7 +12,7 @@ use crate::{
 const DELETED_AT_ONCE: usize = 1000;
 
 /// Removes the erasures that `manifest` has replaced, and with them the erased entities' keys.
-pub(super) async fn erasures(location: &Location, manifest: &Manifest) -> Result<(), BackupError> {
+pub(super) async fn erasures(location: &Location, manifest: &Manifest) -> Result<()> {
     let is_old = |name: &str, number| number <= manifest.number && name != manifest.erasures;
     remove(location, names::ERASURES, is_old).await
 }
@@ -23,7 +23,7 @@ pub(super) async fn expired(
     location: &Location,
     manifest: &Manifest,
     running: Option<&str>,
-) -> Result<(), BackupError> {
+) -> Result<()> {
     let is_kept = |dir: &str| running == Some(dir) || manifest.fulls.iter().any(|it| it.dir == dir);
     let is_unlisted = |name: &str, number| {
         number < manifest.number && name.rsplit_once('/').is_some_and(|(dir, _)| !is_kept(dir))
@@ -39,7 +39,7 @@ async fn remove(
     location: &Location,
     dir: &str,
     is_unneeded: impl Fn(&str, u64) -> bool,
-) -> Result<(), BackupError> {
+) -> Result<()> {
     let (mut listed, mut unneeded) = (location.store.list(dir, ""), Vec::new());
     loop {
         let name = request(dir, Box::pin(listed.try_next())).await?;

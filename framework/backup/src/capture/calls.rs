@@ -9,7 +9,7 @@ use duractor::{
 use duractor_journal::Member;
 use futures_util::FutureExt;
 
-use crate::error::BackupError;
+use crate::error::{BackupError, Result};
 
 /// The member id of a node without a cluster.
 const STANDALONE: Member = Member::new(1, 1);
@@ -18,10 +18,7 @@ const STANDALONE: Member = Member::new(1, 1);
 pub(crate) trait Call<T>: NodeQuery<Reply = Result<T, String>> {
     type Context;
 
-    fn answer(
-        self,
-        context: Arc<Self::Context>,
-    ) -> impl Future<Output = Result<T, BackupError>> + Send;
+    fn answer(self, context: Arc<Self::Context>) -> impl Future<Output = Result<T>> + Send;
 }
 
 /// The state with which a node sends and answers calls.
@@ -55,7 +52,7 @@ pub(crate) trait Calls: Send + Sync + Sized + 'static {
         member: Member,
         call: C,
         timeout: Duration,
-    ) -> Result<T, BackupError> {
+    ) -> Result<T> {
         let Some(cluster) = self.node().cluster() else { return call.answer(self.clone()).await };
         let reply = cluster.query(member, &call, timeout).await;
         let reply = reply.unwrap_or_else(|error| match error {

@@ -18,7 +18,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::calls::{Call, Calls};
-use crate::{error::BackupError, format::manifest::Point};
+use crate::{
+    error::{BackupError, Result},
+    format::manifest::Point,
+};
 
 /// The time limit for a hold on a healthy cluster, and the highest limit on a slow one.
 const MIN_HOLD: Duration = Duration::from_millis(50);
@@ -72,7 +75,7 @@ impl NodeQuery for Probe {
 impl Call<Positions> for Probe {
     type Context = Holder;
 
-    async fn answer(self, context: Arc<Holder>) -> Result<Positions, BackupError> {
+    async fn answer(self, context: Arc<Holder>) -> Result<Positions> {
         let journal = context.node.journal();
         let all: Vec<_> = journal.ownerships().take(journal.shards().into()).collect().await;
         let owned = all.into_iter().filter(|(_, it)| matches!(it, Ownership::Mine { .. }));
@@ -98,7 +101,7 @@ impl NodeQuery for HoldWrites {
 impl Call<()> for HoldWrites {
     type Context = Holder;
 
-    async fn answer(self, context: Arc<Holder>) -> Result<(), BackupError> {
+    async fn answer(self, context: Arc<Holder>) -> Result<()> {
         let journal = context.node.journal();
         let holds = self.shards.iter().map(|shard| journal.hold(*shard).map(|it| (*shard, it)));
         context.holds().insert(self.cut, holds.collect::<Result<_, _>>()?);
@@ -126,7 +129,7 @@ impl NodeQuery for Release {
 impl Call<Positions> for Release {
     type Context = Holder;
 
-    async fn answer(self, context: Arc<Holder>) -> Result<Positions, BackupError> {
+    async fn answer(self, context: Arc<Holder>) -> Result<Positions> {
         let holds = context.holds().remove(&self.cut);
         let expired = || BackupError::unavailable("the other nodes did not respond in time");
         let (shards, released): (Vec<_>, Vec<_>) =
@@ -156,7 +159,7 @@ impl Cutter {
 
     /// Finds each shard's owner and position. Writes are held only if this has just succeeded, so
     /// that an unreachable node does not make the others wait.
-    pub(crate) async fn probe(&mut self) -> Result<Vec<Position>, BackupError> {
+    pub(crate) async fn probe(&mut self) -> Result<Vec<Position>> {
         let context = self.context.clone();
         let mut replies = FuturesUnordered::new();
         for member in context.members() {
@@ -185,20 +188,11 @@ impl Cutter {
     }
 
     /// Takes a cut, given the positions from a probe that began at `probed`.
-    pub(crate) async fn cut(
-        &mut self,
-        positions: Vec<Position>,
-        probed: Instant,
-    ) -> Result<Point, BackupError> {
+    pub(crate) async fn cut(&mut self, positions: Vec<Position>, probed: Instant) -> Result<Point> {
         let context = self.context.clone();
         if positions == self.last || planted!(IndependentCuts) {
-            let time = context
-                .node
-                .env()
-                .clock
-                .now()
-                .0
-                .saturating_sub(probed.elapsed().as_millis() as u64);
+            let now = context.node.env().clock.now();
+            let time = now.0.saturating_sub(probed.elapsed().as_millis() as u64);
             return Ok(Point { time: duractor::Timestamp(time), positions });
         }
         let limit = self.limit.max(4 * probed.elapsed()).min(MAX_HOLD);
@@ -208,11 +202,8 @@ impl Cutter {
         let (mut holding, mut releasing) = (Vec::new(), Vec::new());
         for (member, shards) in nodes {
             holding.push(context.ask(member, HoldWrites { cut, shards, limit_ms }, limit));
-            releasing.push(context.ask(
-                member,
-                Release { cut, shards: Some(positions.len() as u16) },
-                COMMIT_TIMEOUT,
-            ));
+            let release = Release { cut, shards: Some(positions.len() as u16) };
+            releasing.push(context.ask(member, release, COMMIT_TIMEOUT));
         }
         let held = join_all(holding).await;
         let time = context.node.env().clock.now();

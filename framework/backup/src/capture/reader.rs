@@ -9,7 +9,7 @@ use futures_util::{StreamExt, future::try_join_all, stream};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    error::BackupError,
+    error::{BackupError, Result},
     format::data::{Data, Deletion},
 };
 
@@ -86,7 +86,7 @@ pub(crate) async fn read(
     node: &Node,
     tasks: &mut [Task],
     max_bytes: usize,
-) -> Result<(Data, usize), BackupError> {
+) -> Result<(Data, usize)> {
     // This node must know every deletion that the node of an earlier step had applied.
     let journal = node.journal();
     let barriers: Vec<_> = tasks.iter().map(|task| journal.barrier(task.shard)).collect();
@@ -113,7 +113,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    async fn advance(&mut self, task: &mut Task) -> Result<(), BackupError> {
+    async fn advance(&mut self, task: &mut Task) -> Result<()> {
         let journal = self.node.journal();
         task.stage = match task.stage.clone() {
             Stage::Events { after, mut list } => {
@@ -158,7 +158,7 @@ impl Reader<'_> {
         &mut self,
         mut deleted: Vec<(EntityId, Seq)>,
         task: &Task,
-    ) -> Result<Option<EntityId>, BackupError> {
+    ) -> Result<Option<EntityId>> {
         deleted.retain(|(entity, _)| RestoreTarget::keeps(entity));
         let (node, mut left) = (self.node, deleted.len());
         let load = |(entity, to): (EntityId, Seq)| async move {
@@ -195,7 +195,7 @@ enum Covering {
     Lost,
 }
 
-async fn covering(node: &Node, entity: &EntityId, to: Seq) -> Result<Covering, BackupError> {
+async fn covering(node: &Node, entity: &EntityId, to: Seq) -> Result<Covering> {
     let newest = Criteria { min_seq: to, ..Criteria::ALL };
     if let Ok(Some(snapshot)) = node.snapshots().load(entity, newest).await {
         return Ok(Covering::Snapshot(snapshot));

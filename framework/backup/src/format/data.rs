@@ -13,7 +13,7 @@ use duractor_snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 
 use super::erasures::{Erasures, leaf_of};
-use crate::error::BackupError;
+use crate::error::{BackupError, Result};
 
 /// Stands for the name of an object in errors about the changes of another site.
 const PLAIN: &str = "from another site";
@@ -27,11 +27,8 @@ enum Item {
         position: Position,
         timestamp: Timestamp,
         request: Option<(RequestId, Bytes)>,
-        name: Arc<str>,
-        schema_version: u16,
-        tags: Vec<String>,
-        metadata: BTreeMap<String, String>,
-        payload: Bytes,
+        #[serde(with = "StoredEvent")]
+        event: NewEvent,
     },
     Deletion {
         entity: EntityId,
@@ -43,6 +40,17 @@ enum Item {
         leaf: u64,
         items: Bytes,
     },
+}
+
+/// The stored form of a [`NewEvent`]. Its fields must stay in this order.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "NewEvent")]
+struct StoredEvent {
+    name: Arc<str>,
+    schema_version: u16,
+    tags: Vec<String>,
+    metadata: BTreeMap<String, String>,
+    payload: Bytes,
 }
 
 /// The decoded contents of an object. Each entity's events are in order.
@@ -57,7 +65,7 @@ fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; 12])
 }
 
-fn put(out: &mut Vec<u8>, item: &Item, name: &str) -> Result<(), BackupError> {
+fn put(out: &mut Vec<u8>, item: &Item, name: &str) -> Result<()> {
     postcard::to_io(item, out).map(drop).map_err(|error| BackupError::damaged(name, error))
 }
 
@@ -69,24 +77,12 @@ impl Data {
         name: &str,
         keys: &Erasures,
         mut private: impl FnMut(&EntityId) -> Option<Erasure>,
-    ) -> Result<(Vec<u8>, bool), BackupError> {
+    ) -> Result<(Vec<u8>, bool)> {
         let (mut out, mut sealed) = (Vec::new(), BTreeMap::<u64, Vec<u8>>::new());
         let events = self.events.into_iter().map(|record| {
             let EventRecord { entity, seq, position, timestamp, request, event, .. } = record;
-            let NewEvent { name, schema_version, tags, metadata, payload } = event;
             let request = request.map(|Request { id, reply }| (id, reply));
-            Item::Event {
-                entity,
-                seq,
-                position,
-                timestamp,
-                request,
-                name,
-                schema_version,
-                tags,
-                metadata,
-                payload,
-            }
+            Item::Event { entity, seq, position, timestamp, request, event }
         });
         let deletions = self.deletions.into_iter().map(|Deletion { entity, to, snapshot }| {
             let snapshot = snapshot.map(|it| (it.seq, it.timestamp, it.schema_version, it.state));
@@ -113,52 +109,38 @@ impl Data {
     }
 
     /// Encodes the items without entity keys. The results for several values can be concatenated.
-    pub(crate) fn into_plain(self) -> Result<Bytes, BackupError> {
+    pub(crate) fn into_plain(self) -> Result<Bytes> {
         Ok(self.encode(PLAIN, &Erasures::new([0; 32]), |_| None)?.0.into())
     }
 
-    pub(crate) fn from_plain(body: &[u8]) -> Result<Self, BackupError> {
+    pub(crate) fn from_plain(body: &[u8]) -> Result<Self> {
         let mut data = Self::default();
         data.extend(PLAIN, body, None).map(|()| data)
     }
 
     /// Decodes the object `name`, without the items whose key was destroyed.
-    pub(crate) fn decode(name: &str, body: &[u8], keys: &Erasures) -> Result<Self, BackupError> {
+    pub(crate) fn decode(name: &str, body: &[u8], keys: &Erasures) -> Result<Self> {
         let mut data = Self::default();
         data.extend(name, body, Some(keys)).map(|()| data)
     }
 
-    fn extend(
-        &mut self,
-        object: &str,
-        mut rest: &[u8],
-        keys: Option<&Erasures>,
-    ) -> Result<(), BackupError> {
+    fn extend(&mut self, object: &str, mut rest: &[u8], keys: Option<&Erasures>) -> Result<()> {
         let damaged = |reason: &dyn ToString| BackupError::damaged(object, reason.to_string());
         while !rest.is_empty() {
             let item;
             (item, rest) = postcard::take_from_bytes(rest).map_err(|error| damaged(&error))?;
             match item {
-                Item::Event {
-                    entity,
-                    seq,
-                    position,
-                    timestamp,
-                    request,
-                    name,
-                    schema_version,
-                    tags,
-                    metadata,
-                    payload,
-                } => self.events.push(EventRecord {
-                    entity,
-                    seq,
-                    position,
-                    epoch: Term(0),
-                    timestamp,
-                    request: request.map(|(id, reply)| Request { id, reply }),
-                    event: NewEvent { name, schema_version, tags, metadata, payload },
-                }),
+                Item::Event { entity, seq, position, timestamp, request, event } => {
+                    self.events.push(EventRecord {
+                        entity,
+                        seq,
+                        position,
+                        epoch: Term(0),
+                        timestamp,
+                        request: request.map(|(id, reply)| Request { id, reply }),
+                        event,
+                    })
+                }
                 Item::Deletion { entity, to, snapshot } => {
                     let snapshot = snapshot.map(|(seq, timestamp, schema_version, state)| {
                         Snapshot { entity: entity.clone(), seq, timestamp, schema_version, state }

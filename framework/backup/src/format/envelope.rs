@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duractor_journal::encryption::Keyring;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::error::BackupError;
+use crate::error::{BackupError, Result};
 
 const MAGIC: &[u8; 8] = b"DURABAK\n";
 /// The newest format. Every format from 1 up to this one is read.
@@ -22,7 +22,7 @@ fn checksum(name: &str, bytes: &[u8]) -> [u8; 8] {
     xxh3_64_with_seed(bytes, xxh3_64(name.as_bytes())).to_le_bytes()
 }
 
-pub(crate) fn seal(name: &str, body: &[u8], keys: Option<&Keyring>) -> Result<Bytes, BackupError> {
+pub(crate) fn seal(name: &str, body: &[u8], keys: Option<&Keyring>) -> Result<Bytes> {
     let mut body = lz4_flex::compress_prepend_size(body);
     if let Some(keys) = keys {
         let sealed = keys.seal(name.as_bytes(), &body);
@@ -36,11 +36,7 @@ pub(crate) fn seal(name: &str, body: &[u8], keys: Option<&Keyring>) -> Result<By
     Ok(object.into())
 }
 
-pub(crate) fn open(
-    name: &str,
-    object: &[u8],
-    keys: Option<&Keyring>,
-) -> Result<Vec<u8>, BackupError> {
+pub(crate) fn open(name: &str, object: &[u8], keys: Option<&Keyring>) -> Result<Vec<u8>> {
     let damaged = |reason: &str| BackupError::damaged(name, reason);
     let checked = object.split_last_chunk().filter(|(rest, sum)| checksum(name, rest) == **sum);
     let (rest, _) = checked.ok_or_else(|| damaged("its checksum does not match"))?;

@@ -13,7 +13,7 @@ use futures_util::{
 
 use super::plan::{CONCURRENCY, Part, Plan};
 use crate::{
-    error::BackupError,
+    error::Result,
     format::data::{Data, Deletion},
     location::Location,
 };
@@ -57,11 +57,7 @@ impl Plan {
     }
 
     /// Reads a batch, without the entities and events that do not belong to the restore point.
-    pub(crate) async fn read(
-        &self,
-        location: &Location,
-        parts: &[Part],
-    ) -> Result<Batch, BackupError> {
+    pub(crate) async fn read(&self, location: &Location, parts: &[Part]) -> Result<Batch> {
         let read = |n: usize| location.read_data(&parts[n].object, self.erasures.clone());
         let objects = stream::iter(0..parts.len()).map(read).buffered(CONCURRENCY);
         let mut objects: Vec<Data> = objects.try_collect().await?;
@@ -77,7 +73,7 @@ impl Plan {
     }
 }
 
-pub(crate) async fn write_events(target: &RestoreTarget, batch: Batch) -> Result<(), BackupError> {
+pub(crate) async fn write_events(target: &RestoreTarget, batch: Batch) -> Result<()> {
     let journal = target.journal();
     let mut shards: BTreeMap<ShardId, Vec<EventRecord>> = BTreeMap::new();
     for record in batch.data.into_iter().flat_map(|(data, _)| data.events) {
@@ -91,10 +87,7 @@ pub(crate) async fn write_events(target: &RestoreTarget, batch: Batch) -> Result
 }
 
 /// Applies deletions and saves their snapshots. All events must have been written before.
-pub(crate) async fn write_deletions(
-    target: &RestoreTarget,
-    batch: Batch,
-) -> Result<(), BackupError> {
+pub(crate) async fn write_deletions(target: &RestoreTarget, batch: Batch) -> Result<()> {
     let mut entities: BTreeMap<EntityId, Vec<(Deletion, bool)>> = BTreeMap::new();
     for (data, compacted) in batch.data {
         for deletion in data.deletions {
@@ -115,7 +108,7 @@ async fn delete(
     target: &RestoreTarget,
     entity: EntityId,
     deletions: Vec<(Deletion, bool)>,
-) -> Result<(), BackupError> {
+) -> Result<()> {
     let journal = target.journal();
     let epoch = target.epoch(journal.shard_map().of(&entity));
     let head = journal.head(&entity).await?;
@@ -144,7 +137,7 @@ async fn delete(
 }
 
 /// Returns the entities whose deleted events no snapshot covers.
-pub(crate) async fn uncovered(target: &RestoreTarget) -> Result<Vec<EntityId>, BackupError> {
+pub(crate) async fn uncovered(target: &RestoreTarget) -> Result<Vec<EntityId>> {
     let (journal, snapshots, mut found) = (target.journal(), target.snapshots(), Vec::new());
     for shard in (0..journal.shards()).map(ShardId) {
         let mut deletions = journal.deletions(shard);

@@ -11,6 +11,7 @@ use std::{
 
 use duractor::{
     BoxError, Lineage,
+    erasure::{Erasure, record_all},
     restore::{RestorePlan, RestoreTarget, Restorer},
 };
 use duractor_journal::{EntityId, Env, Timestamp};
@@ -181,19 +182,9 @@ impl Restore {
 
         let (journal, now) = (target.journal(), self.location.env.clock.now());
         let shards = plan.map.shards().map(|shard| {
-            let journal = &*journal;
-            async move {
-                let erased = plan
-                    .erasures
-                    .erased
-                    .iter()
-                    .filter(|it| plan.map.of_hash(it.hash64()) == shard)
-                    .copied();
-                let erased: Vec<_> = erased.collect();
-                duractor::erasure::record_all(journal, shard, erased, target.epoch(shard), now)
-                    .await?;
-                Ok::<_, BackupError>(())
-            }
+            let is_here = |it: &&Erasure| plan.map.of_hash(it.hash64()) == shard;
+            let erased: Vec<_> = plan.erasures.erased.iter().filter(is_here).copied().collect();
+            record_all(&*journal, shard, erased, target.epoch(shard), now)
         });
         try_join_all(shards.collect::<Vec<_>>()).await?;
         uncovered(target).await

@@ -7,7 +7,7 @@ use duractor_journal::Timestamp;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::{
-    error::{BackupError, show},
+    error::{BackupError, Result, show},
     format::{
         erasures::Erasures,
         manifest::{Full, Manifest, ObjectRef, Point, Range},
@@ -64,7 +64,7 @@ impl Plan {
         location: &Location,
         target: &Target,
         begun: Option<Timestamp>,
-    ) -> Result<Self, BackupError> {
+    ) -> Result<Self> {
         let (latest, catalog, erasures) = location.latest_with_erasures().await?;
         let time = match (target, latest.loss) {
             // An older point must not pass for the newest one.
@@ -99,16 +99,8 @@ impl Plan {
         let last_written = latest.head.written.max(catalog.time());
         let is_last = last.number == range.last.manifest && point.time == last.time();
         let current_until = if is_last { range.last.time } else { point.time };
-        Ok(Self {
-            map: last.map_of(&point.positions),
-            point,
-            current_until,
-            full,
-            parts,
-            erasures,
-            catalog,
-            last_written,
-        })
+        let map = last.map_of(&point.positions);
+        Ok(Self { map, point, current_until, full, parts, erasures, catalog, last_written })
     }
 
     /// Returns the text that identifies this restore in an unfinished directory.
@@ -123,7 +115,7 @@ impl Plan {
     }
 }
 
-fn time_of(location: &Location, catalog: &Manifest, name: &str) -> Result<Timestamp, BackupError> {
+fn time_of(location: &Location, catalog: &Manifest, name: &str) -> Result<Timestamp> {
     if let Some(full) = catalog.fulls.iter().find(|full| full.name == name) {
         return Ok(full.first.time);
     }
@@ -135,7 +127,7 @@ fn time_of(location: &Location, catalog: &Manifest, name: &str) -> Result<Timest
 }
 
 /// Returns the range of a time, or `None` if there are no ranges.
-fn range_of(ranges: &[Range], time: Timestamp) -> Option<Result<&Range, BackupError>> {
+fn range_of(ranges: &[Range], time: Timestamp) -> Option<Result<&Range>> {
     let range = ranges.iter().rfind(|range| range.first.time <= time).or(ranges.first())?;
     let (from, to) = (range.first.time, range.last.time);
     let is_within = (from..=to.plus(SLACK)).contains(&time);
@@ -143,11 +135,7 @@ fn range_of(ranges: &[Range], time: Timestamp) -> Option<Result<&Range, BackupEr
 }
 
 /// Returns the range's last restorable manifest that has a point at or before `time`.
-async fn find_manifest(
-    location: &Location,
-    range: &Range,
-    time: Timestamp,
-) -> Result<Manifest, BackupError> {
+async fn find_manifest(location: &Location, range: &Range, time: Timestamp) -> Result<Manifest> {
     let (mut low, mut high) = (range.first.manifest, range.last.manifest);
     if time >= range.last.time {
         low = high;
@@ -178,7 +166,7 @@ async fn find_manifest(
     }
 }
 
-pub(crate) async fn check_size(location: &Location, object: &ObjectRef) -> Result<(), BackupError> {
+pub(crate) async fn check_size(location: &Location, object: &ObjectRef) -> Result<()> {
     let ObjectRef { name, bytes, .. } = object;
     match request(name, location.store.size(name)).await? {
         None => Err(BackupError::Missing { object: name.clone() }),

@@ -184,11 +184,8 @@ fn peers(cx: &Context) -> Vec<PeerStatus> {
     let status = |name: &str| {
         let (role, merged) =
             state.peers.get(name).map(|it| (it.role, it.merged)).unwrap_or_default();
-        PeerStatus {
-            name: name.into(),
-            role,
-            merge_lag: since.map(|since| cx.now().since(merged.unwrap_or(since))),
-        }
+        let merge_lag = since.map(|since| cx.now().since(merged.unwrap_or(since)));
+        PeerStatus { name: name.into(), role, merge_lag }
     };
     cx.peers().into_iter().map(status).collect()
 }

@@ -135,12 +135,8 @@ impl Context {
 
     /// Returns the lock that is held while a frame is applied to a shard.
     pub(super) fn applying(&self, shard: ShardId) -> EarlyDeletions {
-        self.applying
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(shard)
-            .or_default()
-            .clone()
+        let mut applying = self.applying.lock().unwrap_or_else(PoisonError::into_inner);
+        applying.entry(shard).or_default().clone()
     }
 
     pub(super) fn settings(&self) -> &SiteSection {
@@ -193,10 +189,8 @@ impl Context {
             return result.ok();
         };
         let first = Problem { since: Instant::now(), message: None };
-        let (known, problem) = (
-            problems.entry(activity.into()).or_insert(first),
-            format!("cannot {activity}: {error}"),
-        );
+        let known = problems.entry(activity.into()).or_insert(first);
+        let problem = format!("cannot {activity}: {error}");
         let lasts =
             known.since.elapsed() >= REPORT_AFTER || !matches!(error, SiteError::Unavailable(_));
         match lasts && known.message.replace(problem.clone()).is_none() {

@@ -37,12 +37,10 @@ impl Merger {
     pub(super) async fn step(&mut self, context: &Context, site: &str) -> Result<bool> {
         let cursor = match self.cursor.clone() {
             Some(cursor) => cursor,
-            None => context
-                .load::<Cursors>(SiteStream::Merged)
-                .await?
-                .1
-                .remove(site)
-                .unwrap_or_default(),
+            None => {
+                let (_, mut cursors) = context.load::<Cursors>(SiteStream::Merged).await?;
+                cursors.remove(site).unwrap_or_default()
+            }
         };
         let request =
             PeerRequest::Merge { cursor, reader: context.log()?, budget: context.budget() };
@@ -94,11 +92,8 @@ pub(super) async fn read(
     let pages: Vec<(Position, Bytes, bool)> = context.ask_owners(&map, requests).await?;
     let is_last = pages.iter().all(|page| page.2);
     let (positions, parts): (_, Vec<_>) = pages.into_iter().map(|page| (page.0, page.1)).unzip();
-    Ok(MergePage {
-        cursor: Cursor { log, positions },
-        data: Packed::new(&parts, budget.compress),
-        is_last,
-    })
+    let data = Packed::new(&parts, budget.compress);
+    Ok(MergePage { cursor: Cursor { log, positions }, data, is_last })
 }
 
 pub(super) async fn read_here(

@@ -57,14 +57,8 @@ async fn new_term(
     let lineage =
         role::next_lineage(context, record, unknown, context.runtime.enforce_role(SHORT).await?)?;
     let (site, address) = (record.name.clone(), context.settings().address.clone());
-    Ok(PrimaryTerm {
-        site,
-        id: record.id,
-        address,
-        lineage,
-        start: context.ends().await?,
-        forced_at,
-    })
+    let start = context.ends().await?;
+    Ok(PrimaryTerm { site, id: record.id, address, lineage, start, forced_at })
 }
 
 /// Waits until every shard accepts commands.
@@ -174,12 +168,8 @@ pub(super) async fn pause(context: &Context, successor: &str) -> Result<(Seq, Cu
             )));
         }
         SiteRole::Primary => {
-            role::commit(
-                context,
-                version,
-                &SiteRecord { role: SiteRole::Paused, ..(*record).clone() },
-            )
-            .await?;
+            let paused = SiteRecord { role: SiteRole::Paused, ..(*record).clone() };
+            role::commit(context, version, &paused).await?;
             version = version.next();
         }
         _ => return Err(unavailable(format!("the site {} is not the primary", record.name))),

@@ -67,26 +67,18 @@ pub(super) async fn begin(context: &Context) -> Result<()> {
     };
     let (name, source, id) = (settings.name.clone(), settings.follow.clone(), entropy.next_u64());
     let history = first(&name, id, &settings.address, context.runtime.base_lineage());
-    let mut record = SiteRecord {
-        name,
-        id,
-        role: SiteRole::Primary,
-        source,
-        history,
-        lineage: None,
-        diverged_after: None,
-    };
+    let role = SiteRole::Primary;
+    let mut record =
+        SiteRecord { name, id, role, source, history, lineage: None, diverged_after: None };
     if !settings.follow.is_empty() {
         check_empty(context).await?;
         let hello = context.ask_site::<Hello>(&settings.follow, PeerRequest::Hello, SHORT).await;
         record.history = match (hello, &context.backups) {
             (Ok(hello), _) => hello.history,
-            (Err(_), Some(backups)) => first(
-                &settings.follow,
-                0,
-                "",
-                backups.latest_with_erasures().await?.1.writer.lineage,
-            ),
+            (Err(_), Some(backups)) => {
+                let (_, newest, _) = backups.latest_with_erasures().await?;
+                first(&settings.follow, 0, "", newest.writer.lineage)
+            }
             (Err(error), None) => return Err(error),
         };
         // The standby's positions are its own, so cursors of another site must not pass for them.

@@ -169,10 +169,8 @@ pub(super) async fn changed_here(
     let deleted = data.deletions.into_iter().map(|it| (it.entity, it.to));
     let first: BTreeMap<_, _> =
         deleted.chain(data.events.into_iter().rev().map(|it| (it.entity, it.seq))).collect();
-    let reads = first
-        .into_iter()
-        .map(|(it, from)| digest(context, it, from, task.through).boxed())
-        .collect();
+    let read = |(entity, from)| digest(context, entity, from, task.through).boxed();
+    let reads = first.into_iter().map(read).collect();
     Ok((task, all(reads).await?))
 }
 
@@ -200,16 +198,8 @@ async fn digest(
         {
             let NewEvent { name, schema_version, tags, metadata, payload } = event;
             let request = request.as_ref().map(|it| (&it.id, &it.reply));
-            hash.update(&encode(&(
-                seq,
-                timestamp,
-                request,
-                name,
-                schema_version,
-                tags,
-                metadata,
-                payload,
-            ))?);
+            let fields = (seq, timestamp, request, name, schema_version, tags, metadata, payload);
+            hash.update(&encode(&fields)?);
             range.get_or_insert((*seq, *seq)).1 = *seq;
         }
         // Reads from the page cache never yield.

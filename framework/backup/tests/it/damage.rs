@@ -1,9 +1,6 @@
 //! Missing and damaged objects, and resuming a restore that they interrupted.
 
-use bytes::Bytes;
-use duractor_backup::Target;
-
-use crate::support::{DELETING, KEPT, Site, eventually, note};
+use crate::prelude::*;
 
 #[tokio::test]
 async fn damage_to_any_object_is_reported_by_its_name() {

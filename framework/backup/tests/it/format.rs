@@ -1,15 +1,18 @@
 //! Locations in released formats must keep restoring.
 
-use std::{fs, path::Path};
-
-use duractor::{AskError, EntityId};
-use duractor_backup::Target;
-
-use crate::support::{DELETING, KEPT, Note, Notes, PRIVATE, Site, eventually, note};
+use crate::prelude::*;
 
 pub(crate) const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 
-pub(crate) fn load(site: &Site, root: &Path, dir: &Path) {
+/// Returns a site whose location has the objects of a fixture, after verifying them.
+pub(crate) async fn golden(name: &str) -> Site {
+    let (site, root) = (Site::new(), Path::new(GOLDEN).join(name));
+    load(&site, &root, &root);
+    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
+    site
+}
+
+fn load(site: &Site, root: &Path, dir: &Path) {
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
             load(site, root, &path);
@@ -22,15 +25,12 @@ pub(crate) fn load(site: &Site, root: &Path, dir: &Path) {
 
 #[tokio::test]
 async fn format_1_restores() {
-    let (site, root) = (Site::new(), Path::new(GOLDEN).join("format-1"));
-    load(&site, &root, &root);
-    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
+    let site = golden("format-1").await;
     let node = site.restored(Target::Latest, "restored").await;
     assert_eq!(note::<KEPT>(&node, "a", "").await, ["1", "2", "3"]);
     assert_eq!(note::<DELETING>(&node, "a", "").await, ["1", "2", "3"]);
     assert_eq!(note::<PRIVATE>(&node, "a", "").await, ["1", "2", "3"]);
-    let erased = node.entity::<Notes<PRIVATE>>("erased").unwrap().ask(Note(String::new())).await;
-    assert!(matches!(erased, Err(AskError::Erased { .. })), "{erased:?}");
+    assert_erased::<PRIVATE>(&node, "erased").await;
     node.shutdown().await;
 }
 

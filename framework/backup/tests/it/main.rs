@@ -4,6 +4,7 @@
 
 mod damage;
 mod format;
+mod prelude;
 mod privacy;
 mod restore;
 mod sites;

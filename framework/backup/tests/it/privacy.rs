@@ -1,12 +1,8 @@
 //! Encrypted backups, and erased entities.
 
-use duractor::{
-    AskError, EntityId, Env,
-    encryption::{Keyring, MasterKey},
-};
-use duractor_backup::{BackupError, Target};
+use duractor::encryption::{Keyring, MasterKey};
 
-use crate::support::{KEPT, Note, Notes, PRIVATE, Site, eventually, note};
+use crate::prelude::*;
 
 const MARKER: &str = "Qz7-marker-Xk2";
 
@@ -76,10 +72,8 @@ async fn no_restore_brings_back_an_erased_entity() {
     for (target, name) in [(Target::Backup(before.name), "before"), (Target::Latest, "after")] {
         let node = site.restored(target, name).await;
         assert_eq!(note::<PRIVATE>(&node, "other", "").await.len(), 3);
-        let read = node.entity::<Notes<PRIVATE>>(MARKER).unwrap().ask(Note(String::new())).await;
-        assert!(matches!(read, Err(AskError::Erased { .. })), "{read:?}");
-        let read = node.entity::<Notes<KEPT>>("plain").unwrap().ask(Note(String::new())).await;
-        assert!(matches!(read, Err(AskError::Erased { .. })), "{read:?}");
+        assert_erased::<PRIVATE>(&node, MARKER).await;
+        assert_erased::<KEPT>(&node, "plain").await;
         node.shutdown().await;
     }
 }

@@ -1,11 +1,8 @@
 //! Restoring the newest point, a time and a named backup.
 
-use std::sync::Arc;
+use duractor::RequestId;
 
-use duractor::{EntityId, RequestId, Seq, Timestamp};
-use duractor_backup::{BackupError, Target};
-
-use crate::support::{DELETING, KEPT, Note, Notes, Site, eventually, note};
+use crate::prelude::*;
 
 #[tokio::test]
 async fn each_point_restores_exactly_its_prefix() {
@@ -53,8 +50,7 @@ async fn archiver_catches_up_on_events_that_were_deleted_meanwhile() {
     let (node, id) = (site.node("source").await, EntityId::new("deleting", "a").unwrap());
     let request = RequestId::new("once").unwrap();
     let once = async |node: &duractor::Node| {
-        let notes = node.entity::<Notes<KEPT>>("a").unwrap();
-        notes.ask(Note("once".into())).request_id(request.clone()).await.unwrap()
+        ask::<KEPT>(node, "a", "once").request_id(request.clone()).await.unwrap()
     };
     once(&node).await;
     for _ in 0..4 {

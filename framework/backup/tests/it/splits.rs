@@ -1,13 +1,10 @@
 //! Backups of a cluster whose shards are split.
 
-use std::{path::Path, time::Duration};
-
-use duractor::{AskError, EntityId, Node, ShardId, config::Loader, link::dev::DevCa};
-use duractor_backup::Target;
+use duractor::{ShardId, link::dev::DevCa};
 
 use crate::{
-    format::{GOLDEN, load, save},
-    support::{DELETING, KEPT, Note, Notes, PRIVATE, Site, eventually, note},
+    format::{golden, save},
+    prelude::*,
 };
 
 const TEXTS: [&str; 4] = ["1", "2", "3", "4"];
@@ -43,10 +40,9 @@ async fn check(site: &Site, target: Target, rounds: usize) {
     for key in keys() {
         assert_eq!(note::<KEPT>(&node, &key, "").await, TEXTS[..rounds]);
         assert_eq!(note::<DELETING>(&node, &key, "").await, TEXTS[..rounds]);
-        let private = node.entity::<Notes<PRIVATE>>(&key).unwrap().ask(Note(String::new())).await;
         match key.as_str() < "4" {
-            true => assert!(matches!(private, Err(AskError::Erased { .. })), "{private:?}"),
-            false => assert_eq!(private.unwrap(), TEXTS[..rounds]),
+            true => assert_erased::<PRIVATE>(&node, &key).await,
+            false => assert_eq!(note::<PRIVATE>(&node, &key, "").await, TEXTS[..rounds]),
         }
     }
     node.shutdown().await;
@@ -85,8 +81,5 @@ async fn points_before_and_after_splits_restore() {
 
 #[tokio::test]
 async fn format_1_with_splits_restores() {
-    let (site, root) = (Site::new(), Path::new(GOLDEN).join("format-1-splits"));
-    load(&site, &root, &root);
-    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
-    check(&site, Target::Latest, TEXTS.len()).await;
+    check(&golden("format-1-splits").await, Target::Latest, TEXTS.len()).await;
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use duractor::{
-    Env,
+    Ask, Env,
     config::{BackupSection, Config},
     encryption::Keyring,
     prelude::*,
@@ -66,8 +66,17 @@ impl<const KIND: usize> Handle<Note> for Notes<KIND> {
     }
 }
 
+pub(crate) fn ask<const KIND: usize>(node: &Node, key: &str, text: &str) -> Ask<Notes<KIND>, Note> {
+    node.entity::<Notes<KIND>>(key).unwrap().ask(Note(text.into()))
+}
+
 pub(crate) async fn note<const KIND: usize>(node: &Node, key: &str, text: &str) -> Vec<String> {
-    node.entity::<Notes<KIND>>(key).unwrap().ask(Note(text.into())).await.unwrap()
+    ask::<KIND>(node, key, text).await.unwrap()
+}
+
+pub(crate) async fn assert_erased<const KIND: usize>(node: &Node, key: &str) {
+    let read = ask::<KIND>(node, key, "").await;
+    assert!(matches!(read, Err(AskError::Erased { .. })), "{key}: {read:?}");
 }
 
 /// A backup location, and a place for data directories.

@@ -1,14 +1,11 @@
 //! Which cluster may write to a location.
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::time::SystemTime;
 
-use duractor::{Clock, Env, Timestamp};
-use duractor_backup::{Backup, Target};
+use duractor::Clock;
+use duractor_backup::Backup;
 
-use crate::support::{KEPT, Site, eventually, note};
+use crate::prelude::*;
 
 /// A clock that is a minute ahead, so that earlier writers seem to have been silent.
 struct Later(Arc<dyn Clock>);

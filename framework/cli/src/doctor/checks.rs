@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use clap::ValueEnum;
 use duractor_admin::api::{
     Backups, CertificateValidity, DiskSpace, NodeDiagnostics, PerNode, SiteRole, SiteStatus, Status,
 };
@@ -23,7 +24,7 @@ const FSYNC_ERROR_US: u64 = 250_000;
 const BACKUP_AGE_WARNING_MS: u64 = 300_000;
 const MIN_FILE_LIMIT: u64 = 4096;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Check {
     Reachability,
@@ -58,21 +59,6 @@ pub(crate) struct Finding {
 }
 
 impl Check {
-    pub(super) const ALL: [Self; 12] = [
-        Self::Reachability,
-        Self::ClockSkew,
-        Self::Certificates,
-        Self::DiskSpace,
-        Self::FsyncSpeed,
-        Self::FileLimit,
-        Self::Timings,
-        Self::FailureTolerance,
-        Self::PausedWork,
-        Self::Backups,
-        Self::Sites,
-        Self::Health,
-    ];
-
     fn found(
         self,
         severity: Severity,
@@ -181,12 +167,8 @@ fn certificate(node: &NodeDiagnostics, it: &CertificateValidity) -> Option<Findi
             "replace the file with a new certificate (see `duractor certs`); the node reloads it"
         }
     };
-    Some(Check::Certificates.found(
-        if is_invalid { Error } else { Warning },
-        node.node,
-        message,
-        remedy,
-    ))
+    let severity = if is_invalid { Error } else { Warning };
+    Some(Check::Certificates.found(severity, node.node, message, remedy))
 }
 
 fn disk_space(node: &NodeDiagnostics) -> Option<Finding> {
@@ -287,17 +269,13 @@ pub(super) fn backups(backups: Result<Backups, String>) -> Vec<Finding> {
         Ok(Backups { now_ms, ranges, .. }) => {
             let age = ranges.last().map(|range| now_ms.saturating_sub(range.to_ms));
             let stale = age.filter(|age| *age >= BACKUP_AGE_WARNING_MS);
-            Vec::from_iter(
-                stale.map(|age| format!("the newest restore point is {} old", duration(age))),
-            )
+            let describe = |age| format!("the newest restore point is {} old", duration(age));
+            stale.into_iter().map(describe).collect()
         }
     };
     let remedy =
         "see `duractor backup status`; every node needs the same backup.url and credentials";
-    messages
-        .into_iter()
-        .map(|message| Check::Backups.found(Warning, None, message, remedy))
-        .collect()
+    messages.into_iter().map(|it| Check::Backups.found(Warning, None, it, remedy)).collect()
 }
 
 /// Examines the replication between sites.

@@ -4,6 +4,7 @@ mod checks;
 #[cfg(test)]
 mod tests;
 
+use clap::ValueEnum;
 use duractor_admin::api::{Backups, NodeDiagnostics, PerNode, Status};
 use futures_util::future::try_join;
 
@@ -62,7 +63,7 @@ fn show_measurements(out: &Output, nodes: &[NodeDiagnostics]) {
 }
 
 fn show_findings(out: &Output, findings: &[Finding]) {
-    for check in Check::ALL {
+    for &check in Check::value_variants() {
         let mut found = findings.iter().filter(|finding| finding.check == check).peekable();
         if found.peek().is_none() {
             out.line(format!("ok       {}", name(check)));

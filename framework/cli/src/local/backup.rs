@@ -150,11 +150,8 @@ impl VerifyBackup {
                 out.line("The backups are intact.");
             }
         });
-        problems(found.len()).map_err(|failure| match found.first() {
-            Some(first) => {
-                Exit::Problems.because(format!("{}; the first: {first}", failure.message))
-            }
-            None => failure,
+        problems(found.len()).map_err(|it| {
+            Exit::Problems.because(format!("{}; the first: {}", it.message, found[0]))
         })
     }
 }

@@ -100,11 +100,8 @@ impl Report {
         self.errors.extend(config.encryption.keyring(&env).err().map(|error| error.to_string()));
         if is_set(&tls.key) && !config.net.insecure {
             let (ca, certificate, key) = (tls.ca.clone(), tls.cert.clone(), tls.key.clone());
-            let checked = TlsFiles { ca, certificate, key }.check(
-                &config.cluster.name,
-                config.node_id(),
-                &env,
-            );
+            let files = TlsFiles { ca, certificate, key };
+            let checked = files.check(&config.cluster.name, config.node_id(), &env);
             self.errors.extend(checked.err().map(|error| error.to_string()));
         }
         for (key, file) in [("tls.cert", &tls.cert), ("admin.tls_cert", &admin.tls_cert)] {

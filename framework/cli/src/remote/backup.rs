@@ -110,10 +110,8 @@ impl Remote<'_> {
 
     async fn create_backup(&self, why: Why, no_wait: bool) -> Result {
         let request = |since_ms| {
-            self.client.post::<Backups>(
-                Route::api("backup"),
-                BackupRequest { reason: why.text(), since_ms },
-            )
+            let body = BackupRequest { reason: why.text(), since_ms };
+            self.client.post::<Backups>(Route::api("backup"), body)
         };
         let first = request(None).await?;
         if no_wait {

@@ -56,7 +56,9 @@ impl Remote<'_> {
         let manifest = json!({ "cli": version, "created": time(now_ms), "missing": missing });
         files.insert("manifest.json", format!("{manifest:#}"));
         // An operator may have pasted the token into a reason.
-        if let Some(token) = self.client.token().filter(|token| token.len() >= MIN_TOKEN_BYTES) {
+        if let Some(token) =
+            self.client.token.as_deref().filter(|token| token.len() >= MIN_TOKEN_BYTES)
+        {
             files.values_mut().for_each(|text| *text = text.replace(token, REDACTED));
         }
         save(&path, &name, now_ms, &files).map_err(|error| Failure::file(&path, error))?;

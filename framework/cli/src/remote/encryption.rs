@@ -115,13 +115,8 @@ impl Remote<'_> {
 fn table(out: &Output, nodes: &[NodeEncryption]) {
     let rows = nodes.iter().map(|it| {
         let needed = it.files.iter().map(|files| files.key.as_deref().unwrap_or("(unencrypted)"));
-        row![
-            it.node,
-            name(it.state),
-            optional(it.keys.first()),
-            list(needed),
-            bytes(it.pending_bytes)
-        ]
+        let key = optional(it.keys.first());
+        row![it.node, name(it.state), key, list(needed), bytes(it.pending_bytes)]
     });
     out.table(["NODE", "STATE", "CURRENT KEY", "FILES ARE UNDER", "TO REWRITE"], rows, "No nodes.");
     for NodeEncryption { node, problems, set_aside, .. } in nodes {

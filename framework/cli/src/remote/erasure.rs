@@ -57,10 +57,8 @@ impl Remote<'_> {
 
     pub(crate) async fn erasures(&self, limit: Option<usize>) -> Result {
         self.show(Route::api("erasures").query("limit", limit), |out, all: &Erasures| {
-            let rows = all
-                .erasures
-                .iter()
-                .map(|it| row![it.id, stage(it), time(it.requested_ms), waiting(it)]);
+            let rows = all.erasures.iter();
+            let rows = rows.map(|it| row![it.id, stage(it), time(it.requested_ms), waiting(it)]);
             out.table(["ID", "STAGE", "REQUESTED", "WAITING FOR"], rows, "No erasure is pending.");
             note_skipped(out, &all.unreachable);
             if all.total > all.erasures.len() as u64 {

@@ -45,12 +45,8 @@ impl Remote<'_> {
                 let value = serde_json::from_str(&json)
                     .map_err(|error| Exit::Failed.because(format!("invalid event: {error}")))?;
                 Reply { json, value }.print(self.out, |out, it: &NodeEvent| {
-                    out.line(format!(
-                        "{}  {:18}  {}",
-                        time(it.at_ms),
-                        name(it.event_type),
-                        it.message
-                    ));
+                    let at = time(it.at_ms);
+                    out.line(format!("{at}  {:18}  {}", name(it.event_type), it.message));
                 });
                 seen += 1;
                 if Some(seen) == count || self.out.is_closed() {

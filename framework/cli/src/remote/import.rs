@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::{Remote, Why, export::progress_bar};
 use crate::{
-    client::Route,
+    client::{JSON_LINES, Route},
     failure::{Exit, Failure, Result},
     output::Output,
     text::{count, name},
@@ -132,7 +132,7 @@ impl Remote<'_> {
             Route::api("import").query("step", Some(name(step))).query("tenant", batch.tenant);
         let route = route.query("after", Some(batch.after)).query("reason", why.reason.as_ref());
         loop {
-            let failure = match self.client.upload(&route, text.clone()).await {
+            let failure = match self.client.post_as(&route, JSON_LINES, text.clone()).await {
                 Ok(reply) => return Ok(reply.value),
                 Err(failure) => failure,
             };

@@ -138,11 +138,8 @@ impl Remote<'_> {
                     .await
             }
             C::Discard { projection, entity, seq, flags } => {
-                self.out.confirm(
-                    flags.yes,
-                    "The read model will never get this event.",
-                    "discard",
-                )?;
+                let warning = "The read model will never get this event.";
+                self.out.confirm(flags.yes, warning, "discard")?;
                 let request = projection.letter(Some(seq), &flags.why);
                 self.change(entity.route(&["dead-letter", "discard"]), request).await
             }
@@ -158,28 +155,20 @@ impl Remote<'_> {
                 Exit::Rejected.because(format!("there is no such projection: {}", wanted.name));
             return Err(failure.hint("`duractor projections` lists them"));
         }
-        self.out.result(&all, |all| {
-            let rows = all.projections.iter().flat_map(|of| {
-                of.workers.iter().map(|it| {
-                    let (lag, error) = (duration(it.lag_ms), optional(it.error.as_ref()));
-                    row![
-                        of.version,
-                        it.shard,
-                        it.node,
-                        it.position,
-                        it.lag_events,
-                        lag,
-                        it.parked,
-                        error
-                    ]
-                })
-            });
-            let heads =
-                ["VERSION", "SHARD", "NODE", "POSITION", "BEHIND", "LAG", "PARKED", "ERROR"];
-            self.out.table(heads, rows, "No worker has started.");
-        });
+        self.out.result(&all, |all| show_workers(self.out, all));
         Ok(())
     }
+}
+
+fn show_workers(out: &Output, all: &ProjectionList) {
+    let rows = all.projections.iter().flat_map(|of| {
+        of.workers.iter().map(|it| {
+            let (lag, error) = (duration(it.lag_ms), optional(it.error.as_ref()));
+            row![of.version, it.shard, it.node, it.position, it.lag_events, lag, it.parked, error]
+        })
+    });
+    let heads = ["VERSION", "SHARD", "NODE", "POSITION", "BEHIND", "LAG", "PARKED", "ERROR"];
+    out.table(heads, rows, "No worker has started.");
 }
 
 fn state(projection: &ProjectionInfo) -> String {
@@ -191,21 +180,11 @@ fn state(projection: &ProjectionInfo) -> String {
 
 fn show_list(out: &Output, all: &ProjectionList) {
     let rows = all.projections.iter().map(|it| {
-        row![
-            it.name,
-            it.version,
-            state(it),
-            list(&it.kinds),
-            it.lag_events,
-            duration(it.lag_ms),
-            it.parked
-        ]
+        let lag = duration(it.lag_ms);
+        row![it.name, it.version, state(it), list(&it.kinds), it.lag_events, lag, it.parked]
     });
-    out.table(
-        ["NAME", "VERSION", "STATE", "KINDS", "BEHIND", "LAG", "PARKED"],
-        rows,
-        "No projections.",
-    );
+    let heads = ["NAME", "VERSION", "STATE", "KINDS", "BEHIND", "LAG", "PARKED"];
+    out.table(heads, rows, "No projections.");
     for ProjectionInfo { name, version, workers, missing_workers, .. } in &all.projections {
         if let Some((shard, error)) =
             workers.iter().find_map(|it| Some((it.shard, it.error.as_ref()?)))
@@ -226,16 +205,9 @@ fn show_list(out: &Output, all: &ProjectionList) {
 fn show_letters(out: &Output, all: &DeadLetters) {
     let rows = all.dead_letters.iter().map(|it| {
         let error = if it.retrying { "(retrying)" } else { &it.error };
-        row![
-            entity_name(&it.entity),
-            it.version,
-            optional(it.node),
-            it.seq,
-            it.event,
-            it.events,
-            time(it.since_ms),
-            error
-        ]
+        let entity = entity_name(&it.entity);
+        let since = time(it.since_ms);
+        row![entity, it.version, optional(it.node), it.seq, it.event, it.events, since, error]
     });
     let heads = ["ENTITY", "VERSION", "NODE", "SEQ", "EVENT", "WAITING", "SINCE", "ERROR"];
     out.table(heads, rows, "No dead letters.");

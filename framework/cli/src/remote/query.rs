@@ -69,11 +69,8 @@ pub(crate) struct Query {
 
 impl Page for QueryPage {
     fn extent(&self) -> Extent<'_> {
-        Extent {
-            rows: self.events.len(),
-            next: self.more.then(|| self.cursor.clone()),
-            skipped: &[],
-        }
+        let next = self.more.then(|| self.cursor.clone());
+        Extent { rows: self.events.len(), next, skipped: &[] }
     }
 }
 

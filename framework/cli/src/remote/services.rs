@@ -31,14 +31,8 @@ impl Remote<'_> {
                 });
                 let what = if lock.semaphore { "semaphore" } else { "lock" };
                 let held = format!("{held} of {}", lock.permits);
-                row![
-                    tenant_name(lock.tenant.as_ref()),
-                    lock.name,
-                    what,
-                    held,
-                    lock.waiters,
-                    list(holders)
-                ]
+                let tenant = tenant_name(lock.tenant.as_ref());
+                row![tenant, lock.name, what, held, lock.waiters, list(holders)]
             });
             let header = ["TENANT", "NAME", "TYPE", "HELD", "WAITERS", "HOLDERS"];
             out.table(header, rows, "No lock is in use.");

@@ -1,24 +1,17 @@
 //! The commands that use the admin API.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    sync::{Arc, Mutex},
-};
+use std::collections::BTreeSet;
 
 use axum::{
     extract::Request,
     middleware::{Next, from_fn},
 };
-use futures_util::future::join_all;
-use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
-    net::TcpListener,
     time::timeout,
 };
 
-use crate::support::{KEY, PATIENCE, PAYLOAD, Served, TOKEN, cluster, finish, run, standalone};
+use crate::prelude::*;
 
 /// Each command, its exit code, and a part of what it prints for people, in the order of execution.
 const COMMANDS: &[(&str, i32, &str)] = &[

@@ -1,10 +1,6 @@
 //! Backing up, verifying and restoring through the command line.
 
-use std::fs;
-
-use duractor::Node;
-
-use crate::support::{Served, config, run, standalone};
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_taken_verified_and_restored() {

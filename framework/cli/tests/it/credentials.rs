@@ -1,10 +1,10 @@
 //! Certificates, tokens and `config check`.
 
-use std::{fs, os::unix::fs::PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 
 use duractor::link::dev::DevCa;
 
-use crate::support::{run, standalone};
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn generated_certificates_and_tokens_are_accepted() {

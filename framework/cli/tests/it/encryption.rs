@@ -1,11 +1,8 @@
 //! Encryption at rest, as an operator uses it.
 
-use std::{fs, path::Path};
+use duractor::config::Loader;
 
-use duractor::{Node, config::Loader};
-use tempfile::TempDir;
-
-use crate::support::{KEY, PAYLOAD, Served, config, run};
+use crate::prelude::*;
 
 async fn start(dir: TempDir, settings: &[(&str, &str)]) -> Served {
     let config = config(&dir, settings);
@@ -60,11 +57,8 @@ async fn existing_node_is_encrypted_and_rotated() {
         run(dir.path(), command).await.exits(1).says("no encryption key is configured");
         let with = async |file| run(dir.path(), &format!("{command} --key-file {file}")).await;
         with("old").await.exits(1).says("wrong encryption key");
-        with("key").await.exits(0).says(if command == "verify data" {
-            "intact"
-        } else {
-            "planted"
-        });
+        let expected = if command == "verify data" { "intact" } else { "planted" };
+        with("key").await.exits(0).says(expected);
     }
     let served = start(dir, &settings).await;
     assert_eq!(served.note(KEY, PAYLOAD).await, 3);

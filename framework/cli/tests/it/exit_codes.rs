@@ -1,11 +1,8 @@
 //! Exit codes and errors, for failures that a healthy node does not produce.
 
 use axum::{Json, Router, http::StatusCode, routing::post};
-use duractor::link::dev::free_addresses;
-use serde_json::{Value, json};
-use tokio::net::TcpListener;
 
-use crate::support::{PAYLOAD, run};
+use crate::prelude::*;
 
 #[tokio::test]
 async fn usage_errors_say_what_is_missing() {

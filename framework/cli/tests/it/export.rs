@@ -1,18 +1,14 @@
 //! `export` and `import`, and the routes behind them.
 
-use std::{fs, io::Write, process::Stdio};
+use std::{io::Write, process::Stdio};
 
 use flate2::{Compression, write::GzEncoder};
-use futures_util::future::join_all;
-use serde_json::json;
 
-use crate::support::{KEY, PAYLOAD, Served, cluster, finish, standalone};
+use crate::prelude::*;
 
 fn line(key: &str, text: &str) -> String {
-    format!(
-        "{}\n",
-        json!({ "kind": "notes", "key": key, "name": "Noted", "payload": { "text": text } })
-    )
+    let line = json!({ "kind": "notes", "key": key, "name": "Noted", "payload": { "text": text } });
+    format!("{line}\n")
 }
 
 fn gzip(text: &str) -> Vec<u8> {

@@ -10,6 +10,7 @@ mod exit_codes;
 mod export;
 #[path = "../../../admin/tests/it/notes.rs"]
 mod notes;
+mod prelude;
 mod projections;
 mod sites;
 mod stopped;

@@ -1,12 +1,9 @@
 //! Operating a projection in a cluster, through a node other than the workers'.
 
-use std::sync::{Arc, Mutex};
-
 use duractor::{Batch, EventQuery, FailurePolicy, ProjectionSpec, Sink, SinkError, Worker};
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use crate::support::{self, KEY, Noted, Notes, PATIENCE, PAYLOAD, Served, cluster_with};
+use crate::{prelude::*, support};
 
 /// The texts that a projection has accepted, and whether they were replays. It rejects [`PAYLOAD`].
 #[derive(Clone, Default)]

@@ -1,10 +1,6 @@
 //! `site`, `migrate` and `export --divergent`, between sites that use mutual TLS.
 
-use std::fs;
-
-use duractor::{Node, link::dev::free_addresses};
-
-use crate::support::{KEY, PAYLOAD, Ran, Served, config, run, standalone, until_says};
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sites_migrate_switch_over_and_promote() {

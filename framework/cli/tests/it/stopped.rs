@@ -1,17 +1,8 @@
 //! The commands for a stopped node's directory.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, path::PathBuf};
 
-use duractor::Node;
-use futures_util::future::join_all;
-use serde_json::{Value, json};
-use tempfile::TempDir;
-
-use crate::support::{KEY, PAYLOAD, Served, cluster, run, standalone};
+use crate::prelude::*;
 
 /// Unpacks the directories that the released version wrote.
 fn released() -> TempDir {
@@ -29,10 +20,8 @@ fn released() -> TempDir {
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = [dir, &dir.join("log")].map(|dir| fs::read_dir(dir).unwrap());
     let paths = entries.into_iter().flatten().map(|entry| entry.unwrap().path());
-    paths
-        .filter(|path| path.is_file())
-        .map(|path| (path.clone(), fs::read(path).unwrap()))
-        .collect()
+    let files = paths.filter(|path| path.is_file());
+    files.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
 /// Returns the report of `verify` for the first file that is in a state.
@@ -46,11 +35,8 @@ async fn released_directories_are_verified_and_dumped() {
     let root = released();
     for name in ["standalone", "node-2"] {
         let before = contents(&root.path().join(name));
-        run(root.path(), &format!("verify {name}"))
-            .await
-            .exits(0)
-            .says(".sealed")
-            .says("snapshots");
+        let verified = run(root.path(), &format!("verify {name}")).await;
+        verified.exits(0).says(".sealed").says("snapshots");
         let dump = run(root.path(), &format!("dump {name} --kind account")).await.exits(0);
         let events = dump.json_lines();
         assert!(events.len() >= 100 && (1..).zip(&events).all(|(seq, it)| it["seq"] == seq));

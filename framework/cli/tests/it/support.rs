@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use crate::notes::{Noted, Notes, PATIENCE};
+pub(crate) use crate::notes::{Noted, Notes, PATIENCE, files_with};
 use crate::notes::{note, quarantine};
 
 pub(crate) const TOKEN: &str = "planted-token-5f1c";

@@ -1,17 +1,6 @@
 //! `--tenant`, and the commands for tenants.
 
-use std::{fs, path::Path};
-
-use futures_util::future::join_all;
-
-use crate::support::{Served, cluster, run};
-
-fn contains(path: &Path, text: &str) -> bool {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
-        Err(_) => fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(text)),
-    }
-}
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenant_is_imported_inspected_exported_and_erased_on_a_cluster() {
@@ -27,7 +16,7 @@ async fn tenant_is_imported_inspected_exported_and_erased_on_a_cluster() {
         nodes[0].run(&format!("import lines --tenant {tenant}")).await.exits(0).says("8 events");
     }
     assert_eq!(nodes[1].note("k1", "plain").await, 1);
-    assert!(contains(&nodes[2].data(), "secret-of-acme"));
+    assert!(!files_with(&nodes[2].data(), "secret-of-acme").is_empty());
     for (command, code, text) in [
         ("tenants", 0, "globex"),
         ("entities keys notes --tenant acme", 0, "k7"),
@@ -47,7 +36,7 @@ async fn tenant_is_imported_inspected_exported_and_erased_on_a_cluster() {
         nodes[1].run(command).await.exits(code).says(text);
     }
     join_all(nodes.iter().map(Served::kill)).await;
-    assert!(nodes.iter().all(|node| !contains(&node.data(), "secret-of-acme")));
+    assert!(nodes.iter().all(|node| files_with(&node.data(), "secret-of-acme").is_empty()));
     let dump = run(nodes[2].dir.path(), "dump data --tenant globex").await.exits(0).json_lines();
     assert_eq!((dump.len(), &dump[0]["tenant"]), (8, &"globex".into()));
 }

@@ -1,11 +1,11 @@
 //! The commands for a restored node whose work is paused.
 
 use duractor::{
-    Env, Node, Timestamp,
+    Env, Timestamp,
     restore::{RestorePlan, RestoreTarget},
 };
 
-use crate::support::{Served, config};
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_work_is_shown_until_it_is_resumed() {

@@ -1,18 +1,12 @@
 //! An in-process server and a raw TCP client.
 
-use std::{future::pending, net::SocketAddr, time::Duration};
+use std::future::pending;
 
-use axum::Router;
-use duractor::Node;
 use duractor_sinks::embedded::ReadModel;
 use orders::{feed, http::router, invoices::Book, kinds, leader::who_leads, listing, shop};
-use serde_json::Value;
-use tempfile::TempDir;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
-    task::JoinHandle,
-};
+use tokio::task::JoinHandle;
+
+use crate::prelude::*;
 
 pub(crate) struct Service {
     pub(crate) node: Node,

@@ -2,19 +2,12 @@
 //!
 //! Set `DASHBOARD_SCREENSHOTS` to a directory to save a screenshot of each page.
 
-use std::{os::unix::fs::MetadataExt, process::Stdio};
+use std::os::unix::fs::MetadataExt;
 
-use axum::http::Method;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use serde_json::{Value, json};
-use tempfile::TempDir;
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
-    time::timeout,
-};
 
 use super::{Cluster, PATIENCE, TOKEN, request, until};
+use crate::prelude::*;
 
 const MARKUP: &str = "<img src=x onerror=window.injected=1>";
 
@@ -77,11 +70,8 @@ impl Browser {
     }
 
     async fn evaluate(&self, expression: &str) -> Value {
-        self.command(
-            "execute/sync",
-            json!({ "script": format!("return {expression}"), "args": [] }),
-        )
-        .await
+        let script = json!({ "script": format!("return {expression}"), "args": [] });
+        self.command("execute/sync", script).await
     }
 
     async fn until(&self, condition: &str) {
@@ -98,12 +88,11 @@ impl Browser {
         let found =
             self.command("element", json!({ "using": "css selector", "value": selector })).await;
         let id = found.as_object().unwrap().values().next().unwrap().as_str().unwrap();
-        match keys {
-            Some(text) => {
-                self.command(&format!("element/{id}/value"), json!({ "text": text })).await
-            }
-            None => self.command(&format!("element/{id}/click"), json!({})).await,
+        let (action, body) = match keys {
+            Some(text) => ("value", json!({ "text": text })),
+            None => ("click", json!({})),
         };
+        self.command(&format!("element/{id}/{action}"), body).await;
     }
 
     async fn screenshot(&self, name: &str) {

@@ -1,17 +1,7 @@
 //! The service with its journal in PostgreSQL, while nodes and the database fail.
 
-use std::{process::Stdio, time::Duration};
-
-use axum::http::{Method, StatusCode};
-use futures_util::future::join_all;
-use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
-    process::Command,
-};
-
 use super::{Cluster, attempt, eventually, postgres_server::PostgresServer, request};
+use crate::prelude::*;
 
 fn demo(url: &str, more: &[&str]) -> Command {
     let mut demo = Command::new(env!("CARGO_BIN_EXE_orders"));

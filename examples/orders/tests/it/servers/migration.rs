@@ -1,17 +1,11 @@
 //! Migrating the service to PostgreSQL and back while customers check out.
 
-use std::{
-    cell::{Cell, RefCell},
-    time::Duration,
-};
+use std::cell::{Cell, RefCell};
 
-use axum::http::Method;
-use duractor::link::dev::free_addresses;
-use futures_util::future::{join, join_all};
-use serde_json::{Value, json};
-use tokio::time::Instant;
+use futures_util::future::join;
 
 use super::{Cluster, TOKEN, attempt, eventually, postgres_server::PostgresServer, request, until};
+use crate::prelude::*;
 
 const CUSTOMERS: usize = 4;
 
@@ -84,11 +78,8 @@ async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
         ];
         clusters.push(Cluster::start_at(ports, &variables, &[]).await);
     }
-    let shop = Shop {
-        clusters,
-        current: Cell::new(0),
-        replies: Cell::new((Instant::now(), Duration::ZERO)),
-    };
+    let replies = Cell::new((Instant::now(), Duration::ZERO));
+    let shop = Shop { clusters, current: Cell::new(0), replies };
 
     let (orders, is_done) = (RefCell::new(Vec::new()), Cell::new(false));
     let buy = async |customer: usize| {
@@ -128,10 +119,8 @@ async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
     let account = eventually("every order is paid", is_paid).await;
     assert_eq!((&account["spent_cents"], &account["free_cents"]), (&json!(100 * count), &json!(0)));
     let depot = shop.send("/depot", "read", Value::Null).await;
-    assert_eq!(
-        (&depot["parcels"], depot["stock"]["tea"].as_u64().unwrap_or(0)),
-        (&json!(count), 0)
-    );
+    assert_eq!(depot["parcels"], count);
+    assert_eq!(depot["stock"]["tea"].as_u64().unwrap_or(0), 0);
     assert_eq!(shop.current.get(), 2);
     println!("{count} orders");
     // The former primaries keep their read models current.

@@ -12,20 +12,12 @@ mod released;
 mod s3;
 mod schemathesis;
 
-use std::{net::SocketAddr, path::PathBuf, process::Stdio, time::Duration};
+use std::path::PathBuf;
 
-use axum::{
-    body::Bytes,
-    http::{Method, Request, StatusCode, request::Builder},
-};
-use duractor::link::dev::free_addresses;
+use axum::http::{Request, request::Builder};
 use orders::{certs, web};
-use serde_json::Value;
-use tempfile::TempDir;
-use tokio::{
-    process::{Child, Command},
-    time::{Instant, sleep},
-};
+
+use crate::prelude::*;
 
 /// The admin token of every [`Cluster`].
 pub(crate) const TOKEN: &str = "test-admin-token";

@@ -3,17 +3,10 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
-    net::SocketAddr,
-    time::Duration,
 };
 
-use axum::http::Method;
-use futures_util::future::join_all;
-use orders::demo::plan::steps;
-use serde_json::{Value, json};
-use tokio::{process::Command, time::sleep};
-
 use super::{Cluster, attempt, eventually, postgres_server::PostgresServer, until};
+use crate::prelude::*;
 
 const CLIENTS: u32 = 4;
 /// A client moves on to the next node after this long.

@@ -1,22 +1,9 @@
 //! A real Prometheus with the files in `examples/deploy/monitoring`.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    process::Stdio,
-};
-
-use axum::http::{Method, StatusCode};
-use duractor::link::dev::free_addresses;
-use serde_json::{Value, json};
-use tokio::{
-    process::{Child, Command},
-    time::timeout,
-};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use super::{Cluster, PATIENCE, TOKEN, eventually, request};
+use crate::prelude::*;
 
 /// The alerts that depend on the speed and the free space of the machine that runs the test.
 const OF_THE_MACHINE: [&str; 4] = [

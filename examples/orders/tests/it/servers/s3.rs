@@ -1,17 +1,9 @@
 //! The disaster drill against MinIO, with encryption and an outage of the store.
 
-use std::{fs, net::SocketAddr, path::Path, process::Stdio};
-
-use axum::http::Method;
-use duractor::link::dev::free_addresses;
-use serde_json::Value;
-use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
-    process::{Child, Command},
-    time::timeout,
-};
+use tokio::io::AsyncRead;
 
 use super::{PATIENCE, eventually};
+use crate::prelude::*;
 
 const USER: &str = "test-user";
 const PASSWORD: &str = "test-password";

@@ -1,10 +1,7 @@
 //! Requests generated from the OpenAPI document, valid and invalid, against a real cluster.
 
-use axum::http::Method;
-use serde_json::json;
-use tokio::process::Command;
-
 use super::{Cluster, TOKEN, request};
+use crate::prelude::*;
 
 /// 503 and 504 are documented responses, which the generated drains and transfers can cause.
 const SETTINGS: &str = r#"

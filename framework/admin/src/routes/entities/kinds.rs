@@ -63,12 +63,10 @@ struct NodeKinds {
     kinds: Vec<KindInfo>,
 }
 
-impl NodeQuery for GetKinds {
+impl Answer for GetKinds {
     const NAME: &'static str = "duractor.admin.kinds";
     type Reply = NodeKinds;
-}
 
-impl Answer for GetKinds {
     async fn answer(self, context: Shared, node: Node) -> NodeKinds {
         NodeKinds { node: context.me().node.0, kinds: node.inspect().local_kinds() }
     }

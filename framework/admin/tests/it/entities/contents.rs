@@ -1,12 +1,10 @@
 //! Kinds, keys, states and events.
 
-use duractor::{EntityId, RequestId, ShardId};
-use duractor_journal::NewEvent;
+use duractor::ShardId;
 use futures_util::future::join_all;
-use serde_json::{Value, json};
 
 use super::{Boxes, all_pages, escape, restart, with_all};
-use crate::support::{Note, Notes, ROOT, append, cluster, column, note, shut_down, standalone};
+use crate::prelude::*;
 
 #[tokio::test]
 async fn every_key_is_listed_and_addressable() {
@@ -99,8 +97,8 @@ async fn events_are_paged_in_both_directions_and_bounded_in_bytes() {
         assert_eq!(found, expected, "{path}");
     }
     let first = served.get("/api/v1/entities/notes/a/events").await["events"][0].take();
-    let fields = ["name", "version", "request_id", "payload"].map(|field| first[field].clone());
-    assert_eq!(json!(fields), json!(["Noted", 1, "r1", { "text": "one" }]));
+    let found = fields(&first, &["name", "version", "request_id", "payload"]);
+    assert_eq!(found, json!(["Noted", 1, "r1", { "text": "one" }]));
 
     let mut unreadable = NewEvent::new("Noted", 1, &b"\xff"[..]);
     unreadable.metadata.insert("correlation".into(), "c1".into());
@@ -131,15 +129,10 @@ async fn stored_entities_are_read_without_starting_them_or_knowing_their_kind() 
 
     let served = restart(served, with_all).await;
     let state = served.get("/api/v1/entities/box/1/state").await;
-    assert_eq!(
-        (&state["state"], &state["error"]),
-        (&json!(["a", "b", "c", "d", "e"]), &Value::Null)
-    );
+    assert_eq!(state["state"], json!(["a", "b", "c", "d", "e"]));
+    assert_eq!(state["error"], Value::Null);
     let entity = served.get("/api/v1/entities/box/1").await;
-    assert_eq!(
-        json!([entity["revision"], entity["active"], entity["owner"]]),
-        json!([5, false, 1])
-    );
+    assert_eq!(fields(&entity, &["revision", "active", "owner"]), json!([5, false, 1]));
     assert_eq!(served.node.command_stats().accepted, 0);
 
     let served = restart(served, |node| node).await;
@@ -166,11 +159,11 @@ async fn any_node_answers_and_unavailable_shards_are_reported() {
         cluster(4, &[], |node| node.singleton("idle", |_| std::future::pending())).await;
     let has_all = |at: usize| (0..4).all(|it| nodes[at].node.journal().has_replica(ShardId(it)));
     assert!(!(0..4).all(has_all), "some node must lack a replica");
-    let key_in = |shard| {
+    let key_in = |shard, prefix: &str| {
         let in_shard = |key: &String| EntityId::new("notes", key).unwrap().shard(4).0 == shard;
-        (0..).map(|n: u32| n.to_string()).find(in_shard).unwrap()
+        (0..).map(|n: u32| format!("{prefix}{n}")).find(in_shard).unwrap()
     };
-    let keys = [0, 1, 2, 3].map(key_in);
+    let keys = [0, 1, 2, 3].map(|shard| key_in(shard, ""));
     for key in &keys {
         note(&nodes[0].node, key, key).await;
     }
@@ -183,16 +176,12 @@ async fn any_node_answers_and_unavailable_shards_are_reported() {
             assert_eq!(state["state"], json!([key]));
         }
     }
-    assert_eq!(
-        nodes[3].get("/api/v1/entities").await["kinds"][0]["registered_on"],
-        json!([1, 2, 3, 4])
-    );
+    let kinds = nodes[3].get("/api/v1/entities").await;
+    assert_eq!(kinds["kinds"][0]["registered_on"], json!([1, 2, 3, 4]));
 
     let owner = nodes[0].get(&format!("/api/v1/entities/notes/{}", keys[1])).await["owner"].take();
     let owner = owner.as_u64().unwrap() as usize - 1;
-    let shard = ShardId(1);
-    let in_shard = |key: &String| EntityId::new("notes", key).unwrap().shard(4) == shard;
-    let bad = (0..).map(|n: u32| format!("bad{n}")).find(in_shard).unwrap();
+    let bad = key_in(1, "bad");
     append(&nodes[owner].node, ("notes", &bad), vec![NewEvent::new("Gone", 1, Vec::new())]).await;
     let other = &nodes[(owner + 1) % 4];
     other.node.entity::<Notes>(&bad).unwrap().ask(Note(String::new())).await.unwrap_err();
@@ -204,10 +193,7 @@ async fn any_node_answers_and_unavailable_shards_are_reported() {
     shut_down(nodes.split_off(1)).await;
     // A leader may serve reads until its lease expires.
     let lost = nodes[0].until("/api/v1/singletons", |it| it["unreachable"][3].is_object()).await;
-    assert_eq!(
-        json!([lost["singletons"][0]["running"], lost["singletons"][0]["node"]]),
-        json!([false, null])
-    );
+    assert_eq!(fields(&lost["singletons"][0], &["running", "node"]), json!([false, null]));
     let paths = ["entities/notes/0/events", "entities/notes", "quarantine", "deliveries/abandoned"];
     let paths = paths.map(|path| format!("/api/v1/{path}"));
     let replies = join_all(paths.iter().map(|path| nodes[0].get_as(Some(ROOT), path))).await;

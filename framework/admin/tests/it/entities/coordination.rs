@@ -1,12 +1,11 @@
 //! Locks, singletons, schedules and open transactions.
 
-use std::sync::{Condvar, Mutex};
+use std::sync::Condvar;
 
-use duractor::{EntityId, Schedule, SessionOptions, prelude::*};
-use serde_json::{Value, json};
+use duractor::{Schedule, SessionOptions};
 
 use super::all_pages;
-use crate::support::{Note, Noted, Notes, PATIENCE, column, standalone};
+use crate::prelude::*;
 
 #[tokio::test]
 async fn locks_in_use_are_listed_with_holders_and_waiters() {
@@ -35,16 +34,13 @@ async fn locks_in_use_are_listed_with_holders_and_waiters() {
 #[tokio::test]
 async fn singletons_and_schedules_report_their_progress() {
     let served = standalone(&[], |node| {
+        let rare = Schedule::cron("0 0 0 1 1 * 2100").time_zone("Asia/Tokyo");
         node.singleton("failing", async |_| Err("no".into()))
             .singleton("steady", async |run| {
                 run.ending().await;
                 Ok(())
             })
-            .scheduled(
-                "rare",
-                Schedule::cron("0 0 0 1 1 * 2100").time_zone("Asia/Tokyo"),
-                async |_| Ok(()),
-            )
+            .scheduled("rare", rare, async |_| Ok(()))
             .scheduled("tick", "* * * * * *", async |_| Ok(()))
     })
     .await;
@@ -57,7 +53,7 @@ async fn singletons_and_schedules_report_their_progress() {
         json!(["CRON_TZ=Asia/Tokyo 0 0 0 1 1 * 2100", "* * * * * *"])
     );
     assert_eq!(
-        json!([schedules[0]["last_ms"], schedules[0]["next_ms"]]),
+        fields(&schedules[0], &["last_ms", "next_ms"]),
         json!([null, 4_102_412_400_000_u64])
     );
     assert_eq!(schedules[1]["next_ms"], schedules[1]["last_ms"].as_u64().unwrap() + 1_000);

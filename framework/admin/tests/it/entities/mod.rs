@@ -5,12 +5,9 @@ mod coordination;
 mod query;
 mod repair;
 
-use std::time::Duration;
+use duractor::{DurableState, Outcome, Replace};
 
-use duractor::{DurableState, Outcome, Replace, prelude::*};
-use serde_json::Value;
-
-use crate::support::{Note, Served, open};
+use crate::prelude::*;
 
 /// A payload that viewers must never see. Handlers and `apply` panic with it.
 const SECRET: &str = "s3cret";

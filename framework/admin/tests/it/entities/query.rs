@@ -1,9 +1,7 @@
 //! Event queries and earlier states.
 
-use serde_json::json;
-
 use super::{Boxes, SECRET, with_all};
-use crate::support::{Note, Notes, column, note, standalone};
+use crate::prelude::*;
 
 #[tokio::test]
 async fn events_are_filtered_paged_and_awaited() {

@@ -1,11 +1,9 @@
 //! Quarantines and abandoned deliveries.
 
 use duractor::Event;
-use duractor_journal::NewEvent;
-use serde_json::{Value, json};
 
 use super::{Post, PostTracked, Posted, SECRET, Senders, all_pages, restart, with_all};
-use crate::support::{Served, append, column, standalone};
+use crate::prelude::*;
 
 async fn post(served: &Served, from: &str, to: &str, texts: &[String]) -> bool {
     let post = Post { to: to.to_owned(), texts: texts.to_vec() };

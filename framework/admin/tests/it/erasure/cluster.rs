@@ -2,10 +2,9 @@
 
 use duractor::cluster::Affinity;
 use duractor_journal::NodeId;
-use serde_json::{Value, json};
 
 use super::*;
-use crate::support::{Served, cluster, shut_down, until};
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erasure_waits_for_a_node_that_is_down() {

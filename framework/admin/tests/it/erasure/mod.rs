@@ -3,16 +3,9 @@
 mod cluster;
 mod standalone;
 
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use duractor::{BoxError, Chunk, Deletion, Metadata, Projection, Singleton};
 
-use duractor::{
-    BoxError, Chunk, Deletion, EntityId, Metadata, Projection, RequestId, Singleton, prelude::*,
-};
+use crate::prelude::*;
 
 /// Everything about the erased entity contains this, and nothing else does.
 const MARKER: &str = "m4rk3r";
@@ -119,19 +112,19 @@ fn neighbor(same_shard: bool) -> String {
     (0..).map(|n| format!("other-{n}")).find(fits).unwrap()
 }
 
+/// Returns the entity to erase, another in its shard, and one in another shard.
+fn people(node: &Node) -> [EntityRef<People>; 3] {
+    [KEY.into(), neighbor(true), neighbor(false)].map(|key: String| node.entity(&key).unwrap())
+}
+
 /// Puts the marker everywhere that an entity's data can be, next to the data of other entities.
 async fn plant(node: &Node) {
-    let [person, near, far] = [KEY.into(), neighbor(true), neighbor(false)]
-        .map(|key: String| node.entity::<People>(&key).unwrap());
+    let [person, near, far] = people(node);
     for n in 0..8 {
         let metadata = Metadata::new().with("who", MARKER).unwrap();
         let request = RequestId::new(&format!("{MARKER}-{n}")).unwrap();
-        person
-            .ask(Say(format!("{MARKER} {n}")))
-            .request_id(request)
-            .metadata(metadata)
-            .await
-            .unwrap();
+        let say = person.ask(Say(format!("{MARKER} {n}")));
+        say.request_id(request).metadata(metadata).await.unwrap();
         near.ask(Say("hello".into())).await.unwrap();
     }
     for entity in [&person, &near] {
@@ -145,8 +138,7 @@ async fn plant(node: &Node) {
 
 /// Checks that the entity is erased, and that the others have lost nothing.
 async fn check(node: &Node) {
-    let [person, near, far] = [KEY.into(), neighbor(true), neighbor(false)]
-        .map(|key: String| node.entity::<People>(&key).unwrap());
+    let [person, near, far] = people(node);
     let said = person.ask(Say("again".into())).await;
     assert!(matches!(&said, Err(AskError::Erased { entity }) if *entity == id(KEY)), "{said:?}");
     assert_eq!((near.ask(Count {}).await.unwrap(), far.ask(Count {}).await.unwrap()), (8, 1));
@@ -156,15 +148,5 @@ async fn check(node: &Node) {
 
 /// Returns the files below a directory that contain the marker.
 fn traces(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() {
-            found.extend(traces(&path));
-        } else if String::from_utf8_lossy(&std::fs::read(&path).unwrap_or_default())
-            .contains(MARKER)
-        {
-            found.push(path);
-        }
-    }
-    found
+    files_with(dir, MARKER)
 }

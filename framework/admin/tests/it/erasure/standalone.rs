@@ -1,13 +1,11 @@
 //! Erasure on one node.
 
 use duractor::erasure::{EraseError, Erasure, record};
-use duractor_journal::{AppendBatch, Journal, LogJournal, NewEvent, Seq, Timestamp};
-use serde_json::json;
+use duractor_journal::{AppendBatch, Journal, LogJournal, Seq, Timestamp};
 use tempfile::TempDir;
-use tokio::time::timeout;
 
 use super::*;
-use crate::support::{PATIENCE, ROOT, Served, config, until};
+use crate::prelude::*;
 
 async fn start(
     dir: TempDir,
@@ -105,9 +103,8 @@ async fn pending_deliveries_need_force_and_later_ones_are_abandoned() {
     let (epoch, events) =
         (log.claim(entity.shard(4)).await.unwrap(), vec![NewEvent::new("?", 1, "")]);
     let (expected_seq, timestamp, request) = (Seq::ZERO, Timestamp(1), None);
-    log.append(AppendBatch { entity, epoch, expected_seq, timestamp, request, events })
-        .await
-        .unwrap();
+    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request, events };
+    log.append(batch).await.unwrap();
     log.shutdown().await;
     let served = start(dir, &[], |it| it).await;
     let [ann, bob] = ["ann", "bob"].map(|key| served.node.entity::<People>(key).unwrap());
@@ -130,8 +127,7 @@ async fn pending_deliveries_need_force_and_later_ones_are_abandoned() {
 #[tokio::test(flavor = "multi_thread")]
 async fn erasure_splits_no_transaction() {
     let served = start(tempfile::tempdir().unwrap(), &[], |it| it).await;
-    let [person, far] = [KEY.into(), neighbor(false)]
-        .map(|key: String| served.node.entity::<People>(&key).unwrap());
+    let [person, _, far] = people(&served.node);
     let transact = async {
         for committed in 0.. {
             let mut transaction = served.node.transaction();

@@ -1,11 +1,9 @@
 //! Clients of a primary and a standby.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::{AskError, Client, Env, Node, config::Loader, link::dev::free_addresses};
+use duractor::{Client, link::dev::free_addresses};
 
 use super::{Network, caught_up, stop};
-use crate::support::{KEPT, Note, Notes, Site as Disks, note};
+use crate::prelude::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_reads_prefer_a_site_while_it_responds() {
@@ -30,10 +28,8 @@ async fn stale_reads_prefer_a_site_while_it_responds() {
 
     let read = async |client: Client, text: &str| {
         let ask = client.entity::<Notes<KEPT>>("k").unwrap().ask(Note(text.into()));
-        ask.timeout(Duration::from_secs(4))
-            .stale()
-            .await
-            .map(|it| (it.reply.concat(), it.revision.0))
+        let read = ask.timeout(Duration::from_secs(4)).stale().await;
+        read.map(|it| (it.reply.concat(), it.revision.0))
     };
     let error = read(to_b.clone(), "x").await.unwrap_err();
     assert!(matches!(error, AskError::NotARead { .. }), "{error}");

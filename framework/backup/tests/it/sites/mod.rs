@@ -6,21 +6,17 @@ mod standby;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
-use bytes::Bytes;
-use duractor::{BoxError, Node, NodeBuilder, config::SiteSection};
+use duractor::{BoxError, NodeBuilder, config::SiteSection};
 use duractor_backup::{
     Location,
     site::{Site, SiteLink, SiteStatus},
 };
 use futures_util::future::BoxFuture;
 
-use crate::support::eventually;
+use crate::prelude::*;
 
 #[derive(Default)]
 struct Network {

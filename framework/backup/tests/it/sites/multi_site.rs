@@ -1,17 +1,14 @@
 //! Entities that are written at several sites.
 
-use std::{sync::Arc, time::Duration};
-
 use duractor::{
     NodeError,
-    prelude::*,
     site::{EventOrigin, OrSet},
     store::Storable,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Network, caught_up, stop};
-use crate::support::{Note, Site as Disks, eventually};
+use crate::prelude::*;
 
 #[derive(Event)]
 #[event(name = "changed")]

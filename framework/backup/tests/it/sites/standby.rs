@@ -1,40 +1,27 @@
 //! Following, switching and promoting.
 
-use std::{
-    fs,
-    path::Path,
-    sync::{Arc, Mutex},
-};
-
 use duractor::{
-    Action, Batch, EntityId, EventQuery, Position, ProjectionSpec, Resume, Seq, Singleton, Sink,
-    SinkError, Worker,
-    prelude::*,
+    Action, Batch, EventQuery, Position, ProjectionSpec, Resume, Singleton, Sink, SinkError,
+    Worker,
     site::{SiteRole, internal::SiteStream},
 };
-use duractor_backup::{
-    Target,
-    site::{Promotion, Site, SiteError},
-};
+use duractor_backup::site::{Promotion, Site, SiteError};
 use duractor_journal::{AppendBatch, NewEvent, ReplayRange};
 use futures_util::TryStreamExt;
 
 use super::{Network, caught_up, settings, stop, until};
-use crate::{
-    format::GOLDEN,
-    support::{DELETING, KEPT, Note, Noted, Notes, PRIVATE, Site as Disks, eventually, note},
-};
+use crate::{format::GOLDEN, prelude::*};
 
 fn setup() -> (Arc<Network>, Disks) {
     (Arc::default(), Disks::new())
 }
 
 async fn stale<const KIND: usize>(node: &Node, key: &str) -> Vec<String> {
-    node.entity::<Notes<KIND>>(key).unwrap().ask(Note(String::new())).stale().await.unwrap().reply
+    ask::<KIND>(node, key, "").stale().await.unwrap().reply
 }
 
 async fn rejection(node: &Node) -> String {
-    let error = node.entity::<Notes<KEPT>>("k").unwrap().ask(Note("x".into())).await.unwrap_err();
+    let error = ask::<KEPT>(node, "k", "x").await.unwrap_err();
     assert!(matches!(error, AskError::Standby { .. }), "{error}");
     error.to_string()
 }
@@ -48,10 +35,8 @@ async fn append(node: &Node, entity: EntityId, event: NewEvent) {
     let (journal, timestamp) = (node.journal(), node.env().clock.now());
     let epoch = node.site_runtime().confirm(journal.shard_map().of(&entity)).await.unwrap();
     let (expected_seq, events) = (journal.head(&entity).await.unwrap().last_seq, vec![event]);
-    journal
-        .append(AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events })
-        .await
-        .unwrap();
+    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
+    journal.append(batch).await.unwrap();
 }
 
 #[tokio::test]
@@ -251,10 +236,8 @@ impl Sink<Noted> for Seen {
     }
 
     async fn apply(&self, batch: Batch<Noted>, _: &Worker) -> Result<(), SinkError> {
-        self.0
-            .lock()
-            .unwrap()
-            .extend(batch.changes.iter().map(|it| matches!(it.action, Action::Erased)));
+        let erased = batch.changes.iter().map(|it| matches!(it.action, Action::Erased));
+        self.0.lock().unwrap().extend(erased);
         Ok(())
     }
 }
@@ -326,12 +309,9 @@ async fn write_fixture() {
     let mut fixture = Fixture::new();
     for entity in entities {
         let records = b.journal().replay(&entity, ReplayRange::ALL).try_concat().await.unwrap();
-        fixture.push(
-            records
-                .iter()
-                .map(|it| (it.event.name.to_string(), it.event.payload.to_vec()))
-                .collect(),
-        );
+        let events =
+            records.iter().map(|it| (it.event.name.to_string(), it.event.payload.to_vec()));
+        fixture.push(events.collect());
     }
     fs::write(Path::new(GOLDEN).join("standby-new.bin"), postcard::to_stdvec(&fixture).unwrap())
         .unwrap();
