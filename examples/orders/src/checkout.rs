@@ -128,7 +128,6 @@ macro_rules! outcomes {
                 Self(outcome)
             }
         }
-
     )*};
 }
 

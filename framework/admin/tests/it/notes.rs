@@ -69,11 +69,8 @@ pub(crate) async fn quarantine(node: &Node, key: &str, event: NewEvent) {
 /// Returns the files below a directory that contain a text.
 pub(crate) fn files_with(path: &Path, text: &str) -> Vec<PathBuf> {
     if path.is_dir() {
-        return path
-            .read_dir()
-            .unwrap()
-            .flat_map(|it| files_with(&it.unwrap().path(), text))
-            .collect();
+        let entries = path.read_dir().unwrap();
+        return entries.flat_map(|it| files_with(&it.unwrap().path(), text)).collect();
     }
     let contents = std::fs::read(path).unwrap_or_default();
     Vec::from_iter(String::from_utf8_lossy(&contents).contains(text).then(|| path.to_owned()))

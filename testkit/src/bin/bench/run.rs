@@ -43,7 +43,7 @@ impl Run {
     }
 
     /// Prints the machine description and the command line.
-    pub(crate) fn print_machine(&self) -> io::Result {
+    pub(crate) fn print_machine(&self) -> io::Result<()> {
         let command: Vec<_> = std::env::args().skip(1).collect();
         let row = system::machine()?.with("command", command.join(" "));
         lock(&self.report).print(&row)

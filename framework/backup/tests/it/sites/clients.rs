@@ -3,7 +3,7 @@
 use duractor::{Client, link::dev::free_addresses};
 
 use super::{Network, caught_up, stop};
-use crate::prelude::*;
+use crate::{prelude::*, support::Site as Disks};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_reads_prefer_a_site_while_it_responds() {

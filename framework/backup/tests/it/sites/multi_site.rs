@@ -8,7 +8,7 @@ use duractor::{
 use serde::{Deserialize, Serialize};
 
 use super::{Network, caught_up, stop};
-use crate::prelude::*;
+use crate::{prelude::*, support::Site as Disks};
 
 #[derive(Event)]
 #[event(name = "changed")]

@@ -10,7 +10,7 @@ use duractor_journal::{AppendBatch, NewEvent, ReplayRange};
 use futures_util::TryStreamExt;
 
 use super::{Network, caught_up, settings, stop, until};
-use crate::{format::GOLDEN, prelude::*};
+use crate::{format::GOLDEN, prelude::*, support::Site as Disks};
 
 fn setup() -> (Arc<Network>, Disks) {
     (Arc::default(), Disks::new())
