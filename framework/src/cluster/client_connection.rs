@@ -28,11 +28,11 @@ use super::{
 };
 use crate::{
     config::Config,
-    net::{
-        link::{Certificates, random_client_id},
+    net::link::{Certificates, random_client_id},
+    support::{
         locks::lock,
+        task::{AbortOnDrop, until},
     },
-    support::task::{AbortOnDrop, until},
 };
 
 /// The components from which a client is started.

@@ -22,9 +22,11 @@ use crate::{
     net::{
         host::{Host, system_resolver},
         link::{Certificates, LinkConfig, LinkTraffic, Links, Security, Validity, expiry_problems},
-        locks::lock,
     },
-    support::task::{AbortOnDrop, spawn},
+    support::{
+        locks::lock,
+        task::{AbortOnDrop, spawn},
+    },
 };
 
 /// The interval between certificate expiry checks.

@@ -9,10 +9,8 @@ use duractor_journal::{Env, NodeId, Transport};
 
 use crate::{
     config::{Config, Reloadable, Watcher},
-    net::{
-        link::{DenyList, Links, TlsFiles, expiry_problems, is_client},
-        locks::lock,
-    },
+    net::link::{DenyList, Links, TlsFiles, expiry_problems, is_client},
+    support::locks::lock,
 };
 
 /// The settings in effect, and what keeps the files from taking effect.

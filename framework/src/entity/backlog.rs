@@ -11,12 +11,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
 use duractor_journal::EntityId;
+
+use crate::support::locks::lock;
 
 /// The backlogs that a node knows of.
 #[derive(Debug, Default)]
@@ -50,12 +52,8 @@ pub(crate) struct BacklogGuard {
 }
 
 impl Backlogs {
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn lock_if_any(&self) -> Option<MutexGuard<'_, Table>> {
-        self.any.load(Relaxed).then(|| self.lock())
+        self.any.load(Relaxed).then(|| lock(&self.table))
     }
 
     /// Returns the source of the backlog to which a delivery to `receiver` would add.
@@ -73,7 +71,7 @@ impl Backlogs {
 
     /// Records that the outbox of an entity on this node exceeds its limit.
     pub(crate) fn overflow(self: &Arc<Self>, entity: &EntityId) -> BacklogGuard {
-        let mut table = self.lock();
+        let mut table = lock(&self.table);
         table.overflowing.insert(entity.clone());
         self.any.store(true, Relaxed);
         BacklogGuard { backlogs: self.clone(), source: entity.clone(), is_own: true }
@@ -81,7 +79,7 @@ impl Backlogs {
 
     /// Records that `sender` feeds the backlog of `receiver`, if that still has one.
     pub(crate) fn feed(&self, sender: &EntityId, receiver: &EntityId) {
-        let mut table = self.lock();
+        let mut table = lock(&self.table);
         if let Some(source) = table.source(receiver).cloned() {
             table.feeding.entry(sender.clone()).or_insert(source);
         }
@@ -94,7 +92,7 @@ impl Backlogs {
         receiver: &EntityId,
         source: &EntityId,
     ) -> Option<BacklogGuard> {
-        let mut table = self.lock();
+        let mut table = lock(&self.table);
         if table.source(receiver).is_some() {
             return None;
         }
@@ -106,7 +104,7 @@ impl Backlogs {
 
 impl Drop for BacklogGuard {
     fn drop(&mut self) {
-        let mut table = self.backlogs.lock();
+        let mut table = lock(&self.backlogs.table);
         if self.is_own {
             table.overflowing.remove(&self.source);
         }

@@ -3,7 +3,6 @@
 pub(crate) mod framing;
 pub(crate) mod host;
 pub mod link;
-pub(crate) mod locks;
 pub(crate) mod lookup;
 #[cfg(test)]
 pub(crate) mod mock_transport;

@@ -11,7 +11,7 @@ use std::{
 use duractor_journal::Member;
 use tokio::sync::oneshot;
 
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// A node's requests that await a response.
 pub(crate) struct PendingRequests<T> {

@@ -1,10 +1,13 @@
 //! The node's record of steps of its wall clock.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use duractor_journal::env::Clock;
 
-use crate::support::clock_step::{ClockStep, StepDetector};
+use crate::support::{
+    clock_step::{ClockStep, StepDetector},
+    locks::lock,
+};
 
 /// Logs each step of the wall clock once, and remembers the latest backward one.
 #[derive(Debug, Default)]
@@ -25,7 +28,7 @@ impl ClockWatch {
 
     /// Checks for a new step, and returns the latest backward step since the node started.
     pub(crate) fn check(&self, clock: &dyn Clock) -> Option<ClockStep> {
-        let mut watched = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = lock(&self.0);
         let Some(step) = watched.detector.check(clock) else { return watched.last_backward };
         let (by, now) = (step.size(), step.to.0);
         if step.is_backward() {

@@ -4,7 +4,7 @@
 //! shows whether there is one to wait for, so nothing ever waits in the original lineage.
 
 use std::sync::{
-    Mutex, MutexGuard, PoisonError,
+    Mutex,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::{
     cluster::model::lineage::{LineageState, is_of_later_lineage},
-    support::task::until,
+    support::{locks::lock, task::until},
 };
 
 #[derive(Default)]
@@ -27,12 +27,8 @@ pub(crate) struct LineageWatch {
 }
 
 impl LineageWatch {
-    fn lock(&self) -> MutexGuard<'_, LineageState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn state(&self) -> LineageState {
-        *self.lock()
+        *lock(&self.state)
     }
 
     pub(crate) fn is_known(&self) -> bool {
@@ -45,7 +41,7 @@ impl LineageWatch {
 
     /// Stores a state that was read. `is_current` means that no later lineage can be recorded.
     pub(crate) fn update(&self, state: LineageState, is_current: bool) {
-        let mut known = self.lock();
+        let mut known = lock(&self.state);
         if !self.is_settled() {
             *known = state;
             self.is_known.fetch_or(is_current, Ordering::Release);

@@ -11,7 +11,7 @@ pub(crate) mod series;
 use std::{
     collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use self::{
@@ -22,6 +22,7 @@ use crate::{
     cluster::Cluster,
     entity::erased_effect::panic_text,
     runtime::node_context::{AllKinds, NodeContext},
+    support::locks::lock,
 };
 
 /// The source of a node's metrics.
@@ -66,7 +67,7 @@ impl Metrics {
         if self.muted.get().is_some() {
             return;
         }
-        let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut published = lock(&self.published);
         let publish =
             || metrics::with_recorder(|to| recorder::publish(to, self.series(), &published));
         // The recorder is application code. A panic on the node's actor would silently stop every

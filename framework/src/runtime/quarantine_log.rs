@@ -1,11 +1,11 @@
 //! The entities that this node has quarantined most recently, for the stream of cluster events.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use duractor_journal::EntityId;
 use tokio::time::Instant;
 
-use crate::support::ring::Ring;
+use crate::support::{locks::lock, ring::Ring};
 
 type Entries = Ring<(Instant, EntityId), 256>;
 
@@ -19,6 +19,6 @@ impl QuarantineLog {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

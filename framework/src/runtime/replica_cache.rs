@@ -8,13 +8,16 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use duractor_journal::{EntityId, Seq};
 use futures_util::future::BoxFuture;
 
-use crate::entity::{erased_effect::BoxEnvelope, state_machine::StateMachine};
+use crate::{
+    entity::{erased_effect::BoxEnvelope, state_machine::StateMachine},
+    support::locks::lock,
+};
 
 /// The maximum number of cached states per kind. Above it, the least recently used is evicted.
 const MAX_ENTRIES: usize = 1024;
@@ -49,13 +52,9 @@ impl ReplicaCache {
         Self { entries: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<EntityId, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns an entity's replica state, creating it if needed. `now` is in milliseconds.
     pub(crate) fn get(&self, id: &EntityId, now: u64) -> ReplicaState {
-        let mut entries = self.lock();
+        let mut entries = lock(&self.entries);
         if let Some(entry) = entries.get_mut(id) {
             entry.used = now;
             return entry.replica_state.clone();
@@ -73,12 +72,12 @@ impl ReplicaCache {
 
     /// Removes an entity's replica state and returns it, unless it is being read.
     pub(crate) fn take(&self, id: &EntityId) -> Option<Box<StateMachine>> {
-        let Entry { replica_state, .. } = self.lock().remove(id)?;
+        let Entry { replica_state, .. } = lock(&self.entries).remove(id)?;
         replica_state.try_lock().ok()?.take()
     }
 
     /// Evicts states that have not been used recently.
     pub(crate) fn sweep(&self, now: u64) {
-        self.lock().retain(|_, entry| entry.used + KEEP_MS > now);
+        lock(&self.entries).retain(|_, entry| entry.used + KEEP_MS > now);
     }
 }

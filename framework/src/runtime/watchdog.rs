@@ -8,7 +8,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -20,6 +20,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tracing::{Dispatch, Instrument, instrument::WithSubscriber, subscriber::NoSubscriber};
+
+use crate::support::locks::lock;
 
 /// The number of slots. Activities on more threads than this at once are not watched.
 const SLOTS: usize = 128;
@@ -85,19 +87,13 @@ struct SlotState {
     running: Option<(EntityId, Activity)>,
 }
 
-impl Slot {
-    fn lock(&self) -> MutexGuard<'_, SlotState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// A guard for a running activity. It must not be held across an `await`.
 pub(crate) struct Watched<'a>(Option<&'a Slot>);
 
 impl Drop for Watched<'_> {
     fn drop(&mut self) {
         if let Some(slot) = self.0 {
-            slot.lock().running = None;
+            lock(&slot.0).running = None;
         }
     }
 }
@@ -117,7 +113,7 @@ impl Watchdog {
     pub(crate) fn watch(&self, entity: &EntityId, activity: Activity) -> Watched<'_> {
         let first = FIRST_SLOT.with(|first| *first);
         let slot = (first..first + SLOTS).map(|at| &self.slots[at % SLOTS]).find(|slot| {
-            let mut state = slot.lock();
+            let mut state = lock(&slot.0);
             let is_free = state.running.is_none();
             if is_free {
                 state.turn += 1;
@@ -190,7 +186,7 @@ impl Sampler {
         self.reported.retain(|_, at| now < *at + REPEAT_AFTER);
         let (before, mut blocked) = (std::mem::take(&mut self.seen), Vec::new());
         for (at, slot) in watchdog.slots.iter().enumerate() {
-            let state = slot.lock();
+            let state = lock(&slot.0);
             let Some(running) = &state.running else { continue };
             let earlier = before.get(&(at, state.turn)).copied().unwrap_or(0);
             self.seen.insert((at, state.turn), earlier + 1);

@@ -14,7 +14,7 @@ use std::{
     future::Future,
     panic::AssertUnwindSafe,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -47,6 +47,7 @@ use crate::{
     },
     support::{
         listing::{Listed, Listing},
+        locks::lock,
         task::AbortOnDrop,
     },
 };
@@ -246,12 +247,12 @@ impl Singleton {
     /// event at this [position](crate::Committed::position). For any other position it is empty.
     #[must_use]
     pub fn event_metadata(&self, position: Position) -> Metadata {
-        let projected = self.projected.lock().unwrap_or_else(PoisonError::into_inner);
+        let projected = lock(&self.projected);
         projected.get(&position).cloned().unwrap_or_default()
     }
 
     pub(crate) fn set_event_metadata(&self, metadata: BTreeMap<Position, Metadata>) {
-        *self.projected.lock().unwrap_or_else(PoisonError::into_inner) = metadata;
+        *lock(&self.projected) = metadata;
     }
 
     /// Returns the singleton's name.

@@ -27,7 +27,7 @@
 use std::{
     mem,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{
             AtomicU64, AtomicUsize,
             Ordering::{AcqRel, Acquire, SeqCst},
@@ -39,7 +39,10 @@ use std::{
 use duractor_journal::{JournalError, Member, ShardId, Term};
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{entity::error::AskError, support::task::until};
+use crate::{
+    entity::error::AskError,
+    support::{locks::lock, task::until},
+};
 
 /// This node's ownership state for one shard.
 pub(crate) struct ShardOwnership {
@@ -140,10 +143,6 @@ impl ShardOwnership {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn shard(&self) -> ShardId {
         self.shard
     }
@@ -167,7 +166,7 @@ impl ShardOwnership {
 
     /// Returns when this node became the owner, or `now` if that is unknown.
     pub(crate) fn since(&self, now: Instant) -> Instant {
-        self.lock().since.map_or(now, |since| since.min(now))
+        lock(&self.inner).since.map_or(now, |since| since.min(now))
     }
 
     /// Returns whether this node owns the shard under this epoch.
@@ -181,7 +180,7 @@ impl ShardOwnership {
         if self.epoch().is_some() {
             return Ok(());
         }
-        let state = self.lock().state;
+        let state = lock(&self.inner).state;
         match state {
             OwnershipState::Other { leader } => {
                 Err(AskError::NotOwner { shard: self.shard, leader })
@@ -194,7 +193,7 @@ impl ShardOwnership {
 
     /// Returns the shard's leader according to the local replica, if it is another node.
     pub(crate) fn known_leader(&self) -> Option<Member> {
-        match self.lock().state {
+        match lock(&self.inner).state {
             OwnershipState::Other { leader } => leader,
             OwnershipState::Claiming { .. }
             | OwnershipState::Held { .. }
@@ -205,7 +204,7 @@ impl ShardOwnership {
     /// Returns the error for a request that fails because this node is not the owner, or is the
     /// owner under a different epoch.
     pub(crate) fn not_owner(&self) -> JournalError {
-        let state = self.lock().state;
+        let state = lock(&self.inner).state;
         self.not_leader_error(state)
     }
 
@@ -225,7 +224,7 @@ impl ShardOwnership {
 
     /// Returns the current ownership, or `None` while the shard is being claimed or handed off.
     fn now(&self) -> Option<Result<OwnershipEpoch, AskError>> {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         match inner.state {
             OwnershipState::Held { term } => {
                 let epoch = Term(self.epoch.load(Acquire));
@@ -245,7 +244,7 @@ impl ShardOwnership {
 
     /// Waits until the shard is being handed off, and returns an error that names the next owner.
     pub(crate) async fn handoff_started(&self) -> AskError {
-        let leaving = || match self.lock().state {
+        let leaving = || match lock(&self.inner).state {
             OwnershipState::Leaving { to } => {
                 Some(AskError::NotOwner { shard: self.shard, leader: Some(to) })
             }
@@ -291,7 +290,7 @@ impl ShardOwnership {
     /// Records that this node leads under `term` and must claim the shard. Returns `Err` if that is
     /// already known.
     pub(crate) fn mine(&self, term: Term) -> Result<Option<Term>, ()> {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         match inner.state {
             OwnershipState::Claiming { term: known } | OwnershipState::Held { term: known }
                 if known == term =>
@@ -304,7 +303,7 @@ impl ShardOwnership {
 
     /// Returns whether the shard is being claimed under this term.
     pub(crate) fn is_claiming(&self, term: Term) -> bool {
-        self.lock().state == OwnershipState::Claiming { term }
+        lock(&self.inner).state == OwnershipState::Claiming { term }
     }
 
     /// Records the machine's total suspended time before a claim is sent.
@@ -321,7 +320,7 @@ impl ShardOwnership {
     /// Records a successful claim. Returns `false` if the shard is no longer being claimed under
     /// `term`.
     pub(crate) fn claimed(&self, term: Term, epoch: Term) -> bool {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         if inner.state != (OwnershipState::Claiming { term }) {
             return false;
         }
@@ -332,13 +331,13 @@ impl ShardOwnership {
 
     /// Records that another node leads, or that none does.
     pub(crate) fn other(&self, leader: Option<Member>) -> Option<Term> {
-        self.change(self.lock(), OwnershipState::Other { leader }, 0)
+        self.change(lock(&self.inner), OwnershipState::Other { leader }, 0)
     }
 
     /// Records that this node is handing the shard off. Queued commands are kept for the next
     /// owner.
     pub(crate) fn leaving(&self, to: Member) -> Option<Term> {
-        self.change(self.lock(), OwnershipState::Leaving { to }, 0)
+        self.change(lock(&self.inner), OwnershipState::Leaving { to }, 0)
     }
 
     /// Records that the journal has a newer epoch, or may have one.
@@ -347,7 +346,7 @@ impl ShardOwnership {
     /// `Err` if ownership never changes, which means that another writer must have taken over the
     /// journal itself.
     pub(crate) fn fenced(&self, epoch: Term) -> Result<Option<Term>, ()> {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         match inner.state {
             OwnershipState::Held { term: Term(0) } if self.is_held(epoch) => Err(()),
             OwnershipState::Held { term } if self.is_held(epoch) => {
@@ -361,7 +360,7 @@ impl ShardOwnership {
     /// Ends an epoch voluntarily. Returns the term under which to claim the shard again, unless the
     /// epoch had already ended.
     pub(crate) fn reclaim(&self, epoch: Term) -> Option<Term> {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         let OwnershipState::Held { term } = inner.state else { return None };
         self.is_held(epoch).then(|| self.change(inner, OwnershipState::Claiming { term }, 0))?;
         Some(term)
@@ -399,7 +398,7 @@ impl ShardOwnership {
         reader: Arc<dyn Reader>,
         generation: u32,
     ) -> Result<JoinedRound, JournalError> {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         if !self.is_held(epoch) {
             drop(inner);
             return Err(self.not_owner());
@@ -418,7 +417,7 @@ impl ShardOwnership {
     /// Completes a round. If more readers are waiting, returns the next round, which the caller
     /// must run.
     pub(crate) fn finished(&self, round: u64, result: &Result<(), JournalError>) -> Option<u64> {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         let reads = &mut inner.reads;
         if !reads.running || reads.round != round {
             // The round was abandoned, and its readers were already notified.

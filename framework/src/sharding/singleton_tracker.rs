@@ -5,7 +5,7 @@
 //! their last commands still get replies.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -14,7 +14,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::support::task::{deadline, until};
+use crate::support::{
+    locks::lock,
+    task::{deadline, until},
+};
 
 /// The number of running singletons of a shard, and whether they were asked to finish.
 #[derive(Default)]
@@ -35,12 +38,8 @@ struct Inner {
 }
 
 impl SingletonTracker {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change<T>(&self, change: impl FnOnce(&mut Inner) -> T) -> T {
-        let changed = change(&mut self.lock());
+        let changed = change(&mut lock(&self.inner));
         self.changed.notify_waiters();
         changed
     }
@@ -48,7 +47,7 @@ impl SingletonTracker {
     /// Waits until a singleton may start. It counts as running until the returned guard is dropped.
     pub(crate) async fn begin(self: &Arc<Self>) -> Running {
         let begin = || {
-            let mut inner = self.lock();
+            let mut inner = lock(&self.inner);
             let free = inner.endings == 0;
             inner.running += usize::from(free);
             free.then(|| Running(self.clone()))
@@ -58,12 +57,12 @@ impl SingletonTracker {
 
     /// Returns whether the singletons were asked to finish.
     pub(crate) fn is_ending(&self) -> bool {
-        self.lock().endings > 0
+        lock(&self.inner).endings > 0
     }
 
     /// Returns whether singletons are still finishing and the deadline has not passed.
     pub(crate) fn are_finishing(&self) -> bool {
-        let inner = self.lock();
+        let inner = lock(&self.inner);
         inner.running > 0 && inner.by.is_some_and(|by| Instant::now() < by)
     }
 
@@ -102,7 +101,7 @@ pub(crate) struct Ending {
 impl Ending {
     /// Waits until the singletons have finished. Returns `false` if the deadline passes first.
     pub(crate) async fn finished(&self) -> bool {
-        let none = || (self.runs.lock().running == 0).then_some(());
+        let none = || (lock(&self.runs.inner).running == 0).then_some(());
         timeout_at(self.by, until(&self.runs.changed, none)).await.is_ok()
     }
 }

@@ -2,8 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
+
+use crate::support::locks::lock;
 
 /// A table of things that currently exist. A key can occur more than once.
 pub(crate) struct Listing<K, V>(Mutex<Entries<K, V>>);
@@ -26,15 +28,11 @@ impl<K, V> Default for Listing<K, V> {
 }
 
 impl<K: Ord, V> Listing<K, V> {
-    fn lock(&self) -> MutexGuard<'_, Entries<K, V>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn add(self: &Arc<Self>, key: K, value: V) -> Listed<K, V>
     where
         K: Clone,
     {
-        let mut entries = self.lock();
+        let mut entries = lock(&self.0);
         entries.added += 1;
         let key = (key, entries.added);
         entries.by_key.insert(key.clone(), value);
@@ -43,18 +41,18 @@ impl<K: Ord, V> Listing<K, V> {
 
     /// Returns the number of entries.
     pub(crate) fn count(&self) -> usize {
-        self.lock().by_key.len()
+        lock(&self.0).by_key.len()
     }
 
     /// Maps the entries in key order, and keeps the results that are `Some`.
     pub(crate) fn select<T>(&self, mut select: impl FnMut(&K, &V) -> Option<T>) -> Vec<T> {
-        self.lock().by_key.iter().filter_map(|((key, _), value)| select(key, value)).collect()
+        lock(&self.0).by_key.iter().filter_map(|((key, _), value)| select(key, value)).collect()
     }
 }
 
 impl<K: Ord, V> Listed<K, V> {
     pub(crate) fn update(&self, change: impl FnOnce(&mut V)) {
-        if let Some(value) = self.listing.lock().by_key.get_mut(&self.key) {
+        if let Some(value) = lock(&self.listing.0).by_key.get_mut(&self.key) {
             change(value);
         }
     }
@@ -62,6 +60,6 @@ impl<K: Ord, V> Listed<K, V> {
 
 impl<K: Ord, V> Drop for Listed<K, V> {
     fn drop(&mut self) {
-        self.listing.lock().by_key.remove(&self.key);
+        lock(&self.listing.0).by_key.remove(&self.key);
     }
 }

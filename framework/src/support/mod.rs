@@ -1,9 +1,10 @@
-//! Layer 1: task helpers, detection of clock steps, and test instrumentation.
+//! Layer 1: task and lock helpers, detection of clock steps, and test instrumentation.
 
 pub(crate) mod clock_step;
 pub(crate) mod coverage;
 pub(crate) mod hangup;
 pub(crate) mod listing;
+pub(crate) mod locks;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;

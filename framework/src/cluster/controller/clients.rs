@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Mutex};
 
 use duractor_journal::Member;
 
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// The clients connected to one node.
 #[derive(Default)]

@@ -54,8 +54,7 @@ use crate::{
         Config,
         backend::{LiveNode, SharedStorage},
     },
-    net::locks::lock,
-    support::task::spawn,
+    support::{locks::lock, task::spawn},
 };
 
 /// The interval of the manager's control loop.

@@ -11,7 +11,7 @@ use std::{
 use duractor_journal::{EntityId, Member, ShardId, Term};
 use futures_util::future::BoxFuture;
 
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// Hooks for membership changes and shard handoffs, implemented by a node's entity runtime.
 pub(crate) trait HandoffHooks: Send + Sync {

@@ -24,7 +24,7 @@ use crate::{
         },
         planner::{desired::placement, safety_checks::spare_voters},
     },
-    net::locks::lock,
+    support::locks::lock,
 };
 
 /// The delay between checks while the node catches up.

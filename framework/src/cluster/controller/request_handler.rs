@@ -28,7 +28,8 @@ use crate::{
         planner::reachability::complement,
         protocol::wire::{Message, Reply, Report, Request, decode},
     },
-    net::{link::is_client, locks::lock},
+    net::link::is_client,
+    support::locks::lock,
 };
 
 /// The receiver for the cluster channel.

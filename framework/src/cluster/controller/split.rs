@@ -15,7 +15,7 @@ use crate::{
         event::{LaterEvent, SPLIT_LEVEL, state_entity},
         lineage::lineage_entity,
     },
-    net::locks::lock,
+    support::locks::lock,
 };
 
 /// Starts a split on the cluster leader, unless the shard is already deeper than `depth`.

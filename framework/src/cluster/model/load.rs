@@ -19,7 +19,7 @@ use duractor_journal::{EntityId, ShardId, SharedShardMap, shard_map::PerShard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// One in this many commands is sampled. A power of two.
 const SAMPLE_RATE: u64 = 16;

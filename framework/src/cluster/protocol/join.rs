@@ -34,10 +34,8 @@ use crate::{
         },
     },
     config::Config,
-    net::{
-        link::{JOINING_INCARNATION, is_client},
-        locks::lock,
-    },
+    net::link::{JOINING_INCARNATION, is_client},
+    support::locks::lock,
 };
 
 /// The timeout for one request.

@@ -22,9 +22,9 @@ use duractor_journal::{
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 
-use crate::net::{
-    link::is_client,
-    locks::{lock, read, write},
+use crate::{
+    net::link::is_client,
+    support::locks::{lock, read, write},
 };
 
 /// The limits, in bytes and in frames, on what is buffered per peer and channel before admission.

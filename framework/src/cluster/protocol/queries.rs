@@ -10,7 +10,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::Reply;
-use crate::{cluster::model::error::RejectReason, net::locks::lock};
+use crate::{cluster::model::error::RejectReason, support::locks::lock};
 
 /// A request to one particular node, for operator tools. See
 /// [`Cluster::query`](crate::cluster::Cluster::query).

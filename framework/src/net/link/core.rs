@@ -25,7 +25,7 @@ use super::{
     traffic::TrafficTable,
     wire::{Purpose, SenderIdentity, Token},
 };
-use crate::net::{host::Resolver, locks::lock};
+use crate::{net::host::Resolver, support::locks::lock};
 
 /// The number of ended sessions remembered per peer, so that the peer can be notified of one that
 /// it may still consider alive.

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// The overhead charged per frame, so that empty frames are bounded too.
 const FRAME_COST: u64 = 32;

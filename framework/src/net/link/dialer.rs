@@ -23,7 +23,7 @@ use super::{
     supervisor,
     wire::{Purpose, Token},
 };
-use crate::net::{host::Host, locks::lock};
+use crate::{net::host::Host, support::locks::lock};
 
 /// The reason why a dial failed.
 #[derive(Debug, thiserror::Error)]

@@ -15,7 +15,7 @@ use super::{
     phi::THRESHOLD,
     review,
 };
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// Attaches a lane's connection to its link.
 pub(crate) fn attach(core: &LinkContext, link: &Arc<Link>, class: Priority, wire: Wire) {

@@ -25,7 +25,7 @@ use super::{
     receivers::Receivers,
     wire::{Purpose, SenderIdentity},
 };
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// Fuzzes the handshake. The first byte selects the dialing side and the certificate, and the rest
 /// is what the peer sends.

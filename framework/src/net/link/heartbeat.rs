@@ -8,7 +8,7 @@ use std::sync::{
 use tokio::time::Instant;
 
 use super::{config::LinkConfig, phi::Arrivals};
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// Tracks when data and heartbeats arrived from a peer.
 pub(crate) struct HeartbeatMonitor {

@@ -19,7 +19,7 @@ use super::{
     peer_identity::is_client,
     receivers::Receivers,
 };
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// A change in a peer's connectivity. Clients are not reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::{
     peer::{LaneQueue, Link},
     wire::{Head, Kind, RECORD_HEAD},
 };
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// The size of the read and write buffers.
 const BUFFER_BYTES: usize = 64 << 10;

@@ -23,7 +23,7 @@ use super::{
     supervisor,
     wire::Purpose,
 };
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// Accepts connections until the task is aborted. Never blocks on a single connection.
 pub(crate) async fn run(core: Arc<LinkContext>, listener: TcpListener) {

@@ -30,9 +30,9 @@ use super::{
     traffic::Counters,
     wire::{Head, Kind, RECORD_HEAD, Token},
 };
-use crate::{
-    net::locks::{lock, read, write},
-    support::task::until,
+use crate::support::{
+    locks::{lock, read, write},
+    task::until,
 };
 
 /// A link's lifecycle phase.

@@ -12,7 +12,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
 
 use super::{fingerprint::equivalents, rejection::Rejection, tls::Tls};
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// How long a link outlives the CA of its peer's certificate. New files do not reach all nodes at
 /// once: Kubernetes can take a minute and a half to update a mounted secret.

@@ -4,7 +4,7 @@ use std::sync::{Arc, RwLock};
 
 use duractor_journal::transport::{Channel, Event, Receiver};
 
-use crate::net::locks::{read, write};
+use crate::support::locks::{read, write};
 
 const CHANNELS: [Channel; 5] =
     [Channel::Journal, Channel::Cluster, Channel::Snapshots, Channel::Entities, Channel::Leader];

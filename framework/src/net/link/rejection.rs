@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Mutex, time::Duration};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// The reason why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

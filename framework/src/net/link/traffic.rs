@@ -12,7 +12,7 @@ use std::{
 use duractor_journal::{Member, NodeId};
 
 use super::{peer_identity::is_client, wire::RECORD_HEAD};
-use crate::net::locks::lock;
+use crate::support::locks::lock;
 
 /// The other side of some links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, Waker},
 };
 
@@ -14,7 +14,7 @@ use super::{
     event::{NodeEvent, NodeEventId, NodeEventKind},
     observer::Change,
 };
-use crate::support::ring::Ring;
+use crate::support::{locks::lock, ring::Ring};
 
 /// The number of events that a subscriber can fall behind.
 const CAPACITY: usize = 1024;
@@ -47,16 +47,12 @@ impl Feed {
         Self { me, run: clock.now().0, clock, state: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn id(&self, number: u64) -> NodeEventId {
         NodeEventId { observer: self.me, run: self.run, number }
     }
 
     pub(super) fn publish(&self, changes: Vec<Change>) {
-        let (at, mut state) = (self.clock.now(), self.lock());
+        let (at, mut state) = (self.clock.now(), lock(&self.state));
         for Change { node, kind, groups } in changes {
             let id = self.id(state.events.last() + 1);
             state.events.push((NodeEvent { id, at, node, kind }, groups));
@@ -66,14 +62,14 @@ impl Feed {
 
     /// Ends the subscriptions once they have received the buffered events.
     pub(super) fn close(&self) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.closed = true;
         wake_all(state);
     }
 
     /// Returns the groups that have a subscriber, and when the oldest one joined.
     pub(super) fn groups(&self) -> BTreeMap<String, u64> {
-        let state = self.lock();
+        let state = lock(&self.state);
         let newest_first = state.subscribers.values().rev().filter_map(|it| it.group.clone());
         newest_first.map(|(group, since)| (group, since.0)).collect()
     }
@@ -83,7 +79,7 @@ impl Feed {
         after: Option<NodeEventId>,
         group: Option<&str>,
     ) -> NodeEvents {
-        let (now, mut state) = (self.clock.now(), self.lock());
+        let (now, mut state) = (self.clock.now(), lock(&self.state));
         state.last_subscriber += 1;
         let (key, last) = (state.last_subscriber, state.events.last());
         let group = group.map(|group| (group.to_owned(), now));
@@ -143,7 +139,7 @@ impl Stream for NodeEvents {
         if std::mem::take(&mut this.has_gap) {
             return Poll::Ready(Some(this.missed(None)));
         }
-        let mut state = this.feed.lock();
+        let mut state = lock(&this.feed.state);
         let State { events, subscribers, closed, .. } = &mut *state;
         let Some(subscriber) = subscribers.get_mut(&this.key) else { return Poll::Ready(None) };
         let (dropped, unread) = events.after(this.read);
@@ -164,7 +160,7 @@ impl Stream for NodeEvents {
 
 impl Drop for NodeEvents {
     fn drop(&mut self) {
-        let subscriber = self.feed.lock().subscribers.remove(&self.key);
+        let subscriber = lock(&self.feed.state).subscribers.remove(&self.key);
         drop(subscriber);
     }
 }
@@ -209,6 +205,6 @@ mod tests {
             assert_eq!(next(&mut events), Some((3, NodeEventKind::Missed { count: None })));
             assert_eq!(next(&mut events), None);
         }
-        assert!(feed.lock().subscribers.is_empty());
+        assert!(lock(&feed.state).subscribers.is_empty());
     }
 }

@@ -6,14 +6,17 @@
 use std::{
     collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
 use futures_util::future::BoxFuture;
 use ractor::ActorCell;
 
 use super::{Inner, Mailbox, Phase, Signal};
-use crate::runtime::node_context::{ShardMessage, Spawned};
+use crate::{
+    runtime::node_context::{ShardMessage, Spawned},
+    support::locks::lock,
+};
 
 /// The number of actors per kind up to which none is hibernated.
 const KEPT_ACTORS: usize = 1024;
@@ -38,30 +41,27 @@ pub(crate) trait Hibernated: Send {
 
 /// The entities of one kind that have an actor, with their generations, in the order in which they
 /// are examined. Entries of actors that have stopped are dropped when they are examined.
+///
+/// Never lock a mailbox while holding this lock.
 #[derive(Default)]
 pub(crate) struct Actors(Mutex<VecDeque<(Weak<Mailbox>, u32)>>);
 
 impl Actors {
-    /// Never lock a mailbox while holding this guard.
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Weak<Mailbox>, u32)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records an actor.
     pub(crate) fn add(&self, mailbox: &Arc<Mailbox>, generation: u32) {
-        self.lock().push_back((Arc::downgrade(mailbox), generation));
+        lock(&self.0).push_back((Arc::downgrade(mailbox), generation));
     }
 
     /// Examines a part of the actors.
     pub(crate) fn sweep(&self, now: u64) {
-        let count = self.lock().len() / SWEEPS_PER_ROUND;
+        let count = lock(&self.0).len() / SWEEPS_PER_ROUND;
         self.examine(count, now);
     }
 
     /// Asks the cold entities among the next `count` to hibernate, while there are too many actors.
     pub(crate) fn examine(&self, count: usize, now: u64) {
         for _ in 0..count {
-            let next = Some(self.lock()).filter(|all| all.len() > KEPT_ACTORS);
+            let next = Some(lock(&self.0)).filter(|all| all.len() > KEPT_ACTORS);
             let Some((mailbox, generation)) = next.and_then(|mut all| all.pop_front()) else {
                 return;
             };

@@ -22,10 +22,12 @@ mod tests;
 use std::{
     collections::{BTreeSet, VecDeque},
     mem,
-    sync::atomic::Ordering::SeqCst,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicUsize, Ordering::Relaxed},
+        Arc, Mutex, MutexGuard, Weak,
+        atomic::{
+            AtomicBool, AtomicU16, AtomicU32, AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
 };
 
@@ -43,8 +45,7 @@ use crate::{
         error::AskError,
         settings::EntitySettings,
         state_machine::Rules,
-        system_state::deletion::DELETION_LEVEL,
-        system_state::{Origin, WorkItem, is_reserved},
+        system_state::{Origin, WorkItem, deletion::DELETION_LEVEL, is_reserved},
         txn::Settled,
     },
     runtime::{
@@ -55,6 +56,7 @@ use crate::{
         watchdog::{Activity, Watched},
     },
     sharding::ownership::{Reader, ShardOwnership},
+    support::locks::lock,
 };
 
 /// The queue capacity that an idle entity retains.
@@ -242,7 +244,7 @@ impl EntityRegistry {
 
     /// Locks the idle tracker. Never lock a mailbox while holding this guard.
     pub(crate) fn idle(&self) -> MutexGuard<'_, IdleTracker<Mailbox>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.idle)
     }
 
     fn remove(&self, mailbox: &Arc<Mailbox>) {
@@ -280,7 +282,7 @@ impl Mailbox {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // No user code runs under the lock, so a panic cannot leave it inconsistent.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     /// Enqueues a command, and wakes or starts the entity. Returns the command if this mailbox has

@@ -28,7 +28,7 @@ mod scheduler;
 mod task;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::Duration,
 };
 
@@ -61,6 +61,7 @@ use crate::{
         mailbox::{EntityRegistry, RejectedCommand},
         node_context::{DynRegistry, IndexCallback, NodeContext, WakeupScheduler},
     },
+    support::locks::lock,
 };
 
 /// The wakeup indexes of a node's shards.
@@ -81,7 +82,7 @@ struct ShardWakeups {
 
 impl ShardWakeups {
     fn book(&self) -> MutexGuard<'_, WakeupQueue> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.book)
     }
 }
 

@@ -2,14 +2,17 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, OnceLock, Weak},
 };
 
 use duractor_journal::{EntityId, ShardId};
 use tokio::time::Instant;
 
 use super::lease::LeaseTable;
-use crate::{runtime::node_context::NodeContext, runtime::wakeups::depth_prefix};
+use crate::{
+    runtime::{node_context::NodeContext, wakeups::depth_prefix},
+    support::locks::lock,
+};
 
 /// All leases that this node has granted.
 #[derive(Default)]
@@ -57,7 +60,7 @@ impl LeaseManager {
         let hold = &shared.shard(shard)?.hold;
         // Lock before reading the epoch. Otherwise an epoch that has just ended could replace the
         // next epoch's table and discard its leases.
-        let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shards = lock(&self.shards);
         let epoch = shared.token_epoch(hold.epoch()?);
         let now =
             if planted!(LeaseByWallClock) { self.wall_clock(&shared) } else { Instant::now() };

@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     future::poll_fn,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::Poll,
@@ -35,7 +35,7 @@ use super::{
 use crate::{
     entity::{context::Kinds, error::AskError, event_sourced::EventSourced},
     runtime::{entity_ref::EntityRef, node_context::NodeContext},
-    support::task::until,
+    support::{locks::lock, task::until},
 };
 
 /// The time limit for one attempt to renew a lease or release a ticket.
@@ -165,7 +165,7 @@ impl Inner {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(super) fn check(&self) -> Result<(), CoordinationError> {

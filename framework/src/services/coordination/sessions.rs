@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, Weak,
+        Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -14,7 +14,7 @@ use super::{
     options::SessionOptions,
     session::{Inner, Session},
 };
-use crate::{entity::context::Kinds, runtime::node_context::NodeContext};
+use crate::{entity::context::Kinds, runtime::node_context::NodeContext, support::locks::lock};
 
 /// How long a shutdown waits for held permits to be released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ impl Sessions {
         options: SessionOptions,
     ) -> Session {
         let session = Session::open(shared, kinds, options);
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.all);
         if all.len() == all.capacity() {
             all.retain(|session| session.strong_count() > 0);
             // Pruning visits every session, so do not repeat it until their number has doubled.
@@ -68,7 +68,7 @@ impl Sessions {
     pub(crate) async fn settle(&self) {
         let until = Instant::now() + RELEASE_TIMEOUT;
         let all: Vec<_> = {
-            let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+            let all = lock(&self.all);
             self.closed.store(true, Relaxed);
             all.iter().filter_map(Weak::upgrade).collect()
         };

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak},
     time::Duration,
 };
 
@@ -20,7 +20,10 @@ use super::{
     state::ErasureState,
     wire::Purged,
 };
-use crate::{cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext};
+use crate::{
+    cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext,
+    support::locks::lock,
+};
 
 /// The time limit for committing to a register.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +76,7 @@ impl Erasures {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(crate) fn map(&self) -> ShardMap {

@@ -3,7 +3,7 @@
 use std::{
     future::{Future, ready},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use duractor_journal::{
@@ -17,6 +17,7 @@ use crate::{
     entity::{erased_effect::BoxError, error::AskError, event_sourced::EventSourced},
     runtime::entity_ref::EntityRef,
     services::{query::change::Change, singleton::Singleton},
+    support::locks::lock,
 };
 
 /// The destination of a projection. It applies changes to a read model, and usually stores each
@@ -271,11 +272,11 @@ impl Worker {
     /// on the read model is no longer being built. Clones of the worker see later changes.
     #[must_use]
     pub fn caught_up_at(&self) -> Option<Position> {
-        *self.caught_up_at.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.caught_up_at)
     }
 
     pub(super) fn set_caught_up_at(&self, position: Position) {
-        *self.caught_up_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(position);
+        *lock(&self.caught_up_at) = Some(position);
     }
 
     /// Returns the node's keys, if its data is encrypted.

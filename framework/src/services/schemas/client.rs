@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -20,7 +20,7 @@ use crate::{
     },
     entity::{erased_effect::Options, error::AskError},
     sharding::router::{Outgoing, Route, Router},
-    support::task::deadline,
+    support::{locks::lock, task::deadline},
 };
 
 /// How long a catalog that lacks a command is used before it is fetched again.
@@ -91,7 +91,7 @@ impl ClientShapes {
             return Err(unavailable(shard, "timed out"));
         };
         let verdict = || {
-            let known = self.known();
+            let known = lock(&self.known);
             let known = known.as_ref()?;
             let agrees = |own: &Declared| agree(&known.catalog, own).map_err(|it| misread(own, it));
             let verdict = own.iter().try_for_each(agrees);
@@ -113,7 +113,7 @@ impl ClientShapes {
             events => store::catalog(&events?),
         };
         let (passed, unrecorded) = Default::default();
-        *self.known() = Some(Known { catalog, sessions, at, passed, unrecorded });
+        *lock(&self.known) = Some(Known { catalog, sessions, at, passed, unrecorded });
         Ok(())
     }
 
@@ -131,10 +131,6 @@ impl ClientShapes {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the verdict, or `None` if `needs_fresh` and the catalog must be fetched first.
     fn judge(
         &self,
@@ -142,7 +138,7 @@ impl ClientShapes {
         command: &CommandLayout,
         needs_fresh: bool,
     ) -> Option<Result<(), AskError>> {
-        let mut known = self.known();
+        let mut known = lock(&self.known);
         let is_current = |known: &&mut Known| known.sessions == self.router.sessions();
         let known = known.as_mut().filter(|known| !needs_fresh || is_current(known))?;
         let id = (kind, command.name, command.version);

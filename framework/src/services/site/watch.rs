@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use crate::{
     config::SiteSection,
     entity::{error::AskError, system_state::is_reserved, txn_coordinator::COORDINATOR},
     runtime::node_context::NodeContext,
+    support::locks::lock,
 };
 
 /// The framework's kinds that belong to the application's data and not to one cluster.
@@ -69,21 +70,17 @@ impl SiteWatch {
         self.settings.get_or_init(SiteSection::default)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<(Seq, Arc<SiteRecord>)>> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn record(&self) -> Option<(Seq, Arc<SiteRecord>)> {
-        self.lock().clone()
+        lock(&self.record).clone()
     }
 
     pub(crate) fn version(&self) -> Seq {
-        self.lock().as_ref().map_or(Seq::ZERO, |(version, _)| *version)
+        lock(&self.record).as_ref().map_or(Seq::ZERO, |(version, _)| *version)
     }
 
     /// Stores a record, unless a newer one is known. `changed` runs before any later update.
     pub(crate) fn update(&self, version: Seq, record: SiteRecord, changed: impl FnOnce()) {
-        let mut known = self.lock();
+        let mut known = lock(&self.record);
         if known.as_ref().is_none_or(|(known, _)| *known < version) {
             self.is_passive.store(record.role != SiteRole::Primary, SeqCst);
             *known = Some((version, Arc::new(record)));
@@ -93,7 +90,7 @@ impl SiteWatch {
 
     /// Returns whether the cluster is one of several sites, or has ever been.
     pub(crate) fn is_enabled(&self) -> bool {
-        !self.settings().name.is_empty() || self.lock().is_some()
+        !self.settings().name.is_empty() || lock(&self.record).is_some()
     }
 
     pub(crate) fn is_primary(&self) -> bool {
@@ -102,7 +99,7 @@ impl SiteWatch {
 
     pub(crate) fn role(&self) -> SiteRole {
         let initial = if self.is_primary() { SiteRole::Primary } else { SiteRole::Standby };
-        self.lock().as_ref().map_or(initial, |(_, record)| record.role)
+        lock(&self.record).as_ref().map_or(initial, |(_, record)| record.role)
     }
 
     /// Returns the version of the record that a shard's latest claim has read.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -12,6 +12,8 @@ use duractor_journal::{
     transport::{Channel, Priority, SendError},
 };
 use tokio::time::{Instant, sleep};
+
+use crate::support::locks::lock;
 
 /// The interval between attempts to send deferred replies.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -67,15 +69,11 @@ impl DeferredReplies {
         Arc::new(Self { transport, channel, waiting: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Lane, Queue>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a reply, to be sent once the link has capacity for it and for those before it.
     /// Returns false if the queue is full.
     pub(crate) fn send(self: &Arc<Self>, to: Member, frame: Bytes, until: Instant) -> bool {
         let lane = (to, class_of(&frame));
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let has_task = waiting.contains_key(&lane);
         let queue = waiting.entry(lane).or_default();
         if queue.bytes >= MAX_BYTES {
@@ -91,7 +89,7 @@ impl DeferredReplies {
     }
 
     fn next(&self, lane: Lane) -> Option<DeferredReply> {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let queue = waiting.get_mut(&lane)?;
         let Some((frame, until)) = queue.replies.pop_front() else {
             waiting.remove(&lane);
@@ -102,7 +100,7 @@ impl DeferredReplies {
     }
 
     fn put_back(&self, lane: Lane, (frame, until): DeferredReply) {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let queue = waiting.entry(lane).or_default();
         queue.bytes += cost(&frame);
         queue.replies.push_front((frame, until));
@@ -207,7 +205,7 @@ mod tests {
         link.open();
         sleep(10 * RETRY_INTERVAL).await;
         assert_eq!(*link.sent.lock().unwrap(), replies);
-        assert!(late.lock().is_empty(), "the lane's task has ended");
+        assert!(lock(&late.waiting).is_empty(), "the lane's task has ended");
     }
 
     /// Cause: a deferred reply was sent first, and its caller's deadline was checked only if the
@@ -219,11 +217,11 @@ mod tests {
         let late = DeferredReplies::new(link.clone(), Channel::Entities);
         assert!(late.send(PEER, Bytes::new(), Instant::now() + 2 * RETRY_INTERVAL));
         sleep(10 * RETRY_INTERVAL).await;
-        assert!(late.lock().is_empty());
+        assert!(lock(&late.waiting).is_empty());
         assert!(late.send(PEER, Bytes::new(), Instant::now()));
         link.open();
         sleep(10 * RETRY_INTERVAL).await;
-        assert!(late.lock().is_empty());
+        assert!(lock(&late.waiting).is_empty());
         assert!(link.sent.lock().unwrap().is_empty());
     }
 

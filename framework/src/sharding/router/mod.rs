@@ -26,10 +26,9 @@ pub(crate) use self::wire::any_bytes;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -61,7 +60,7 @@ use crate::{
         system_state::Origin,
     },
     net::{framing::Rejection, link::is_client, pending_requests::PendingRequests},
-    support::task::deadline,
+    support::{locks::lock, task::deadline},
 };
 
 /// The maximum number of remote commands awaiting a reply, and separately of fire-and-forget ones.
@@ -207,7 +206,7 @@ impl Router {
 
     /// Records the members on which each shard should be placed. They know its leader.
     pub(crate) fn set_placement(&self, replicas: Vec<Vec<Member>>) {
-        *self.replicas.lock().unwrap_or_else(PoisonError::into_inner) = replicas;
+        *lock(&self.replicas) = replicas;
     }
 
     /// Returns a shard's leader as last reported by other nodes.
@@ -234,7 +233,7 @@ impl Router {
             return Some(*hint);
         }
         let peers = self.transport.peers();
-        let replicas = self.replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let replicas = lock(&self.replicas);
         let placed = replicas.get(usize::from(shard.0)).into_iter().flatten();
         hints.extend(placed.filter(|member| peers.contains(member)));
         drop(replicas);

@@ -19,7 +19,7 @@ pub(crate) use self::wire::any_bytes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::Duration,
 };
 
@@ -39,7 +39,10 @@ use self::{
     voter_sync::{ProposedVoters, ReplicationGuard},
     wire::Frame,
 };
-use crate::{sharding::obsolete::is_obsolete, support::task::AbortOnDrop};
+use crate::{
+    sharding::obsolete::is_obsolete,
+    support::{locks::lock, task::AbortOnDrop},
+};
 
 /// The time limit for a quorum to save a snapshot. If it expires, the events are kept until the
 /// next snapshot.
@@ -183,7 +186,7 @@ impl SnapshotReplicator {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     fn ask(&self) -> PendingRequest<'_> {

@@ -5,7 +5,7 @@
 use std::{
     any::Any,
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -13,7 +13,7 @@ use duractor_journal::{EntityId, env::Clock};
 use tokio::time::Instant;
 
 use super::{CacheOptions, CacheStats};
-use crate::services::store::totals::Stores;
+use crate::{services::store::totals::Stores, support::locks::lock};
 
 /// A key's value with its version, or `None` if it has no value.
 pub(crate) type Cached = Option<Arc<dyn Any + Send + Sync>>;
@@ -72,17 +72,13 @@ impl Table {
         Arc::new(Self { options, clock, start, totals, inner })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a monotonic time that also advances while the machine is suspended.
     pub(super) fn now(&self) -> Duration {
         self.start.elapsed() + self.clock.suspended()
     }
 
     pub(crate) fn stats(&self) -> CacheStats {
-        self.lock().stats
+        lock(&self.inner).stats
     }
 
     /// Returns how many more keys are worth preloading.
@@ -93,7 +89,7 @@ impl Table {
 
     /// Returns a key's entry if it may be served. Otherwise the caller must read the key.
     pub(crate) fn get(self: &Arc<Self>, entity: &EntityId) -> Result<Cached, Fill> {
-        let (hash, mut guard) = (entity.hash64(), self.lock());
+        let (hash, mut guard) = (entity.hash64(), lock(&self.inner));
         let (inner, now) = (&mut *guard, self.now());
         inner.number += 1;
         if let Some(entry) = inner.entries.get_mut(&hash)
@@ -120,7 +116,7 @@ impl Table {
 
     /// Discards everything about a key that is older than this revision, including reads in flight.
     pub(super) fn invalidate(&self, hash: u64, revision: u64) {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         for (_, needed) in inner.fills.range_mut((hash, 0)..=(hash, u64::MAX)) {
             *needed = revision.max(*needed);
         }
@@ -136,12 +132,12 @@ impl Table {
     }
 
     pub(super) fn confirm(&self, at: Duration) {
-        self.lock().confirmed = at;
+        lock(&self.inner).confirmed = at;
     }
 
     /// Discards all entries and reads in flight.
     pub(super) fn clear(&self) {
-        let mut inner = self.lock();
+        let mut inner = lock(&self.inner);
         inner.fills.clear();
         while let Some((&hash, _)) = inner.entries.first_key_value() {
             self.remove(&mut inner, hash);
@@ -156,7 +152,7 @@ impl Table {
 
     /// Frees the memory of the entries that have not been used within the TTL.
     pub(super) fn remove_expired(&self) {
-        let (mut inner, now) = (self.lock(), self.now());
+        let (mut inner, now) = (lock(&self.inner), self.now());
         while let Some(hash) = self.expired(&inner, now) {
             self.remove(&mut inner, hash);
         }
@@ -179,7 +175,7 @@ impl Fill {
         let bytes = bytes + self.entity.key().len() as u64;
         let (max_entries, max_bytes) =
             (table.options.max_entries as u64, table.options.max_bytes as u64);
-        let mut inner = table.lock();
+        let mut inner = lock(&table.inner);
         let is_current = inner.fills.get(&(hash, self.number)).is_some_and(|it| *it <= revision)
             && inner.entries.get(&hash).is_none_or(|entry| entry.read_at <= self.read_at);
         if !is_current || bytes > max_bytes || max_entries == 0 {
@@ -205,7 +201,7 @@ impl Fill {
 
 impl Drop for Fill {
     fn drop(&mut self) {
-        self.table.lock().fills.remove(&(self.entity.hash64(), self.number));
+        lock(&self.table.inner).fills.remove(&(self.entity.hash64(), self.number));
     }
 }
 
@@ -255,7 +251,7 @@ mod tests {
         assert!(table.get(&key).is_ok(), "the entry already has that change");
         table.invalidate(key.hash64(), 7);
         assert!(table.get(&key).is_err());
-        assert!(table.lock().fills.is_empty());
+        assert!(lock(&table.inner).fills.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
