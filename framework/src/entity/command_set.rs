@@ -96,7 +96,7 @@ pub(crate) fn check_known<E: Handle<C>, C: Command>() -> Result<(), AskError> {
     if E::Commands::contains(TypeId::of::<C>()) {
         return Ok(());
     }
-    Err(AskError::UnknownCommand { kind: E::KIND.to_owned(), command: C::NAME.to_owned() })
+    Err(AskError::unknown_command(E::KIND, C::NAME))
 }
 
 #[cfg(test)]

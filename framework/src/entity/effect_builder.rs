@@ -8,7 +8,7 @@ use std::{future::Future, time::Duration};
 use duractor_journal::{EntityId, Timestamp};
 
 use crate::{
-    codec::{CodecError, command::Command},
+    codec::command::Command,
     entity::{
         command_set::check_known,
         context::SideEffectContext,
@@ -47,8 +47,7 @@ fn then<E: Handle<T>, C: Command, T: Command + From<Outcome<C>>>(
     let is = T::from(Outcome::sample(sample()?)).encode().map_err(AskError::Codec)?;
     let wanted = delivery_outcome::payload(&sample()?, 0, Err(String::new()));
     if wanted.ok() != Some(is) {
-        let (name, reason) = (T::NAME.to_owned(), "its only field must be an `Outcome`".into());
-        return Err(AskError::Codec(CodecError::Encode { name, reason }));
+        return Err(AskError::unencodable(T::NAME, "its only field must be an `Outcome`"));
     }
     Ok(Then { command: T::NAME.to_owned(), version: T::VERSION })
 }
@@ -168,13 +167,8 @@ macro_rules! parts {
             E: Handle<C>,
             C: Command,
         {
-            let when = When::At(at);
-            self.effect.requests.push(reminder::<E, C>(
-                name.into(),
-                when,
-                Duration::ZERO,
-                &command,
-            ));
+            let request = reminder::<E, C>(name.into(), When::At(at), Duration::ZERO, &command);
+            self.effect.requests.push(request);
             self
         }
 
@@ -191,12 +185,8 @@ macro_rules! parts {
             C: Command,
         {
             let when = When::After(millis(after));
-            self.effect.requests.push(reminder::<E, C>(
-                name.into(),
-                when,
-                Duration::ZERO,
-                &command,
-            ));
+            let request = reminder::<E, C>(name.into(), when, Duration::ZERO, &command);
+            self.effect.requests.push(request);
             self
         }
 

@@ -50,6 +50,12 @@ impl RemoteReply {
             callback(reply);
         }
     }
+
+    /// Creates a reply that is passed to the returned receiver, or discarded if that was dropped.
+    pub(crate) fn channel(entity: EntityId) -> (Self, oneshot::Receiver<Result<Bytes, AskError>>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self::new(entity, move |reply| drop(sender.send(reply))), receiver)
+    }
 }
 
 impl Drop for RemoteReply {
@@ -87,11 +93,7 @@ pub(crate) fn asked<E: Handle<C>, C: Command>(
     options: Options,
     reply: oneshot::Sender<Result<C::Reply, AskError>>,
 ) -> BoxEnvelope {
-    Box::new(Delivery::<E, C> {
-        stage: Stage::Fresh(command),
-        options,
-        reply: Some(Reply::Local(reply)),
-    })
+    Delivery::<E, C>::boxed(command, options, Some(Reply::Local(reply)))
 }
 
 /// Wraps a command whose caller waits on another node.
@@ -101,26 +103,24 @@ pub(crate) fn remote<E: Handle<C>, C: Command>(
     reply: RemoteReply,
 ) -> BoxEnvelope {
     options.arrived = Some(Instant::now());
-    Box::new(Delivery::<E, C> {
-        stage: Stage::Fresh(command),
-        options,
-        reply: Some(Reply::RemoteReply(reply)),
-    })
+    Delivery::<E, C>::boxed(command, options, Some(Reply::RemoteReply(reply)))
 }
 
 /// Wraps a command that has no caller waiting for a reply.
 pub(crate) fn unattended<E: Handle<C>, C: Command>(command: C, options: Options) -> BoxEnvelope {
-    let options = Options { arrived: Some(Instant::now()), ..options };
-    Box::new(Delivery::<E, C> { stage: Stage::Fresh(command), options, reply: None })
+    Delivery::<E, C>::boxed(command, Options { arrived: Some(Instant::now()), ..options }, None)
 }
 
 /// Wraps a timer's command.
 pub(crate) fn timed<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
-    let options = Options { timer: true, ..Options::default() };
-    Box::new(Delivery::<E, C> { stage: Stage::Fresh(command), options, reply: None })
+    Delivery::<E, C>::boxed(command, Options { timer: true, ..Options::default() }, None)
 }
 
 impl<E: Handle<C>, C: Command> Delivery<E, C> {
+    fn boxed(command: C, options: Options, reply: Option<Reply<C>>) -> BoxEnvelope {
+        Box::new(Self { stage: Stage::Fresh(command), options, reply })
+    }
+
     fn decide(
         &mut self,
         entity: &E,

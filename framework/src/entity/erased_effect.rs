@@ -187,6 +187,7 @@ impl Sent {
 }
 
 /// The actions that a handler requested, without the reply.
+#[derive(Default)]
 pub(crate) struct ErasedEffect {
     pub(crate) events: Events,
     /// Changes to the system state, persisted in the same batch as the events.
@@ -204,29 +205,6 @@ pub(crate) struct ErasedEffect {
     pub(crate) after: PostCommit,
 }
 
-impl Default for ErasedEffect {
-    fn default() -> Self {
-        let after = PostCommit {
-            side_effects: Vec::new(),
-            timers: Vec::new(),
-            kept: None,
-            deleted: false,
-            retire: false,
-        };
-        let (events, requests) = (Events::default(), Vec::new());
-        Self {
-            events,
-            requests,
-            veto: false,
-            stash: false,
-            unstash: false,
-            passivate: false,
-            delete: false,
-            after,
-        }
-    }
-}
-
 impl ErasedEffect {
     /// Returns whether the handler requested no actions.
     pub(crate) fn changes_nothing(&self) -> bool {
@@ -237,6 +215,7 @@ impl ErasedEffect {
 }
 
 /// The actions that run once everything that the command depends on is committed.
+#[derive(Default)]
 pub(crate) struct PostCommit {
     /// The side effects, each with its command's span for logging.
     pub(crate) side_effects: Vec<(Span, SideEffect)>,

@@ -7,7 +7,7 @@ use duractor_journal::{
     record::InvalidRequestId,
 };
 
-use crate::codec::CodecError;
+use crate::codec::{CodecError, Command};
 
 /// The reason why a command received no reply.
 ///
@@ -277,15 +277,13 @@ impl AskError {
     /// Converts a journal error into the error that a caller sees.
     pub(crate) fn journal(error: JournalError) -> Self {
         match error {
-            JournalError::NotLeader { shard, leader } => AskError::NotOwner { shard, leader },
-            JournalError::OutcomeUnknown { shard, reason } => {
-                AskError::OutcomeUnknown { shard, reason }
-            }
-            JournalError::Unavailable { shard, reason } => AskError::Unavailable { shard, reason },
+            JournalError::NotLeader { shard, leader } => Self::NotOwner { shard, leader },
+            JournalError::OutcomeUnknown { shard, reason } => Self::outcome_unknown(shard, reason),
+            JournalError::Unavailable { shard, reason } => Self::Unavailable { shard, reason },
             JournalError::WrongExpectedSeq { entity, actual: Seq::MAX, .. } => {
-                AskError::Erased { entity }
+                Self::Erased { entity }
             }
-            error => AskError::Journal(error),
+            error => Self::Journal(error),
         }
     }
 
@@ -294,14 +292,36 @@ impl AskError {
     /// rejection of the command.
     pub(crate) fn into_delivery(self, shard: ShardId) -> Self {
         let reason = match &self {
-            AskError::Journal(error) if !is_batch_rejected(error) => error.to_string(),
-            AskError::Aborted { cause, .. } => cause.clone(),
+            Self::Journal(error) if !is_batch_rejected(error) => error.to_string(),
+            Self::Aborted { cause, .. } => cause.clone(),
             _ => return self,
         };
         match self.commit_status() {
-            CommitStatus::None => AskError::Unavailable { shard, reason },
+            CommitStatus::None => Self::Unavailable { shard, reason },
             CommitStatus::Unknown => self,
         }
+    }
+
+    pub(crate) fn unavailable(shard: ShardId, reason: impl ToString) -> Self {
+        Self::Unavailable { shard, reason: reason.to_string() }
+    }
+
+    pub(crate) fn outcome_unknown(shard: ShardId, reason: impl ToString) -> Self {
+        Self::OutcomeUnknown { shard, reason: reason.to_string() }
+    }
+
+    pub(crate) fn unknown_command(kind: &str, command: &str) -> Self {
+        Self::UnknownCommand { kind: kind.to_owned(), command: command.to_owned() }
+    }
+
+    pub(crate) fn unencodable(name: &str, reason: impl ToString) -> Self {
+        Self::Codec(CodecError::Encode { name: name.to_owned(), reason: reason.to_string() })
+    }
+
+    /// Returns the error for a payload of `C`, or of its reply, that cannot be decoded.
+    pub(crate) fn malformed<C: Command>(reason: impl ToString) -> Self {
+        let name = C::NAME.to_owned();
+        Self::Codec(CodecError::Malformed { name, version: C::VERSION, reason: reason.to_string() })
     }
 
     /// Returns whether the command may have taken effect.
@@ -315,14 +335,14 @@ impl AskError {
     #[must_use]
     pub fn commit_status(&self) -> CommitStatus {
         match self {
-            AskError::Timeout { .. }
-            | AskError::Lost { .. }
-            | AskError::OutcomeUnknown { .. }
-            | AskError::AlreadyExecuted { .. }
-            | AskError::Forgotten { .. } => CommitStatus::Unknown,
-            AskError::RequestIdReused(error) if error.is_same_command() => CommitStatus::Unknown,
-            AskError::Journal(error) => error.commit_status(),
-            AskError::Aborted { effect, .. } | AskError::Remote { effect, .. } => *effect,
+            Self::Timeout { .. }
+            | Self::Lost { .. }
+            | Self::OutcomeUnknown { .. }
+            | Self::AlreadyExecuted { .. }
+            | Self::Forgotten { .. } => CommitStatus::Unknown,
+            Self::RequestIdReused(error) if error.is_same_command() => CommitStatus::Unknown,
+            Self::Journal(error) => error.commit_status(),
+            Self::Aborted { effect, .. } | Self::Remote { effect, .. } => *effect,
             _ => CommitStatus::None,
         }
     }
@@ -344,21 +364,21 @@ impl AskError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
-            AskError::Busy { .. }
-            | AskError::NodeBusy { .. }
-            | AskError::RateLimited { .. }
-            | AskError::Timeout { .. }
-            | AskError::Expired { .. }
-            | AskError::Aborted { .. }
-            | AskError::NotOwner { .. }
-            | AskError::OutcomeUnknown { .. }
-            | AskError::Unavailable { .. }
-            | AskError::ShuttingDown
-            | AskError::NodeFailed { .. }
-            | AskError::Lost { .. } => true,
-            AskError::Journal(JournalError::Corrupt(_)) => false,
-            AskError::Journal(error) => !is_batch_rejected(error),
-            AskError::Remote { may_pass: is_transient, .. } => *is_transient,
+            Self::Busy { .. }
+            | Self::NodeBusy { .. }
+            | Self::RateLimited { .. }
+            | Self::Timeout { .. }
+            | Self::Expired { .. }
+            | Self::Aborted { .. }
+            | Self::NotOwner { .. }
+            | Self::OutcomeUnknown { .. }
+            | Self::Unavailable { .. }
+            | Self::ShuttingDown
+            | Self::NodeFailed { .. }
+            | Self::Lost { .. } => true,
+            Self::Journal(JournalError::Corrupt(_)) => false,
+            Self::Journal(error) => !is_batch_rejected(error),
+            Self::Remote { may_pass: is_transient, .. } => *is_transient,
             _ => false,
         }
     }

@@ -199,8 +199,9 @@ impl Metadata {
     }
 
     /// Takes the trace context from the current span, unless there already is one.
-    pub(crate) fn join_current_trace(&mut self, tracer: &dyn Tracer) {
-        if self.get(TRACEPARENT).is_none()
+    pub(crate) fn join_current_trace(&mut self, tracer: Option<&Arc<dyn Tracer>>) {
+        if let Some(tracer) = tracer
+            && self.get(TRACEPARENT).is_none()
             && let Some(trace) = tracer.context(&Span::current())
         {
             *self = std::mem::take(self).replace_trace(Some(trace));

@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Command, Event,
-    codec::CodecError,
     entity::{
         context::Context,
         effect::{Effect, Handle},
@@ -47,10 +46,7 @@ pub(crate) struct Coordinator;
 ///
 /// Returns an error if `id` is not a valid entity key.
 pub(crate) fn coordinator(id: &str) -> Result<EntityId, AskError> {
-    EntityId::new(COORDINATOR, id).map_err(|error| {
-        let (name, reason) = (COORDINATOR.to_owned(), error.to_string());
-        AskError::Codec(CodecError::Encode { name, reason })
-    })
+    EntityId::new(COORDINATOR, id).map_err(|error| AskError::unencodable(COORDINATOR, error))
 }
 
 /// A participant and the number under which it was prepared. Stored, so the field order must not
@@ -156,7 +152,6 @@ impl Handle<Commit> for Coordinator {
         if state.aborted.contains(&commit.attempt) || state.aborted.len() >= MAX_ABORTED {
             return Effect::reply(Verdict::Aborted);
         }
-        #[allow(unused_mut, reason = "a planted bug changes it")]
         let Commit { attempt, mut parts, replies } = commit;
         if planted!(CoordinatorForgets) {
             parts.pop();
@@ -220,17 +215,10 @@ mod tests {
     #[test]
     fn stored_format_is_stable() {
         let entity = EntityId::new("account", "1").unwrap();
+        let replies = vec![Bytes::from_static(b"r")];
+        let committed = Decided::Committed { attempt: 7, parts: vec![(entity, 3)], replies };
         golden::<Decided>(&[
-            (
-                &[Decided::Committed {
-                    attempt: 7,
-                    parts: vec![(entity, 3)],
-                    replies: vec![Bytes::from_static(b"r")],
-                }],
-                "committed",
-                1,
-                "0701076163636f756e74013103010172",
-            ),
+            (&[committed], "committed", 1, "0701076163636f756e74013103010172"),
             (&[Decided::Aborted { attempt: 7 }], "aborted", 1, "07"),
         ]);
     }

@@ -120,7 +120,7 @@ struct Inner {
     closed: AtomicBool,
     env: Env,
     stores: Arc<Stores>,
-    tracer: OnceLock<Box<dyn Tracer>>,
+    tracer: OnceLock<Arc<dyn Tracer>>,
 }
 
 impl Client {
@@ -155,31 +155,37 @@ impl Client {
 
     #[inline(never)]
     fn connect_with_boxed(parts: ClientComponents) -> Boxed<'static, Result<Self, ClusterError>> {
-        Boxed::new(Self::connect_with_inner(parts))
-    }
-
-    async fn connect_with_inner(parts: ClientComponents) -> Result<Self, ClusterError> {
-        let env = parts.env.clone();
-        let (connection, map) = ClientConnection::begin(parts).await?;
-        let shards = map.count();
-        let router =
-            Router::start(connection.transport(), map.clone(), ClientCommands::default(), &env);
-        let (closed, stores) = (AtomicBool::new(false), Arc::default());
-        let shapes = ClientShapes::new(router.clone(), map.initial());
-        // If this fails, the first command tries again.
-        let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
-        let inner =
-            Inner { connection, router, map, shapes, closed, env, stores, tracer: OnceLock::new() };
-        let client = Self { inner: Arc::new(inner), preferred: None };
-        tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
-        Ok(client)
+        Boxed::new(async move {
+            let env = parts.env.clone();
+            let (connection, map) = ClientConnection::begin(parts).await?;
+            let shards = map.count();
+            let router =
+                Router::start(connection.transport(), map.clone(), ClientCommands::default(), &env);
+            let (closed, stores) = (AtomicBool::new(false), Arc::default());
+            let shapes = ClientShapes::new(router.clone(), map.initial());
+            // If this fails, the first command tries again.
+            let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
+            let inner = Inner {
+                connection,
+                router,
+                map,
+                shapes,
+                closed,
+                env,
+                stores,
+                tracer: OnceLock::new(),
+            };
+            let client = Self { inner: Arc::new(inner), preferred: None };
+            tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
+            Ok(client)
+        })
     }
 
     /// Makes commands without a trace context take that of the sender's current span. Only the
     /// first call on a client and its clones has an effect.
     #[must_use]
     pub fn with_tracer(self, tracer: impl Tracer) -> Self {
-        self.inner.tracer.get_or_init(|| Box::new(tracer));
+        self.inner.tracer.get_or_init(|| Arc::new(tracer));
         self
     }
 
@@ -199,12 +205,7 @@ impl Client {
         key: &str,
     ) -> Result<ClientRef<E>, AskError> {
         let id = tenant.entity_id(E::KIND, key)?;
-        Ok(ClientRef {
-            inner: self.inner.clone(),
-            id,
-            kind: PhantomData,
-            preferred: self.preferred.clone(),
-        })
+        Ok(ClientRef { client: self.clone(), id, kind: PhantomData })
     }
 
     /// Returns the next page of keys of an entity kind, like [`Node::keys`](crate::Node::keys).
@@ -263,20 +264,14 @@ impl Client {
 
 /// A client's reference to one entity of a cluster. Cheap to clone.
 pub struct ClientRef<E: EventSourced> {
-    inner: Arc<Inner>,
+    client: Client,
     id: EntityId,
     kind: PhantomData<fn() -> E>,
-    preferred: Option<Arc<Inner>>,
 }
 
 impl<E: EventSourced> Clone for ClientRef<E> {
     fn clone(&self) -> Self {
-        Self {
-            inner: self.inner.clone(),
-            id: self.id.clone(),
-            kind: PhantomData,
-            preferred: self.preferred.clone(),
-        }
+        Self { client: self.client.clone(), id: self.id.clone(), kind: PhantomData }
     }
 }
 
@@ -312,7 +307,7 @@ impl<E: EventSourced> ClientRef<E> {
         E: Handle<C>,
     {
         check_known::<E, C>()?;
-        let unattended = self.inner.router.unattended()?;
+        let unattended = self.client.inner.router.unattended()?;
         let mut ask = self.ask(command);
         ask.options.reported = true;
         send_in_background::<C>(self.id.clone(), ask.into_future(), unattended);
@@ -345,7 +340,7 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
     /// [`Ask::with_generated_request_id`](crate::Ask::with_generated_request_id). The command takes
     /// effect once, however often it is retried within its timeout.
     pub fn with_generated_request_id(mut self) -> Self {
-        self.options.request_id = generate_request_id(&*self.entity.inner.env.entropy);
+        self.options.request_id = generate_request_id(&*self.entity.client.inner.env.entropy);
         self
     }
 
@@ -396,13 +391,11 @@ impl<E: Handle<C>, C: Command> IntoFuture for ClientAsk<E, C> {
         let Self { entity, command, timeout, mut options } = self;
         let deadline = deadline(timeout);
         options.deadline = Some(deadline);
-        if let Some(tracer) = entity.inner.tracer.get() {
-            options.metadata.join_current_trace(&**tracer);
-        }
+        options.metadata.join_current_trace(entity.client.inner.tracer.get());
         Box::pin(async move {
             check_known::<E, C>()?;
             let payload = command.encode().map_err(AskError::Codec)?;
-            let ClientRef { inner, id, .. } = entity;
+            let ClientRef { client: Client { inner, .. }, id, .. } = entity;
             let outgoing = Outgoing::of::<C>(&id, &payload, &options);
             let shape = Some((E::KIND, CommandLayout::of::<C>()));
             let tries = (options.request_id.is_some(), deadline);

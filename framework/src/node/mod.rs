@@ -410,8 +410,6 @@ impl Node {
     }
 
     fn close_all(&self, reject: bool) {
-        for kind in self.all.iter() {
-            kind.close_all(reject);
-        }
+        self.all.iter().for_each(|kind| kind.close_all(reject));
     }
 }

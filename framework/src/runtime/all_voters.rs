@@ -25,7 +25,7 @@ pub(crate) async fn wait(
     let shard = shared.map.of(entity);
     match timeout_at(until, shared.journal.on_all_voters(shard)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(AskError::OutcomeUnknown { shard, reason: error.to_string() }),
+        Ok(Err(error)) => Err(AskError::outcome_unknown(shard, error)),
         Err(_) => Err(AskError::Timeout { entity: entity.clone() }),
     }
 }

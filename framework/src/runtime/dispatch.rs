@@ -45,15 +45,13 @@ pub(crate) async fn dispatch(
     shared: &Arc<NodeContext>,
     to: &EntityId,
     call: &Call,
-    from: (Option<Origin>, Metadata),
-    (repeatable, deadline): (bool, Instant),
+    options: Options,
+    tries: (bool, Instant),
 ) -> Result<Bytes, AskError> {
-    if let Some(Origin::Delivery { from: sender, .. }) = &from.0 {
+    if let Some(Origin::Delivery { from: sender, .. }) = options.origin.as_deref() {
         check_delivery(sender, to, call)?;
     }
-    let (reply, _) =
-        EncodedCommand::new(shared, to, call, from, (repeatable, deadline)).run().await?;
-    Ok(reply)
+    Ok(EncodedCommand::new(shared, to, call, options, tries).run().await?.0)
 }
 
 /// Rejects a delivery that no handler can have made. An import can store one, and the user who may
@@ -64,24 +62,6 @@ fn check_delivery(from: &EntityId, to: &EntityId, call: &Call) -> Result<(), Ask
         return Err(AskError::DeliveryForbidden);
     }
     Ok(())
-}
-
-/// Sends a command that is safe to repeat, like [`dispatch`], with a caller's options.
-///
-/// # Errors
-///
-/// Fails like an ask.
-pub(crate) async fn repeat(
-    shared: &Arc<NodeContext>,
-    to: &EntityId,
-    call: &Call,
-    options: Options,
-    deadline: Instant,
-) -> Result<Bytes, AskError> {
-    let mut command =
-        EncodedCommand::new(shared, to, call, (None, Metadata::new()), (true, deadline));
-    command.options = Options { deadline: Some(deadline), ..options };
-    Ok(command.run().await?.0)
 }
 
 /// Sends one of the framework's own commands, like [`dispatch`], and decodes the reply.
@@ -96,7 +76,7 @@ pub(crate) async fn ask<C: Command>(
     tries: (bool, Instant),
 ) -> Result<C::Reply, AskError> {
     let call = Call::of(command).map_err(AskError::Codec)?;
-    let reply = dispatch(shared, to, &call, (None, Metadata::new()), tries).await?;
+    let reply = dispatch(shared, to, &call, Options::default(), tries).await?;
     decode_reply::<C>(&reply).map_err(AskError::Codec)
 }
 
@@ -114,8 +94,8 @@ pub(crate) async fn ask_tracking_attempts<C: Command>(
     tries: (bool, Instant),
 ) -> Result<(C::Reply, bool), AskError> {
     let call = Call::of(command).map_err(AskError::Codec)?;
-    let (reply, unknown) =
-        EncodedCommand::new(shared, to, &call, (None, metadata.clone()), tries).run().await?;
+    let options = Options { metadata: metadata.clone(), ..Options::default() };
+    let (reply, unknown) = EncodedCommand::new(shared, to, &call, options, tries).run().await?;
     Ok((decode_reply::<C>(&reply).map_err(AskError::Codec)?, unknown))
 }
 
@@ -124,11 +104,10 @@ impl<'a> EncodedCommand<'a> {
         shared: &'a Arc<NodeContext>,
         to: &'a EntityId,
         call: &'a Call,
-        (origin, metadata): (Option<Origin>, Metadata),
+        mut options: Options,
         (repeatable, deadline): (bool, Instant),
     ) -> Self {
-        let origin = origin.map(Box::new);
-        let options = Options { deadline: Some(deadline), origin, metadata, ..Options::default() };
+        options.deadline = Some(deadline);
         let shard = shared.map.of(to);
         let way = Route::new(shared.router.clone(), shard, repeatable, deadline);
         Self { shared, to, call, options, deadline, way }
@@ -136,32 +115,29 @@ impl<'a> EncodedCommand<'a> {
 
     /// Returns the reply, and whether an earlier attempt may have taken effect.
     #[inline(never)]
-    fn run(self) -> Boxed<'a, Result<(Bytes, bool), AskError>> {
-        Boxed::new(self.run_inner())
-    }
-
-    async fn run_inner(mut self) -> Result<(Bytes, bool), AskError> {
-        loop {
-            match self.attempt().await {
-                Ok(reply) => return Ok((reply, self.way.unknown())),
-                Err(error) => self.way.failed(error, || self.shared.closed_error()).await?,
+    fn run(mut self) -> Boxed<'a, Result<(Bytes, bool), AskError>> {
+        Boxed::new(async move {
+            loop {
+                match self.attempt().await {
+                    Ok(reply) => return Ok((reply, self.way.unknown())),
+                    Err(error) => self.way.failed(error, || self.shared.closed_error()).await?,
+                }
             }
-        }
+        })
     }
 
     async fn attempt(&mut self) -> Result<Bytes, AskError> {
         self.way.set_shard(self.shared.map.of(self.to));
-        let Some(shard) = self.shared.shard(self.way.shard()) else {
-            return Err(AskError::ShuttingDown);
-        };
+        let shard = self.shared.shard(self.way.shard()).ok_or(AskError::ShuttingDown)?;
         if self.shared.router.is_none() || shard.hold.check().is_ok() {
             return self.here().await;
         }
+        let Call { command, version, payload } = self.call;
         let outgoing = Outgoing {
             entity: self.to,
-            command: &self.call.command,
-            version: self.call.version,
-            payload: &self.call.payload,
+            command,
+            version: *version,
+            payload,
             options: &self.options,
         };
         let (_, reply) = self.way.try_remote(&outgoing, shard.hold.known_leader()).await?;
@@ -170,20 +146,24 @@ impl<'a> EncodedCommand<'a> {
 
     async fn here(&mut self) -> Result<Bytes, AskError> {
         self.way.try_local();
-        let (sender, receiver) = oneshot::channel();
-        let reply = RemoteReply::new(self.to.clone(), move |reply_result| {
-            // A caller that stopped waiting will retry.
-            let _ = sender.send(reply_result);
-        });
+        let (reply, receiver) = RemoteReply::channel(self.to.clone());
         let Call { command, version, payload } = self.call.clone();
         let (entity, options) = (self.to.clone(), self.options.clone());
         let host = self.shared.host.get().ok_or(AskError::ShuttingDown)?;
         host.inbound(InboundCommand { entity, command, version, payload, options, reply });
-        match timeout_at(self.deadline, receiver).await {
-            Ok(reply_result) => {
-                reply_result.unwrap_or(Err(AskError::Lost { entity: self.to.clone() }))
-            }
-            Err(_) => Err(AskError::Timeout { entity: self.to.clone() }),
-        }
+        await_reply(receiver, self.to, self.deadline).await
+    }
+}
+
+/// Waits for the reply of an entity on this node.
+pub(super) async fn await_reply<R>(
+    reply: oneshot::Receiver<Result<R, AskError>>,
+    entity: &EntityId,
+    deadline: Instant,
+) -> Result<R, AskError> {
+    match timeout_at(deadline, reply).await {
+        Ok(Ok(reply)) => reply,
+        Ok(Err(_)) => Err(AskError::Lost { entity: entity.clone() }),
+        Err(_) => Err(AskError::Timeout { entity: entity.clone() }),
     }
 }

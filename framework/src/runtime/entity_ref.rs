@@ -26,9 +26,10 @@ use crate::{
     },
     runtime::{
         all_voters,
+        dispatch::{self, await_reply},
         history::{RecordedEvent, Records, read, read_with_metadata, records},
         mailbox::{EntityRegistry, Mailbox},
-        remote_inspect,
+        remote_inspect::{self, Outstanding},
         replica_cache::ReplicaRead,
     },
     sharding::router::{Outgoing, Route, Router, Unattended},
@@ -296,7 +297,7 @@ impl<E: EventSourced> EntityRef<E> {
     /// Fails like [`ask`](Self::ask).
     pub async fn pending_work(&self) -> Result<PendingWork, AskError> {
         let until = deadline(self.kind.settings().ask_timeout);
-        remote_inspect::follow_ups(&self.kind.shared, &self.id, until).await
+        dispatch::ask(&self.kind.shared, &self.id, &Outstanding {}, (true, until)).await
     }
 
     /// The former name of [`pending_work`](Self::pending_work).
@@ -344,9 +345,9 @@ impl<E: EventSourced> EntityRef<E> {
 
 /// Adds the caller's trace context to a command for one of the application's entities.
 fn join_current_trace(registry: &EntityRegistry, kind: &str, options: &mut Options) {
-    if let Some(tracer) = registry.shared.tracer.get().filter(|_| !is_reserved(kind)) {
-        options.metadata.join_current_trace(&**tracer);
-    }
+    options
+        .metadata
+        .join_current_trace(registry.shared.tracer.get().filter(|_| !is_reserved(kind)));
 }
 
 /// Generates a random, unique request id.
@@ -448,6 +449,12 @@ impl<E: Handle<C>, C: Command> Ask<E, C> {
         if self.options.ack == Ack::Leader { self.ack(Ack::Quorum) } else { self }
     }
 
+    /// Sets a request id that the framework has composed, unless it is invalid.
+    pub(crate) fn try_request_id(mut self, id: &str) -> Self {
+        self.options.request_id = RequestId::new(id).ok();
+        self
+    }
+
     /// Reads from this node's own replica of the shard, regardless of which node owns it.
     ///
     /// The reply may be stale, and comes with the revision that it reflects. Nothing is sent to
@@ -533,19 +540,15 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
             admitted.and_then(|()| kind.shared.check_open())?;
             let shard = kind.shared.map.of(&id);
             if !kind.shared.journal.has_replica(shard) {
-                let reason = "this node has no replica of the shard".to_owned();
-                return Err(AskError::Unavailable { shard, reason });
+                return Err(AskError::unavailable(shard, "this node has no replica of the shard"));
             }
             let (reply, receiver) = oneshot::channel();
             let mailbox = Mailbox::new(&id, &kind);
             let read_done = mailbox.inspect(asked::<E, C>(command, options, reply));
-            match timeout_at(deadline, read_done).await {
-                Ok(revision) => {
-                    let reply = await_reply(receiver, &id, deadline).await?;
-                    Ok(Stale { reply, revision })
-                }
-                Err(_) => Err(AskError::Timeout { entity: id }),
-            }
+            let Ok(revision) = timeout_at(deadline, read_done).await else {
+                return Err(AskError::Timeout { entity: id });
+            };
+            Ok(Stale { reply: await_reply(receiver, &id, deadline).await?, revision })
         })
     }
 }
@@ -578,18 +581,6 @@ fn offer<E: Handle<C>, C: Command>(
     let (reply, reply_result) = oneshot::channel();
     kind.offer(id, asked::<E, C>(command, options, reply))?;
     Ok(reply_result)
-}
-
-async fn await_reply<R>(
-    reply: oneshot::Receiver<Result<R, AskError>>,
-    entity: &EntityId,
-    deadline: Instant,
-) -> Result<R, AskError> {
-    match timeout_at(deadline, reply).await {
-        Ok(Ok(reply)) => reply,
-        Ok(Err(_)) => Err(AskError::Lost { entity: entity.clone() }),
-        Err(_) => Err(AskError::Timeout { entity: entity.clone() }),
-    }
 }
 
 /// A command that is being routed to its shard's leader in a cluster.

@@ -88,8 +88,9 @@ impl Host for CommandDispatcher {
             }
             Some(kind) => kind.clone().inbound(all_voters::hold_reply(&shared, inbound)),
             None => {
-                let (kind, command) = (inbound.entity.kind().to_owned(), inbound.command);
-                inbound.reply.send(Err(AskError::UnknownCommand { kind, command }));
+                inbound
+                    .reply
+                    .send(Err(AskError::unknown_command(inbound.entity.kind(), &inbound.command)));
             }
         }
     }
@@ -113,7 +114,7 @@ fn check_address(shared: &NodeContext, inbound: InboundCommand) -> Option<Inboun
     let reply = RemoteReply::new(inbound.entity.clone(), move |result| {
         let reason = || "it was split during the request".to_owned();
         sender.send(match map.was_split(shard, &known) {
-            true => Err(AskError::OutcomeUnknown { shard, reason: reason() }),
+            true => Err(AskError::outcome_unknown(shard, reason())),
             false => result,
         });
     });

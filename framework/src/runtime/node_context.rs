@@ -184,7 +184,7 @@ pub(crate) trait WakeupScheduler: Send + Sync {
 
     /// Records another crash of the entity on a work item. Returns the number of such crashes on
     /// this node.
-    fn crashed(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32;
+    fn crashed(&self, entity: &EntityId, shard: ShardId, work: (u8, u64));
 
     /// Returns how often the entity crashed on a work item.
     fn crashes(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32;
@@ -453,10 +453,7 @@ impl NodeContext {
 
     /// Checks that the node accepts commands.
     pub(crate) fn check_open(&self) -> Result<(), AskError> {
-        match self.closed_error() {
-            None => Ok(()),
-            Some(error) => Err(error),
-        }
+        self.closed_error().map_or(Ok(()), Err)
     }
 
     /// Checks that every member supports a cluster level.
@@ -607,19 +604,19 @@ impl NodeContext {
 
     /// Waits until reads on this node see everything committed to a shard that it owns.
     pub(crate) async fn confirm(&self, shard: ShardId) -> Result<(), AskError> {
-        let Some(Shard { hold, .. }) = self.shard(shard) else {
-            return Err(AskError::ShuttingDown);
-        };
-        let Ok(ownership_epoch) = tokio::time::timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await
-        else {
-            return Err(not_claimed(shard));
-        };
-        let OwnershipEpoch { epoch, permanent: for_ever } = ownership_epoch?;
-        if for_ever {
+        let hold = &self.shard(shard).ok_or(AskError::ShuttingDown)?.hold;
+        let settled = tokio::time::timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await;
+        let OwnershipEpoch { epoch, permanent } = settled.map_err(|_| not_claimed(shard))??;
+        if permanent {
             return Ok(());
         }
-        let confirmed = self.journal.confirm(shard, epoch).await;
-        confirmed.inspect_err(|error| self.on_journal_error(error)).map_err(AskError::journal)
+        self.journal.confirm(shard, epoch).await.map_err(|error| self.journal_error(error))
+    }
+
+    /// Reacts to a failure of the journal, and returns the error for the caller.
+    pub(crate) fn journal_error(&self, error: JournalError) -> AskError {
+        self.on_journal_error(&error);
+        AskError::journal(error)
     }
 
     /// Reacts to a journal error that means a permanent stop or a newer owner.

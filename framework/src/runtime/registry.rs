@@ -10,12 +10,10 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Member, ShardId};
 use futures_util::future::BoxFuture;
 
-use tokio::sync::oneshot;
-
 use crate::{
     codec::command::Command,
     entity::{
-        command_set::{RawCommand, door},
+        command_set::{CommandDecoder, RawCommand, door},
         envelope::RemoteReply,
         erased_effect::{BoxEnvelope, Completion, Options, Step},
         error::{AskError, is_unreadable},
@@ -83,6 +81,12 @@ impl EntityRegistry {
         self.active.load(Relaxed)
     }
 
+    /// Returns the decoder of a command, or an error if the kind does not accept it.
+    pub(crate) fn decoder(&self, command: &str) -> Result<CommandDecoder, AskError> {
+        door(&*self.rules.entity, command)
+            .ok_or_else(|| AskError::unknown_command(self.name(), command))
+    }
+
     /// Records that an incarnation is ready, which makes it eligible for eviction.
     pub(crate) fn activated(&self, mailbox: &Arc<Mailbox>, now: u64) {
         mailbox.usage.touch(now);
@@ -146,10 +150,7 @@ fn read_step(
             let Decide { tx, number, commit } = decide;
             Ok(RawStep::Decide { tx, number, commit })
         }
-        _ => Err(AskError::UnknownCommand {
-            kind: entity.kind().to_owned(),
-            command: command.to_owned(),
-        }),
+        _ => Err(AskError::unknown_command(entity.kind(), command)),
     }
 }
 
@@ -161,14 +162,9 @@ fn read_part(
     options: &Options,
 ) -> Result<BoxEnvelope, AskError> {
     let Part { entity, command, version, payload } = part;
-    let Some(door) = door(&*kind.rules.entity, &command) else {
-        return Err(AskError::UnknownCommand { kind: kind.name().to_owned(), command });
-    };
-    let (tell, mut decode_result) = oneshot::channel();
-    let reply = RemoteReply::new(entity.clone(), move |reply_result| {
-        // Read below if the command fails to decode, and otherwise unused.
-        let _ = tell.send(reply_result);
-    });
+    let door = kind.decoder(&command)?;
+    // Read below if the command fails to decode, and otherwise unused.
+    let (reply, mut decode_result) = RemoteReply::channel(entity.clone());
     door(RawCommand { version, payload, options: options.clone(), reply }).ok_or_else(|| {
         let decode_result = decode_result.try_recv().ok().and_then(Result::err);
         decode_result.unwrap_or(AskError::Lost { entity })
@@ -184,18 +180,15 @@ fn recall_if_undecodable(
     reply: RemoteReply,
 ) -> RemoteReply {
     let (kind, id) = (kind.clone(), entity.clone());
-    RemoteReply::new(
-        entity.clone(),
-        move |reply_result: Result<Bytes, AskError>| match reply_result {
-            Err(error) if is_unreadable(&error) => {
-                spawn(Box::pin(async move {
-                    let before = previous_reply(&kind, &id, origin).await;
-                    reply.send(before.and_then(|reply| reply.ok_or(error)));
-                }));
-            }
-            reply_result => reply.send(reply_result),
-        },
-    )
+    RemoteReply::new(entity.clone(), move |reply_result| match reply_result {
+        Err(error) if is_unreadable(&error) => {
+            spawn(Box::pin(async move {
+                let before = previous_reply(&kind, &id, origin).await;
+                reply.send(before.and_then(|reply| reply.ok_or(error)));
+            }));
+        }
+        reply_result => reply.send(reply_result),
+    })
 }
 
 /// Returns the reply to a delivery that was already executed, or `None` if it was not.
@@ -234,8 +227,7 @@ impl DynRegistry for EntityRegistry {
             None => reply,
         };
         let Some(door) = door(&*self.rules.entity, &command) else {
-            let kind = self.name().to_owned();
-            return reply.send(Err(AskError::UnknownCommand { kind, command }));
+            return reply.send(Err(AskError::unknown_command(self.name(), &command)));
         };
         let Some(envelope) = door(RawCommand { version, payload, options, reply }) else { return };
         self.offer(&entity, envelope).unwrap_or_else(RejectedCommand::reply);

@@ -58,13 +58,13 @@ struct HistoryRecord {
 /// Requests the entity's pending work.
 #[derive(Command)]
 #[command(reply = PendingWork, name = "duractor.follow-ups")]
-struct Outstanding {}
+pub(super) struct Outstanding {}
 
 /// Requests the source of the [backlog](crate::entity::backlog) to which deliveries to the entity
 /// add. A release that does not know this command rejects it without effect.
 #[derive(Command)]
 #[command(reply = Option<EntityId>, name = "duractor.backlog")]
-struct Backlog {}
+pub(super) struct Backlog {}
 
 /// Clears the entity's quarantine. Replies `false` if it was not quarantined.
 #[derive(Command)]
@@ -111,24 +111,6 @@ async fn batch(
     }
     let lines = dispatch::ask(shared, entity, &History { from }, (true, until)).await?;
     Ok(lines.into_iter().map(|line| line.record(entity)).collect())
-}
-
-/// Fetches an entity's pending work from the node that runs it.
-pub(crate) async fn follow_ups(
-    shared: &Arc<NodeContext>,
-    entity: &EntityId,
-    until: Instant,
-) -> Result<PendingWork, AskError> {
-    dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await
-}
-
-/// Fetches the source of an entity's backlog from the node that runs it.
-pub(crate) async fn backlog(
-    shared: &Arc<NodeContext>,
-    entity: &EntityId,
-    until: Instant,
-) -> Result<Option<EntityId>, AskError> {
-    dispatch::ask(shared, entity, &Backlog {}, (true, until)).await
 }
 
 /// Clears an entity's quarantine on the node that runs it. Returns `false` if it was not

@@ -38,6 +38,7 @@ pub(crate) trait ReplicaRead {
 }
 
 /// The cached replica states of one kind.
+#[derive(Default)]
 pub(crate) struct ReplicaCache {
     entries: Mutex<BTreeMap<EntityId, Entry>>,
 }
@@ -48,10 +49,6 @@ struct Entry {
 }
 
 impl ReplicaCache {
-    pub(crate) fn new() -> Self {
-        Self { entries: Mutex::default() }
-    }
-
     /// Returns an entity's replica state, creating it if needed. `now` is in milliseconds.
     pub(crate) fn get(&self, id: &EntityId, now: u64) -> ReplicaState {
         let mut entries = lock(&self.entries);

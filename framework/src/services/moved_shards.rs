@@ -65,10 +65,8 @@ fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
             let mut has_failed = false;
             // Every member follows shard 0.
             for shard in (1..groups.shards()).map(ShardId) {
-                if shared
-                    .check_open()
-                    .and_then(|()| shared.check_supported::<MovedShardService>())
-                    .is_err()
+                if shared.check_open().is_err()
+                    || shared.check_supported::<MovedShardService>().is_err()
                 {
                     break;
                 }

@@ -65,7 +65,8 @@ const KIND: &str = "singleton";
 /// Never stored.
 const WORKER: &str = "worker";
 
-type Run = dyn Fn(Singleton) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync;
+pub(crate) type Run<A = Singleton> =
+    dyn Fn(A) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync;
 
 #[derive(Default)]
 pub(crate) struct SingletonService {
@@ -139,26 +140,12 @@ enum Place {
 }
 
 impl SingletonSpec {
-    pub(crate) fn new<F>(
-        name: &str,
-        run: impl Fn(Singleton) -> F + Send + Sync + 'static,
-    ) -> Result<Self, NodeError>
-    where
-        F: Future<Output = Result<(), BoxError>> + Send + 'static,
-    {
-        Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Named, run: erased(run) })
+    pub(crate) fn new(name: &str, run: Arc<Run>) -> Result<Self, NodeError> {
+        Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Named, run })
     }
 
     /// Creates `count` workers.
-    pub(crate) fn workers<F>(
-        name: &str,
-        count: usize,
-        run: impl Fn(Singleton) -> F + Send + Sync + 'static,
-    ) -> Vec<Result<Self, NodeError>>
-    where
-        F: Future<Output = Result<(), BoxError>> + Send + 'static,
-    {
-        let run = erased(run);
+    pub(crate) fn workers(name: &str, count: usize, run: Arc<Run>) -> Vec<Result<Self, NodeError>> {
         let worker = |index| {
             let place = Place::Worker { of: name.to_owned(), index };
             let id = EntityId::new(KIND, &format!("{name}-{index}"))?;
@@ -168,26 +155,13 @@ impl SingletonSpec {
     }
 
     /// Creates one worker per shard.
-    pub(crate) fn each<F>(
-        name: &str,
-        run: impl Fn(Singleton) -> F + Send + Sync + 'static,
-    ) -> Result<Self, NodeError>
-    where
-        F: Future<Output = Result<(), BoxError>> + Send + 'static,
-    {
-        Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Each, run: erased(run) })
+    pub(crate) fn each(name: &str, run: Arc<Run>) -> Result<Self, NodeError> {
+        Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Each, run })
     }
 
     /// Creates the singleton of a schedule, in the shard of its record and named after its key.
-    pub(crate) fn scheduled<F>(
-        id: EntityId,
-        expression: String,
-        run: impl Fn(Singleton) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output = Result<(), BoxError>> + Send + 'static,
-    {
-        Self { id, place: Place::Schedule(expression), run: erased(run) }
+    pub(crate) fn scheduled(id: EntityId, expression: String, run: Arc<Run>) -> Self {
+        Self { id, place: Place::Schedule(expression), run }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -205,11 +179,11 @@ impl SingletonSpec {
     }
 }
 
-fn erased<F>(run: impl Fn(Singleton) -> F + Send + Sync + 'static) -> Arc<Run>
+pub(crate) fn erased<A, F>(run: impl Fn(A) -> F + Send + Sync + 'static) -> Arc<Run<A>>
 where
     F: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
-    Arc::new(move |singleton| run(singleton).boxed())
+    Arc::new(move |argument| run(argument).boxed())
 }
 
 /// Returns a worker's shard. Workers are assigned round-robin in an order derived from the name, so

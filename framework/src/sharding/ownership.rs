@@ -45,6 +45,7 @@ use crate::{
 };
 
 /// This node's ownership state for one shard.
+#[derive(Default)]
 pub(crate) struct ShardOwnership {
     shard: ShardId,
     /// The epoch in [`OwnershipState::Held`], and 0 in all other states. Atomic, so that commands
@@ -66,6 +67,7 @@ pub(crate) struct ShardOwnership {
     empty: Notify,
 }
 
+#[derive(Default)]
 struct Inner {
     state: OwnershipState,
     /// When this node last became the owner.
@@ -89,6 +91,12 @@ enum OwnershipState {
     Leaving {
         to: Member,
     },
+}
+
+impl Default for OwnershipState {
+    fn default() -> Self {
+        Self::Other { leader: None }
+    }
 }
 
 /// The ownership epoch under which an incarnation runs.
@@ -128,19 +136,7 @@ pub(crate) struct JoinedRound {
 impl ShardOwnership {
     /// Creates the state for a shard whose owner is not yet known.
     pub(crate) fn new(shard: ShardId) -> Self {
-        let state = OwnershipState::Other { leader: None };
-        let inner = Inner { state, since: None, reads: ConfirmationRounds::default() };
-        Self {
-            shard,
-            epoch: AtomicU64::new(0),
-            exclusive: AtomicU64::new(0),
-            overdue: AtomicU64::new(0),
-            suspended_at_claim: AtomicU64::new(0),
-            inner: Mutex::new(inner),
-            activities: AtomicUsize::new(0),
-            changed: Notify::new(),
-            empty: Notify::new(),
-        }
+        Self { shard, ..Self::default() }
     }
 
     pub(crate) fn shard(&self) -> ShardId {
@@ -180,25 +176,14 @@ impl ShardOwnership {
         if self.epoch().is_some() {
             return Ok(());
         }
-        let state = lock(&self.inner).state;
-        match state {
-            OwnershipState::Other { leader } => {
-                Err(AskError::NotOwner { shard: self.shard, leader })
-            }
-            OwnershipState::Claiming { .. }
-            | OwnershipState::Held { .. }
-            | OwnershipState::Leaving { .. } => Ok(()),
-        }
+        let OwnershipState::Other { leader } = lock(&self.inner).state else { return Ok(()) };
+        Err(AskError::NotOwner { shard: self.shard, leader })
     }
 
     /// Returns the shard's leader according to the local replica, if it is another node.
     pub(crate) fn known_leader(&self) -> Option<Member> {
-        match lock(&self.inner).state {
-            OwnershipState::Other { leader } => leader,
-            OwnershipState::Claiming { .. }
-            | OwnershipState::Held { .. }
-            | OwnershipState::Leaving { .. } => None,
-        }
+        let OwnershipState::Other { leader } = lock(&self.inner).state else { return None };
+        leader
     }
 
     /// Returns the error for a request that fails because this node is not the owner, or is the

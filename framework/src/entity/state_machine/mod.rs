@@ -44,7 +44,7 @@ use crate::{
         backlog::Backlogs,
         context::Context,
         erased::{BoxEntity, BoxState, Events},
-        erased_effect::{BoxEnvelope, ErasedEffect, PostCommit, TimerChange, panic_text},
+        erased_effect::{BoxEnvelope, Envelope, ErasedEffect, PostCommit, TimerChange, panic_text},
         error::AskError,
         metadata::Metadata,
         multi_site::stamp::Replica,
@@ -139,6 +139,12 @@ pub(crate) struct PendingBatch {
     pub(crate) early: bool,
 }
 
+impl PendingBatch {
+    fn new(expected: Seq, last: Seq, timestamp: Timestamp, events: Vec<NewEvent>) -> Self {
+        Self { expected, last, timestamp, request: None, events, due: None, early: false }
+    }
+}
+
 /// The result of handling a command.
 pub(crate) enum Decision {
     /// The reply is in the pipeline.
@@ -199,13 +205,9 @@ impl StateMachine {
         seq: Seq,
     ) -> Result<(), CodecError> {
         let (at, origin) = ((&*rules.entity, seq), self.observe(rules, event));
-        self.snapshot_deferred |= self.state.replay(
-            &event.name,
-            event.schema_version,
-            &event.payload,
-            at,
-            origin.as_ref(),
-        )?;
+        let NewEvent { name, schema_version, payload, .. } = event;
+        self.snapshot_deferred |=
+            self.state.replay(name, *schema_version, payload, at, origin.as_ref())?;
         self.context.revision = seq;
         Ok(())
     }
@@ -337,7 +339,7 @@ impl StateMachine {
         &mut self,
         rules: &Rules,
         now: Timestamp,
-        envelope: &mut dyn crate::entity::erased_effect::Envelope,
+        envelope: &mut dyn Envelope,
     ) -> bool {
         self.context.now = now;
         (self.context.request_id, self.context.origin) = (None, None);
@@ -376,19 +378,13 @@ impl StateMachine {
             return (self.step(rules, now, envelope), unstashed);
         }
         if let Some(what) = self.reply_without_handler(rules, now, &mut envelope) {
-            self.hold(what, Some(envelope), ErasedEffect::default(), None);
-            return (Decision::Held, unstashed);
+            return (self.reply(what, envelope), unstashed);
         }
         let lease_read = envelope.options().lease_read && !self.lacks_lease;
         let decided = catch_unwind(AssertUnwindSafe(|| self.decide(rules, now, envelope.as_mut())));
         let decision = match decided {
             Err(panic) => Decision::Crashed(envelope, panic_text(panic.as_ref())),
-            Ok(Err(Halt::Crash(reason))) => Decision::Crashed(envelope, reason),
-            Ok(Err(Halt::Refuse(error))) => {
-                envelope.reject(error);
-                self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
-                Decision::Held
-            }
+            Ok(Err(halt)) => self.halt(envelope, halt),
             Ok(Ok(Outcome { draft, effect, snapshot })) => {
                 if effect.unstash {
                     unstashed = self.take_stash();
@@ -441,10 +437,7 @@ impl StateMachine {
 
     /// Rejects a command whose expected revision differs from the current one. Returns whether it
     /// was rejected.
-    fn reject_revision_mismatch(
-        &self,
-        envelope: &mut dyn crate::entity::erased_effect::Envelope,
-    ) -> bool {
+    fn reject_revision_mismatch(&self, envelope: &mut dyn Envelope) -> bool {
         let actual = self.seq();
         let wanted = envelope.options().expected_revision.filter(|wanted| *wanted != actual);
         let Some(expected) = wanted else { return false };
@@ -458,7 +451,7 @@ impl StateMachine {
         &mut self,
         rules: &Rules,
         now: Timestamp,
-        envelope: &mut dyn crate::entity::erased_effect::Envelope,
+        envelope: &mut dyn Envelope,
     ) -> Result<Outcome, Halt> {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
@@ -492,7 +485,7 @@ impl StateMachine {
         if effect.events.is_empty() && kept.is_empty() && origin.is_none() && !deletes {
             envelope.settle(&*self.state);
             if !effect.stash && !effect.changes_nothing() {
-                envelope.prepare_reply().map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
+                envelope.prepare_reply().map_err(codec)?;
             }
             if !effect.stash && !effect.after.is_empty() {
                 self.remember_unwritten(rules, now, envelope)?;
@@ -504,10 +497,8 @@ impl StateMachine {
             self.check_window(rules, now, &self.window)?;
         }
         // The reply is not known yet and is added later.
-        let done = origin
-            .as_ref()
-            .map(|origin| self.encode_system_event(rules, origin.completion_event(None)));
-        let mut done = done.transpose()?;
+        let done = origin.as_ref().map(|origin| origin.completion_event(None));
+        let mut done = done.map(|event| self.encode_system_event(rules, event)).transpose()?;
         let mut events = mem::take(&mut effect.events);
         let system_events = kept.len() + usize::from(done.is_some()) + usize::from(is_marked);
         let (mut encoded, mut bytes) = self.encode(rules, &mut events, system_events)?;
@@ -567,7 +558,7 @@ impl StateMachine {
         let mut encoded = Vec::with_capacity(count);
         let mut total = 0;
         while let Some(stored) = events.store(encoded.len()) {
-            let (schema, payload, event) = stored.map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
+            let (schema, payload, event) = stored.map_err(codec)?;
             let bytes = payload.len();
             total += bytes;
             let too_large = |what, bytes, limit| {
@@ -630,7 +621,7 @@ impl StateMachine {
         &mut self,
         rules: &Rules,
         now: Timestamp,
-        envelope: &dyn crate::entity::erased_effect::Envelope,
+        envelope: &dyn Envelope,
         events: &[NewEvent],
     ) -> Result<Option<Request>, Halt> {
         let Some(id) = envelope.options().request_id.clone() else { return Ok(None) };
@@ -649,11 +640,11 @@ impl StateMachine {
         &mut self,
         rules: &Rules,
         now: Timestamp,
-        envelope: &dyn crate::entity::erased_effect::Envelope,
+        envelope: &dyn Envelope,
     ) -> Result<(), Halt> {
         let Some(id) = envelope.options().request_id.clone() else { return Ok(()) };
         self.check_window(rules, now, &self.unwritten)?;
-        let reply = envelope.encode_reply().map_err(|e| Halt::Refuse(AskError::Codec(e)))?;
+        let reply = envelope.encode_reply().map_err(codec)?;
         let replied = CompletedRequest { id, seq: self.seq(), at: now, reply };
         self.unwritten.insert(replied, &rules.settings);
         Ok(())
@@ -696,15 +687,15 @@ impl StateMachine {
         snapshot: Option<Bytes>,
     ) {
         let ErasedEffect { after, passivate, .. } = effect;
-        self.pipeline.push(PendingReply {
-            until: self.seq(),
-            what,
-            envelope,
-            after,
-            passivate,
-            snapshot,
-            span: None,
-        });
+        let until = self.seq();
+        let reply = PendingReply { until, what, envelope, after, passivate, snapshot, span: None };
+        self.pipeline.push(reply);
+    }
+
+    /// Holds a reply that has no effect.
+    fn reply(&mut self, what: ReplyKind, envelope: BoxEnvelope) -> Decision {
+        self.hold(what, Some(envelope), ErasedEffect::default(), None);
+        Decision::Held
     }
 }
 
@@ -726,6 +717,10 @@ fn into_crash(halt: Halt) -> Halt {
         Halt::Refuse(error) => crash(error),
         crashed @ Halt::Crash(_) => crashed,
     }
+}
+
+fn codec(error: CodecError) -> Halt {
+    Halt::Refuse(AskError::Codec(error))
 }
 
 fn reject(error: JournalError) -> Halt {

@@ -5,7 +5,7 @@
 
 use duractor_journal::{NewEvent, Timestamp};
 
-use super::{Halt, Outcome, PendingBatch, Rules, StateMachine, crash};
+use super::{Halt, Outcome, PendingBatch, Rules, StateMachine, codec, crash};
 use crate::{
     codec::event::Event,
     entity::{
@@ -82,28 +82,18 @@ impl StateMachine {
             event.payload = renumber(&event.payload, last).unwrap_or(event.payload);
         }
         let bytes = self.check_capacity(rules, [&event])?;
-        let unreadable = |error| Halt::Refuse(AskError::Codec(error));
         let NewEvent { name, schema_version, payload, .. } = &event;
         if deletes {
-            let events = Reserved::decode(name, *schema_version, payload).map_err(unreadable)?;
+            let events = Reserved::decode(name, *schema_version, payload).map_err(codec)?;
             self.replay_reserved((events, &event), last, now, rules);
         } else {
-            rules.entity.decode_event(name, *schema_version, payload).map_err(unreadable)?;
+            rules.entity.decode_event(name, *schema_version, payload).map_err(codec)?;
             self.replay(rules, &event, last).map_err(crash)?;
         }
         let effect = self.transaction_effect(deletes);
         let is_due = self.takes_snapshot(false, &rules.settings);
         let snapshot = if is_due { self.snapshot(rules) } else { None };
-        let (events, timestamp) = (vec![event], now);
-        let draft = PendingBatch {
-            expected,
-            last,
-            timestamp,
-            request: None,
-            events,
-            due: None,
-            early: false,
-        };
+        let draft = PendingBatch::new(expected, last, now, vec![event]);
         Ok(Outcome { draft: Some((draft, bytes)), effect, snapshot })
     }
 }

@@ -53,6 +53,7 @@ pub(crate) struct Released {
 }
 
 /// All commands that have been handled but not yet replied to.
+#[derive(Default)]
 pub(crate) struct Pipeline {
     entries: VecDeque<PendingReply>,
     batches: usize,
@@ -71,16 +72,7 @@ pub(crate) struct Pipeline {
 
 impl Pipeline {
     pub(crate) fn new() -> Self {
-        Self {
-            entries: VecDeque::new(),
-            batches: 0,
-            bytes: 0,
-            failed: None,
-            popped: 0,
-            confirmed: u64::MAX,
-            asked: VecDeque::new(),
-            confirmation_needed: false,
-        }
+        Self { confirmed: u64::MAX, ..Self::default() }
     }
 
     /// Returns whether no replies are waiting.
@@ -266,7 +258,7 @@ fn aborted(first: &JournalError, what: &ReplyKind) -> AskError {
                 return AskError::NotOwner { shard: *shard, leader: None };
             }
             JournalError::OutcomeUnknown { shard, .. } => {
-                return AskError::Unavailable { shard: *shard, reason: first.to_string() };
+                return AskError::unavailable(*shard, first);
             }
             _ => {}
         }

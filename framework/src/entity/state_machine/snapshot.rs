@@ -16,6 +16,12 @@ impl StateMachine {
         &*self.state
     }
 
+    /// Returns an image of only the state, without requests or system state.
+    pub(crate) fn bare_image(&self, rules: &Rules) -> Result<Bytes, String> {
+        let generation = rules.generations.get(&rules.settings.state_version).copied();
+        image::encode(generation, &self.state.encode()?, &Default::default(), &Default::default())
+    }
+
     /// Takes a snapshot, or logs why that is impossible.
     pub(super) fn snapshot(&mut self, rules: &Rules) -> Option<Bytes> {
         let state = self.store_state(rules)?;

@@ -39,11 +39,11 @@ impl Event for Added {
 }
 
 macro_rules! command {
-    ($name:ident, $reply:ty, $version:literal) => {
+    ($name:ident) => {
         impl Command for $name {
-            type Reply = $reply;
+            type Reply = u64;
             const NAME: &'static str = stringify!($name);
-            const VERSION: u16 = $version;
+            const VERSION: u16 = 1;
 
             fn encode(&self) -> Result<Bytes, CodecError> {
                 Ok(Bytes::new())
@@ -60,9 +60,9 @@ macro_rules! command {
 pub(crate) struct Add(pub(crate) u8);
 pub(crate) struct AddAndLeave(pub(crate) u8);
 pub(crate) struct Get;
-command!(Add, u64, 1);
-command!(AddAndLeave, u64, 1);
-command!(Get, u64, 1);
+command!(Add);
+command!(AddAndLeave);
+command!(Get);
 
 impl EventSourced for Sum {
     const KIND: &'static str = "sum";
@@ -110,12 +110,7 @@ type ReplyReceiver = oneshot::Receiver<Result<u64, AskError>>;
 impl Harness {
     fn new() -> Self {
         let id = EntityId::new("sum", "one").unwrap();
-        let core = StateMachine::new(
-            id,
-            erase_state::<Sum>(0),
-            Seq::ZERO,
-            (DedupWindow::default(), SystemState::default()),
-        );
+        let core = StateMachine::new(id, erase_state::<Sum>(0), Seq::ZERO, Default::default());
         Self { core, rules: Rules::new(erase(Arc::new(Sum)), Limits::default()) }
     }
 
@@ -168,6 +163,15 @@ fn decode_image(
 ) -> Result<(u64, DedupWindow, SystemState), String> {
     let (state, window, meta) = image::decode(&*erase(Arc::new(Sum)), settings, version, bytes)?;
     Ok((*state.typed::<Sum>(), window, meta))
+}
+
+fn with_request_id() -> Options {
+    Options { request_id: Some(RequestId::new("r").unwrap()), ..Options::default() }
+}
+
+fn completed(reply: &'static [u8]) -> CompletedRequest {
+    let id = RequestId::new("r").unwrap();
+    CompletedRequest { id, seq: Seq(5), at: Timestamp(7), reply: reply.into() }
 }
 
 fn full() -> JournalError {
@@ -257,11 +261,9 @@ fn unexecuted_commands_are_retryable_after_leadership_loss() {
 #[test]
 fn duplicate_of_failed_in_flight_request_has_unknown_outcome() {
     let mut harness = Harness::new();
-    let options =
-        || Options { request_id: Some(RequestId::new("r").unwrap()), ..Options::default() };
-    let (draft, mut first) = harness.add_with(1, options());
+    let (draft, mut first) = harness.add_with(1, with_request_id());
     assert!(draft.request.is_some_and(|request| request.id.as_str() == "r"));
-    let (Decision::Held, mut repeat) = harness.command(Add(1), options()) else {
+    let (Decision::Held, mut repeat) = harness.command(Add(1), with_request_id()) else {
         panic!("expected a duplicate")
     };
     let lost = JournalError::FailedUnderWay { cause: "planted".into() };
@@ -313,12 +315,8 @@ fn write_rejected_for_disk_space_changes_nothing() {
 fn oversized_delivery_reply_is_not_stored() {
     let mut harness = Harness::new();
     let from = EntityId::new("sum", "two").unwrap();
-    let origin = |number| Origin::Delivery {
-        from: from.clone(),
-        number,
-        since: Timestamp(1),
-        wants_reply: true,
-    };
+    let since = Timestamp(1);
+    let origin = |number| Origin::Delivery { from: from.clone(), number, since, wants_reply: true };
     let options = |number| Options { origin: Some(Box::new(origin(number))), ..Options::default() };
     let (draft, _) = harness.add_with(1, options(1));
     let judge = |harness: &Harness, number| harness.core.meta.classify(&origin(number));
@@ -341,8 +339,7 @@ fn request_with_oversized_reply_is_not_submitted() {
     let (draft, mut before) = harness.add(1);
     harness.rules.limits.max_batch_bytes =
         bytes_of(&harness.core.context.entity, None, &draft.events);
-    let options = Options { request_id: Some(RequestId::new("r").unwrap()), ..Options::default() };
-    let (Decision::Crashed(_, reason), _) = harness.command(Add(1), options) else {
+    let (Decision::Crashed(_, reason), _) = harness.command(Add(1), with_request_id()) else {
         panic!("expected the batch with its reply to be too large")
     };
     assert!(reason.contains("batch"), "{reason}");
@@ -368,10 +365,8 @@ fn snapshot_excludes_later_speculative_events() {
     for seq in 1..=3 {
         harness.core.resolve(Seq(seq), Ok(()));
     }
-    let mut images = Vec::new();
-    while let Some(Released { held, .. }) = harness.core.release() {
-        images.push(held.snapshot);
-    }
+    let released = std::iter::from_fn(|| harness.core.release());
+    let images: Vec<_> = released.map(|it| it.held.snapshot).collect();
     let Some(image) = &images[1] else { panic!("expected a snapshot after the second event") };
     assert!(images[0].is_none() && images[2].is_none());
     let (state, _, _) = decode_image(&harness.rules.settings, 1, image).unwrap();
@@ -385,12 +380,7 @@ fn snapshot_excludes_later_speculative_events() {
 fn snapshot_decodes_completely_or_not_at_all() {
     let settings = EntitySettings::default();
     let mut window = DedupWindow::default();
-    let replied = CompletedRequest {
-        id: RequestId::new("r").unwrap(),
-        seq: Seq(5),
-        at: Timestamp(7),
-        reply: Bytes::from_static(b"reply"),
-    };
+    let replied = completed(b"reply");
     window.insert(replied.clone(), &settings);
     let image = image::encode(None, &[0xac, 0x02], &window, &SystemState::default()).unwrap();
     let (state, kept, _) = decode_image(&settings, 1, &image).unwrap();
@@ -410,8 +400,7 @@ fn snapshot_decodes_completely_or_not_at_all() {
 fn snapshot_encoding_is_stable() {
     let settings = EntitySettings::default();
     let mut window = DedupWindow::default();
-    let (id, reply) = (RequestId::new("r").unwrap(), Bytes::from_static(&[9]));
-    window.insert(CompletedRequest { id, seq: Seq(5), at: Timestamp(7), reply }, &settings);
+    window.insert(completed(&[9]), &settings);
     let image = image::encode(None, &[0xac, 0x02], &window, &SystemState::default()).unwrap();
     assert_eq!(&image[..], [1, 1, 1, b'r', 5, 7, 1, 9, 0xac, 0x02]);
 }

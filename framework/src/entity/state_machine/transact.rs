@@ -20,7 +20,7 @@ use bytes::Bytes;
 use duractor_journal::{AppendBatch, NewEvent, Request, Term, Timestamp, check::check_batch};
 
 use super::{
-    Decision, Halt, PendingBatch, Rules, StateMachine, crash,
+    Decision, Halt, PendingBatch, Rules, StateMachine, codec, crash,
     deletion::deletes,
     kept::Written,
     pipeline::ReplyKind,
@@ -135,8 +135,7 @@ impl StateMachine {
                 Remembered::Executed => Bytes::new(),
             };
             set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
-            self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
-            return Decision::Held;
+            return self.reply(ReplyKind::Repeat, envelope);
         }
         if self.is_held() {
             let id = envelope.options().request_id.as_ref();
@@ -162,16 +161,9 @@ impl StateMachine {
         let request = request_id.map(|id| Request { id, reply: reply.clone() });
         let expected = self.seq();
         let last = expected.plus(encoded.len() as u64);
-        let due = self.meta.due();
-        let draft = (!encoded.is_empty()).then(|| PendingBatch {
-            expected,
-            last,
-            timestamp: now,
-            request: request.clone(),
-            events: encoded,
-            due,
-            early: false,
-        });
+        let draft = PendingBatch::new(expected, last, now, encoded);
+        let draft = PendingBatch { request: request.clone(), due: self.meta.due(), ..draft };
+        let draft = Some(draft).filter(|draft| !draft.events.is_empty());
         let held =
             TentativeCommand { events, deletion, request, at: now, reply: reply.clone(), envelope };
         self.considering = Some(held);
@@ -208,13 +200,12 @@ impl StateMachine {
                 false
             }
             Settled::Aborted => {
-                set_reply::<Prepare>(&mut envelope, &Promise::Stopped(Stopped::Conflict));
-                self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
+                self.stop(envelope, Stopped::Conflict);
                 false
             }
             Settled::Unknown(error) => {
                 envelope.reject(AskError::journal(error));
-                self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
+                self.reply(ReplyKind::Repeat, envelope);
                 true
             }
         }
@@ -238,8 +229,7 @@ impl StateMachine {
             }
             let (number, reply) = (held.number, held.reply.clone());
             set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
-            self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
-            return Decision::Held;
+            return self.reply(ReplyKind::Repeat, envelope);
         }
         if self.considering.is_some() {
             return self.stop(envelope, Stopped::Conflict);
@@ -284,8 +274,7 @@ impl StateMachine {
         let Some(held) = held else {
             // The attempt has already ended here or never began. In the latter case it can no
             // longer begin and commit.
-            self.hold(ReplyKind::Repeat, Some(envelope), ErasedEffect::default(), None);
-            return Decision::Held;
+            return self.reply(ReplyKind::Repeat, envelope);
         };
         let number = held.number;
         let events = if commit { held.events.clone() } else { Vec::new() };
@@ -366,15 +355,7 @@ impl StateMachine {
         let (last, due) = (self.seq(), self.meta.due());
         let effect = self.transaction_effect(deleted);
         self.hold(ReplyKind::Write(bytes), Some(envelope), effect, snapshot);
-        Decision::Submit(PendingBatch {
-            expected,
-            last,
-            timestamp: now,
-            request: None,
-            events: encoded,
-            due,
-            early: false,
-        })
+        Decision::Submit(PendingBatch { due, ..PendingBatch::new(expected, last, now, encoded) })
     }
 
     /// Runs the command's handler on the state, and computes its reply on a copy with the events
@@ -463,17 +444,15 @@ impl StateMachine {
 
     fn stop(&mut self, mut envelope: BoxEnvelope, reason: Stopped) -> Decision {
         set_reply::<Prepare>(&mut envelope, &Promise::Stopped(reason));
-        self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
-        Decision::Held
+        self.reply(ReplyKind::Read, envelope)
     }
 
     fn reject(&mut self, mut envelope: BoxEnvelope, error: AskError) -> Decision {
         envelope.reject(error);
-        self.hold(ReplyKind::Read, Some(envelope), ErasedEffect::default(), None);
-        Decision::Held
+        self.reply(ReplyKind::Read, envelope)
     }
 
-    fn halt(&mut self, envelope: BoxEnvelope, halt: Halt) -> Decision {
+    pub(super) fn halt(&mut self, envelope: BoxEnvelope, halt: Halt) -> Decision {
         match halt {
             Halt::Refuse(error) => self.reject(envelope, error),
             Halt::Crash(reason) => Decision::Crashed(envelope, reason),
@@ -497,8 +476,4 @@ impl StateMachine {
     pub(crate) fn has_failed(&self) -> bool {
         self.pipeline.failed().is_some()
     }
-}
-
-fn codec(error: CodecError) -> Halt {
-    Halt::Refuse(AskError::Codec(error))
 }

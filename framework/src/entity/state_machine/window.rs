@@ -232,12 +232,7 @@ mod tests {
     }
 
     fn replied(n: u64, at: u64) -> CompletedRequest {
-        CompletedRequest {
-            id: id(n),
-            seq: Seq(n),
-            at: Timestamp(at),
-            reply: Bytes::from(vec![n as u8]),
-        }
+        CompletedRequest { id: id(n), seq: Seq(n), at: Timestamp(at), reply: vec![n as u8].into() }
     }
 
     fn reply(n: u8) -> Option<Remembered> {
@@ -253,9 +248,7 @@ mod tests {
     fn request_is_evicted_only_if_both_surplus_and_old() {
         let settings = EntitySettings::default().dedup_count(3);
         let mut window = DedupWindow::default();
-        for n in 1..=5 {
-            window.insert(replied(n, n), &settings);
-        }
+        (1..=5).for_each(|n| window.insert(replied(n, n), &settings));
         let mut known_at = |now| {
             window.expire(Timestamp(now), &settings);
             (1..=5).filter(|n| window.find(&id(*n), Timestamp(now), &settings).is_some()).count()

@@ -47,26 +47,14 @@ pub(crate) struct Preparation {
 /// An entity's preparations, of which at most one is active.
 #[derive(Debug, Default)]
 pub(crate) struct Preparations {
-    last: u64,
-    held: Option<Preparation>,
+    /// The highest number assigned.
+    pub(super) last: u64,
+    pub(super) held: Option<Preparation>,
 }
 
 impl Preparations {
-    pub(super) fn new(last: u64, held: Option<Preparation>) -> Self {
-        Self { last, held }
-    }
-
     pub(super) fn section(&self) -> Section {
         Section::Prepared { last: self.last, held: self.held.clone() }
-    }
-
-    /// Returns the highest number assigned.
-    pub(super) fn last(&self) -> u64 {
-        self.last
-    }
-
-    pub(super) fn held(&self) -> Option<&Preparation> {
-        self.held.as_ref()
     }
 
     pub(super) fn prepared(&mut self, held: Preparation) {

@@ -189,21 +189,19 @@ impl SystemState {
 
     /// Returns the preparation of an undecided transaction, if any.
     pub(crate) fn held(&self) -> Option<&Preparation> {
-        self.parts.as_ref()?.prepared.held()
+        self.parts.as_ref()?.prepared.held.as_ref()
     }
 
     /// Drops the preparation, for a planted bug.
     pub(crate) fn forget_held(&mut self) {
-        if let Some(number) = self.held().map(|held| held.number)
-            && let Some(parts) = &mut self.parts
-        {
-            parts.prepared.decided(number);
+        if let Some(parts) = &mut self.parts {
+            parts.prepared.held = None;
         }
     }
 
     /// Returns the highest preparation number assigned.
     pub(crate) fn last_held(&self) -> u64 {
-        self.parts.as_ref().map_or(0, |parts| parts.prepared.last())
+        self.parts.as_ref().map_or(0, |parts| parts.prepared.last)
     }
 
     /// Returns when the entity next has background work due: 0 for immediately, or `None` if it has
@@ -211,7 +209,7 @@ impl SystemState {
     pub(crate) fn due(&self) -> Option<Timestamp> {
         let parts = self.parts.as_ref()?;
         // A prepared entity must query the decision if it receives none.
-        let due_now = !parts.outbox.is_empty() || parts.prepared.held().is_some();
+        let due_now = !parts.outbox.is_empty() || parts.prepared.held.is_some();
         if due_now { Some(Timestamp(0)) } else { parts.reminders.due() }
     }
 
@@ -223,7 +221,7 @@ impl SystemState {
             Reserved::Deliver { number, to, call, then } => {
                 outbox.add(number, Pending { to, call, then, since: at });
             }
-            Reserved::Delivered { number } => outbox.done(number),
+            Reserved::Delivered { number } => drop(outbox.remove(number)),
             Reserved::Undelivered { number, reason } => outbox.dead_letter(number, reason),
             Reserved::Received { from, number, reply } => {
                 if let Some(retried) = retry::retried_by(&from) {
@@ -253,7 +251,7 @@ impl SystemState {
         let Some(parts) = &self.parts else { return Ok(Vec::new()) };
         let Parts { outbox, inbox, reminders, prepared, .. } = &**parts;
         let mut sections = vec![outbox.section(), inbox.section(), reminders.section()];
-        if prepared.last() > 0 {
+        if prepared.last > 0 {
             sections.push(prepared.section());
         }
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
@@ -283,7 +281,7 @@ impl SystemState {
                         parts.reminders = Reminders::new(last, reminders);
                     }
                     Section::Prepared { last, held } => {
-                        parts.prepared = Preparations::new(last, held);
+                        parts.prepared = Preparations { last, held }
                     }
                     Section::Sites { clock } => parts.clock = Some(Box::new(clock)),
                     Section::Deletion { at, marked } => {

@@ -71,16 +71,9 @@ impl Outbox {
     }
 
     pub(super) fn section(&self) -> Section {
-        Section::Outbox {
-            last: self.last,
-            pending: self
-                .pending
-                .iter()
-                .map(|(number, pending)| (*number, pending.clone()))
-                .collect(),
-            dead: self.dead,
-            letters: self.letters.iter().cloned().collect(),
-        }
+        let pending = self.pending.clone().into_iter().collect();
+        let letters = self.letters.clone().into();
+        Section::Outbox { last: self.last, pending, dead: self.dead, letters }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -124,11 +117,7 @@ impl Outbox {
         self.pending.values_mut().for_each(|pending| pending.then = None);
     }
 
-    pub(super) fn done(&mut self, number: u64) {
-        self.remove(number);
-    }
-
-    fn remove(&mut self, number: u64) -> Option<Pending> {
+    pub(super) fn remove(&mut self, number: u64) -> Option<Pending> {
         let pending = self.pending.remove(&number)?;
         self.by_receiver.remove(&(pending.to.clone(), number));
         Some(pending)

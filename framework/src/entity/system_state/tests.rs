@@ -9,10 +9,6 @@ fn call() -> Call {
     Call { command: "C".into(), version: 2, payload: Bytes::from_static(b"p") }
 }
 
-fn then() -> Then {
-    Then { command: "T".into(), version: 1 }
-}
-
 fn stored() -> StoredEvent {
     let (name, tags) = ("e".to_owned(), vec!["eu".to_owned()]);
     StoredEvent { name, schema_version: 2, tags, payload: Bytes::from_static(b"p") }
@@ -37,66 +33,46 @@ fn deliver(number: u64, to: &str) -> Reserved {
     Reserved::Deliver { number, to: id(to), call: call(), then: None }
 }
 
+fn reminder(id: u64, due: u64, every_ms: u64) -> Reserved {
+    Reserved::Remind { name: "n".into(), id, due: Timestamp(due), every_ms, call: call() }
+}
+
+fn prepared() -> Reserved {
+    let Preparation { number, id, attempt, patience_ms, events, reply } = held();
+    Reserved::Prepared { number, id, attempt, patience_ms, events, reply }
+}
+
+fn send(to: &str) -> SystemRequest {
+    SystemRequest::Deliver { to: id(to), call: call(), then: None }
+}
+
+fn remind(name: &str) -> SystemRequest {
+    SystemRequest::Remind { name: name.into(), when: When::After(5), every_ms: 0, call: call() }
+}
+
+fn classify(meta: &SystemState, from: &str, number: u64, since: u64) -> DedupResult {
+    let since = Timestamp(since);
+    meta.classify(&Origin::Delivery { from: id(from), number, since, wants_reply: false })
+}
+
 #[test]
 fn event_encodings_are_stable() {
+    let then = Some(Then { command: "T".into(), version: 1 });
+    let deliver = Reserved::Deliver { number: 7, to: id("1"), call: call(), then };
+    let undelivered = Reserved::Undelivered { number: 7, reason: "r".into() };
+    let received = Reserved::Received { from: id("1"), number: 7, reply: Some("r".into()) };
+    let cancelled = Reserved::ReminderCancelled { name: "n".into() };
     golden::<Reserved>(&[
         (&[Reserved::Deleted { settled: true }], "duractor.deleted", 1, "01"),
         (&[Reserved::StillDeleted {}], "duractor.still-deleted", 1, ""),
-        (
-            &[Reserved::Deliver { number: 7, to: id("1"), call: call(), then: Some(then()) }],
-            "duractor.deliver",
-            1,
-            "01430201700701015401016b0131",
-        ),
+        (&[deliver], "duractor.deliver", 1, "01430201700701015401016b0131"),
         (&[Reserved::Delivered { number: 7 }], "duractor.delivered", 1, "07"),
-        (
-            &[Reserved::Undelivered { number: 7, reason: "r".into() }],
-            "duractor.undelivered",
-            1,
-            "070172",
-        ),
-        (
-            &[Reserved::Received {
-                from: id("1"),
-                number: 7,
-                reply: Some(Bytes::from_static(b"r")),
-            }],
-            "duractor.received",
-            1,
-            "016b013107010172",
-        ),
-        (
-            &[Reserved::Remind {
-                name: "n".into(),
-                id: 7,
-                due: Timestamp(300),
-                every_ms: 5,
-                call: call(),
-            }],
-            "duractor.remind",
-            1,
-            "0143020170ac020507016e",
-        ),
-        (
-            &[Reserved::ReminderCancelled { name: "n".into() }],
-            "duractor.reminder-cancelled",
-            1,
-            "016e",
-        ),
+        (&[undelivered], "duractor.undelivered", 1, "070172"),
+        (&[received], "duractor.received", 1, "016b013107010172"),
+        (&[reminder(7, 300, 5)], "duractor.remind", 1, "0143020170ac020507016e"),
+        (&[cancelled], "duractor.reminder-cancelled", 1, "016e"),
         (&[Reserved::Reminded { id: 7, given_up: None }], "duractor.reminded", 1, "0007"),
-        (
-            &[Reserved::Prepared {
-                number: 7,
-                id: "t".into(),
-                attempt: 300,
-                patience_ms: 5,
-                events: vec![stored()],
-                reply: Bytes::from_static(b"r"),
-            }],
-            "duractor.prepared",
-            1,
-            "ac0201016502010265750170017407050172",
-        ),
+        (&[prepared()], "duractor.prepared", 1, "ac0201016502010265750170017407050172"),
         (&[Reserved::Decided { number: 7, committed: true }], "duractor.decided", 1, "0107"),
     ]);
 }
@@ -104,43 +80,22 @@ fn event_encodings_are_stable() {
 #[test]
 fn section_encodings_are_stable() {
     let pending = || Pending { to: id("1"), call: call(), then: None, since: Timestamp(3) };
-    let encoded = DeadLetter { number: 8, pending: pending(), reason: "r".into() };
+    let letters = vec![DeadLetter { number: 8, pending: pending(), reason: "r".into() }];
+    let outbox = Section::Outbox { last: 9, pending: vec![(7, pending())], dead: 1, letters };
     let last = LastDelivery { number: 7, at: Timestamp(3), reply: None };
+    let inbox = Section::Inbox { senders: vec![(id("1"), last)], forgotten: Timestamp(4) };
     let reminder = Reminder { id: 7, due: Timestamp(300), every_ms: 0, call: call() };
+    let reminders = Section::Reminders { last: 9, reminders: vec![("n".into(), reminder)] };
+    let prepared = Section::Prepared { last: 7, held: Some(held()) };
     let mut clock = Clock::default();
     clock.advance(clock.next(Default::default(), Timestamp(9)));
     golden::<Section>(&[
         (&[Section::Sites { clock }], "sites", 1, "0100010900"),
         (&[Section::Deletion { at: Seq(7), marked: Seq(300) }], "deletion", 1, "07ac02"),
-        (
-            &[Section::Outbox {
-                last: 9,
-                pending: vec![(7, pending())],
-                dead: 1,
-                letters: vec![encoded],
-            }],
-            "outbox",
-            1,
-            "01090108016b01310143020170000301720107016b013101430201700003",
-        ),
-        (
-            &[Section::Inbox { senders: vec![(id("1"), last)], forgotten: Timestamp(4) }],
-            "inbox",
-            1,
-            "0401016b0131070300",
-        ),
-        (
-            &[Section::Reminders { last: 9, reminders: vec![("n".into(), reminder)] }],
-            "reminders",
-            1,
-            "0901016e07ac02000143020170",
-        ),
-        (
-            &[Section::Prepared { last: 7, held: Some(held()) }],
-            "prepared",
-            1,
-            "01070174ac020501016502010265750170017207",
-        ),
+        (&[outbox], "outbox", 1, "01090108016b01310143020170000301720107016b013101430201700003"),
+        (&[inbox], "inbox", 1, "0401016b0131070300"),
+        (&[reminders], "reminders", 1, "0901016e07ac02000143020170"),
+        (&[prepared], "prepared", 1, "01070174ac020501016502010265750170017207"),
     ]);
 }
 
@@ -153,7 +108,7 @@ fn full() -> SystemState {
         Reserved::Delivered { number: 2 },
         Reserved::Undelivered { number: 1, reason: "no".into() },
         Reserved::Received { from: id("s"), number: 5, reply: None },
-        Reserved::Remind { name: "n".into(), id: 1, due: Timestamp(50), every_ms: 0, call: call() },
+        reminder(1, 50, 0),
     ];
     for event in events {
         meta.apply(event, Timestamp(10), &settings());
@@ -188,14 +143,7 @@ fn deliveries_are_due_before_reminders() {
 #[test]
 fn recurring_reminder_skips_missed_occurrences() {
     let mut meta = SystemState::default();
-    let remind = |id| Reserved::Remind {
-        name: "n".into(),
-        id,
-        due: Timestamp(100),
-        every_ms: 10,
-        call: call(),
-    };
-    meta.apply(remind(1), Timestamp(0), &settings());
+    meta.apply(reminder(1, 100, 10), Timestamp(0), &settings());
     meta.apply(Reserved::Reminded { id: 1, given_up: None }, Timestamp(135), &settings());
     assert_eq!(meta.due(), Some(Timestamp(140)));
     // The second occurrence has a new id, so a duplicate of the first does not trigger it.
@@ -207,11 +155,7 @@ fn recurring_reminder_skips_missed_occurrences() {
 #[test]
 fn duplicate_delivery_is_detected() {
     let meta = full();
-    let judge = |from: &str, number| {
-        let origin =
-            Origin::Delivery { from: id(from), number, since: Timestamp(9), wants_reply: false };
-        meta.classify(&origin)
-    };
+    let judge = |from, number| classify(&meta, from, number, 9);
     assert_eq!(
         [judge("s", 4), judge("s", 5)],
         [DedupResult::Repeat(None), DedupResult::Repeat(None)]
@@ -230,11 +174,7 @@ fn old_delivery_from_evicted_sender_is_rejected() {
         let received = Reserved::Received { from: id(from), number: number(decided), reply: None };
         meta.apply(received, Timestamp(at), &settings);
     };
-    let judge = |meta: &SystemState, from: &str, decided: u64| {
-        let (number, since) = (number(decided), Timestamp(decided));
-        let origin = Origin::Delivery { from: id(from), number, since, wants_reply: false };
-        meta.classify(&origin)
-    };
+    let judge = |meta: &SystemState, from, decided| classify(meta, from, number(decided), decided);
     let (at, later, last) = (minutes(6000), minutes(6121), minutes(6242));
     let mut meta = SystemState::default();
     receive(&mut meta, "a", at, at);
@@ -254,16 +194,9 @@ fn old_delivery_from_evicted_sender_is_rejected() {
 fn outbox_and_reminder_limits_are_enforced() {
     let settings = settings().outbox(1).reminders(1);
     let meta = SystemState::default();
-    let request = || SystemRequest::Deliver { to: id("a"), call: call(), then: None };
-    let remind = |name: &str| SystemRequest::Remind {
-        name: name.into(),
-        when: When::After(5),
-        every_ms: 0,
-        call: call(),
-    };
     let grant = |requests| meta.grant(requests, Timestamp(0), Some(&settings)).map_err(|_| ());
-    assert_eq!(grant(vec![request()]), Ok(vec![deliver(1, "a")]));
-    assert!(grant(vec![request(), request()]).is_err());
+    assert_eq!(grant(vec![send("a")]), Ok(vec![deliver(1, "a")]));
+    assert!(grant(vec![send("a"), send("a")]).is_err());
     assert!(grant(vec![remind("a"), remind("b")]).is_err());
     let cancel = || SystemRequest::CancelReminder { name: "a".into() };
     assert_eq!(grant(vec![cancel()]), Ok(vec![]), "there is nothing to cancel");
@@ -275,19 +208,12 @@ fn outbox_and_reminder_limits_are_enforced() {
 fn limits_apply_only_to_what_a_caller_adds() {
     let settings = settings().outbox(1).reminders(0);
     let meta = full();
-    let deliver = || SystemRequest::Deliver { to: id("b"), call: call(), then: None };
-    let remind = |name: &str| SystemRequest::Remind {
-        name: name.into(),
-        when: When::After(5),
-        every_ms: 0,
-        call: call(),
-    };
     let caller = |requests| meta.grant(requests, Timestamp(0), Some(&settings));
-    assert!(matches!(caller(vec![deliver()]), Err(Denied::OutboxFull(1))));
-    assert!(matches!(caller(vec![deliver(), deliver()]), Err(Denied::Limit(_, 1))));
+    assert!(matches!(caller(vec![send("b")]), Err(Denied::OutboxFull(1))));
+    assert!(matches!(caller(vec![send("b"), send("b")]), Err(Denied::Limit(_, 1))));
     assert!(matches!(caller(vec![remind("new")]), Err(Denied::Limit(_, 0))));
     assert!(caller(vec![remind("n")]).is_ok(), "a reminder may be replaced");
-    let accepted = meta.grant(vec![deliver(), deliver(), remind("new")], Timestamp(0), None);
+    let accepted = meta.grant(vec![send("b"), send("b"), remind("new")], Timestamp(0), None);
     assert_eq!(accepted.unwrap().len(), 3);
 }
 
@@ -297,14 +223,7 @@ fn limits_apply_only_to_what_a_caller_adds() {
 #[test]
 fn recreated_entity_does_not_reuse_numbers() {
     let given = |count: usize, at: u64| {
-        let deliver = || SystemRequest::Deliver { to: id("r"), call: call(), then: None };
-        let remind = || SystemRequest::Remind {
-            name: "n".into(),
-            when: When::After(5),
-            every_ms: 0,
-            call: call(),
-        };
-        let requests = (0..count).flat_map(|_| [deliver(), remind()]).collect();
+        let requests = (0..count).flat_map(|_| [send("r"), remind("n")]).collect();
         let mut meta = SystemState::default();
         let Ok(events) = meta.grant(requests, Timestamp(at), None) else { panic!() };
         events.into_iter().for_each(|event| meta.apply(event, Timestamp(at), &settings()));
@@ -315,17 +234,13 @@ fn recreated_entity_does_not_reuse_numbers() {
     let mut receiver = SystemState::default();
     let received = Reserved::Received { from: id("s"), number: before.delivery, reply: None };
     receiver.apply(received, Timestamp(1_000), &settings());
-    let (number, since) = (recreated.delivery, Timestamp(2_000));
-    let delivery = Origin::Delivery { from: id("s"), number, since, wants_reply: false };
-    assert_eq!(receiver.classify(&delivery), DedupResult::New);
+    assert_eq!(classify(&receiver, "s", recreated.delivery, 2_000), DedupResult::New);
 }
 
 #[test]
 fn preparation_persists_until_decided() {
-    let Preparation { number, id, attempt, patience_ms, events, reply } = held();
     let mut meta = full();
-    let prepared = Reserved::Prepared { number, id, attempt, patience_ms, events, reply };
-    meta.apply(prepared, Timestamp(3), &settings());
+    meta.apply(prepared(), Timestamp(3), &settings());
     let back = SystemState::unpack(meta.pack().unwrap()).unwrap();
     assert_eq!(back.held(), Some(&held()));
     meta.apply(Reserved::Decided { number: 6, committed: true }, Timestamp(4), &settings());

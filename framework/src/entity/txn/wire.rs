@@ -100,18 +100,12 @@ mod tests {
         let entity = EntityId::new("k", "1").unwrap();
         let (command, version) = ("C".to_owned(), 2);
         let part = Part { entity, command: command.clone(), version, payload: payload.clone() };
-        golden_command(&[(
-            &DoTogether { parts: vec![part], request_id: Some("r".into()) },
-            1,
-            "duractor.together:01016b01310143020170010172",
-        )]);
+        let together = DoTogether { parts: vec![part], request_id: Some("r".into()) };
+        golden_command(&[(&together, 1, "duractor.together:01016b01310143020170010172")]);
         let prepare = Prepare { tx: tx.clone(), command, version, payload, patience_ms: 5 };
         golden_command(&[(&prepare, 1, "duractor.prepare:01430501700174ac0202")]);
-        golden_command(&[(
-            &Decide { tx, number: Some(7), commit: true },
-            1,
-            "duractor.decide:0101070174ac02",
-        )]);
+        let decide = Decide { tx, number: Some(7), commit: true };
+        golden_command(&[(&decide, 1, "duractor.decide:0101070174ac02")]);
     }
 
     #[test]

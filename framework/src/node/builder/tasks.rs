@@ -8,12 +8,13 @@ use crate::{
     codec::declare::CommandLayout,
     config::ProjectionsSection,
     entity::erased_effect::BoxError,
-    services::schemas::LEADER_KIND,
+    runtime::error::NodeError,
     services::{
         leader::{LeaderService, Leadership},
         projection::{Plan, Projection, ProjectionService, ProjectionSpec, Sink},
         schedule::{self, Occurrence, Schedule},
-        singleton::{Singleton, SingletonService, SingletonSpec},
+        schemas::LEADER_KIND,
+        singleton::{Singleton, SingletonService, SingletonSpec, erased},
     },
 };
 
@@ -64,7 +65,7 @@ impl NodeBuilder {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.services.get_mut::<SingletonService>().specs.push(SingletonSpec::new(name, run));
+        self.singletons().push(SingletonSpec::new(name, erased(run)));
         self
     }
 
@@ -118,11 +119,7 @@ impl NodeBuilder {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.services.get_mut::<SingletonService>().specs.push(schedule::plan(
-            name,
-            schedule.into(),
-            run,
-        ));
+        self.singletons().push(schedule::plan(name, schedule.into(), erased(run)));
         self
     }
 
@@ -162,10 +159,7 @@ impl NodeBuilder {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.services
-            .get_mut::<SingletonService>()
-            .specs
-            .extend(SingletonSpec::workers(name, count, run));
+        self.singletons().extend(SingletonSpec::workers(name, count, erased(run)));
         self
     }
 
@@ -181,8 +175,12 @@ impl NodeBuilder {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.services.get_mut::<SingletonService>().specs.push(SingletonSpec::each(name, run));
+        self.singletons().push(SingletonSpec::each(name, erased(run)));
         self
+    }
+
+    fn singletons(&mut self) -> &mut Vec<Result<SingletonSpec, NodeError>> {
+        &mut self.services.get_mut::<SingletonService>().specs
     }
 
     /// Registers a [`Projection`]. A [worker in each shard](Self::shard_workers) feeds it that

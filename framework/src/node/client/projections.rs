@@ -51,7 +51,7 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
         }
         let entity = self.entity.clone();
         let reply = self.await?;
-        Ok((reply, token_of(&*entity.inner, &entity.id).await))
+        Ok((reply, token_of(&*entity.client.inner, &entity.id).await))
     }
 }
 

@@ -89,8 +89,8 @@ impl<E: EventSourced> ClientRef<E> {
         let found = entity::state(&source, &self.id, point, ASK_TIMEOUT).await?;
         let subject = Subject::State { version: found.version };
         let own = declared(E::KIND, subject, Shape::of::<E::State>(), Role::CachedState);
-        let shard = self.inner.map.of(&self.id);
-        self.inner.shapes.check_reads(&[own], shard, deadline(ASK_TIMEOUT)).await?;
+        let shard = self.client.inner.map.of(&self.id);
+        self.client.inner.shapes.check_reads(&[own], shard, deadline(ASK_TIMEOUT)).await?;
         entity::decode(&self.id, &found)
     }
 
@@ -101,10 +101,9 @@ impl<E: EventSourced> ClientRef<E> {
     fn source(&self, shapes: Vec<Declared>) -> Result<Source, AskError> {
         // The owner rejects this too, but like a release without queries.
         if is_reserved(E::KIND) {
-            let (kind, command) = (E::KIND.to_owned(), ClientRead::NAME.to_owned());
-            return Err(AskError::UnknownCommand { kind, command });
+            return Err(AskError::unknown_command(E::KIND, ClientRead::NAME));
         }
-        Ok(source(&self.inner, shapes))
+        Ok(source(&self.client.inner, shapes))
     }
 }
 

@@ -39,8 +39,8 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
     /// Fails like an ask, and also if the command would change anything.
     pub async fn stale(self) -> Result<Stale<C::Reply>, AskError> {
         check_known::<E, C>()?;
-        let Self { entity: ClientRef { inner, preferred, id, .. }, command, timeout, options } =
-            self;
+        let Self { entity: ClientRef { client, id, .. }, command, timeout, options } = self;
+        let Client { inner, preferred } = client;
         let call = Call::of(&command).map_err(AskError::Codec)?;
         let payload = StaleRead { call }.encode().map_err(AskError::Codec)?;
         let read = async |at: &Arc<Inner>, entity: &EntityId, limit: Duration| {

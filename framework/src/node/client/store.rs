@@ -62,9 +62,7 @@ impl Backend for ClientBackend {
         mut options: Options,
     ) -> BoxFuture<'a, Result<Bytes, AskError>> {
         let (inner, entity, until) = (&*self.0.inner, target.entity, deadline(target.timeout));
-        if let Some(tracer) = inner.tracer.get() {
-            options.metadata.join_current_trace(&**tracer);
-        }
+        options.metadata.join_current_trace(inner.tracer.get());
         Box::pin(async move {
             let outgoing =
                 Outgoing { entity, command, version: *version, payload, options: &options };

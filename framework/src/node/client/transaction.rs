@@ -45,9 +45,7 @@ impl Client {
     ) -> BoxFuture<'_, Result<TransactionReplies, TransactionError>> {
         let inner = &*self.inner;
         let closed = move || inner.closed.load(Relaxed).then_some(AskError::ShuttingDown);
-        if let Some(tracer) = inner.tracer.get() {
-            plan.metadata.join_current_trace(&**tracer);
-        }
+        plan.metadata.join_current_trace(inner.tracer.get());
         Box::pin(async move {
             let until = deadline(plan.timeout);
             for (Part { entity, .. }, (kind, layout)) in plan.parts.iter().zip(&plan.layouts) {

@@ -234,10 +234,8 @@ impl Incarnation {
 pub(super) async fn remember(mailbox: &Mailbox) -> Result<(), Halt> {
     let Some(scheduler) = mailbox.kind.shared.wakeups.get() else { return Ok(()) };
     let (result_tx, result_rx) = oneshot::channel();
-    let done = move |result| {
-        // The receiver has been dropped if the actor was killed.
-        let _ = result_tx.send(result);
-    };
+    // The receiver has been dropped if the actor was killed.
+    let done = move |result| drop(result_tx.send(result));
     scheduler.enter(&mailbox.id, mailbox.shard(), None, true, Box::new(done));
     match result_rx.await.unwrap_or(Err(AskError::ShuttingDown)) {
         Ok(()) => Ok(()),

@@ -26,7 +26,11 @@ pub(super) fn decode(mailbox: &Mailbox, snapshot: &Snapshot) -> Option<Box<State
     Some(initial(mailbox, snapshot.seq, (window, meta)))
 }
 
-fn initial(mailbox: &Mailbox, seq: Seq, kept: (DedupWindow, SystemState)) -> Box<StateMachine> {
+pub(super) fn initial(
+    mailbox: &Mailbox,
+    seq: Seq,
+    kept: (DedupWindow, SystemState),
+) -> Box<StateMachine> {
     let state = mailbox.kind.rules.entity.default_state();
     Box::new(StateMachine::new(mailbox.id.clone(), state, seq, kept))
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use duractor_journal::{EntityId, ReplayRange, Seq};
 use futures_util::StreamExt;
-use tokio::sync::oneshot;
 
 use super::{Halt, deletion, load, permit, replay, replica_state::rejection, snapshot};
 use crate::{
@@ -95,8 +94,7 @@ pub(crate) async fn read<C: Command>(
 ) -> Result<C::Reply, AskError> {
     let payload = command.encode().map_err(AskError::Codec)?;
     let mut core = complete(kind, id).await?;
-    let (sender, receiver) = oneshot::channel();
-    let reply = RemoteReply::new(id.clone(), move |reply| drop(sender.send(reply)));
+    let (reply, receiver) = RemoteReply::channel(id.clone());
     let raw = RawCommand { version: C::VERSION, payload, options: Options::default(), reply };
     if let Some(mut envelope) = door(&*kind.rules.entity, C::NAME).and_then(|door| door(raw)) {
         core.inspect(&kind.rules, kind.shared.env.clock.now(), envelope.as_mut());

@@ -55,21 +55,6 @@ use crate::{
 /// The actor of one entity. One type serves all kinds.
 struct EntityActor;
 
-/// A type-erased incarnation, as used by its actor.
-trait DynIncarnation: Send {
-    fn recover(
-        &mut self,
-        myself: ActorRef<Signal>,
-    ) -> BoxFuture<'_, Result<(), ActorProcessingErr>>;
-
-    /// Handles a message. Returns true if it stopped early and the actor should yield.
-    fn handle_note(
-        &mut self,
-        note: Signal,
-        myself: &ActorRef<Signal>,
-    ) -> Result<bool, ActorProcessingErr>;
-}
-
 /// One incarnation of an entity, from spawn to termination.
 struct Incarnation {
     mailbox: Arc<Mailbox>,
@@ -124,14 +109,14 @@ enum Halt {
 
 impl Actor for EntityActor {
     type Msg = Signal;
-    type State = Box<dyn DynIncarnation>;
-    type Arguments = Box<dyn DynIncarnation>;
+    type State = Box<Incarnation>;
+    type Arguments = Box<Incarnation>;
 
     async fn pre_start(
         &self,
         _: ActorRef<Signal>,
-        incarnation: Box<dyn DynIncarnation>,
-    ) -> Result<Box<dyn DynIncarnation>, ActorProcessingErr> {
+        incarnation: Box<Incarnation>,
+    ) -> Result<Box<Incarnation>, ActorProcessingErr> {
         Ok(incarnation)
     }
 
@@ -139,16 +124,22 @@ impl Actor for EntityActor {
     async fn post_start(
         &self,
         myself: ActorRef<Signal>,
-        incarnation: &mut Box<dyn DynIncarnation>,
+        incarnation: &mut Box<Incarnation>,
     ) -> Result<(), ActorProcessingErr> {
-        incarnation.recover(myself).await
+        if incarnation.core.is_none() {
+            // Boxed, so that the actor's future stays small.
+            return Box::pin(incarnation.begin(myself)).await;
+        }
+        incarnation.mailbox.open(myself);
+        incarnation.count_actor();
+        Ok(())
     }
 
     async fn handle(
         &self,
         myself: ActorRef<Signal>,
         note: Signal,
-        incarnation: &mut Box<dyn DynIncarnation>,
+        incarnation: &mut Box<Incarnation>,
     ) -> Result<(), ActorProcessingErr> {
         if incarnation.handle_note(note, &myself)? {
             // Otherwise ractor would take the next message immediately, and Tokio would let it
@@ -156,36 +147,6 @@ impl Actor for EntityActor {
             yield_now().await;
         }
         Ok(())
-    }
-}
-
-impl DynIncarnation for Incarnation {
-    fn recover(
-        &mut self,
-        myself: ActorRef<Signal>,
-    ) -> BoxFuture<'_, Result<(), ActorProcessingErr>> {
-        if self.core.is_some() {
-            self.mailbox.open(myself);
-            self.count_actor();
-            return Box::pin(async { Ok(()) });
-        }
-        Box::pin(self.begin(myself))
-    }
-
-    fn handle_note(
-        &mut self,
-        note: Signal,
-        myself: &ActorRef<Signal>,
-    ) -> Result<bool, ActorProcessingErr> {
-        match note {
-            Signal::Wake => return self.run(myself),
-            Signal::Passivate => self.passivate(myself),
-            Signal::Hibernate if self.core.is_none() || self.hibernate(myself) => {}
-            Signal::Hibernate => self.mailbox.kind.actors.add(&self.mailbox, self.generation),
-            Signal::Timer(number) => self.timer_fired(number),
-            Signal::Saved => self.snapshot_saved(),
-        }
-        Ok(false)
     }
 }
 
@@ -308,6 +269,23 @@ impl Incarnation {
                 Err(cause.into())
             }
         }
+    }
+
+    /// Handles a message. Returns true if it stopped early and the actor should yield.
+    fn handle_note(
+        &mut self,
+        note: Signal,
+        myself: &ActorRef<Signal>,
+    ) -> Result<bool, ActorProcessingErr> {
+        match note {
+            Signal::Wake => return self.run(myself),
+            Signal::Passivate => self.passivate(myself),
+            Signal::Hibernate if self.core.is_none() || self.hibernate(myself) => {}
+            Signal::Hibernate => self.mailbox.kind.actors.add(&self.mailbox, self.generation),
+            Signal::Timer(number) => self.timer_fired(number),
+            Signal::Saved => self.snapshot_saved(),
+        }
+        Ok(false)
     }
 }
 

@@ -11,7 +11,7 @@ use duractor_journal::EntityId;
 use tokio::time::sleep;
 
 use crate::{
-    runtime::{node_context::NodeContext, remote_inspect},
+    runtime::{dispatch, node_context::NodeContext, remote_inspect::Backlog},
     support::task::{deadline, spawn},
 };
 
@@ -54,5 +54,5 @@ async fn follow(shared: &Arc<NodeContext>, receiver: &EntityId) {
 /// Returns the source of an entity's backlog. A node that is unreachable, or whose release does not
 /// know the query, counts as having none.
 async fn query(shared: &Arc<NodeContext>, entity: &EntityId) -> Option<EntityId> {
-    remote_inspect::backlog(shared, entity, deadline(QUERY_TIMEOUT)).await.ok().flatten()
+    dispatch::ask(shared, entity, &Backlog {}, (true, deadline(QUERY_TIMEOUT))).await.ok().flatten()
 }

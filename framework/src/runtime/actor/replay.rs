@@ -151,10 +151,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::entity::{
-        state_machine::{tests::Sum, window::DedupWindow},
-        system_state::SystemState,
-    };
+    use crate::entity::state_machine::tests::Sum;
 
     /// Cause: the reply recorded for a request was a slice of the buffer that the log was read
     /// into. Consequence: after a restart, each entity retained most of what was read for it,
@@ -163,9 +160,8 @@ mod tests {
     fn recorded_reply_does_not_retain_read_buffer() {
         let read = Bytes::from(vec![1; 1 << 20]);
         let entity = EntityId::new("sum", "a").unwrap();
-        let kept = (DedupWindow::default(), SystemState::default());
         let state = crate::entity::erased::erase_state::<Sum>(0);
-        let mut core = StateMachine::new(entity.clone(), state, Seq::ZERO, kept);
+        let mut core = StateMachine::new(entity.clone(), state, Seq::ZERO, Default::default());
         let record = EventRecord {
             entity,
             seq: Seq(1),

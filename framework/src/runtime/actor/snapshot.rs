@@ -12,8 +12,7 @@ use super::deletion;
 use crate::{
     entity::{
         erased_effect::panic_text,
-        state_machine::{StateMachine, image, window::DedupWindow},
-        system_state::SystemState,
+        state_machine::{StateMachine, image},
     },
     runtime::{mailbox::Mailbox, watchdog::Activity},
 };
@@ -31,14 +30,7 @@ pub(super) async fn load_up_to(mailbox: &Mailbox, seq: Seq) -> (Box<StateMachine
         let found = read(mailbox, newest).await;
         let may_have_others = found.is_err();
         let Ok(Some(snapshot)) = found else {
-            let (state, kept) = (
-                mailbox.kind.rules.entity.default_state(),
-                (DedupWindow::default(), SystemState::default()),
-            );
-            return (
-                Box::new(StateMachine::new(mailbox.id.clone(), state, Seq::ZERO, kept)),
-                may_have_others,
-            );
+            return (deletion::initial(mailbox, Seq::ZERO, Default::default()), may_have_others);
         };
         let reason = match decode(mailbox, &snapshot) {
             Ok(core) => return (core, false),

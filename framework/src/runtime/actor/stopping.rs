@@ -47,13 +47,17 @@ impl Incarnation {
                 error => End::Crash(error.to_string()),
             };
         }
-        match mem::replace(&mut self.end, End::No) {
-            End::No if self.mailbox.is_suspending() && !core.is_held() => {
-                self.mailbox.put_back(core.take_stash().into_iter());
+        let end = mem::replace(&mut self.end, End::No);
+        let is_ending =
+            !matches!(end, End::No) || (self.mailbox.is_suspending() && !core.is_held());
+        if is_ending {
+            self.mailbox.put_back(core.take_stash().into_iter());
+        }
+        match end {
+            End::No if is_ending => {
                 self.wake_if_work_pending();
                 self.leave(myself);
                 self.mailbox.vacate();
-                Ok(())
             }
             End::No => {
                 if let Some(error) = self.mailbox.kind.shared.closed_error() {
@@ -66,24 +70,18 @@ impl Incarnation {
                         self.hibernate(myself);
                     }
                 }
-                Ok(())
             }
             End::Passivate => {
-                self.mailbox.put_back(core.take_stash().into_iter());
                 self.save_deferred_snapshot();
                 self.update_wakeup_index(true);
                 self.leave(myself);
                 self.mailbox.vacate();
-                Ok(())
             }
             End::Erased => {
-                self.mailbox.put_back(core.take_stash().into_iter());
                 self.leave(myself);
                 self.mailbox.vacate();
-                Ok(())
             }
             End::Deposed => {
-                self.mailbox.put_back(core.take_stash().into_iter());
                 // If only the journal knows of the change so far, delay the restart. The next
                 // incarnation would otherwise get the same error immediately, in an endless loop.
                 let notice_pending = self.is_owner() && self.mailbox.died(self.generation);
@@ -93,18 +91,17 @@ impl Incarnation {
                 } else {
                     self.mailbox.vacate_deposed();
                 }
-                Ok(())
             }
             End::Crash(reason) => {
-                self.mailbox.put_back(core.take_stash().into_iter());
                 self.wake_if_work_pending();
                 self.core = None;
                 self.timers.clear();
                 self.background_work.clear();
                 self.watch = None;
-                Err(reason.into())
+                return Err(reason.into());
             }
         }
+        Ok(())
     }
 
     /// Passivates the entity if it is idle. Triggered by the idle timeout or the limit on active

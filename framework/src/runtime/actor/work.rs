@@ -106,12 +106,6 @@ impl Default for DeliveryLimits {
     }
 }
 
-impl DeliveryLimits {
-    fn of(&self, is_first: bool) -> &Semaphore {
-        if is_first { &self.first } else { &self.again }
-    }
-}
-
 /// Waits while a restore has paused the work of application entities, which may be passivated
 /// meanwhile. Returns `false` if the node stops first.
 async fn may_begin(mailbox: &Mailbox) -> bool {
@@ -149,11 +143,12 @@ pub(super) async fn deliver(
             wants_reply: pending.then.is_some(),
         };
         // The semaphore is never closed. The permit is released before the backoff.
-        let permit = turns.of(is_first).acquire().await;
+        let permit = if is_first { &turns.first } else { &turns.again }.acquire().await;
         let (shared, within) =
             (&mailbox.kind.shared, (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT))));
-        let from = (Some(origin), metadata.clone());
-        let result = dispatch(shared, &pending.to, &pending.call, from, within).await;
+        let origin = Some(Box::new(origin));
+        let options = Options { origin, metadata: metadata.clone(), ..Options::default() };
+        let result = dispatch(shared, &pending.to, &pending.call, options, within).await;
         drop(permit);
         is_first = false;
         let error = match result {
@@ -275,24 +270,15 @@ async fn offer(
 ) -> Result<(), AskError> {
     let Call { command, version, payload } = call.clone();
     let (kind, id) = (&mailbox.kind, &mailbox.id);
-    let Some(door) = door(&*kind.rules.entity, &command) else {
-        return Err(AskError::UnknownCommand {
-            kind: kind.rules.entity.kind().to_owned(),
-            command,
-        });
-    };
-    let (result_tx, result_rx) = oneshot::channel();
-    let reply = RemoteReply::new(id.clone(), move |reply_result: Result<Bytes, AskError>| {
-        // The receiver has been dropped if the incarnation has ended.
-        let _ = result_tx.send(reply_result.map(drop));
-    });
+    let door = kind.decoder(&command)?;
+    let (reply, result_rx) = RemoteReply::channel(id.clone());
     let (origin, metadata) = (Some(Box::new(origin.clone())), metadata.clone());
     let options = Options { origin, metadata, ..Options::default() };
     // If the command cannot be decoded, `result_rx` receives the error.
     if let Some(envelope) = door(RawCommand { version, payload, options, reply }) {
         kind.offer(id, envelope)?;
     }
-    result_rx.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() }))
+    result_rx.await.unwrap_or_else(|_| Err(AskError::Lost { entity: id.clone() })).map(drop)
 }
 
 async fn abandon(mailbox: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOutcome {

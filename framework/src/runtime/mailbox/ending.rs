@@ -45,12 +45,11 @@ impl Mailbox {
 
     /// Ends the incarnation now. If commands are queued, the next incarnation starts immediately.
     pub(crate) fn vacate(self: &Arc<Self>) {
-        let mut inner = self.lock();
-        if inner.queue.is_empty() {
-            self.unregister(&mut inner);
-        } else {
-            self.start(&mut inner);
-        }
+        self.start_or_unregister(&mut self.lock());
+    }
+
+    pub(super) fn start_or_unregister(self: &Arc<Self>, inner: &mut Inner) {
+        if inner.queue.is_empty() { self.unregister(inner) } else { self.start(inner) }
     }
 
     /// Quarantines the entity, whose stored events do not produce a state, and rejects all of its
@@ -78,11 +77,7 @@ impl Mailbox {
         let mut inner = self.lock();
         let owned = self.check_owned();
         let rejected = if owned.is_err() { mem::take(&mut inner.queue) } else { VecDeque::new() };
-        if inner.queue.is_empty() {
-            self.unregister(&mut inner);
-        } else {
-            self.start(&mut inner);
-        }
+        self.start_or_unregister(&mut inner);
         drop(inner);
         if let Err(error) = owned {
             self.reject_all(rejected, &error);
@@ -137,8 +132,7 @@ impl Mailbox {
         if inner.suspend_if_requested() {
             return;
         }
-        inner.phase = Phase::Gone;
-        self.kind.remove(self);
+        self.discard(inner);
         self.deactivated();
     }
 
@@ -166,10 +160,8 @@ impl Mailbox {
     pub(crate) fn restart(self: &Arc<Self>) {
         self.reject_expired();
         let mut inner = self.lock();
-        match inner.phase {
-            Phase::Restarting if inner.queue.is_empty() => self.unregister(&mut inner),
-            Phase::Restarting => self.start(&mut inner),
-            _ => {}
+        if matches!(inner.phase, Phase::Restarting) {
+            self.start_or_unregister(&mut inner);
         }
     }
 
@@ -178,8 +170,7 @@ impl Mailbox {
         let mut inner = self.lock();
         let quarantined = matches!(inner.phase, Phase::Quarantined(_));
         if quarantined {
-            inner.phase = Phase::Gone;
-            self.kind.remove(self);
+            self.discard(&mut inner);
         }
         quarantined
     }
@@ -207,10 +198,7 @@ impl Mailbox {
         match inner.phase {
             Phase::Restarting if inner.queue.is_empty() => self.unregister(&mut inner),
             // Another owner may have repaired the entity.
-            Phase::Quarantined(_) => {
-                inner.phase = Phase::Gone;
-                self.kind.remove(self);
-            }
+            Phase::Quarantined(_) => self.discard(&mut inner),
             _ => inner.wake(),
         }
         drop(inner);
@@ -234,10 +222,7 @@ impl Mailbox {
             if reject || restarting { mem::take(&mut inner.queue) } else { VecDeque::new() };
         match inner.phase {
             Phase::Restarting => self.unregister(&mut inner),
-            Phase::Quarantined(_) => {
-                inner.phase = Phase::Gone;
-                self.kind.remove(self);
-            }
+            Phase::Quarantined(_) => self.discard(&mut inner),
             _ => inner.wake(),
         }
         drop(inner);

@@ -181,6 +181,7 @@ pub(crate) struct Mailbox {
     suspending: AtomicBool,
 }
 
+#[derive(Default)]
 struct Inner {
     phase: Phase,
     /// The incarnation counter.
@@ -201,7 +202,9 @@ struct Inner {
     passivates: bool,
 }
 
+#[derive(Default)]
 enum Phase {
+    #[default]
     Vacant,
     Starting,
     Active(ActorRef<Signal>),
@@ -232,7 +235,7 @@ impl EntityRegistry {
             shared,
             mailboxes: DashMap::new(),
             active: AtomicUsize::new(0),
-            shadows: ReplicaCache::new(),
+            shadows: ReplicaCache::default(),
             actors: Actors::default(),
             idle: Mutex::new(IdleTracker::new()),
         })
@@ -258,18 +261,7 @@ impl Mailbox {
             id: id.clone(),
             shard: kind.shared.map.of(id).0.into(),
             kind: kind.clone(),
-            inner: Mutex::new(Inner {
-                phase: Phase::Vacant,
-                generation: 0,
-                awake: false,
-                queue: VecDeque::new(),
-                notices: Vec::new(),
-                crowding: BTreeSet::new(),
-                suspension: None,
-                hibernated: None,
-                hibernated_actors: 0,
-                passivates: false,
-            }),
+            inner: Mutex::default(),
             load: AtomicU32::new(0),
             accepted_work: AtomicU32::new(0),
             working: AtomicBool::new(false),
@@ -283,6 +275,12 @@ impl Mailbox {
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // No user code runs under the lock, so a panic cannot leave it inconsistent.
         lock(&self.inner)
+    }
+
+    /// Removes the mailbox from its registry, so that later commands get a new one.
+    fn discard(self: &Arc<Self>, inner: &mut Inner) {
+        inner.phase = Phase::Gone;
+        self.kind.remove(self);
     }
 
     /// Enqueues a command, and wakes or starts the entity. Returns the command if this mailbox has
@@ -312,8 +310,7 @@ impl Mailbox {
             if matches!(inner.phase, Phase::Vacant) {
                 // The mailbox was created only for this command, so a rejection must not leave it
                 // behind.
-                inner.phase = Phase::Gone;
-                self.kind.remove(self);
+                self.discard(&mut inner);
             }
             shared.counters.refuse(&error);
             return Err(RejectedCommand { error, envelope });

@@ -93,8 +93,7 @@ impl Drop for Suspension {
         inner.suspension = None;
         mailbox.suspending.store(false, Relaxed);
         match inner.phase {
-            Phase::Suspended if inner.queue.is_empty() => mailbox.unregister(&mut inner),
-            Phase::Suspended => mailbox.start(&mut inner),
+            Phase::Suspended => mailbox.start_or_unregister(&mut inner),
             _ => inner.wake(),
         }
     }

@@ -231,13 +231,9 @@ mod tests {
     fn stored_format_is_stable() {
         let entity = || EntityId::new("k", "1").unwrap();
         let due = Some(Timestamp(300));
+        let entered = Noted::Entered { entity: entity(), due, remembered: true };
         golden::<Noted>(&[
-            (
-                &[Noted::Entered { entity: entity(), due, remembered: true }],
-                "entered",
-                1,
-                "01ac02016b013101",
-            ),
+            (&[entered], "entered", 1, "01ac02016b013101"),
             (&[Noted::Left { entity: entity() }], "left", 1, "016b0131"),
         ]);
     }

@@ -144,15 +144,12 @@ impl WakeupQueue {
     }
 
     /// Records another crash on a work item, and returns the count.
-    pub(super) fn crashed(&mut self, id: &EntityId, work: (u8, u64)) -> u32 {
+    pub(super) fn crashed(&mut self, id: &EntityId, work: (u8, u64)) {
         let crashes = &mut self.plans.entry(id.clone()).or_default().crashes;
-        let count = crashes.entry(work).or_default();
-        *count += 1;
-        let count = *count;
+        *crashes.entry(work).or_default() += 1;
         if crashes.len() > MAX_CRASHES {
             crashes.pop_first();
         }
-        count
     }
 
     pub(super) fn crashes(&self, id: &EntityId, work: (u8, u64)) -> u32 {

@@ -181,8 +181,7 @@ fn start(
     let kinds = wakeups.kinds.upgrade();
     let kind = kinds.and_then(|kinds| kinds.iter().find(|it| it.name() == id.kind()).cloned());
     let Some(kind) = kind else {
-        let error =
-            AskError::UnknownCommand { kind: id.kind().to_owned(), command: "(wake)".into() };
+        let error = AskError::unknown_command(id.kind(), "(wake)");
         return std::future::ready(Err(error)).boxed();
     };
     let (sender, woken) = oneshot::channel();

@@ -11,10 +11,9 @@ use super::{
     ids::{SessionId, Ticket},
     permits::{Acquire, Acquired, Flavor, Holding, Inspect, Locks, MAX_WAITERS, Permits},
     session::{RETRY_DELAY, Session},
-    side::MAX_TICKETS,
     wanted::{ReleaseFn, TicketGuard},
 };
-use crate::{AskError, RequestId, runtime::entity_ref::EntityRef, support::task::deadline};
+use crate::{AskError, runtime::entity_ref::EntityRef, support::task::deadline};
 
 /// The time limit for one request that waits in an entity's queue. A caller that waits longer
 /// repeats the request and keeps its position. The limit is short because a request can be lost
@@ -24,18 +23,12 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session's handle to a lock or semaphore.
+#[derive(Clone)]
 pub(super) struct PermitHandle<F: Flavor> {
     session: Session,
     entity: EntityRef<Permits<F>>,
     shard: ShardId,
     of: u32,
-}
-
-impl<F: Flavor> Clone for PermitHandle<F> {
-    fn clone(&self) -> Self {
-        let (session, entity) = (self.session.clone(), self.entity.clone());
-        Self { session, entity, shard: self.shard, of: self.of }
-    }
 }
 
 /// A holder of a lock or of semaphore permits.
@@ -68,14 +61,6 @@ impl HolderInfo {
     }
 }
 
-/// The outcome of one acquisition attempt.
-enum Attempt {
-    Granted(Guard),
-    /// The lease was lost during the attempt, so retry with a new ticket.
-    Retry,
-    Failed(CoordinationError),
-}
-
 impl<F: Flavor> PermitHandle<F> {
     pub(super) fn new(session: &Session, name: &str, of: u32) -> Result<Self, CoordinationError> {
         let entity = session.inner.entity_in::<Permits<F>>(&session.tenant, name)?;
@@ -100,71 +85,63 @@ impl<F: Flavor> PermitHandle<F> {
         permits: u32,
         wait: Option<Duration>,
     ) -> Boxed<'_, Result<Option<Guard>, CoordinationError>> {
-        Boxed::new(self.acquire_inner(permits, wait))
+        Boxed::new(async move {
+            let started = Instant::now();
+            let no_wait = wait == Some(Duration::ZERO);
+            let until = wait.map(|wait| deadline(if no_wait { REPLY_TIMEOUT } else { wait }));
+            let timed_out = || {
+                let name = self.name().to_owned();
+                CoordinationError::Timeout { name, waited: started.elapsed() }
+            };
+            loop {
+                self.session.inner.check()?;
+                let attempt = self.try_once(permits, no_wait, until);
+                let attempt = match until {
+                    None => attempt.await,
+                    // Dropping the attempt releases its ticket.
+                    Some(until) => timeout_at(until, attempt).await.map_err(|_| timed_out())?,
+                };
+                match attempt {
+                    Ok(None) => {}
+                    Err(CoordinationError::Timeout { .. }) if no_wait => return Ok(None),
+                    Err(CoordinationError::Timeout { .. }) => return Err(timed_out()),
+                    ended => return ended,
+                }
+                tokio::task::yield_now().await;
+            }
+        })
     }
 
-    async fn acquire_inner(
+    /// Makes one attempt with a single ticket. Returns `None` if the lease was lost during the
+    /// attempt, which must then be repeated with a new ticket.
+    async fn try_once(
         &self,
         permits: u32,
-        wait: Option<Duration>,
+        no_wait: bool,
+        until: Option<Instant>,
     ) -> Result<Option<Guard>, CoordinationError> {
-        let started = Instant::now();
-        let no_wait = wait == Some(Duration::ZERO);
-        let until = wait.map(|wait| deadline(if no_wait { REPLY_TIMEOUT } else { wait }));
-        let timed_out = || {
-            let name = self.name().to_owned();
-            CoordinationError::Timeout { name, waited: started.elapsed() }
-        };
-        loop {
-            self.session.inner.check()?;
-            let attempt = self.try_once(permits, no_wait, until);
-            let attempt = match until {
-                None => attempt.await,
-                // Dropping the attempt releases its ticket.
-                Some(until) => timeout_at(until, attempt).await.map_err(|_| timed_out())?,
-            };
-            match attempt {
-                Attempt::Granted(guard) => return Ok(Some(guard)),
-                Attempt::Retry => {}
-                Attempt::Failed(CoordinationError::Timeout { .. }) if no_wait => return Ok(None),
-                Attempt::Failed(CoordinationError::Timeout { .. }) => return Err(timed_out()),
-                Attempt::Failed(error) => return Err(error),
-            }
-            tokio::task::yield_now().await;
-        }
-    }
-
-    /// Makes one attempt with a single ticket.
-    async fn try_once(&self, permits: u32, no_wait: bool, until: Option<Instant>) -> Attempt {
         let inner = &self.session.inner;
-        let Some(wanted) = inner.want(self.shard, self.id(), &self.give_back()) else {
-            let (name, limit) = (self.name().to_owned(), MAX_TICKETS);
-            return Attempt::Failed(CoordinationError::TooManyTickets { name, limit });
-        };
+        let wanted = inner.want(self.shard, self.id(), &self.give_back())?;
         let mut since = None;
         // Deadlock detection spans requests, because finding a cycle takes longer than one request.
         let mut deadlock = pin!(self.deadlock(wanted.ticket, wanted.since_ms));
         loop {
-            match inner.leased(self.shard, wanted.ticket.era, since).await {
-                Ok(true) => {}
-                Ok(false) => return Attempt::Retry,
-                Err(error) => return Attempt::Failed(error),
+            if !inner.leased(self.shard, wanted.ticket.era, since).await? {
+                return Ok(None);
             }
             let reply = tokio::select! {
                 biased;
                 reply = self.ask(&wanted, permits, no_wait, until) => reply,
-                cycle = &mut deadlock => {
-                    return Attempt::Failed(CoordinationError::Deadlock { cycle });
-                }
+                cycle = &mut deadlock => return Err(CoordinationError::Deadlock { cycle }),
                 // Returning releases the queue position, so that other sessions do not wait behind
                 // it.
-                error = inner.closed() => return Attempt::Failed(error),
+                error = inner.closed() => return Err(error),
             };
             match reply {
                 Ok(Acquired::Token(token)) if wanted.mark_held() => {
-                    return Attempt::Granted(self.guard(wanted, token, permits));
+                    return Ok(Some(Guard { wanted, entity: self.id().clone(), token, permits }));
                 }
-                Ok(Acquired::Token(_) | Acquired::GivenUp) => return Attempt::Retry,
+                Ok(Acquired::Token(_) | Acquired::GivenUp) => return Ok(None),
                 Ok(Acquired::NoLease) => {
                     // A renewal sent at this same instant would count as new, so none is sent until
                     // the clock advances.
@@ -175,13 +152,13 @@ impl<F: Flavor> PermitHandle<F> {
                 }
                 Ok(Acquired::LeaseOver) => {
                     inner.over(self.shard, wanted.ticket.era);
-                    return Attempt::Retry;
+                    return Ok(None);
                 }
-                Ok(rejection) => return Attempt::Failed(self.rejection(rejection)),
+                Ok(rejection) => return Err(self.rejection(rejection)),
                 // The queue position is kept, unless the shard has a new owner, which assigns a new
                 // one. This future is dropped when the timeout expires.
                 Err(error) if !no_wait && inner.should_retry(&error) => sleep(RETRY_DELAY).await,
-                Err(error) => return Attempt::Failed(error.into()),
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -217,13 +194,10 @@ impl<F: Flavor> PermitHandle<F> {
             label: inner.label.clone(),
             node: inner.node,
         };
-        let mut ask = self.entity.ask(acquire).timeout(left.min(LONG_POLL_TIMEOUT));
+        let ask = self.entity.ask(acquire).timeout(left.min(LONG_POLL_TIMEOUT));
         // A repeated request gets the same result for the ticket, so it is safe to retry after any
         // outcome.
-        if let Ok(id) = RequestId::new(&format!("{}-{era}-{number}", inner.id)) {
-            ask = ask.request_id(id);
-        }
-        ask.await
+        ask.try_request_id(&format!("{}-{era}-{number}", inner.id)).await
     }
 
     fn rejection(&self, rejection: Acquired) -> CoordinationError {
@@ -240,20 +214,10 @@ impl<F: Flavor> PermitHandle<F> {
     fn give_back(&self) -> ReleaseFn {
         let entity = self.entity.clone();
         Arc::new(move |release, timeout| {
-            let (entity, number) = (entity.clone(), release.number);
-            let id = RequestId::new(&format!("{:x}-{number}-end", release.session));
-            Box::pin(async move {
-                let ask = entity.ask(release).timeout(timeout);
-                match id {
-                    Ok(id) => ask.request_id(id).await,
-                    Err(_) => ask.await,
-                }
-            })
+            let id = format!("{:x}-{}-end", release.session, release.number);
+            let ask = entity.ask(release).timeout(timeout).try_request_id(&id);
+            Box::pin(async move { ask.await })
         })
-    }
-
-    fn guard(&self, wanted: TicketGuard, token: u64, permits: u32) -> Guard {
-        Guard { wanted, entity: self.id().clone(), token, permits }
     }
 
     pub(super) async fn holding(&self) -> Result<Holding, CoordinationError> {

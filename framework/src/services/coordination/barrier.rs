@@ -17,12 +17,11 @@ use super::{
     lease_manager::LeaseManager,
     permits::ticket,
     session::{ATTEMPT_TIMEOUT, RETRY_DELAY, Session},
-    side::MAX_TICKETS,
     wanted::{ReleaseFn, TicketGuard},
 };
 use crate::{
     AskError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist,
-    RequestId, runtime::entity_ref::EntityRef, support::task::deadline,
+    runtime::entity_ref::EntityRef, support::task::deadline,
 };
 
 /// The maximum number of parties of a barrier.
@@ -41,13 +40,7 @@ const SWEEP_TIMER: &str = "look";
 
 /// The barrier entity.
 pub(crate) struct Barriers {
-    lease_manager: Arc<LeaseManager>,
-}
-
-impl Barriers {
-    pub(crate) fn new(lease_manager: Arc<LeaseManager>) -> Self {
-        Self { lease_manager }
-    }
+    pub(super) lease_manager: Arc<LeaseManager>,
 }
 
 /// The state of a barrier.
@@ -225,11 +218,8 @@ impl Handle<Arrive> for Barriers {
         }
         let outcome = if opened { Outcome::Opened(generation) } else { Outcome::Waits };
         let effect = Self::persist_all(events);
-        if opened || broken {
-            effect.unstash().reply_with(outcome)
-        } else {
-            effect.reply_with(outcome)
-        }
+        let effect = if opened || broken { effect.unstash() } else { effect };
+        effect.reply_with(outcome)
     }
 }
 
@@ -417,8 +407,7 @@ impl Barrier {
                     continue;
                 }
                 Err(error) if may_have_arrived => {
-                    let (shard, reason) = (self.shard, error.to_string());
-                    return Err(AskError::OutcomeUnknown { shard, reason }.into());
+                    return Err(AskError::outcome_unknown(self.shard, error).into());
                 }
                 Err(error) => return Err(error.into()),
             };
@@ -443,11 +432,7 @@ impl Barrier {
     }
 
     fn want(&self) -> Result<TicketGuard, CoordinationError> {
-        let wanted = self.session.inner.want(self.shard, self.entity.id(), &self.leave());
-        wanted.ok_or_else(|| CoordinationError::TooManyTickets {
-            name: self.name().to_owned(),
-            limit: MAX_TICKETS,
-        })
+        self.session.inner.want(self.shard, self.entity.id(), &self.leave())
     }
 
     async fn ask(&self, wanted: &TicketGuard, until: Instant) -> Result<Outcome, AskError> {
@@ -456,10 +441,7 @@ impl Barrier {
         let arrive = Arrive { session: session.0, era, number, parties: self.parties, ttl_ms };
         let ask = self.entity.ask(arrive).timeout(left(until).min(LONG_POLL_TIMEOUT));
         // A repeated arrival counts once, so it is safe to retry after any outcome.
-        match RequestId::new(&format!("{session}-{era}-{number}")) {
-            Ok(id) => ask.request_id(id).await,
-            Err(_) => ask.await,
-        }
+        ask.try_request_id(&format!("{session}-{era}-{number}")).await
     }
 
     /// Polls until the outcome of the party's generation is known.
@@ -486,13 +468,8 @@ impl Barrier {
             let (session, era, number) = (release.session, release.era, release.number);
             let leave = Leave { session, era, number };
             let ask = entity.ask(leave).timeout(timeout);
-            let id = RequestId::new(&format!("{session:x}-{number}-end"));
-            Box::pin(async move {
-                match id {
-                    Ok(id) => ask.request_id(id).await,
-                    Err(_) => ask.await,
-                }
-            })
+            let ask = ask.try_request_id(&format!("{session:x}-{number}-end"));
+            Box::pin(async move { ask.await })
         })
     }
 }

@@ -97,10 +97,8 @@ impl CoordinationError {
     #[must_use]
     pub fn commit_status(&self) -> CommitStatus {
         match self {
-            CoordinationError::Ask(error) => error.commit_status(),
-            CoordinationError::Lost { .. } | CoordinationError::Broken { .. } => {
-                CommitStatus::Unknown
-            }
+            Self::Ask(error) => error.commit_status(),
+            Self::Lost { .. } | Self::Broken { .. } => CommitStatus::Unknown,
             _ => CommitStatus::None,
         }
     }

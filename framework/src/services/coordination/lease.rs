@@ -383,6 +383,12 @@ mod tests {
     const ONE: SessionId = SessionId(1);
     const TWO: SessionId = SessionId(2);
 
+    /// Returns the table of an owner that has just claimed its shard, and the time of the claim.
+    fn table() -> (Instant, LeaseTable) {
+        let start = Instant::now();
+        (start, LeaseTable::new(Term(1), start))
+    }
+
     fn entity() -> EntityId {
         EntityId::new("duractor.lock", "door").unwrap()
     }
@@ -391,8 +397,7 @@ mod tests {
     /// its first request. Consequence: it lost its position to later arrivals.
     #[test]
     fn repeated_request_keeps_queue_position() {
-        let begin = Instant::now();
-        let mut table = LeaseTable::new(Term(1), begin);
+        let (begin, mut table) = table();
         for session in [ONE, TWO] {
             table.renew(begin, renewal(session, 1, 0, &[]));
         }
@@ -411,21 +416,16 @@ mod tests {
     /// sweep for dead sessions never ran.
     #[test]
     fn requests_do_not_postpone_sweep() {
-        let begin = Instant::now();
-        let mut table = LeaseTable::new(Term(1), begin);
-        let (second, entity) = (Duration::from_secs(1), entity());
-        assert!(table.schedule_sweep(begin, &entity, 4 * second));
-        assert!(!table.schedule_sweep(begin + second, &entity, 4 * second));
-        assert!(
-            table.schedule_sweep(begin + second, &entity, second),
-            "an earlier sweep resets the timer"
-        );
-        table.clear_sweep(&entity);
-        assert!(table.schedule_sweep(begin + second, &entity, 4 * second));
-        assert!(
-            table.schedule_sweep(begin + 9 * second, &entity, 4 * second),
-            "the scheduled time has passed"
-        );
+        let (begin, mut table) = table();
+        let schedule = |table: &mut LeaseTable, secs, after| {
+            table.schedule_sweep(at(begin, secs), &entity(), Duration::from_secs(after))
+        };
+        assert!(schedule(&mut table, 0, 4));
+        assert!(!schedule(&mut table, 1, 4));
+        assert!(schedule(&mut table, 1, 1), "an earlier sweep resets the timer");
+        table.clear_sweep(&entity());
+        assert!(schedule(&mut table, 1, 4));
+        assert!(schedule(&mut table, 9, 4), "the scheduled time has passed");
     }
 
     fn ticket(session: SessionId, era: u32, number: u64) -> Ticket {
@@ -443,8 +443,7 @@ mod tests {
 
     #[test]
     fn new_owner_grants_full_lease() {
-        let start = Instant::now();
-        let table = LeaseTable::new(Term(1), start);
+        let (start, table) = table();
         let held = ticket(ONE, 0, 1);
         assert!(table.holds(at(start, 9), held, TTL));
         assert!(!table.holds(at(start, 10), held, TTL));
@@ -457,8 +456,7 @@ mod tests {
 
     #[test]
     fn expired_lease_cannot_be_renewed() {
-        let start = Instant::now();
-        let mut table = LeaseTable::new(Term(1), start);
+        let (start, mut table) = table();
         let held = ticket(ONE, 0, 1);
         for secs in [0, 9, 18] {
             assert_eq!(table.renew(at(start, secs), renewal(ONE, 0, 2, &[1])), Renewed::Yes);
@@ -496,8 +494,7 @@ mod tests {
     /// Fix: they are pruned as the table grows, and immediately when it is full.
     #[test]
     fn expired_leases_are_pruned() {
-        let start = Instant::now();
-        let mut table = LeaseTable::new(Term(1), start);
+        let (start, mut table) = table();
         let new = |number: usize| renewal(SessionId(number as u128), 0, 0, &[]);
         for number in 0..1_000 {
             assert_eq!(table.renew(at(start, number as u64), new(number)), Renewed::Yes);
@@ -513,32 +510,24 @@ mod tests {
 
     #[test]
     fn unwanted_tickets_are_freed() {
-        let start = Instant::now();
-        let mut table = LeaseTable::new(Term(1), start);
+        let (start, mut table) = table();
         assert_eq!(table.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
         assert!(!table.holds(start, ticket(ONE, 0, 1), TTL));
         assert!(table.holds(start, ticket(ONE, 0, 2), TTL));
-        assert!(
-            table.holds(start, ticket(ONE, 0, 3), TTL),
-            "the ticket was issued after the renewal was sent"
-        );
+        let late = ticket(ONE, 0, 3);
+        assert!(table.holds(start, late, TTL), "the ticket was issued after the renewal was sent");
         let entity = EntityId::new("duractor.lock", "a").unwrap();
-        table.give_up(&entity, ticket(ONE, 0, 3));
-        assert_eq!(table.ticket_status(start, ticket(ONE, 0, 3)), TicketStatus::GivenUp);
+        table.give_up(&entity, late);
+        assert_eq!(table.ticket_status(start, late), TicketStatus::GivenUp);
         assert_eq!(table.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
-        assert_eq!(
-            table.ticket_status(start, ticket(ONE, 0, 3)),
-            TicketStatus::GivenUp,
-            "the renewal is stale"
-        );
+        assert_eq!(table.ticket_status(start, late), TicketStatus::GivenUp, "the renewal is stale");
         assert_eq!(table.renew(start, renewal(ONE, 0, 9, &[2, 3])), Renewed::Yes);
-        assert_eq!(table.ticket_status(start, ticket(ONE, 0, 3)), TicketStatus::Good);
+        assert_eq!(table.ticket_status(start, late), TicketStatus::Good);
     }
 
     #[test]
     fn dead_waiters_are_skipped() {
-        let start = Instant::now();
-        let mut table = LeaseTable::new(Term(1), start);
+        let (start, mut table) = table();
         let entity = EntityId::new("duractor.lock", "a").unwrap();
         for session in [ONE, TWO] {
             assert_eq!(table.renew(start, renewal(session, 0, 1, &[])), Renewed::Yes);
@@ -562,8 +551,7 @@ mod tests {
     /// finds the queue full also prunes it.
     #[test]
     fn dead_waiters_do_not_fill_queue() {
-        let start = Instant::now();
-        let mut table = LeaseTable::new(Term(1), start);
+        let (start, mut table) = table();
         let (first, second) = (ticket(ONE, 0, 1), ticket(TWO, 0, 1));
         let wait = Duration::from_secs(60);
         assert_eq!(table.renew(start, renewal(ONE, 0, 1, &[])), Renewed::Yes);
@@ -581,8 +569,7 @@ mod tests {
     /// ended.
     #[test]
     fn session_ended_before_renewal_holds_nothing() {
-        let start = Instant::now();
-        let mut table = LeaseTable::new(Term(1), start);
+        let (start, mut table) = table();
         let held = ticket(ONE, 7, 1);
         assert!(table.holds(start, held, TTL));
         table.end(start, ONE);

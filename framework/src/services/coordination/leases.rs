@@ -28,14 +28,10 @@ const KIND: &str = "duractor.leases";
 
 /// The lease renewal entity.
 pub(crate) struct Leases {
-    lease_manager: Arc<LeaseManager>,
+    pub(super) lease_manager: Arc<LeaseManager>,
 }
 
 impl Leases {
-    pub(crate) fn new(lease_manager: Arc<LeaseManager>) -> Self {
-        Self { lease_manager }
-    }
-
     /// Returns the key of a shard's lease entity: the first that hashes to the shard. Every split of
     /// the shard changes it.
     pub(crate) fn key(shard: ShardId, map: &ShardMap) -> Result<String, InvalidId> {

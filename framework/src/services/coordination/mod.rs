@@ -83,10 +83,10 @@ pub(crate) struct CoordinationService {
 
 impl Service for CoordinationService {
     fn declare(&self, node: &mut Declarations) {
-        node.kind(Leases::new(self.leases.clone()));
+        node.kind(Leases { lease_manager: self.leases.clone() });
         node.kind(Permits::<Locks>::new(self.leases.clone()));
         node.kind(Permits::<Semaphores>::new(self.leases.clone()));
-        node.kind(Barriers::new(self.leases.clone()));
+        node.kind(Barriers { lease_manager: self.leases.clone() });
     }
 
     fn attach(&mut self, node: &Startup) {

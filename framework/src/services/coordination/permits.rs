@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     ids::Ticket,
-    lease::{LeaseTable, TicketStatus},
+    lease::{LeaseTable, TicketStatus, Wait},
     lease_manager::LeaseManager,
 };
 use crate::{
@@ -48,6 +48,7 @@ pub(crate) trait Flavor: Send + Sync + 'static {
 }
 
 /// A lock, which has one permit.
+#[derive(Clone)]
 pub(crate) struct Locks;
 
 impl Flavor for Locks {
@@ -55,6 +56,7 @@ impl Flavor for Locks {
 }
 
 /// A semaphore, whose users choose the number of permits.
+#[derive(Clone)]
 pub(crate) struct Semaphores;
 
 impl Flavor for Semaphores {
@@ -388,12 +390,8 @@ impl<F: Flavor> Handle<Release> for Permits<F> {
             return Self::persist(event).unstash().reply_with(true);
         }
         self.lease_manager.with(cx.id(), |lease_table, _| lease_table.give_up(cx.id(), me));
-        nothing::<Self>().unstash().reply_with(false)
+        Effect::nothing().unstash().reply_with(false)
     }
-}
-
-fn nothing<E: EventSourced>() -> EffectBuilder<E> {
-    E::persist_all(Vec::new())
 }
 
 impl<F: Flavor> Handle<Inspect> for Permits<F> {
@@ -440,20 +438,22 @@ pub(crate) struct Blocker {
 /// A wait: the entity's kind and key, the ticket, and the start time by the session's wall clock.
 pub(crate) type Waits = (String, String, u64, u64);
 
+impl Wait {
+    pub(super) fn to_wire(&self) -> Waits {
+        (self.entity.kind().to_owned(), self.entity.key().to_owned(), self.ticket, self.since_ms)
+    }
+}
+
 impl<F: Flavor> Handle<Blocked> for Permits<F> {
     fn handle(&self, table: &Table, _: Blocked, cx: &Context) -> Effect<Self, Vec<Blocker>> {
         let look = |lease_table: &mut LeaseTable, now| {
             let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
             let blocker = |holder: &Holder| {
                 let (waits, age) = lease_table.waits(now, holder.ticket.session);
-                let named = |wait: super::lease::Wait| {
-                    let (kind, key) = (wait.entity.kind().to_owned(), wait.entity.key().to_owned());
-                    (kind, key, wait.ticket, wait.since_ms)
-                };
                 Blocker {
                     ticket: holder.ticket,
                     label: holder.label.clone(),
-                    waits: waits.into_iter().map(named).collect(),
+                    waits: waits.iter().map(Wait::to_wire).collect(),
                     age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
                 }
             };
@@ -478,25 +478,35 @@ mod tests {
     const TTL: Duration = Duration::from_secs(10);
     const ALL: u32 = 4_100;
 
+    /// Returns a semaphore whose permits are all held by one session, with a ticket for each.
+    fn full(size: u32) -> Table {
+        let holder = |number: u64| {
+            let (ticket, label, since) = (ticket(1, 0, number), String::new(), Timestamp(0));
+            Holder { ticket, permits: 1, token: number, label, node: 0, ttl_ms: 10_000, since }
+        };
+        Table { size, holders: (1..=size.into()).map(holder).collect() }
+    }
+
+    fn begin_lease(lease_table: &mut LeaseTable, now: Instant, session: u128) {
+        let (session, wanted, waits) = (SessionId(session), BTreeSet::new(), Vec::new());
+        let renewal = Renewal { session, era: 0, ttl: TTL, next: 0, wanted, waits };
+        assert_eq!(lease_table.renew(now, renewal), Renewed::Yes);
+    }
+
+    fn context(revision: u64) -> Context {
+        Context::new(EntityId::new(Semaphores::KIND, "a").unwrap(), Seq(revision), Timestamp(0))
+    }
+
     /// Cause: the next acquisition released all dead holders in one batch. Consequence: if they
     /// exceeded the batch limit, the batch was rejected and the semaphore became unusable.
     #[test]
     fn permits_of_many_dead_holders_are_freed() {
         let (start, ttl_ms) = (Instant::now(), 10_000);
         let (mut lease_table, now) = (LeaseTable::new(Term(1), start), start + TTL);
-        let holder = |number: u64| {
-            let (ticket, label, since) = (ticket(1, 0, number), String::new(), Timestamp(0));
-            Holder { ticket, permits: 1, token: number, label, node: 0, ttl_ms, since }
-        };
-        let holders = (1..=u64::from(ALL)).map(holder).collect();
-        let mut table = Table { size: ALL, holders };
-        let entity = EntityId::new(Semaphores::KIND, "a").unwrap();
-        let (revision, now_ms) = (Seq(4_101), Timestamp(0));
-        let cx = Context::new(entity, revision, now_ms);
+        let mut table = full(ALL);
+        let cx = context(4_101);
         let mut acquire = |session: u128, permits: u32, table: &Table| {
-            let (id, wanted, waits) = (SessionId(session), BTreeSet::new(), Vec::new());
-            let renewal = Renewal { session: id, era: 0, ttl: TTL, next: 0, wanted, waits };
-            assert_eq!(lease_table.renew(now, renewal), Renewed::Yes);
+            begin_lease(&mut lease_table, now, session);
             let (era, number, wait_ms, label, node) = (0, 1, 0, String::new(), 0);
             let acquire =
                 Acquire { session, era, number, permits, of: ALL, wait_ms, ttl_ms, label, node };
@@ -520,17 +530,9 @@ mod tests {
         const MANY: u64 = 1_000;
         let (now, ttl_ms, wait_ms) = (Instant::now(), 10_000, 5_000);
         let mut lease_table = LeaseTable::new(Term(1), now);
-        let holder = |number: u64| {
-            let (ticket, label, since) = (ticket(1, 0, number), String::new(), Timestamp(0));
-            Holder { ticket, permits: 1, token: number, label, node: 0, ttl_ms, since }
-        };
-        let mut table = Table { size: MANY as u32, holders: (1..=MANY).map(holder).collect() };
-        let (id, wanted, waits) = (SessionId(2), BTreeSet::new(), Vec::new());
-        let renewal = Renewal { session: id, era: 0, ttl: TTL, next: 0, wanted, waits };
-        assert_eq!(lease_table.renew(now, renewal), Renewed::Yes);
-        let entity = EntityId::new(Semaphores::KIND, "a").unwrap();
-        let (revision, now_ms) = (Seq(MANY), Timestamp(0));
-        let cx = Context::new(entity, revision, now_ms);
+        let mut table = full(MANY as u32);
+        begin_lease(&mut lease_table, now, 2);
+        let cx = context(MANY);
         // Lets each waiter retry in turn. Returns the number of grants and the number of holder
         // checks.
         let mut retry_all = |table: &mut Table| {

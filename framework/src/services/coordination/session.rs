@@ -357,11 +357,7 @@ impl Inner {
 
     fn waits(&self, state: &State) -> Vec<Waits> {
         let all = state.sides.values().filter(|_| self.deadlocks).flat_map(SessionLease::waits);
-        let named = all.map(|wait| {
-            let (kind, key) = (wait.entity.kind().to_owned(), wait.entity.key().to_owned());
-            (kind, key, wait.ticket, wait.since_ms)
-        });
-        named.collect()
+        all.map(|wait| wait.to_wire()).collect()
     }
 
     /// Returns the renewal of a shard's lease if it is due, or `Err` with the time when it will be.
@@ -402,11 +398,8 @@ impl Inner {
             |leases: &EntityRef<Leases>| leases.ask(renew.clone()).timeout(timeout).into_future();
         let asked: Vec<_> = self.leases(shard)?.iter().map(ask).collect();
         let statuses = futures_util::future::try_join_all(asked).await?;
-        match statuses
-            .into_iter()
-            .find(|it| *it != LeaseStatus::Renewed)
-            .unwrap_or(LeaseStatus::Renewed)
-        {
+        let failure = statuses.into_iter().find(|it| *it != LeaseStatus::Renewed);
+        match failure.unwrap_or(LeaseStatus::Renewed) {
             LeaseStatus::Split => {
                 let reason = "it was split, and this node does not know that yet".to_owned();
                 return Err(AskError::Unavailable { shard, reason }.into());
@@ -417,9 +410,7 @@ impl Inner {
                     side.renewed(self.now(), era, sent);
                 }
             }
-            LeaseStatus::Over => {
-                self.over(shard, era);
-            }
+            LeaseStatus::Over => self.over(shard, era),
             LeaseStatus::TooManySessions => {
                 if let Some(side) = self.lock().sides.get_mut(&shard) {
                     side.rejected = true;
@@ -503,18 +494,23 @@ mod tests {
         })
     }
 
-    /// Cause: a lease expired while a task waited for a renewal that the shard's new owner had
-    /// requested, and the renewal task stopped because no tickets were left. Consequence: the
-    /// waiter was never notified and waited forever. Fix: the renewal task notifies waiters when it
-    /// stops.
-    #[tokio::test(start_paused = true)]
-    async fn lease_expiry_wakes_renewal_waiters() {
+    fn leased_session() -> Arc<Inner> {
         let session = session();
         let mut side = SessionLease::new(TTL);
         // Prevent a background renewal task from starting.
         side.renewal_task = Some(Arc::default());
         side.renewed(Instant::now(), 0, Instant::now());
         session.lock().sides.insert(SHARD, side);
+        session
+    }
+
+    /// Cause: a lease expired while a task waited for a renewal that the shard's new owner had
+    /// requested, and the renewal task stopped because no tickets were left. Consequence: the
+    /// waiter was never notified and waited forever. Fix: the renewal task notifies waiters when it
+    /// stops.
+    #[tokio::test(start_paused = true)]
+    async fn lease_expiry_wakes_renewal_waiters() {
+        let session = leased_session();
         let since = session.force(SHARD) + Duration::from_secs(1);
         let waiting = session.clone();
         let leased = tokio::spawn(async move { waiting.leased(SHARD, 0, Some(since)).await });
@@ -569,12 +565,7 @@ mod tests {
     /// with 1,000 guards, each release cost 1,000 checks. Fix: only a loss wakes them.
     #[tokio::test(start_paused = true)]
     async fn release_does_not_wake_other_holders() {
-        let session = session();
-        let mut side = SessionLease::new(TTL);
-        // Prevent a background renewal task from starting.
-        side.renewal_task = Some(Arc::default());
-        side.renewed(Instant::now(), 0, Instant::now());
-        session.lock().sides.insert(SHARD, side);
+        let session = leased_session();
         let woken = Arc::new(CountingWaker::default());
         let waker = Waker::from(woken.clone());
         let mut cx = Context::from_waker(&waker);

@@ -26,6 +26,7 @@ const RENEWALS_PER_LEASE: u32 = 3;
 const SAFETY_MARGIN_DIVISOR: u32 = 10;
 
 /// A session's lease and tickets in one shard.
+#[derive(Default)]
 pub(crate) struct SessionLease {
     ttl: Duration,
     era: u32,
@@ -63,17 +64,7 @@ pub(crate) struct RenewalContents {
 
 impl SessionLease {
     pub(crate) fn new(ttl: Duration) -> Self {
-        Self {
-            ttl,
-            era: 0,
-            until: None,
-            renewed: None,
-            forced: None,
-            tickets: BTreeMap::new(),
-            returning: 0,
-            renewal_task: None,
-            rejected: false,
-        }
+        Self { ttl, ..Self::default() }
     }
 
     /// Expires the lease if its time has passed, and returns whether this call expired it.

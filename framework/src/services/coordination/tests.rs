@@ -5,7 +5,7 @@ use super::{
     leases::{End, Renew},
     permits::{Acquire, Blocked, Changed, Inspect, Release, Sweep},
 };
-use crate::{golden, golden_command};
+use crate::{Command, golden, golden_command};
 
 const SESSION: u128 = (1 << 64) + 2;
 const NODE: u64 = (2 << 32) + 1;
@@ -38,34 +38,33 @@ fn event_encodings_are_stable() {
     ]);
 }
 
+#[track_caller]
+fn stable(command: impl Command, row: &str) {
+    golden_command(&[(&command, 1, row)]);
+}
+
 #[test]
 fn command_encodings_are_stable() {
     let (session, era, number, ttl_ms) = (SESSION, 1, 300, 10_000);
     let label = "me".to_owned();
     let acquire =
         Acquire { session, era, number, permits: 2, of: 3, wait_ms: 0, ttl_ms, label, node: NODE };
-    golden_command(&[(
-        &acquire,
-        1,
-        "Acquire:01026d658180808020ac02030282808080808080808002904e00",
-    )]);
-    golden_command(&[(&Release { session, era, number }, 1, "Release:01ac0282808080808080808002")]);
-    golden_command(&[(&Inspect {}, 1, "Look:")]);
-    golden_command(&[(&Sweep {}, 1, "Sweep:")]);
-    golden_command(&[(&Blocked {}, 1, "Blocked:")]);
+    stable(acquire, "Acquire:01026d658180808020ac02030282808080808080808002904e00");
+    stable(Release { session, era, number }, "Release:01ac0282808080808080808002");
+    stable(Inspect {}, "Look:");
+    stable(Sweep {}, "Sweep:");
+    stable(Blocked {}, "Blocked:");
     let waits = vec![("duractor.lock".to_owned(), "a".to_owned(), 299, 5)];
     let renew = Renew { session, era, ttl_ms, next: 300, wanted: vec![1, 299], waits };
-    golden_command(&[(
-        &renew,
-        1,
+    stable(
+        renew,
         "Renew:01ac0282808080808080808002904e010d6475726163746f722e6c6f636b0161ab02050201ab02",
-    )]);
-    golden_command(&[(&End { session }, 1, "End:82808080808080808002")]);
-    golden_command(&[(
-        &Arrive { session, era, number, parties: 3, ttl_ms },
-        1,
+    );
+    stable(End { session }, "End:82808080808080808002");
+    stable(
+        Arrive { session, era, number, parties: 3, ttl_ms },
         "Arrive:01ac020382808080808080808002904e",
-    )]);
-    golden_command(&[(&Leave { session, era, number }, 1, "Leave:01ac0282808080808080808002")]);
-    golden_command(&[(&Await { session, era, number }, 1, "Await:01ac0282808080808080808002")]);
+    );
+    stable(Leave { session, era, number }, "Leave:01ac0282808080808080808002");
+    stable(Await { session, era, number }, "Await:01ac0282808080808080808002");
 }

@@ -7,10 +7,11 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    error::CoordinationError,
     ids::Ticket,
     permits::Release,
     session::{ATTEMPT_TIMEOUT, Inner, RETRY_DELAY},
-    side::SessionLease,
+    side::{MAX_TICKETS, SessionLease},
 };
 use crate::entity::error::AskError;
 
@@ -37,19 +38,24 @@ impl Inner {
         shard: ShardId,
         entity: &EntityId,
         give_back: &ReleaseFn,
-    ) -> Option<TicketGuard> {
+    ) -> Result<TicketGuard, CoordinationError> {
         let since_ms = self.now_ms();
         let mut state = self.lock();
         let number = state.next;
         let side = state.sides.entry(shard).or_insert_with(|| SessionLease::new(self.ttl));
         side.check_expiry(self.now());
-        let era = side.want(number, entity, since_ms)?;
+        let era = side.want(number, entity, since_ms).ok_or_else(|| {
+            CoordinationError::TooManyTickets {
+                name: entity.local_key().to_owned(),
+                limit: MAX_TICKETS,
+            }
+        })?;
         self.ensure_renewal_task(shard, side);
         state.next += 1;
         drop(state);
         let (session, give_back) = (self.clone(), give_back.clone());
         let ticket = Ticket { session: self.id, era, number };
-        Some(TicketGuard { session, shard, ticket, since_ms, give_back, armed: true })
+        Ok(TicketGuard { session, shard, ticket, since_ms, give_back, armed: true })
     }
 }
 
@@ -117,13 +123,7 @@ impl TicketGuard {
             }
             first
         });
-        match first.await {
-            Ok(first) => first.map(|_| held),
-            Err(ended) => {
-                let (shard, reason) = (self.shard, ended.to_string());
-                Err(AskError::OutcomeUnknown { shard, reason })
-            }
-        }
+        first.await.map_err(|ended| AskError::outcome_unknown(self.shard, ended))?.map(|_| held)
     }
 }
 

@@ -68,7 +68,7 @@ async fn read(
 ) -> Result<Response, AskError> {
     ask(shared, shard, request, READ_TIMEOUT).await.map_err(|error| match error {
         AskError::Timeout { .. } | AskError::Lost { .. } | AskError::OutcomeUnknown { .. } => {
-            AskError::Unavailable { shard, reason: "its owner did not reply".to_owned() }
+            AskError::unavailable(shard, "its owner did not reply")
         }
         error => error,
     })

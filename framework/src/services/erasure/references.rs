@@ -120,18 +120,15 @@ async fn trim(
     if shared.journal.head(id).await.map_err(AskError::journal)?.last_seq <= trimmed {
         return Ok(());
     }
-    let failed = |cause: String| AskError::Unavailable {
-        shard,
-        reason: format!("cannot save a snapshot of {id}: {cause}"),
+    let failed = |cause: String| {
+        AskError::unavailable(shard, format!("cannot save a snapshot of {id}: {cause}"))
     };
     let (to, state) = {
         // These entities have no request ids and no schema changes.
         let core = detached::complete(kind, id).await?;
         let state = core.state().encode().map_err(failed)?;
-        (
-            core.seq(),
-            image::encode(None, &state, &DedupWindow::default(), core.meta()).map_err(failed)?,
-        )
+        let image = image::encode(None, &state, &DedupWindow::default(), core.meta());
+        (core.seq(), image.map_err(failed)?)
     };
     let (timestamp, schema_version) = (shared.env.clock.now(), kind.settings().state_version);
     let snapshot = Snapshot { entity: id.clone(), seq: to, timestamp, schema_version, state };

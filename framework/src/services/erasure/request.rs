@@ -35,10 +35,8 @@ const SWEEP_TIME: Duration = Duration::from_secs(2);
 /// Handles a request for a shard that this node owns.
 pub(super) async fn inbound(inbound: Inbound<AskErasure>) -> Result<Json<Response>, AskError> {
     let Inbound { shared, entity, shard, command, .. } = inbound;
-    let service = Erasures::of(&shared).ok_or_else(|| AskError::UnknownCommand {
-        kind: entity.kind().to_owned(),
-        command: AskErasure::NAME.to_owned(),
-    })?;
+    let service = Erasures::of(&shared)
+        .ok_or_else(|| AskError::unknown_command(entity.kind(), AskErasure::NAME))?;
     answer(&service, shard, command.request.0).await.map(Json)
 }
 
@@ -173,10 +171,8 @@ async fn commit_when_free(
     };
     loop {
         // Wait without the register's lock, which other erasures need.
-        let waited = timeout_at(
-            until.max(deadline(POLL_INTERVAL * 10)),
-            inspect_system_state(&kind, entity, deliveries),
-        );
+        let patience = until.max(deadline(POLL_INTERVAL * 10));
+        let waited = timeout_at(patience, inspect_system_state(&kind, entity, deliveries));
         let refusal = match waited.await {
             Err(_) => Some(Response::Locked),
             Ok(Ok(count)) if count > 0 && !force => Some(Response::Deliveries(count)),
@@ -194,7 +190,7 @@ async fn commit_when_free(
 }
 
 fn deliveries(state: &SystemState) -> u64 {
-    state.outbox().map_or(0, |outbox| outbox.pending().len() as u64)
+    state.pending_deliveries() as u64
 }
 
 /// Commits an erasure. If the entity can run, its own actor submits it between two commands, so
@@ -237,9 +233,7 @@ async fn commit(
     };
     let appended = timeout(COMMIT_TIMEOUT, appended).await;
     let appended = appended.map_err(|_| AskError::Timeout { entity: entity.clone() })?;
-    appended
-        .inspect_err(|error| service.shared.on_journal_error(error))
-        .map_err(AskError::journal)?;
+    appended.map_err(|error| service.shared.journal_error(error))?;
     Ok(None)
 }
 
@@ -257,10 +251,7 @@ pub(super) fn batches(
     let events = vec![register::erased(erasure, flags, entity.kind())];
     let batch = service.batch(shard, register, events)?;
     if service.shared.map.of(entity) != shard {
-        return Err(AskError::Unavailable {
-            shard,
-            reason: "it was split during the erasure".to_owned(),
-        });
+        return Err(AskError::unavailable(shard, "it was split during the erasure"));
     }
     if !is_projected {
         return Ok(vec![batch]);

@@ -104,11 +104,8 @@ impl Erasures {
         shard: ShardId,
     ) -> Result<tokio::sync::MutexGuard<'_, Register>, AskError> {
         let (journal, shards) = (&self.shared.journal, &self.map());
-        let lock = self
-            .registers
-            .get_or_grow(shard, || shards.count(), |_| Default::default())
-            .ok_or(AskError::ShuttingDown)?;
-        let mut register = lock.lock().await;
+        let lock = self.registers.get_or_grow(shard, || shards.count(), |_| Default::default());
+        let mut register = lock.ok_or(AskError::ShuttingDown)?.lock().await;
         let Some(purger) = journal.purger() else { return Ok(register) };
         let last = purger.registered(shard).await.map_err(AskError::journal)?;
         if last < register.seq {
@@ -153,9 +150,7 @@ impl Erasures {
         let entity = batch.entity.clone();
         let appended = timeout(COMMIT_TIMEOUT, self.shared.journal.append(batch)).await;
         let appended = appended.map_err(|_| AskError::Timeout { entity })?;
-        appended
-            .inspect_err(|error| self.shared.on_journal_error(error))
-            .map_err(AskError::journal)?;
+        appended.map_err(|error| self.shared.journal_error(error))?;
         self.changed.notify_one();
         Ok(())
     }

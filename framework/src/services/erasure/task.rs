@@ -28,13 +28,10 @@ pub(crate) fn start(service: Arc<Erasures>) -> AbortOnDrop {
         let service = Arc::downgrade(&service);
         cluster.answer(move |progress: Progress| {
             let service = service.upgrade();
-            let report = async move {
-                match service {
-                    Some(service) => purge::report(&service, &progress).await,
-                    None => Vec::new(),
-                }
-            };
-            report.boxed()
+            Box::pin(async move {
+                let Some(service) = service else { return Vec::new() };
+                purge::report(&service, &progress).await
+            })
         });
     }
     AbortOnDrop::new(&spawn(run(service).boxed()))

@@ -84,7 +84,7 @@ async fn sweep(
 pub(crate) async fn is_purged(shared: &Arc<NodeContext>, by: Timestamp) -> Result<bool, AskError> {
     let mut oldest = pending(shared, 1).await;
     match oldest.gaps.pop() {
-        Some(gap) => Err(AskError::Unavailable { shard: gap.shard, reason: gap.reason }),
+        Some(gap) => Err(AskError::unavailable(gap.shard, gap.reason)),
         None => Ok(oldest.items.first().is_none_or(|status| status.requested > by)),
     }
 }

@@ -52,16 +52,15 @@ pub(crate) async fn import_batch(
     if step != ImportStep::Check && !report.bad_lines.is_empty() {
         return Ok(report);
     }
-    let mut asks = Vec::new();
-    for (shard, parts) in parts {
-        asks.push(send(shared, shard, step, parts).map(move |sent| (shard, sent)).boxed());
-    }
+    let send =
+        |(shard, parts)| send(shared, shard, step, parts).map(move |sent| (shard, sent)).boxed();
+    let asks: Vec<_> = parts.into_iter().map(send).collect();
     // Wait for all shards even if one fails, so that nothing is in flight when the caller retries.
     let replies: Vec<_> = stream::iter(asks).buffered(CONCURRENCY).boxed().collect().await;
     for (shard, reply) in replies {
         report.add(reply.map_err(|error| match step {
             ImportStep::Check => error,
-            _ => AskError::OutcomeUnknown { shard, reason: error.to_string() },
+            _ => AskError::outcome_unknown(shard, error),
         })?);
     }
     Ok(report)

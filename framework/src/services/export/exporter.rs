@@ -18,7 +18,6 @@ use super::{
     wire::{Filter, Item, Piece, Query, ask, decode, malformed},
 };
 use crate::{
-    codec::CodecError,
     entity::{error::AskError, system_state::is_reserved},
     runtime::node_context::{NodeContext, TENANT_LEVEL},
     services::schemas::StoredSchemas,
@@ -95,8 +94,7 @@ pub(crate) async fn export(
         check_kind(kind)?;
         let is_known = shared.registry(kind).is_some() || schemas.kinds().contains(&&**kind);
         if is_reserved(kind) || !is_known {
-            let (kind, command) = (kind.clone(), "(export)".to_owned());
-            return Err(AskError::UnknownCommand { kind, command });
+            return Err(AskError::unknown_command(kind, "(export)"));
         }
         if let (Some(tenant), Some(key)) = (&tenant, &filter.key) {
             let entity = tenant.entity_id(kind, key)?;
@@ -127,10 +125,8 @@ impl Exporter {
             }
             (None, Some((shard, after))) => {
                 // A split may have moved the rest of the shard.
-                let shard = after
-                    .as_ref()
-                    .filter(|it| !is_reserved(it.kind()))
-                    .map_or(shard, |it| map.of(it));
+                let last = after.as_ref().filter(|it| !is_reserved(it.kind()));
+                let shard = last.map_or(shard, |it| map.of(it));
                 let query = match self.tenant.clone() {
                     Some(tenant) if self.shared.check_level(TENANT_LEVEL).is_ok() => {
                         Query::ScanTenant { filter, after, tenant }
@@ -239,5 +235,5 @@ fn format(
         (line.payload, line.state) = (None, None);
     }
     let reason = format!("its line would be longer than {} MiB", MAX_LINE_BYTES >> 20);
-    Err(AskError::Codec(CodecError::Encode { name: format!("{entity} at {}", item.seq), reason }))
+    Err(AskError::unencodable(&format!("{entity} at {}", item.seq), reason))
 }

@@ -35,10 +35,7 @@ pub(super) async fn all(
     check: bool,
 ) -> Result<Plan, AskError> {
     let planner = Planner { shared, check, schemas: OnceCell::new() };
-    let mut plans = Vec::new();
-    for stream in streams {
-        plans.push(planner.plan(stream).boxed());
-    }
+    let plans: Vec<_> = streams.into_iter().map(|stream| planner.plan(stream).boxed()).collect();
     let mut plans = stream::iter(plans).buffered(CONCURRENCY).boxed();
     let mut all = Plan::default();
     while let Some(plan) = plans.next().await {
@@ -115,11 +112,8 @@ impl Planner<'_> {
         for entry in entries {
             let seq = entry.item.seq;
             let stored = if entry.item.event.is_none() {
-                let stored = self
-                    .shared
-                    .snapshots
-                    .load(entity, Criteria::at(seq.plus(entry.item.ahead)))
-                    .await;
+                let exact = Criteria::at(seq.plus(entry.item.ahead));
+                let stored = self.shared.snapshots.load(entity, exact).await;
                 let stored = stored.ok().flatten().map(|stored| Item::of_snapshot(stored, seq));
                 stored.filter(|stored| stored.version == entry.item.version)
             } else {

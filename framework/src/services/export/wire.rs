@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     Command,
-    codec::CodecError,
     entity::error::AskError,
     runtime::{dispatch, node_context::NodeContext, wakeups::shard_address},
     support::task::deadline,
@@ -166,8 +165,7 @@ impl Item {
 }
 
 pub(super) fn malformed(reason: impl ToString) -> AskError {
-    let (name, reason) = (Transfer::NAME.to_owned(), reason.to_string());
-    AskError::Codec(CodecError::Malformed { name, version: Transfer::VERSION, reason })
+    AskError::malformed::<Transfer>(reason)
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Bytes, AskError> {

@@ -7,7 +7,7 @@ use std::{
 
 use duractor_journal::{EntityId, JournalError, Seq, ShardId, Term, erasure::is_erased};
 use duractor_snapshot::{Retention, Saved, Snapshot};
-use futures_util::{FutureExt, StreamExt, future::join_all, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future::join_all, stream};
 use tokio::{
     sync::{Mutex, oneshot},
     time::timeout,
@@ -36,15 +36,13 @@ const SNAPSHOTS_AT_ONCE: usize = 4;
 /// The number of entities whose pending work is scheduled concurrently.
 const WAKEUPS_AT_ONCE: usize = 64;
 
-fn unavailable(shard: ShardId, reason: impl ToString) -> AskError {
-    AskError::Unavailable { shard, reason: reason.to_string() }
-}
-
 fn failed(shared: &NodeContext, shard: ShardId, error: JournalError) -> AskError {
     shared.on_journal_error(&error);
     match error {
         // Make the caller retry.
-        JournalError::StaleEpoch { .. } | JournalError::Busy { .. } => unavailable(shard, error),
+        JournalError::StaleEpoch { .. } | JournalError::Busy { .. } => {
+            AskError::unavailable(shard, error)
+        }
         error => AskError::journal(error),
     }
 }
@@ -71,15 +69,9 @@ pub(super) async fn write(
         }
     }
     if streams.iter().any(|stream| shared.map.of(&stream.entity) != shard) {
-        return Err(AskError::Unavailable {
-            shard,
-            reason: "it was split during the import".to_owned(),
-        });
+        return Err(AskError::unavailable(shard, "it was split during the import"));
     }
-    let mut suspending = Vec::new();
-    for stream in &streams {
-        suspending.push(suspend(shared, shard, stream).boxed());
-    }
+    let suspending: Vec<_> = streams.iter().map(|it| suspend(shared, shard, it).boxed()).collect();
     let _suspended = join_all(suspending).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let Plan { snapshots, records, report } = plan::all(shared, streams, false).await?;
     if !report.bad_lines.is_empty() {
@@ -113,7 +105,9 @@ async fn suspend(
         }
     }
     let suspended = timeout(SUSPEND_TIMEOUT, kind.suspend(entity)).await;
-    suspended.map(Some).map_err(|_| unavailable(shard, format!("{entity} is busy or locked")))
+    suspended
+        .map(Some)
+        .map_err(|_| AskError::unavailable(shard, format!("{entity} is busy or locked")))
 }
 
 /// Saves snapshots on a quorum, and then moves their entities' streams past the deleted events.
@@ -129,11 +123,11 @@ pub(crate) async fn install(
     }
     let images = snapshots.iter().map(|(snapshot, _)| snapshot.clone()).collect();
     let saved = shared.snapshots.save(images, Retention::newest(keep)).await;
-    saved.map_err(|error| unavailable(owner.0, format!("cannot save a snapshot: {error}")))?;
-    let mut skips = Vec::new();
-    for snapshot in snapshots {
-        skips.push(skip_to(shared, owner, snapshot, keep).boxed());
-    }
+    saved.map_err(|error| {
+        AskError::unavailable(owner.0, format!("cannot save a snapshot: {error}"))
+    })?;
+    let skips: Vec<_> =
+        snapshots.into_iter().map(|it| skip_to(shared, owner, it, keep).boxed()).collect();
     let at_once = if shared.replicator.is_some() { SNAPSHOTS_AT_ONCE } else { skips.len() };
     let results: Vec<_> = stream::iter(skips).buffered(at_once).boxed().collect().await;
     results.into_iter().collect()
@@ -154,7 +148,7 @@ async fn skip_to(
         Some(replicator) => {
             let replicated = replicator.share(shard, snapshot, keep, Saved { oldest: seq }).await;
             let reason = || format!("the snapshot of {entity} did not reach a quorum");
-            Some(replicated.ok_or_else(|| unavailable(shard, reason()))?)
+            Some(replicated.ok_or_else(|| AskError::unavailable(shard, reason()))?)
         }
     };
     let skipped = shared.journal.skip_to(&entity, to, epoch).await;
@@ -167,14 +161,8 @@ pub(super) async fn wake(
     shard: ShardId,
     entities: Vec<EntityId>,
 ) -> Result<ImportReport, AskError> {
-    let mut entries = Vec::new();
-    for entity in entities {
-        entries.push(enter(shared, shard, entity).boxed());
-    }
-    let mut entries = stream::iter(entries).buffered(WAKEUPS_AT_ONCE).boxed();
-    while let Some(entered) = entries.next().await {
-        entered?;
-    }
+    let entries: Vec<_> = entities.into_iter().map(|it| enter(shared, shard, it).boxed()).collect();
+    stream::iter(entries).buffered(WAKEUPS_AT_ONCE).try_collect::<()>().boxed().await?;
     Ok(ImportReport::default())
 }
 
@@ -183,7 +171,7 @@ async fn enter(shared: &NodeContext, shard: ShardId, entity: EntityId) -> Result
         return Ok(());
     }
     let due = system_state(shared, &entity).await.map(|state| state.due());
-    let due = due.map_err(|reason| unavailable(shard, format!("{entity}: {reason}")))?;
+    let due = due.map_err(|reason| AskError::unavailable(shard, format!("{entity}: {reason}")))?;
     let (Some(due), Some(wakeups)) = (due, shared.wakeups.get()) else { return Ok(()) };
     let (sender, entered) = oneshot::channel();
     wakeups.enter(&entity, shard, Some(due), false, Box::new(|result| drop(sender.send(result))));

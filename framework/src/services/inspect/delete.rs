@@ -68,8 +68,7 @@ pub(super) async fn execute(
     until: Option<Instant>,
 ) -> Result<bool, AskError> {
     let Some(kind) = shared.registry(entity.kind()).filter(|_| !is_reserved(entity.kind())) else {
-        let (kind, command) = (entity.kind().to_owned(), "delete".to_owned());
-        return Err(AskError::UnknownCommand { kind, command });
+        return Err(AskError::unknown_command(entity.kind(), "delete"));
     };
     match system_commands::delete(&kind, entity, until).await {
         Err(AskError::Quarantined { .. }) if !kind.settings().multi_site => {
@@ -107,8 +106,7 @@ async fn append_deletion(
     let events = vec![NewEvent::new(schema.name, schema.version, payload)];
     let (entity, timestamp) = (entity.clone(), shared.env.clock.now());
     let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
-    let appended = shared.journal.append(batch).await;
-    appended.inspect_err(|error| shared.on_journal_error(error)).map_err(AskError::journal)?;
+    shared.journal.append(batch).await.map_err(|error| shared.journal_error(error))?;
     shared.observed.deletions.fetch_add(1, Relaxed);
     Ok(())
 }

@@ -186,8 +186,7 @@ async fn retry(
     }
     let unavailable = |reason| AskError::Unavailable { shard, reason };
     let Some(kind) = shared.registry(entity.kind()) else {
-        let (kind, command) = (entity.kind().to_owned(), InspectShard::NAME.to_owned());
-        return Err(AskError::UnknownCommand { kind, command });
+        return Err(AskError::unknown_command(entity.kind(), InspectShard::NAME));
     };
     let numbers = match number {
         Some(number) => vec![number],

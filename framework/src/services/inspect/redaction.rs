@@ -26,6 +26,7 @@ const HARMLESS: &[&str] = &[
 /// ```
 #[must_use]
 pub fn redact(reason: &str) -> String {
+    let is_digit = |character: char| character.is_ascii_digit();
     let numbered = reason.strip_prefix("event ").map(|rest| rest.trim_start_matches(is_digit));
     if numbered.is_some_and(|rest| rest.starts_with(" is missing: ")) {
         return reason.to_owned();
@@ -42,10 +43,6 @@ pub fn redact(reason: &str) -> String {
         marker.copied().unwrap_or("the cause is withheld because it may quote a payload")
     };
     format!("{event}{kept}")
-}
-
-fn is_digit(character: char) -> bool {
-    character.is_ascii_digit()
 }
 
 #[cfg(test)]

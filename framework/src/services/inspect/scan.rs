@@ -69,10 +69,8 @@ pub(super) async fn step<'a, T: Send + 'a>(
         }
         match last {
             None => {
-                return Ok(Scanned {
-                    next: Cursor::after_shard(shard, &journal.shard_map().get()),
-                    ..found
-                });
+                let next = Cursor::after_shard(shard, &journal.shard_map().get());
+                return Ok(Scanned { next, ..found });
             }
             Some(last) if Instant::now() >= end => {
                 return Ok(Scanned { next: at(last, None), ..found });

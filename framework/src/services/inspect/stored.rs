@@ -143,19 +143,15 @@ pub(super) async fn state(shared: &NodeContext, entity: &EntityId) -> Result<Rep
 type Image = (Seq, u16, Bytes);
 
 fn encode(kind: &EntityRegistry, core: &StateMachine) -> Result<Image, String> {
-    let version = kind.settings().state_version;
-    let generation = kind.rules.generations.get(&version).copied();
-    Ok((core.seq(), version, image_of(generation, &core.state().encode()?)?))
-}
-
-fn image_of(generation: Option<u64>, state: &[u8]) -> Result<Bytes, String> {
-    image::encode(generation, state, &DedupWindow::default(), &SystemState::default())
+    Ok((core.seq(), kind.settings().state_version, core.bare_image(&kind.rules)?))
 }
 
 /// Removes the replies and the system state from a snapshot, because they can be large.
 fn without_extras(snapshot: Snapshot) -> Image {
     let (generation, whole) = image::generation(&snapshot.state);
-    let image = image::split(whole).and_then(|parts| image_of(generation, parts.state));
+    let image = image::split(whole).and_then(|parts| {
+        image::encode(generation, parts.state, &DedupWindow::default(), &SystemState::default())
+    });
     (snapshot.seq, snapshot.schema_version, image.unwrap_or_else(|_| snapshot.state.clone()))
 }
 

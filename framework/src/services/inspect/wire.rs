@@ -10,11 +10,7 @@ use duractor_journal::{EntityId, RequestId, Seq, Tenant, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{cursor::Cursor, model::EventRange};
-use crate::{
-    Command,
-    codec::{CodecError, json::Json},
-    entity::error::AskError,
-};
+use crate::{Command, codec::json::Json, entity::error::AskError};
 
 /// A query about one shard. It is addressed to the shard's wakeup index, the only entity known to
 /// be in every shard.
@@ -98,10 +94,8 @@ pub(super) struct EventHeader {
 
 impl Reply {
     pub(super) fn of(value: &impl Serialize) -> Result<Self, AskError> {
-        let json = serde_json::to_string(value).map_err(|error| {
-            let (name, reason) = (InspectShard::NAME.to_owned(), error.to_string());
-            AskError::Codec(CodecError::Encode { name, reason })
-        })?;
+        let json = serde_json::to_string(value);
+        let json = json.map_err(|error| AskError::unencodable(InspectShard::NAME, error))?;
         Ok(Self { json, attachments: Vec::new() })
     }
 
@@ -110,10 +104,7 @@ impl Reply {
     }
 
     pub(super) fn parse<T: DeserializeOwned>(&self) -> Result<T, AskError> {
-        serde_json::from_str(&self.json).map_err(|error| {
-            let (name, reason) = (InspectShard::NAME.to_owned(), error.to_string());
-            AskError::Codec(CodecError::Malformed { name, version: InspectShard::VERSION, reason })
-        })
+        serde_json::from_str(&self.json).map_err(AskError::malformed::<InspectShard>)
     }
 }
 

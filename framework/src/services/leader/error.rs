@@ -96,7 +96,7 @@ fn describe(leader: &LeaderInfo) -> String {
 impl LeaderError {
     /// Creates the error for a reply of this command's handler that cannot be encoded or decoded.
     pub(super) fn reply<C: Command>(error: CodecError) -> Self {
-        LeaderError::Reply { name: C::NAME.to_owned(), error }
+        Self::Reply { name: C::NAME.to_owned(), error }
     }
 
     /// Returns whether the work may have been done, fully or in part. With [`CommitStatus::None`],
@@ -104,11 +104,10 @@ impl LeaderError {
     #[must_use]
     pub fn commit_status(&self) -> CommitStatus {
         match self {
-            LeaderError::LeadershipLost
-            | LeaderError::Reply { .. }
-            | LeaderError::Failed { .. }
-            | LeaderError::Timeout => CommitStatus::Unknown,
-            LeaderError::Unreachable { effect, .. } | LeaderError::Remote { effect, .. } => *effect,
+            Self::LeadershipLost | Self::Reply { .. } | Self::Failed { .. } | Self::Timeout => {
+                CommitStatus::Unknown
+            }
+            Self::Unreachable { effect, .. } | Self::Remote { effect, .. } => *effect,
             _ => CommitStatus::None,
         }
     }
@@ -125,13 +124,13 @@ impl LeaderError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
-            LeaderError::NotLeader { .. }
-            | LeaderError::LeadershipLost
-            | LeaderError::Busy { .. }
-            | LeaderError::Timeout
-            | LeaderError::Unreachable { .. }
-            | LeaderError::ShuttingDown => true,
-            LeaderError::Remote { may_pass: is_transient, .. } => *is_transient,
+            Self::NotLeader { .. }
+            | Self::LeadershipLost
+            | Self::Busy { .. }
+            | Self::Timeout
+            | Self::Unreachable { .. }
+            | Self::ShuttingDown => true,
+            Self::Remote { may_pass: is_transient, .. } => *is_transient,
             _ => false,
         }
     }

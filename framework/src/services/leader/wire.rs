@@ -54,22 +54,20 @@ impl ErrorDetail {
         Some(match error {
             LeaderError::NotLeader { leader } => {
                 let leader = leader.map(|leader| (leader.member.to_u64(), leader.address));
-                ErrorDetail::NotLeader { leader }
+                Self::NotLeader { leader }
             }
-            LeaderError::LeadershipLost => ErrorDetail::LeadershipLost,
-            LeaderError::UnknownHandler { name } => ErrorDetail::UnknownHandler(name),
-            LeaderError::Failed { name, reason } => {
-                ErrorDetail::Failed { name, reason: short(reason) }
-            }
-            LeaderError::Busy { limit } => ErrorDetail::Busy(limit as u64),
-            LeaderError::Timeout => ErrorDetail::Timeout,
+            LeaderError::LeadershipLost => Self::LeadershipLost,
+            LeaderError::UnknownHandler { name } => Self::UnknownHandler(name),
+            LeaderError::Failed { name, reason } => Self::Failed { name, reason: short(reason) },
+            LeaderError::Busy { limit } => Self::Busy(limit as u64),
+            LeaderError::Timeout => Self::Timeout,
             // Another node will lead soon.
-            LeaderError::ShuttingDown => ErrorDetail::NotLeader { leader: None },
+            LeaderError::ShuttingDown => Self::NotLeader { leader: None },
             LeaderError::Codec(CodecError::UnknownVersion { name, version, newest }) => {
-                ErrorDetail::UnknownVersion { name, version, newest }
+                Self::UnknownVersion { name, version, newest }
             }
             LeaderError::Codec(CodecError::Malformed { name, version, reason }) => {
-                ErrorDetail::Malformed { name, version, reason: short(reason) }
+                Self::Malformed { name, version, reason: short(reason) }
             }
             LeaderError::Codec(_)
             | LeaderError::Reply { .. }
@@ -90,13 +88,8 @@ impl Rejection {
     /// Converts this into the error for a caller that contacted `leader`.
     pub(super) fn leader_error(self, leader: Member) -> LeaderError {
         let Some(reason) = self.reason::<ErrorDetail>() else {
-            let (effect, is_transient) = (self.effect(), self.is_transient);
-            return LeaderError::Remote {
-                leader,
-                error: self.text,
-                effect,
-                may_pass: is_transient,
-            };
+            let (effect, may_pass) = (self.effect(), self.is_transient);
+            return LeaderError::Remote { leader, error: self.text, effect, may_pass };
         };
         match reason {
             ErrorDetail::NotLeader { leader } => {
@@ -130,14 +123,11 @@ impl Frame {
     /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
         let (what, fields) = open(VERSION, frame)?;
-        Ok(match what {
-            1 => Frame::Call(unpack(fields)?),
-            2 => {
-                let (id, reply) = unpack(fields)?;
-                Frame::Reply { id, reply }
-            }
-            what => return Err(format!("unknown frame kind {what}")),
-        })
+        match what {
+            1 => unpack(fields).map(Frame::Call),
+            2 => unpack(fields).map(|(id, reply)| Frame::Reply { id, reply }),
+            what => Err(format!("unknown frame kind {what}")),
+        }
     }
 }
 

@@ -16,34 +16,23 @@ pub(super) async fn warn_if_missed(
     at: Position,
 ) {
     for kind in kinds.iter().filter(|_| journal.has_replica(shard)) {
-        warn_for_kind(journal, (projection, kind), shard, at).await;
-    }
-}
-
-async fn warn_for_kind(
-    journal: &dyn Journal,
-    (projection, kind): (&str, &str),
-    shard: ShardId,
-    at: Position,
-) {
-    match missed(journal, kind, shard, at).await {
-        Ok(None) | Err(JournalError::Closed) => {}
-        Ok(Some(Missed { entities, example: (example, deleted_to) })) => tracing::warn!(
-            projection,
-            kind,
-            shard = shard.0,
-            entities,
-            %example,
-            deleted_to = deleted_to.0,
-            "the read model may be incomplete: events were deleted that the projection may not \
-             have received; it continues without them"
-        ),
-        Err(error) => tracing::warn!(
+        match missed(journal, kind, shard, at).await {
+            Ok(None) | Err(JournalError::Closed) => {}
+            Ok(Some(Missed { entities, example: (example, deleted_to) })) => tracing::warn!(
+                projection,
+                kind,
+                shard = shard.0,
+                entities,
+                %example,
+                deleted_to = deleted_to.0,
+                "the read model may be incomplete: events were deleted that the projection may not \
+                 have received; it continues without them"
+            ),
+            Err(error) => tracing::warn!(
             projection,
             shard = shard.0,
-            %error,
-            "failed to check whether the projection has missed deleted events"
-        ),
+            %error, "failed to check whether the projection has missed deleted events"),
+        }
     }
 }
 

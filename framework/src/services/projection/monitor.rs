@@ -6,7 +6,7 @@ use std::{
 };
 
 use duractor_journal::{Member, ShardId};
-use futures_util::{FutureExt, future::join_all};
+use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -37,13 +37,12 @@ pub(super) fn listen(shared: &Arc<NodeContext>, cluster: &Cluster) {
     let shared = Arc::downgrade(shared);
     cluster.answer(move |query: Gather| {
         let shared = shared.upgrade();
-        let answer = async move {
+        Box::pin(async move {
             match shared {
                 Some(shared) => answer(&shared, query).await,
                 None => Gathered { is_stopped: true, ..Gathered::default() },
             }
-        };
-        answer.boxed()
+        })
     });
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn ask(
 }
 
 pub(super) fn unexpected(shard: ShardId) -> AskError {
-    AskError::Unavailable { shard, reason: "its owner sent an unexpected response".to_owned() }
+    AskError::unavailable(shard, "its owner sent an unexpected response")
 }
 
 /// Returns a position after everything that a shard has committed, and the lineage.

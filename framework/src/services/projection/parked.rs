@@ -175,10 +175,8 @@ impl EventSourced for Queues {
                 }
             }
             Queued::Discarded { entity, through } => {
-                queue
-                    .entries
-                    .entry(*entity)
-                    .and_modify(|it| (it.after, it.is_due) = (*through, true));
+                let entry = queue.entries.entry(*entity);
+                entry.and_modify(|it| (it.after, it.is_due) = (*through, true));
             }
         }
     }
@@ -259,24 +257,16 @@ mod tests {
         let attempt = Attempt { entity, from: at(4), rest: Some(at(5)) };
         let stepped = |step| [Queued::Stepped { step }];
         let park = stepped(Step::Park { entity, entry });
+        let advance = stepped(Step::Advance { entity, rest: None });
+        let discarded = Queued::Discarded { entity, through: at(6) };
         golden::<Queued>(&[
             (&[Queued::Claimed { token: 9 }], "claimed", 1, "09"),
             (&park, "stepped", 1, &format!("00{digest}010201650301")),
             (&stepped(Step::Attempt(attempt)), "stepped", 1, &format!("01{digest}040105")),
-            (
-                &stepped(Step::Advance { entity, rest: None }),
-                "stepped",
-                1,
-                &format!("02{digest}00"),
-            ),
+            (&advance, "stepped", 1, &format!("02{digest}00")),
             (&stepped(Step::Abandon), "stepped", 1, "03"),
             (&[Queued::Retried { entity: None }], "retried", 1, "00"),
-            (
-                &[Queued::Discarded { entity, through: at(6) }],
-                "discarded",
-                1,
-                &format!("{digest}06"),
-            ),
+            (&[discarded], "discarded", 1, &format!("{digest}06")),
         ]);
         let mut queue = Queue::default();
         Queues::apply(&mut queue, &Queued::Claimed { token: 9 });

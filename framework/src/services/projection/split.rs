@@ -74,10 +74,8 @@ impl Session<'_> {
                 ask_queue(shared, &queue_of(&self.names, child, &map)?, &record).await?;
             }
             if !self.plan.reader.is_local && self.has_short_name() {
-                let handled = self
-                    .replay_through()
-                    .await
-                    .min(at_split.splits().last().map_or(Position::ZERO, |it| it.position()));
+                let split = at_split.splits().last().map_or(Position::ZERO, |it| it.position());
+                let handled = self.replay_through().await.min(split);
                 // Only the first version hands this over. Afterwards, it omits the moved entities.
                 if reach(shared, &self.names.handled, child, Position::ZERO).await?
                     == Position::ZERO

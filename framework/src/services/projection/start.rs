@@ -22,7 +22,7 @@ use crate::{
     cluster::Cluster,
     runtime::{error::NodeError, kind::Retention, node_context::NodeContext},
     services::singleton::{
-        BusyGuard, RESTART_MAX, RESTART_MIN, Singleton, SingletonSpec, supervise_all,
+        BusyGuard, RESTART_MAX, RESTART_MIN, Singleton, SingletonSpec, erased, supervise_all,
     },
     support::task::{AbortOnDrop, spawn},
 };
@@ -117,7 +117,8 @@ pub(crate) fn start(
             }));
         } else {
             let name = team.plan.worker_name();
-            let spec = SingletonSpec::each(&name, move |run| worker::run(team.clone(), run))?;
+            let spec =
+                SingletonSpec::each(&name, erased(move |run| worker::run(team.clone(), run)))?;
             tasks.extend(supervise_all(shared, &spec)?);
         }
     }

@@ -52,11 +52,8 @@ impl ConsistencyToken {
     #[must_use]
     pub fn merge(mut self, other: Self) -> Self {
         for write in other.writes {
-            match self
-                .writes
-                .iter_mut()
-                .find(|it| (it.shard, it.entity) == (write.shard, write.entity))
-            {
+            let is_same = |it: &&mut Write| (it.shard, it.entity) == (write.shard, write.entity);
+            match self.writes.iter_mut().find(is_same) {
                 Some(known) => known.at = known.at.zip(write.at).map(|(a, b)| a.max(b)),
                 None => self.writes.push(write),
             }
@@ -178,11 +175,8 @@ async fn end(
 pub(crate) async fn token_of(owners: &dyn Owners, entity: &EntityId) -> ConsistencyToken {
     let map = owners.map().get();
     let shard = map.of(entity);
-    let at = owners
-        .map()
-        .unless_split(shard, &map, end(owners, (shard, &map)))
-        .await
-        .and_then(Result::ok);
+    let end = owners.map().unless_split(shard, &map, end(owners, (shard, &map))).await;
+    let at = end.and_then(Result::ok);
     ConsistencyToken { writes: vec![Write { shard, entity: fingerprint(&digest(entity)), at }] }
 }
 
@@ -201,11 +195,8 @@ pub(crate) async fn wait_for(
                 let map = owners.map().get();
                 // A split may have moved the entity. Its events have kept their positions.
                 let shard = map.of_hash(write.entity.swap_bytes());
-                let polled = owners.map().unless_split(
-                    shard,
-                    &map,
-                    poll(owners, name, (shard, &map), &mut write),
-                );
+                let polled = poll(owners, name, (shard, &map), &mut write);
+                let polled = owners.map().unless_split(shard, &map, polled);
                 let Some(polled) = polled.await else { continue };
                 match polled {
                     Ok(Response::Behind(error)) => cause = error,

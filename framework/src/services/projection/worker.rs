@@ -135,11 +135,8 @@ impl Run<'_> {
                 }
                 self.worker.singleton = self.worker.singleton.clone().in_lineage(lineage);
                 in_sink = plan.sink.active_version(&self.worker).await?;
-                shared.observed.readers.set_active_here(
-                    plan.reader.name,
-                    in_sink.unwrap_or(0),
-                    true,
-                );
+                let shown = in_sink.unwrap_or(0);
+                shared.observed.readers.set_active_here(plan.reader.name, shown, true);
             }
             self.read_controls().await?;
             let mut changes = shared.observed.readers.changes();

@@ -299,10 +299,8 @@ impl Merge {
                     break;
                 };
                 let delivery = delivery.unwrap_or(Err(AskError::ShuttingDown.into()))?;
-                check_lineage(
-                    Some(*self.lineage.get_or_insert(delivery.lineage)),
-                    delivery.lineage,
-                )?;
+                let known = *self.lineage.get_or_insert(delivery.lineage);
+                check_lineage(Some(known), delivery.lineage)?;
                 lane.accept(delivery);
                 self.has_advanced = true;
             }

@@ -73,7 +73,7 @@ async fn answer(
     if let Request::History { entity, .. } | Request::State { entity, .. } = &request
         && (shared.map.of(entity) != shard || (is_client && is_reserved(entity.kind())))
     {
-        return Err(unknown(entity));
+        return Err(AskError::unknown_command(entity.kind(), "(query)"));
     }
     // Every replica's pages are valid, and `end` confirms for itself.
     if !matches!(request, Request::Page { .. } | Request::End) {
@@ -107,10 +107,6 @@ async fn answer(
         Request::State { entity, point } => Body::State(state(shared, &entity, point).await?),
     };
     Ok(Reply { lineage: shared.current_lineage().number(), body })
-}
-
-fn unknown(entity: &EntityId) -> AskError {
-    AskError::UnknownCommand { kind: entity.kind().to_owned(), command: "(query)".to_owned() }
 }
 
 async fn end(shared: &NodeContext, hold: &ShardOwnership) -> Result<End, AskError> {
@@ -169,11 +165,9 @@ async fn state(
         return Ok(Err(NoState::Unreadable(reason)));
     };
     let version = kind.settings().state_version;
-    let generation = kind.rules.generations.get(&version).copied();
     Ok(past::recover(&kind, entity, point).await?.and_then(|core| {
-        let state = core.state().encode().map_err(NoState::Unreadable)?;
-        let image = image::encode(generation, &state, &Default::default(), &Default::default());
+        let image = core.bare_image(&kind.rules).map_err(NoState::Unreadable)?;
         let (revision, is_deleted) = (core.seq(), core.is_deleted());
-        Ok(StateImage { revision, is_deleted, version, image: image.map_err(NoState::Unreadable)? })
+        Ok(StateImage { revision, is_deleted, version, image })
     }))
 }

@@ -220,5 +220,5 @@ async fn keeps_up(shared: &NodeContext, shard: ShardId) -> bool {
 }
 
 fn was_split(shard: ShardId) -> AskError {
-    AskError::Unavailable { shard, reason: "it was split while it was read".to_owned() }
+    AskError::unavailable(shard, "it was split while it was read")
 }

@@ -96,7 +96,7 @@ impl Source {
             reply.map_err(|error| match error {
                 AskError::UnknownCommand { .. } => {
                     let reason = "its owner runs a release without queries; finish the upgrade";
-                    AskError::Unavailable { shard, reason: reason.to_owned() }
+                    AskError::unavailable(shard, reason)
                 }
                 error => error,
             })
@@ -105,5 +105,5 @@ impl Source {
 }
 
 pub(super) fn unexpected(shard: ShardId) -> AskError {
-    AskError::Unavailable { shard, reason: "its owner sent an unexpected reply".to_owned() }
+    AskError::unavailable(shard, "its owner sent an unexpected reply")
 }

@@ -139,10 +139,8 @@ async fn snapshot(
     head: Head,
 ) -> Result<Option<Snapshot>, AskError> {
     let (shared, least) = (&kind.shared, head.deleted_to);
-    let retry = |cause: &str| AskError::Unavailable {
-        shard,
-        reason: format!("cannot read a stored state: {cause}"),
-    };
+    let retry =
+        |cause: &str| AskError::unavailable(shard, format!("cannot read a stored state: {cause}"));
     let local = shared.snapshots.load(entity, Criteria::between(least, Seq::MAX)).await;
     let found = match (local.map_err(|error| retry(&error.to_string())), &shared.replicator) {
         (local @ Ok(Some(_)), _) | (local, None) => local?,

@@ -1,9 +1,9 @@
 //! The singleton that runs a schedule's occurrences in sequence.
 
-use std::{future::Future, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use duractor_journal::Timestamp;
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::FutureExt;
 use tokio::time::sleep;
 
 use super::{
@@ -13,7 +13,7 @@ use super::{
 use crate::{
     entity::erased_effect::{BoxError, panic_text},
     runtime::error::NodeError,
-    services::singleton::{Singleton, SingletonSpec},
+    services::singleton::{Run, Singleton, SingletonSpec, erased},
 };
 
 /// The maximum interval between checks of the wall clock, which may have been adjusted.
@@ -71,32 +71,28 @@ impl Occurrence {
     }
 }
 
-type Run = dyn Fn(Occurrence) -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync;
-
 /// Returns the plan for a schedule's singleton. It runs in its record's shard, so that both move
 /// together.
-pub(crate) fn plan<F>(
+pub(crate) fn plan(
     name: &str,
     schedule: Schedule,
-    run: impl Fn(Occurrence) -> F + Send + Sync + 'static,
-) -> Result<SingletonSpec, NodeError>
-where
-    F: Future<Output = Result<(), BoxError>> + Send + 'static,
-{
+    run: Arc<Run<Occurrence>>,
+) -> Result<SingletonSpec, NodeError> {
     let id = record_of(name)?;
     let calendar = Arc::new(Calendar::new(name, schedule)?);
-    let run: Arc<Run> = Arc::new(move |occurrence| run(occurrence).boxed());
-    Ok(SingletonSpec::scheduled(id, calendar.expression().to_owned(), move |singleton| {
+    let expression = calendar.expression().to_owned();
+    let run = erased(move |singleton| {
         let (calendar, run) = (calendar.clone(), run.clone());
         ScheduleRunner { calendar, singleton, run, awaited: None, failures: 0, blocked: false }
             .run_loop()
-    }))
+    });
+    Ok(SingletonSpec::scheduled(id, expression, run))
 }
 
 struct ScheduleRunner {
     calendar: Arc<Calendar>,
     singleton: Singleton,
-    run: Arc<Run>,
+    run: Arc<Run<Occurrence>>,
     /// The occurrence being waited for.
     awaited: Option<Timestamp>,
     /// The number of consecutive failures of the started occurrence.

@@ -30,8 +30,7 @@ impl Admission for SiteWatch {
         match record.as_ref().map(|record| record.role) {
             Some(SiteRole::Primary) => return Ok(()),
             Some(SiteRole::Paused) => {
-                let reason = "the site is paused for a switchover".to_owned();
-                return Err(AskError::Unavailable { shard, reason });
+                return Err(AskError::unavailable(shard, "the site is paused for a switchover"));
             }
             _ => {}
         }
@@ -53,16 +52,11 @@ impl Admission for SiteWatch {
             return Ok(());
         }
         if settings.multi_site {
-            let reason = || "this standby has not reached its source yet".to_owned();
-            return self
-                .record()
-                .map(drop)
-                .ok_or_else(|| AskError::Unavailable { shard, reason: reason() });
+            let reason = "this standby has not reached its source yet";
+            return self.record().map(drop).ok_or_else(|| AskError::unavailable(shard, reason));
         }
         self.check_active(shard).map_err(|error| match error {
-            AskError::Standby { .. } if retry => {
-                AskError::Unavailable { shard, reason: error.to_string() }
-            }
+            AskError::Standby { .. } if retry => AskError::unavailable(shard, error),
             error => error,
         })
     }

@@ -174,7 +174,7 @@ impl SiteRuntime {
             let entities = entities.chain(system.wakeups.iter().map(|it| &it.0));
             let erased = system.erasures.iter().map(|it| it.erasure.hash64());
             if entities.map(EntityId::hash64).chain(erased).any(|it| map.of_hash(it) != shard) {
-                return Err(AskError::Unavailable { shard, reason: "it was split".into() });
+                return Err(AskError::unavailable(shard, "it was split"));
             }
             let import = shared.journal.import(events, epoch);
             let import = import.map(|imported| imported.map_err(AskError::journal));

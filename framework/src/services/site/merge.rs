@@ -20,12 +20,9 @@ impl SiteRuntime {
                 let mut merging = Vec::new();
                 for EventRecord { entity, event, .. } in records {
                     let kind = self.shared.registry(entity.kind());
-                    let kind = kind.filter(|it| it.settings().multi_site).ok_or_else(|| {
-                        AskError::UnknownCommand {
-                            kind: entity.kind().into(),
-                            command: Merge::NAME.into(),
-                        }
-                    })?;
+                    let kind = kind.filter(|it| it.settings().multi_site);
+                    let kind =
+                        kind.ok_or_else(|| AskError::unknown_command(entity.kind(), Merge::NAME))?;
                     merging.push(offer(&kind, entity, Merge(Some(event.clone())), None)?);
                 }
                 for merged in merging {

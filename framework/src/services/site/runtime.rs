@@ -56,8 +56,7 @@ pub(super) async fn inbound(inbound: Inbound<AskSite>) -> Result<(u64, Bytes), A
         return Ok((epoch.map_err(|_| not_claimed(shard))??.0, Bytes::new()));
     };
     let hooks = shared.site().hooks.get().and_then(Weak::upgrade).ok_or_else(|| {
-        let reason = "its owner is starting, or has no site.name".to_owned();
-        AskError::Unavailable { shard, reason }
+        AskError::unavailable(shard, "its owner is starting, or has no site.name")
     })?;
     shared.confirm(shard).await?;
     Ok((0, hooks.answer(shard, body).await?))
@@ -171,7 +170,7 @@ impl SiteRuntime {
     fn send(&self, to: ShardId, body: Option<Bytes>, limit: Duration) -> Pending<'_, (u64, Bytes)> {
         Box::pin(async move {
             let (map, known) = (&self.shared.map, self.shared.map.get());
-            let split = || AskError::Unavailable { shard: to, reason: "it is being split".into() };
+            let split = || AskError::unavailable(to, "it is being split");
             if to.0 >= known.count() {
                 return Err(split());
             }

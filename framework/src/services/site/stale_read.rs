@@ -1,7 +1,6 @@
 //! A client's stale read, which a shard's owner answers from its replica in any role.
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use crate::{
     Command,
@@ -26,10 +25,8 @@ pub(super) async fn inbound(inbound: Inbound<StaleRead>) -> Result<(u64, Bytes),
     let Call { command, version, payload } = command.call;
     let kind = shared.registry(entity.kind()).filter(|_| !is_reserved(&command));
     let found = kind.and_then(|kind| Some((door(&*kind.rules.entity, &command)?, kind)));
-    let (decode, kind) =
-        found.ok_or(AskError::UnknownCommand { kind: entity.kind().into(), command })?;
-    let (sender, replied) = oneshot::channel();
-    let reply = RemoteReply::new(entity.clone(), move |reply| drop(sender.send(reply)));
+    let (decode, kind) = found.ok_or_else(|| AskError::unknown_command(entity.kind(), &command))?;
+    let (reply, replied) = RemoteReply::channel(entity.clone());
     let revision = match decode(RawCommand { version, payload, options, reply }) {
         Some(envelope) => Mailbox::new(&entity, &kind).inspect(envelope).await.0,
         None => 0,

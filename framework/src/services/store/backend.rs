@@ -12,10 +12,10 @@ use crate::{
         declare::CommandLayout,
     },
     entity::{erased_effect::Options, error::AskError, system_state::Call},
-    runtime::{dispatch, node_context::NodeContext},
-    services::store::totals::Stores,
+    runtime::{dispatch::dispatch, node_context::NodeContext},
     services::{
         query::{keys::Search, source::Source},
+        store::totals::Stores,
         transaction::{TransactionError, TransactionReplies, remote::Plan},
     },
     support::task::deadline,
@@ -76,9 +76,11 @@ impl Target<'_> {
         options: Options,
     ) -> Result<C::Reply, AskError> {
         let reply = self.backend.send(self, call, options).await?;
-        decode_reply::<C>(&reply).map_err(|error| AskError::OutcomeUnknown {
-            shard: self.backend.source().map().of(self.entity),
-            reason: format!("the reply cannot be decoded: {error}"),
+        decode_reply::<C>(&reply).map_err(|error| {
+            AskError::outcome_unknown(
+                self.backend.source().map().of(self.entity),
+                format!("the reply cannot be decoded: {error}"),
+            )
         })
     }
 }
@@ -109,12 +111,10 @@ impl Backend for NodeBackend {
         call: &'a Call,
         mut options: Options,
     ) -> BoxFuture<'a, Result<Bytes, AskError>> {
-        if let Some(tracer) = self.0.tracer.get() {
-            options.metadata.join_current_trace(&**tracer);
-        }
+        options.metadata.join_current_trace(self.0.tracer.get());
         Box::pin(async move {
             self.0.check_tenant(target.entity)?;
-            dispatch::repeat(&self.0, target.entity, call, options, deadline(target.timeout)).await
+            dispatch(&self.0, target.entity, call, options, (true, deadline(target.timeout))).await
         })
     }
 

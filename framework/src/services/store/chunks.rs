@@ -65,10 +65,8 @@ pub(super) async fn upload(
     upload: u64,
     chunks: Vec<Bytes>,
 ) -> Result<(), AskError> {
-    let mut puts = Vec::new();
-    for (index, data) in (0..).zip(chunks) {
-        puts.push(put(target, PutChunk { upload, index, data }).boxed());
-    }
+    let put = |(index, data)| put(target, PutChunk { upload, index, data }).boxed();
+    let puts: Vec<_> = (0..).zip(chunks).map(put).collect();
     stream::iter(puts).buffer_unordered(WINDOW).try_collect().boxed().await
 }
 

@@ -195,13 +195,10 @@ mod tests {
         ]);
 
         let write = |action, expected, value| Write { head: WriteHead { action, expected }, value };
+        let save_large = write(Action::SaveLarge(MANIFEST), Expected::Absent, None);
         golden_command(&[
             (&write(Action::Save, Expected::Any, Some(Text("v".into()))), 1, "write:0000010176"),
-            (
-                &write(Action::SaveLarge(MANIFEST), Expected::Absent, None),
-                1,
-                "write:010701ac02010100",
-            ),
+            (&save_large, 1, "write:010701ac02010100"),
             (&write(Action::Delete, Expected::Version(version), None), 1, "write:02020900"),
             (&write(Action::Check, Expected::Absent, None), 1, "write:030100"),
         ]);

@@ -120,9 +120,7 @@ impl<T: Storable> Event for StoreEvent<T> {
             Field::of::<Option<T>>("value", 0),
         ];
         let (versions, fields) = (T::VERSION..=T::VERSION, Some(Fields(Style::Named, fields)));
-        ChunkEvent::layouts()
-            .into_iter()
-            .chain([Layout { name: SAVED, versions, fields }])
-            .collect()
+        let saved = Layout { name: SAVED, versions, fields };
+        ChunkEvent::layouts().into_iter().chain([saved]).collect()
     }
 }

@@ -309,6 +309,6 @@ fn not_started(error: QueryError) -> AskError {
     match error {
         QueryError::Failed(error) => error,
         QueryError::Unavailable { shard, reason } => AskError::Unavailable { shard, reason },
-        other => AskError::Unavailable { shard: ShardId(0), reason: other.to_string() },
+        other => AskError::unavailable(ShardId(0), other),
     }
 }

@@ -17,6 +17,7 @@ mod two_phase;
 
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 
+use self::remote::Plan;
 use bytes::Bytes;
 use duractor_journal::{
     CommitStatus, EntityId, RequestId, Tenant,
@@ -128,15 +129,12 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 #[must_use = "a transaction does nothing until it is run"]
 pub struct Transaction {
     shared: Arc<NodeContext>,
-    parts: Vec<Part>,
+    plan: Plan,
     /// The first command that failed to encode or that its entity does not accept.
     invalid_command: Option<(EntityId, AskError)>,
-    request_id: Option<RequestId>,
-    timeout: Duration,
-    once: bool,
+
     /// Whether all of the entities deduplicate requests.
     all_deduplicate: bool,
-    metadata: Metadata,
     /// The tenant to which all of the entities must belong, if any.
     tenant: Option<Tenant>,
 }
@@ -183,19 +181,8 @@ impl TransactionReplies {
 
 impl Transaction {
     pub(crate) fn new(shared: Arc<NodeContext>) -> Self {
-        let (parts, invalid_command) = (Vec::new(), None);
-        let (once, all_deduplicate) = (false, true);
-        Self {
-            shared,
-            parts,
-            invalid_command,
-            request_id: None,
-            timeout: TIMEOUT,
-            once,
-            all_deduplicate,
-            metadata: Metadata::new(),
-            tenant: None,
-        }
+        let plan = Plan::default();
+        Self { shared, plan, invalid_command: None, all_deduplicate: true, tenant: None }
     }
 
     /// Restricts the transaction to one tenant's entities.
@@ -219,7 +206,7 @@ impl Transaction {
         });
         self.all_deduplicate &= entity.kind.settings().dedup_count > 0;
         let (command, version) = (C::NAME.to_owned(), C::VERSION);
-        self.parts.push(Part { entity: entity.id().clone(), command, version, payload });
+        self.plan.parts.push(Part { entity: entity.id().clone(), command, version, payload });
         ReplyKey { entity: entity.id().clone(), command: PhantomData }
     }
 
@@ -242,13 +229,13 @@ impl Transaction {
     /// contacted, and that error says nothing about other runs. Neither does
     /// [`AskError::RateLimited`].
     pub fn request_id(mut self, id: RequestId) -> Self {
-        self.request_id = Some(id);
+        self.plan.request_id = Some(id);
         self
     }
 
     /// Attaches metadata to every command. See [`Ask::metadata`](crate::Ask::metadata).
     pub fn metadata(mut self, metadata: Metadata) -> Self {
-        self.metadata = metadata;
+        self.plan.metadata = metadata;
         self
     }
 
@@ -258,7 +245,7 @@ impl Transaction {
     /// locked for at most 5 seconds while waiting for all of them to prepare; after that, the
     /// transaction is retried.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+        self.plan.timeout = timeout;
         self
     }
 
@@ -267,7 +254,7 @@ impl Transaction {
     /// A conflict with another transaction is returned as [`TransactionError::Conflict`]. The
     /// transaction is not retried either if the entities do not prepare in time.
     pub fn with_generated_request_id(mut self) -> Self {
-        self.once = true;
+        self.plan.once = true;
         self
     }
 
@@ -305,13 +292,11 @@ impl Transaction {
 
     async fn run_inner(mut self) -> Result<TransactionReplies, TransactionError> {
         self.check()?;
-        admit(&self.shared, &self.parts)?;
-        if let Some(tracer) = self.shared.tracer.get() {
-            self.metadata.join_current_trace(&**tracer);
-        }
-        let deadline = deadline(self.timeout);
-        let (shared, parts) = (self.shared, Arc::<[Part]>::from(self.parts));
-        let id = self.request_id.map(|id| transaction_key(&id, &parts));
+        admit(&self.shared, &self.plan.parts)?;
+        self.plan.metadata.join_current_trace(self.shared.tracer.get());
+        let deadline = deadline(self.plan.timeout);
+        let (shared, parts) = (self.shared, Arc::<[Part]>::from(self.plan.parts));
+        let id = self.plan.request_id.map(|id| transaction_key(&id, &parts));
         let mut wait = BACKOFF_MIN;
         let mut unknown = false;
         loop {
@@ -322,7 +307,7 @@ impl Transaction {
             let was_together =
                 parts.iter().all(|part| part.entity.shard(map.initial()) == map.root(shard));
             let repeatable = id.is_some() && (!was_together || self.all_deduplicate);
-            let work = (shared.clone(), parts.clone(), id.clone(), self.metadata.clone());
+            let work = (shared.clone(), parts.clone(), id.clone(), self.plan.metadata.clone());
             // Spawn a task, so that entities do not stay locked if the caller drops this future.
             // Use the node's runtime, because the caller's may shut down or be paused until its
             // next `block_on`.
@@ -330,8 +315,8 @@ impl Transaction {
                 let (shared, parts, id, metadata) = work;
                 match together {
                     true => {
-                        single_shard::ask(&shared, &parts, id, &metadata, (repeatable, deadline))
-                            .await
+                        let tries = (repeatable, deadline);
+                        single_shard::ask(&shared, (&parts[0], &parts), id, &metadata, tries).await
                     }
                     false => {
                         if was_together
@@ -361,7 +346,7 @@ impl Transaction {
             let pause = wait / 2 + Duration::from_micros(random);
             let known = matches!(error, TransactionError::OutcomeUnknown { .. }) && repeatable;
             let again = is_transient(&error) || known;
-            if self.once || !again || Instant::now() + pause >= deadline {
+            if self.plan.once || !again || Instant::now() + pause >= deadline {
                 // A veto proves that no earlier attempt has locked the entity or has committed.
                 let is_certain = !together && matches!(error, TransactionError::Vetoed(_));
                 // Only the entities know about an earlier run with this ID, and this run may not
@@ -383,16 +368,17 @@ impl Transaction {
             return Err(TransactionError::Failed { entity, error });
         }
         let invalid = |reason: String| Err(TransactionError::Invalid { reason });
-        if self.parts.is_empty() || self.parts.len() > MAX_TOGETHER {
-            let count = self.parts.len();
+        if self.plan.parts.is_empty() || self.plan.parts.len() > MAX_TOGETHER {
+            let count = self.plan.parts.len();
             return invalid(format!("it has {count} commands, but must have 1 to {MAX_TOGETHER}"));
         }
         if let Some(tenant) = &self.tenant {
-            self.parts.iter().try_for_each(|part| check_owner(tenant, &part.entity))?;
+            self.plan.parts.iter().try_for_each(|part| check_owner(tenant, &part.entity))?;
         }
         // A retry that adds the commands in a different order is the same transaction.
-        self.parts.sort_by_cached_key(|part| part.entity.clone());
-        if let Some(pair) = self.parts.windows(2).find(|pair| pair[0].entity == pair[1].entity) {
+        self.plan.parts.sort_by_cached_key(|part| part.entity.clone());
+        if let Some(pair) = self.plan.parts.windows(2).find(|pair| pair[0].entity == pair[1].entity)
+        {
             return invalid(format!("more than one command targets {}", pair[0].entity));
         }
         Ok(())
@@ -488,9 +474,10 @@ impl Service for TransactionService {
     fn declare(&self, node: &mut Declarations) {
         node.kind(Coordinator);
         // The transaction admits its own commands.
+        let clients = ClientAccess::ApplicationEntities;
         node.raw_command(
             remote::Transact::NAME,
-            ClientAccess::ApplicationEntities,
+            clients,
             RateLimit::Exempt,
             Box::new(remote::inbound),
         );

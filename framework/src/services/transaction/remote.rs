@@ -83,27 +83,17 @@ impl Plan {
         self,
         shared: Arc<NodeContext>,
     ) -> Result<TransactionReplies, TransactionError> {
-        let Self { parts, request_id, timeout, once, metadata, .. } = self;
         let is_system = |it: &&Part| is_reserved(it.entity.kind()) || is_reserved(&it.command);
         let invalid_command =
-            parts.iter().find(is_system).map(|Part { entity, command, .. }| {
-                let (kind, command) = (entity.kind().to_owned(), command.clone());
-                (entity.clone(), AskError::UnknownCommand { kind, command })
+            self.parts.iter().find(is_system).map(|Part { entity, command, .. }| {
+                (entity.clone(), AskError::unknown_command(entity.kind(), command))
             });
-        let all_deduplicate = parts.iter().all(|part| {
+        let all_deduplicate = self.parts.iter().all(|part| {
             shared.registry(part.entity.kind()).is_some_and(|it| it.settings().dedup_count > 0)
         });
-        let transaction = Transaction {
-            parts,
-            invalid_command,
-            request_id,
-            timeout,
-            once,
-            all_deduplicate,
-            metadata,
-            ..Transaction::new(shared)
-        };
-        transaction.run().await
+        Transaction { shared, plan: self, invalid_command, all_deduplicate, tenant: None }
+            .run()
+            .await
     }
 
     /// Has a node drive the transaction. `closed` returns an error once the client has shut down.
@@ -197,11 +187,10 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
             Err(TransactionError::Aborted) => Verdict::Aborted,
             Err(TransactionError::Invalid { reason }) => Verdict::Invalid(reason),
             Err(TransactionError::OutcomeUnknown { error }) => {
-                return Err(AskError::OutcomeUnknown { shard, reason: error.to_string() });
+                return Err(AskError::outcome_unknown(shard, error));
             }
         };
-        let unknown = |error| AskError::OutcomeUnknown { shard, reason: format!("{error}") };
-        encode_reply::<Transact>(&verdict).map_err(unknown)
+        encode_reply::<Transact>(&verdict).map_err(|error| AskError::outcome_unknown(shard, error))
     };
     spawn(async move { reply.send(drive.await) }.boxed());
 }

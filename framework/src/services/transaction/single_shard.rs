@@ -36,18 +36,6 @@ use crate::{
     },
 };
 
-/// Sends a transaction to the shard's owner. `tries` holds whether retries are idempotent, and the
-/// deadline.
-pub(super) async fn ask(
-    shared: &Arc<NodeContext>,
-    parts: &[Part],
-    request_id: Option<String>,
-    metadata: &Metadata,
-    tries: (bool, Instant),
-) -> Result<Vec<Bytes>, TransactionError> {
-    ask_at(shared, (&parts[0], parts), request_id, metadata, tries).await
-}
-
 /// Returns the replies of a transaction that committed on a single shard, before a split separated
 /// its entities. Only those entities remember it, so a two-phase commit would execute it again.
 pub(super) async fn committed_before_split(
@@ -59,9 +47,8 @@ pub(super) async fn committed_before_split(
     let (map, mut found) = (shared.map.get(), None::<Vec<Bytes>>);
     let shards: BTreeMap<_, _> = parts.iter().map(|part| (map.of(&part.entity), part)).collect();
     for (shard, part) in shards {
-        match ask_at(shared, (part, parts), Some(id.to_owned()), &Metadata::new(), (true, deadline))
-            .await
-        {
+        let id = Some(id.to_owned());
+        match ask(shared, (part, parts), id, &Metadata::new(), (true, deadline)).await {
             Ok(replies) => {
                 let all = found.get_or_insert_with(|| replies.clone());
                 all.iter_mut()
@@ -77,7 +64,9 @@ pub(super) async fn committed_before_split(
 }
 
 /// Sends a transaction to the owner of `first`.
-async fn ask_at(
+/// Sends a transaction to the owner of the shard of `first`. `tries` holds whether retries are
+/// idempotent, and the deadline.
+pub(super) async fn ask(
     shared: &Arc<NodeContext>,
     (first, parts): (&Part, &[Part]),
     request_id: Option<String>,
@@ -120,14 +109,12 @@ pub(super) async fn execute(inbound: Inbound<DoTogether>) -> Result<Together, As
     let Inbound { ref shared, shard, options, command, .. } = inbound;
     let DoTogether { parts, request_id } = command;
     let request_id = request_id.as_deref().map(RequestId::new).transpose();
-    let request_id = request_id.map_err(|error| invalid(&error))?;
+    let request_id = request_id.map_err(AskError::malformed::<DoTogether>)?;
     let deadline = options.deadline.unwrap_or_else(Instant::now);
     // Wait for ownership before locking any entity: locked entities block a shard handoff, while
     // the others would wait for it to end.
     let Some(Shard { hold, .. }) = shared.shard(shard) else { return Err(AskError::ShuttingDown) };
-    timeout(CLAIM_TIMEOUT, hold.settled_epoch())
-        .await
-        .unwrap_or_else(|_| Err(not_claimed(shard)))?;
+    timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await.map_err(|_| not_claimed(shard))??;
     let until = deadline.min(Instant::now() + PREPARE_TIMEOUT);
     let metadata = options.metadata.clone();
     let options = Options { request_id, deadline: Some(until), metadata, ..Options::default() };
@@ -173,20 +160,12 @@ async fn recall(
     })
 }
 
-fn invalid(error: &dyn std::fmt::Display) -> AskError {
-    let (name, reason) = (DoTogether::NAME.to_owned(), error.to_string());
-    AskError::Codec(CodecError::Malformed { name, version: DoTogether::VERSION, reason })
-}
-
 type PendingVote = (oneshot::Receiver<Ready>, oneshot::Receiver<Result<Bytes, AskError>>);
 
 /// Asks a local entity to evaluate its command.
 fn consider(shared: &NodeContext, part: &Part, options: &Options) -> PendingVote {
-    let ((ready, readies), (tell, reply_result)) = (oneshot::channel(), oneshot::channel());
-    let reply = RemoteReply::new(part.entity.clone(), move |reply_result| {
-        // The caller may have stopped waiting.
-        let _ = tell.send(reply_result);
-    });
+    let (ready, readies) = oneshot::channel();
+    let (reply, reply_result) = RemoteReply::channel(part.entity.clone());
     let Some(kinds) = shared.all_kinds() else {
         reply.send(Err(AskError::ShuttingDown));
         return (readies, reply_result);
@@ -196,10 +175,7 @@ fn consider(shared: &NodeContext, part: &Part, options: &Options) -> PendingVote
             let step = RawStep::Consider { part: part.clone(), ready };
             kind.clone().step(part.entity.clone(), step, options.clone(), reply);
         }
-        None => {
-            let (kind, command) = (part.entity.kind().to_owned(), part.command.clone());
-            reply.send(Err(AskError::UnknownCommand { kind, command }));
-        }
+        None => reply.send(Err(AskError::unknown_command(part.entity.kind(), &part.command))),
     }
     (readies, reply_result)
 }
@@ -377,8 +353,7 @@ fn rejected(shared: &Arc<NodeContext>, waiting: Vec<Waiting>, error: JournalErro
 }
 
 fn outcome_unknown(shared: &Arc<NodeContext>, parts: &[Part], reason: &str) -> AskError {
-    let shard = shared.map.of(&parts[0].entity);
-    AskError::OutcomeUnknown { shard, reason: reason.to_owned() }
+    AskError::outcome_unknown(shared.map.of(&parts[0].entity), reason)
 }
 
 /// Marks an error as having had no effect: the entity only evaluated its command, so nothing was

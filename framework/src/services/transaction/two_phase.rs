@@ -227,11 +227,7 @@ fn notify(
             let number = numbers.get(place).copied();
             notify_one(&shared, part, Decide { tx: tx.clone(), number, commit }, until)
         });
-        let notify = notify.take(match planted!(CoordinatorForgets) {
-            true => parts.len() - 1,
-            false => parts.len(),
-        });
-        join_all(notify).await;
+        join_all(notify.take(parts.len() - usize::from(planted!(CoordinatorForgets)))).await;
     })
 }
 

@@ -144,13 +144,13 @@ async fn send_all(late: Weak<DeferredReplies>, lane: Lane) {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-    use duractor_journal::{CommitStatus, EntityId};
+    use duractor_journal::CommitStatus;
 
     use super::*;
     use crate::{
         entity::{erased_effect::Options, error::AskError},
         net::mock_transport::{MockTransport, PEER, Wire},
-        sharding::router::{Outgoing, Router, wire::Frame},
+        sharding::router::{Router, wire::Frame},
     };
 
     /// A mock link that accepts only frames smaller than a limit.
@@ -246,15 +246,11 @@ mod tests {
     async fn large_command_does_not_delay_heartbeats() {
         let link = LimitedLink::new(usize::MAX);
         let router = Router::for_test(link.clone());
-        let entity = EntityId::new("file", "1").unwrap();
         for (bytes, reported) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
-            let payload = Bytes::from(vec![0; bytes]);
             let options = Options { reported, ..Options::default() };
-            let (entity, payload, options) = (&entity, &payload, &options);
-            let outgoing = Outgoing { entity, command: "Put", version: 1, payload, options };
             let until = Instant::now() + Duration::from_secs(1);
-            let reply = router.ask(PEER, &outgoing, false, until).await;
-            assert!(matches!(reply, Err(AskError::Timeout { .. })), "the mock link never replies");
+            let error = router.rejection(bytes, options, until).await;
+            assert!(matches!(error, AskError::Timeout { .. }), "the mock link never replies");
         }
         assert_eq!(link.classes(), [Priority::Data, Priority::Bulk, Priority::Data]);
     }
@@ -264,12 +260,8 @@ mod tests {
     async fn large_command_on_full_link_is_retryable() {
         let link = LimitedLink::new(BULK_THRESHOLD);
         let router = Router::for_test(link.clone());
-        let entity = EntityId::new("file", "1").unwrap();
-        let (payload, options) = (Bytes::from(vec![0; BULK_THRESHOLD]), Options::default());
-        let (entity, payload, options) = (&entity, &payload, &options);
-        let outgoing = Outgoing { entity, command: "Put", version: 1, payload, options };
         let until = Instant::now() + Duration::from_secs(60);
-        let error = router.ask(PEER, &outgoing, false, until).await.unwrap_err();
+        let error = router.rejection(BULK_THRESHOLD, Options::default(), until).await;
         assert!(matches!(error, AskError::Unavailable { .. }) && error.is_transient(), "{error}");
         assert_eq!(error.commit_status(), CommitStatus::None);
     }

@@ -159,9 +159,8 @@ impl Router {
             unattended: AtomicUsize::new(0),
             sessions: AtomicU64::new(0),
         });
-        router
-            .transport
-            .listen(Channel::Entities, Arc::new(EventReceiver(Arc::downgrade(&router))));
+        let receiver = Arc::new(EventReceiver(Arc::downgrade(&router)));
+        router.transport.listen(Channel::Entities, receiver);
         router
     }
 
@@ -370,15 +369,13 @@ impl Router {
         let until = deadline(Duration::from_millis(ask.timeout_ms));
         let back = (from, ask.id, until);
         if is_client(from) && !self.client_commands.allows(entity.kind(), &ask.command) {
-            let (kind, command) = (entity.kind().to_owned(), ask.command);
-            return self.reply(back, Err(AskError::UnknownCommand { kind, command }));
+            return self.reply(back, Err(AskError::unknown_command(entity.kind(), &ask.command)));
         }
+        let shard = self.map.of(&entity);
         let Some(host) = self.host.get() else {
-            let shard = self.map.of(&entity);
             return self.reply(back, Err(AskError::NotOwner { shard, leader: None }));
         };
         let (router, is_delivery) = (Arc::downgrade(self), origin.is_some());
-        let shard = self.map.of(&entity);
         let options = Options {
             request_id,
             expected_revision: ask.expected_revision.map(Seq),
@@ -525,6 +522,20 @@ mod tests {
             let map = SharedShardMap::new(1);
             Self::start(transport, map, ClientCommands::default(), &Env::production())
         }
+
+        /// Sends a command with a payload of `bytes` bytes to [`PEER`], and expects an error.
+        pub(super) async fn rejection(
+            &self,
+            bytes: usize,
+            options: Options,
+            until: Instant,
+        ) -> AskError {
+            let entity = &EntityId::new("order", "1").unwrap();
+            let payload = &Bytes::from(vec![0; bytes]);
+            let outgoing =
+                Outgoing { entity, command: "Add", version: 1, payload, options: &options };
+            self.ask(PEER, &outgoing, false, until).await.unwrap_err()
+        }
     }
 
     /// A transport that accepts no frames and panics if its peers are listed.
@@ -555,12 +566,8 @@ mod tests {
     #[tokio::test]
     async fn oversized_command_is_not_retried() {
         let router = Router::for_test(Wire::new(RejectingTransport));
-        let entity = EntityId::new("order", "1").expect("valid");
-        let payload = &Bytes::from(vec![0; 99]);
-        let options = &Options::default();
-        let outgoing = Outgoing { entity: &entity, command: "Add", version: 1, payload, options };
-        let until = Instant::now() + Duration::from_secs(60);
-        let error = router.ask(PEER, &outgoing, false, until).await.expect_err("too large");
+        let error =
+            router.rejection(99, Options::default(), deadline(Duration::from_secs(60))).await;
         assert!(matches!(error, AskError::Remote { effect: CommitStatus::None, .. }), "{error}");
         let next = RetryState::new(ShardId(0), true).failed(Some(PEER), error);
         assert!(matches!(next, Next::Failed(_)), "{next:?}");
@@ -586,10 +593,7 @@ mod tests {
             let link = Wire::new(Recording(version, Default::default()));
             let router = Router::for_test(link.clone());
             let metadata = Metadata::new().with("k", "v").expect("valid");
-            let (payload, options) = (&Bytes::new(), &Options { metadata, ..Options::default() });
-            let entity = &EntityId::new("order", "1").expect("valid");
-            let outgoing = Outgoing { entity, command: "Add", version: 1, payload, options };
-            router.ask(PEER, &outgoing, false, Instant::now()).await.expect_err("not connected");
+            router.rejection(0, Options { metadata, ..Options::default() }, Instant::now()).await;
             assert_eq!(*link.1.lock().expect("lock"), [kind]);
         }
     }
@@ -606,11 +610,8 @@ mod tests {
         for (version, ack, kinds) in cases {
             let link = Wire::new(Recording(version, Default::default()));
             let router = Router::for_test(link.clone());
-            let (payload, options) = (&Bytes::new(), &Options { ack, ..Options::default() });
-            let entity = &EntityId::new("order", "1").expect("valid");
-            let outgoing = Outgoing { entity, command: "Add", version: 1, payload, options };
-            let error =
-                router.ask(PEER, &outgoing, false, Instant::now()).await.expect_err("unsent");
+            let options = Options { ack, ..Options::default() };
+            let error = router.rejection(0, options, Instant::now()).await;
             assert_eq!(error.commit_status(), CommitStatus::None);
             assert_eq!(*link.1.lock().expect("lock"), kinds);
         }

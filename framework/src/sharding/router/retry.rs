@@ -105,24 +105,21 @@ mod tests {
         }
     }
 
+    fn failure(next: Next) -> AskError {
+        let Next::Failed(error) = next else { panic!("unexpected retry") };
+        error
+    }
+
     #[test]
     fn redirects_are_followed_immediately_up_to_limit() {
         let mut retry_state = RetryState::new(SHARD, false);
+        let mut redirect = |from, to| again(retry_state.failed(Some(from), not_owner(Some(to))));
         for _ in 0..MAX_REDIRECTS / 2 {
-            assert_eq!(
-                again(retry_state.failed(Some(ONE), not_owner(Some(TWO)))),
-                (Some(TWO), Duration::ZERO)
-            );
-            assert_eq!(
-                again(retry_state.failed(Some(TWO), not_owner(Some(ONE)))),
-                (Some(ONE), Duration::ZERO)
-            );
+            assert_eq!(redirect(ONE, TWO), (Some(TWO), Duration::ZERO));
+            assert_eq!(redirect(TWO, ONE), (Some(ONE), Duration::ZERO));
         }
         // Two nodes that redirect to each other trigger a backoff.
-        assert_eq!(
-            again(retry_state.failed(Some(ONE), not_owner(Some(TWO)))),
-            (Some(TWO), WAIT_MIN)
-        );
+        assert_eq!(redirect(ONE, TWO), (Some(TWO), WAIT_MIN));
     }
 
     #[test]
@@ -140,9 +137,7 @@ mod tests {
     #[test]
     fn unknown_outcome_is_not_retried_without_request_id() {
         let mut retry_state = RetryState::new(SHARD, false);
-        let Next::Failed(error) = retry_state.failed(Some(ONE), unknown()) else {
-            panic!("unexpected retry")
-        };
+        let error = failure(retry_state.failed(Some(ONE), unknown()));
         assert_eq!(error.commit_status(), CommitStatus::Unknown);
     }
 
@@ -153,9 +148,7 @@ mod tests {
         again(retry_state.failed(Some(ONE), unknown()));
         let rejected = AskError::UnknownCommand { kind: "order".into(), command: "Pay".into() };
         assert_eq!(rejected.commit_status(), CommitStatus::None);
-        let Next::Failed(error) = retry_state.failed(Some(TWO), rejected) else {
-            panic!("unexpected retry")
-        };
+        let error = failure(retry_state.failed(Some(TWO), rejected));
         assert_eq!(error.commit_status(), CommitStatus::Unknown, "{error}");
         assert_eq!(retry_state.last(not_owner(None)).commit_status(), CommitStatus::Unknown);
     }
@@ -164,9 +157,7 @@ mod tests {
     fn entity_rejections_are_returned_to_caller() {
         let mut retry_state = RetryState::new(SHARD, true);
         let busy = AskError::NodeBusy { open: 1 };
-        let Next::Failed(error) = retry_state.failed(Some(ONE), busy) else {
-            panic!("unexpected retry")
-        };
+        let error = failure(retry_state.failed(Some(ONE), busy));
         assert_eq!(error.commit_status(), CommitStatus::None);
     }
 }

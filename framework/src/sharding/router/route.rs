@@ -86,40 +86,36 @@ impl Route {
         outgoing: &'f Outgoing<'f>,
         believed: Option<Member>,
     ) -> Boxed<'f, Result<(Member, Bytes), AskError>> {
-        Boxed::new(self.there_inner(outgoing, believed))
-    }
-
-    async fn there_inner(
-        &mut self,
-        outgoing: &Outgoing<'_>,
-        believed: Option<Member>,
-    ) -> Result<(Member, Bytes), AskError> {
-        let no_owner = AskError::NotOwner { shard: self.shard, leader: None };
-        let Some(router) = &self.router else { return Err(no_owner) };
-        let named = self.named.take();
-        let followed = named.filter(|named| self.follow && *named != router.me());
-        let hints = [named, believed];
-        let target = followed.or_else(|| router.target(self.shard, hints, &mut self.tried));
-        let Some(to) = target else {
-            self.tried.last = None;
-            return Err(no_owner);
-        };
-        let before = self.tried.last;
-        self.tried.note(to);
-        let mut result = router.ask(to, outgoing, false, self.attempt_deadline).await;
-        // An unavailable node did not execute the command, so relaying it is safe.
-        let relay = match &result {
-            Err(AskError::Unavailable { .. }) => router.choose_relay(to, before, &mut self.tried),
-            _ => None,
-        };
-        if let Some(relay) = relay {
-            self.tried.note(relay);
-            result = router.ask(relay, outgoing, true, self.attempt_deadline).await;
-        }
-        let reply = result?;
-        // The leader behind a relay is unknown, and may differ from the believed one.
-        router.learn(self.shard, relay.is_none().then_some(to));
-        Ok((relay.unwrap_or(to), reply))
+        Boxed::new(async move {
+            let no_owner = AskError::NotOwner { shard: self.shard, leader: None };
+            let Some(router) = &self.router else { return Err(no_owner) };
+            let named = self.named.take();
+            let followed = named.filter(|named| self.follow && *named != router.me());
+            let hints = [named, believed];
+            let target = followed.or_else(|| router.target(self.shard, hints, &mut self.tried));
+            let Some(to) = target else {
+                self.tried.last = None;
+                return Err(no_owner);
+            };
+            let before = self.tried.last;
+            self.tried.note(to);
+            let mut result = router.ask(to, outgoing, false, self.attempt_deadline).await;
+            // An unavailable node did not execute the command, so relaying it is safe.
+            let relay = match &result {
+                Err(AskError::Unavailable { .. }) => {
+                    router.choose_relay(to, before, &mut self.tried)
+                }
+                _ => None,
+            };
+            if let Some(relay) = relay {
+                self.tried.note(relay);
+                result = router.ask(relay, outgoing, true, self.attempt_deadline).await;
+            }
+            let reply = result?;
+            // The leader behind a relay is unknown, and may differ from the believed one.
+            router.learn(self.shard, relay.is_none().then_some(to));
+            Ok((relay.unwrap_or(to), reply))
+        })
     }
 
     /// Like [`try_remote`](Self::try_remote), but decodes the command's reply.

@@ -104,49 +104,46 @@ pub(super) enum ErrorDetail {
 impl ErrorDetail {
     fn of(error: &AskError) -> Option<Self> {
         Some(match error {
-            AskError::UnknownCommand { .. } => ErrorDetail::UnknownCommand,
-            AskError::Busy { waiting, .. } => ErrorDetail::Busy(*waiting as u64),
-            AskError::NodeBusy { open } => ErrorDetail::NodeBusy(*open),
-            AskError::Timeout { .. } => ErrorDetail::Timeout,
-            AskError::Expired { .. } => ErrorDetail::Expired,
+            AskError::UnknownCommand { .. } => Self::UnknownCommand,
+            AskError::Busy { waiting, .. } => Self::Busy(*waiting as u64),
+            AskError::NodeBusy { open } => Self::NodeBusy(*open),
+            AskError::Timeout { .. } => Self::Timeout,
+            AskError::Expired { .. } => Self::Expired,
             AskError::RevisionMismatch { expected, actual } => {
-                ErrorDetail::RevisionMismatch { expected: expected.0, actual: actual.0 }
+                Self::RevisionMismatch { expected: expected.0, actual: actual.0 }
             }
-            AskError::Quarantined { reason, .. } => ErrorDetail::Quarantined(short(reason)),
-            AskError::Crashed { reason, .. } => ErrorDetail::Crashed(short(reason)),
+            AskError::Quarantined { reason, .. } => Self::Quarantined(short(reason)),
+            AskError::Crashed { reason, .. } => Self::Crashed(short(reason)),
             AskError::NotOwner { leader, .. } => {
-                ErrorDetail::NotOwner { leader: leader.map(Member::to_u64) }
+                Self::NotOwner { leader: leader.map(Member::to_u64) }
             }
-            AskError::OutcomeUnknown { reason, .. } => ErrorDetail::OutcomeUnknown(short(reason)),
-            AskError::Unavailable { reason, .. } => ErrorDetail::Unavailable(short(reason)),
+            AskError::OutcomeUnknown { reason, .. } => Self::OutcomeUnknown(short(reason)),
+            AskError::Unavailable { reason, .. } => Self::Unavailable(short(reason)),
             // These errors concern the node, not the entity, which another node will run soon.
-            AskError::ShuttingDown | AskError::NodeFailed { .. } => {
-                ErrorDetail::Unavailable(short(error))
-            }
-            AskError::NotARead { .. } => ErrorDetail::NotARead,
-            AskError::Lost { .. } => ErrorDetail::Lost,
+            AskError::ShuttingDown | AskError::NodeFailed { .. } => Self::Unavailable(short(error)),
+            AskError::NotARead { .. } => Self::NotARead,
+            AskError::Lost { .. } => Self::Lost,
             AskError::RateLimited { retry_after, .. } => {
-                ErrorDetail::RateLimited { retry_after_us: retry_after.as_micros() as u64 }
+                Self::RateLimited { retry_after_us: retry_after.as_micros() as u64 }
             }
-            AskError::Standby { primary, address } => ErrorDetail::Standby {
-                primary: short(primary),
-                address: address.as_ref().map(short),
-            },
-            AskError::Erased { entity } => ErrorDetail::Erased(entity.clone()),
+            AskError::Standby { primary, address } => {
+                Self::Standby { primary: short(primary), address: address.as_ref().map(short) }
+            }
+            AskError::Erased { entity } => Self::Erased(entity.clone()),
             AskError::LimitReached { what, limit, .. } => {
-                ErrorDetail::LimitReached { what: short(what), limit: *limit as u64 }
+                Self::LimitReached { what: short(what), limit: *limit as u64 }
             }
             AskError::RequestIdReused(CodecError::OtherReply { expected, found }) => {
-                ErrorDetail::RequestIdReused { expected: short(expected), found: short(found) }
+                Self::RequestIdReused { expected: short(expected), found: short(found) }
             }
             AskError::Codec(CodecError::UnknownVersion { version, newest, .. }) => {
-                ErrorDetail::UnknownVersion { version: *version, newest: *newest }
+                Self::UnknownVersion { version: *version, newest: *newest }
             }
             // With a request id, the caller's router retries, possibly at the next owner.
             AskError::Aborted { .. } | AskError::Journal(_)
                 if error.commit_status() == CommitStatus::Unknown =>
             {
-                ErrorDetail::OutcomeUnknown(short(error))
+                Self::OutcomeUnknown(short(error))
             }
             _ => return None,
         })
@@ -175,10 +172,7 @@ impl Rejection {
         let shard = map.of(entity);
         let (entity, with_node) = (entity.clone(), |text: String| format!("node {node}: {text}"));
         match reason {
-            ErrorDetail::UnknownCommand => AskError::UnknownCommand {
-                kind: entity.kind().to_owned(),
-                command: command.to_owned(),
-            },
+            ErrorDetail::UnknownCommand => AskError::unknown_command(entity.kind(), command),
             ErrorDetail::Busy(waiting) => AskError::Busy { entity, waiting: waiting as usize },
             ErrorDetail::NodeBusy(open) => AskError::NodeBusy { open },
             ErrorDetail::Timeout => AskError::Timeout { entity },
@@ -194,11 +188,9 @@ impl Rejection {
                 AskError::NotOwner { shard, leader: leader.map(Member::from_u64) }
             }
             ErrorDetail::OutcomeUnknown(reason) => {
-                AskError::OutcomeUnknown { shard, reason: with_node(reason) }
+                AskError::outcome_unknown(shard, with_node(reason))
             }
-            ErrorDetail::Unavailable(reason) => {
-                AskError::Unavailable { shard, reason: with_node(reason) }
-            }
+            ErrorDetail::Unavailable(reason) => AskError::unavailable(shard, with_node(reason)),
             ErrorDetail::NotARead => AskError::NotARead { entity },
             ErrorDetail::Lost => AskError::Lost { entity },
             ErrorDetail::RateLimited { retry_after_us } => AskError::RateLimited {
@@ -294,23 +286,14 @@ impl Frame {
     }
 
     fn of_kind(what: u8, fields: &[u8]) -> Result<Self, String> {
-        Ok(match what {
-            1 => Frame::Ask(unpack(fields)?),
-            4 => Frame::Ask(Ask { lease_read: true, ..unpack(fields)? }),
-            5 => {
-                let (id, entities) = unpack(fields)?;
-                Frame::Ready { id, entities }
-            }
-            2 => {
-                let (id, reply) = unpack(fields)?;
-                Frame::Reply { id, reply }
-            }
-            3 => {
-                let (ask, sender) = unpack(fields)?;
-                Frame::Deliver { ask, sender }
-            }
-            what => return Err(format!("unknown frame kind {what}")),
-        })
+        match what {
+            1 => unpack(fields).map(Frame::Ask),
+            2 => unpack(fields).map(|(id, reply)| Frame::Reply { id, reply }),
+            3 => unpack(fields).map(|(ask, sender)| Frame::Deliver { ask, sender }),
+            4 => unpack(fields).map(|ask| Frame::Ask(Ask { lease_read: true, ..ask })),
+            5 => unpack(fields).map(|(id, entities)| Frame::Ready { id, entities }),
+            what => Err(format!("unknown frame kind {what}")),
+        }
     }
 }
 
@@ -364,9 +347,18 @@ mod tests {
     }
 
     /// Returns an error as the caller on another node receives it.
+    const SHARD: ShardId = ShardId(0);
+
+    fn order() -> EntityId {
+        EntityId::new("order", "17").unwrap()
+    }
+
+    fn received_from(node: u32, rejection: Rejection) -> AskError {
+        rejection.ask_error(Member::new(node, 1), &order(), "Pay", &12.into())
+    }
+
     fn transmitted(error: &AskError) -> AskError {
-        let entity = EntityId::new("order", "17").unwrap();
-        Rejection::from(error).ask_error(Member::new(2, 1), &entity, "Pay", &12.into())
+        received_from(2, error.into())
     }
 
     #[test]
@@ -399,8 +391,8 @@ mod tests {
             wants_reply: true,
         };
         let entities = vec![("order".into(), "17".into())];
-        let entity = EntityId::new("order", "17").unwrap();
-        let limit = AskError::LimitReached { entity, what: "stashed commands".into(), limit: 4 };
+        let limit =
+            AskError::LimitReached { entity: order(), what: "stashed commands".into(), limit: 4 };
         let full = AskError::Journal(JournalError::DiskFull { message: "f".into() });
         // Messages are only displayed, so their wording is not part of the protocol.
         let worded = |error: &AskError, text: &str| {
@@ -476,24 +468,23 @@ mod tests {
     /// have, and it must not change whether a retry can help.
     #[test]
     fn remote_errors_keep_commit_status_and_transience() {
-        let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
         let reason = || String::from("r");
         let errors = [
-            AskError::Busy { entity: entity.clone(), waiting: 3 },
+            AskError::Busy { entity: order(), waiting: 3 },
             AskError::NodeBusy { open: 4 },
-            AskError::Timeout { entity: entity.clone() },
-            AskError::Expired { entity: entity.clone() },
+            AskError::Timeout { entity: order() },
+            AskError::Expired { entity: order() },
             AskError::RevisionMismatch { expected: Seq(1), actual: Seq(2) },
-            AskError::Quarantined { entity: entity.clone(), reason: "r".into() },
-            AskError::Crashed { entity: entity.clone(), reason: reason() },
-            AskError::NotOwner { shard, leader: None },
-            AskError::OutcomeUnknown { shard, reason: reason() },
-            AskError::Unavailable { shard, reason: reason() },
+            AskError::Quarantined { entity: order(), reason: "r".into() },
+            AskError::Crashed { entity: order(), reason: reason() },
+            AskError::NotOwner { shard: SHARD, leader: None },
+            AskError::OutcomeUnknown { shard: SHARD, reason: reason() },
+            AskError::Unavailable { shard: SHARD, reason: reason() },
             AskError::ShuttingDown,
             AskError::NodeFailed { cause: "r".into() },
-            AskError::Lost { entity: entity.clone() },
-            AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 },
-            AskError::Forgotten { entity: entity.clone() },
+            AskError::Lost { entity: order() },
+            AskError::LimitReached { entity: order(), what: "timers".into(), limit: 4 },
+            AskError::Forgotten { entity: order() },
             AskError::Codec(CodecError::UnknownVersion {
                 name: "Pay".into(),
                 version: 2,
@@ -501,10 +492,7 @@ mod tests {
             }),
             AskError::Journal(JournalError::Closed),
             AskError::Journal(JournalError::DiskFull { message: reason() }),
-            AskError::Journal(JournalError::InvalidBatch {
-                entity: entity.clone(),
-                reason: reason(),
-            }),
+            AskError::Journal(JournalError::InvalidBatch { entity: order(), reason: reason() }),
             AskError::Journal(JournalError::corrupt("file", 3, "w")),
             AskError::Journal(JournalError::FailedUnderWay { cause: reason() }),
             AskError::Aborted { cause: reason(), effect: CommitStatus::Unknown },
@@ -516,13 +504,9 @@ mod tests {
             assert_eq!(received.commit_status(), error.commit_status(), "{case}");
             assert_eq!(received.is_transient(), error.is_transient(), "{case}");
             // The same must hold if a third node relays the error.
-            let further =
-                Rejection::from(&received).ask_error(Member::new(3, 1), &entity, "Pay", &12.into());
-            assert_eq!(
-                further.is_transient(),
-                error.is_transient(),
-                "{received:?} became {further:?}"
-            );
+            let further = received_from(3, Rejection::from(&received));
+            let case = format!("{received:?} became {further:?}");
+            assert_eq!(further.is_transient(), error.is_transient(), "{case}");
         }
     }
 
@@ -531,9 +515,7 @@ mod tests {
     /// its own wire encoding.
     #[test]
     fn remote_limit_error_keeps_its_variant() {
-        let entity = EntityId::new("order", "17").unwrap();
-        let limit =
-            AskError::LimitReached { entity: entity.clone(), what: "timers".into(), limit: 4 };
+        let limit = AskError::LimitReached { entity: order(), what: "timers".into(), limit: 4 };
         let received = transmitted(&limit);
         assert!(matches!(received, AskError::LimitReached { limit: 4, .. }), "{received:?}");
         assert_eq!(received.to_string(), limit.to_string());
@@ -543,16 +525,15 @@ mod tests {
     /// remote callers although their commands had request ids.
     #[test]
     fn remote_unknown_outcome_is_retried() {
-        let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
         let cause = || String::from("r");
         let errors = [
             AskError::Aborted { cause: cause(), effect: CommitStatus::Unknown },
             AskError::Journal(JournalError::FailedUnderWay { cause: cause() }),
-            AskError::Lost { entity: entity.clone() },
+            AskError::Lost { entity: order() },
         ];
         for error in errors {
             let received = transmitted(&error);
-            let next = RetryState::new(shard, true).failed(Some(Member::new(2, 1)), received);
+            let next = RetryState::new(SHARD, true).failed(Some(Member::new(2, 1)), received);
             assert!(matches!(next, Next::Again { .. }), "{error:?}: {next:?}");
         }
     }
@@ -562,15 +543,14 @@ mod tests {
     /// minutes. Fix: deliveries get an error that the shard is temporarily unavailable.
     #[test]
     fn delivery_error_distinguishes_transient_failures() {
-        let (entity, shard) = (EntityId::new("order", "17").unwrap(), ShardId(0));
-        let relayed = |error: AskError| transmitted(&error.into_delivery(shard));
+        let relayed = |error: AskError| transmitted(&error.into_delivery(SHARD));
         let full = || JournalError::DiskFull { message: "f".into() };
         let behind = AskError::Aborted { cause: full().to_string(), effect: CommitStatus::None };
         for error in [AskError::Journal(full()), behind] {
             let error = relayed(error);
             assert!(matches!(error, AskError::Unavailable { .. }), "{error}");
         }
-        let (entity, reason) = (entity.clone(), "r".to_owned());
+        let (entity, reason) = (order(), "r".to_owned());
         let error = relayed(AskError::Journal(JournalError::InvalidBatch { entity, reason }));
         assert!(matches!(error, AskError::Remote { .. }), "{error}");
     }
@@ -578,7 +558,6 @@ mod tests {
     /// A newer release may send error details that this one does not know.
     #[test]
     fn unknown_error_detail_falls_back_to_remote_error() {
-        let entity = EntityId::new("order", "17").unwrap();
         let newer: [(&[u8], CommitStatus, bool); 2] = [
             (b"\x01\x02\x07\x01\x01\x00\x03new\x02\x63\x2a", CommitStatus::Unknown, false),
             (b"\x01\x02\x07\x01\x00\x01\x03new\x02\x63\x2a", CommitStatus::None, true),
@@ -587,7 +566,7 @@ mod tests {
             let Ok(Frame::Reply { id: 7, reply: Err(rejection) }) = Frame::decode(frame) else {
                 panic!("{frame:?}")
             };
-            let received = rejection.ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
+            let received = received_from(2, rejection);
             assert!(
                 matches!(&received, AskError::Remote { error, .. } if error == "new"),
                 "{received}"

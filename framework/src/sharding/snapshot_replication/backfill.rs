@@ -139,10 +139,8 @@ impl SnapshotReplicator {
         to: Seq,
     ) -> Result<(), String> {
         let wanted = Criteria { min_seq: to, ..Criteria::ALL };
-        match self.snapshots.load(entity, wanted).await {
-            Ok(Some(_)) => return Ok(()),
-            Ok(None) => {}
-            Err(error) => return Err(error.to_string()),
+        if self.snapshots.load(entity, wanted).await.map_err(|error| error.to_string())?.is_some() {
+            return Ok(());
         }
         match self.fetch(shard, entity, to, usize::MAX).await {
             Fetched::Found(snapshot) => self.save(snapshot, usize::MAX).await,

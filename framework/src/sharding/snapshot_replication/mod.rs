@@ -106,10 +106,8 @@ impl Inner {
     fn expect_late(&mut self, entity: &EntityId, least: Seq, keep: usize) {
         let now = Instant::now();
         self.late.retain(|_, late| now < late.until);
-        self.late.insert(
-            entity.clone(),
-            ExpectedSnapshot { least, keep, until: now + LATE_FETCH_WINDOW },
-        );
+        let until = now + LATE_FETCH_WINDOW;
+        self.late.insert(entity.clone(), ExpectedSnapshot { least, keep, until });
     }
 
     /// Returns the retention count for a late snapshot, or `None` if it was not requested.
@@ -203,10 +201,9 @@ impl SnapshotReplicator {
 
     /// Sends a frame, and returns whether the transport accepted it.
     fn send(&self, to: Member, class: Priority, frame: &Frame) -> bool {
-        let sent = frame.encode().map(|frame| {
+        let sent = frame.encode().and_then(|frame| {
             self.transport.send(to, Channel::Snapshots, class, frame).map_err(|e| e.to_string())
         });
-        let sent = sent.and_then(|sent| sent);
         if let Err(error) = &sent {
             tracing::debug!(%to, error, "cannot send a snapshot frame");
         }
@@ -376,9 +373,7 @@ impl SnapshotReplicator {
                 }
             }
             Frame::Complete { id, shard } => self.backfill((from, id), shard),
-            Frame::Saved { id, oldest } => {
-                self.response(from, id, Response::Saved(oldest));
-            }
+            Frame::Saved { id, oldest } => drop(self.response(from, id, Response::Saved(oldest))),
             Frame::Completed { id, problem } => {
                 self.response(from, id, Response::Completed(problem));
             }

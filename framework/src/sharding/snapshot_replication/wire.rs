@@ -29,93 +29,61 @@ pub(super) enum Frame {
 
 #[derive(Serialize, Deserialize)]
 struct Image {
-    kind: String,
-    key: String,
-    seq: u64,
-    timestamp: u64,
+    entity: EntityId,
+    seq: Seq,
+    timestamp: Timestamp,
     schema_version: u16,
     state: Bytes,
 }
 
 impl From<&Snapshot> for Image {
     fn from(snapshot: &Snapshot) -> Self {
-        let Snapshot { entity, seq, timestamp, schema_version, state } = snapshot;
-        Self {
-            kind: entity.kind().to_owned(),
-            key: entity.key().to_owned(),
-            seq: seq.0,
-            timestamp: timestamp.0,
-            schema_version: *schema_version,
-            state: state.clone(),
-        }
+        let Snapshot { entity, seq, timestamp, schema_version, state } = snapshot.clone();
+        Self { entity, seq, timestamp, schema_version, state }
     }
 }
 
-impl Image {
-    fn snapshot(self) -> Result<Snapshot, String> {
-        let Image { kind, key, seq, timestamp, schema_version, state } = self;
-        Ok(Snapshot {
-            entity: entity(&kind, &key)?,
-            seq: Seq(seq),
-            timestamp: Timestamp(timestamp),
-            schema_version,
-            state,
-        })
+impl From<Image> for Snapshot {
+    fn from(Image { entity, seq, timestamp, schema_version, state }: Image) -> Self {
+        Self { entity, seq, timestamp, schema_version, state }
     }
-}
-
-fn entity(kind: &str, key: &str) -> Result<EntityId, String> {
-    EntityId::from_stored(kind, key).map_err(|error| error.to_string())
 }
 
 impl Frame {
     pub(super) fn encode(&self) -> Result<Bytes, String> {
         match self {
-            Frame::Save { id, keep, snapshot } => {
+            Self::Save { id, keep, snapshot } => {
                 pack(VERSION, 1, &(id, keep, Image::from(snapshot)))
             }
-            Frame::Saved { id, oldest } => pack(VERSION, 2, &(id, oldest.0)),
-            Frame::Fetch { id, entity, least } => {
-                pack(VERSION, 3, &(id, entity.kind(), entity.key(), least.0))
-            }
-            Frame::Fetched { id, snapshot } => {
+            Self::Saved { id, oldest } => pack(VERSION, 2, &(id, oldest)),
+            Self::Fetch { id, entity, least } => pack(VERSION, 3, &(id, entity, least)),
+            Self::Fetched { id, snapshot } => {
                 pack(VERSION, 4, &(id, snapshot.as_ref().map(Image::from)))
             }
-            Frame::Complete { id, shard } => pack(VERSION, 5, &(id, shard.0)),
-            Frame::Completed { id, problem } => pack(VERSION, 6, &(id, problem)),
+            Self::Complete { id, shard } => pack(VERSION, 5, &(id, shard)),
+            Self::Completed { id, problem } => pack(VERSION, 6, &(id, problem)),
         }
     }
 
     /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
         let (what, fields) = open(VERSION, frame)?;
-        Ok(match what {
-            1 => {
-                let (id, keep, image) = unpack::<(u64, u32, Image)>(fields)?;
-                Frame::Save { id, keep, snapshot: image.snapshot()? }
-            }
-            2 => {
-                let (id, oldest) = unpack::<(u64, u64)>(fields)?;
-                Frame::Saved { id, oldest: Seq(oldest) }
-            }
-            3 => {
-                let (id, kind, key, least) = unpack::<(u64, String, String, u64)>(fields)?;
-                Frame::Fetch { id, entity: entity(&kind, &key)?, least: Seq(least) }
-            }
-            4 => {
-                let (id, image) = unpack::<(u64, Option<Image>)>(fields)?;
-                Frame::Fetched { id, snapshot: image.map(Image::snapshot).transpose()? }
-            }
-            5 => {
-                let (id, shard) = unpack::<(u64, u16)>(fields)?;
-                Frame::Complete { id, shard: ShardId(shard) }
-            }
-            6 => {
-                let (id, problem) = unpack::<(u64, Option<String>)>(fields)?;
-                Frame::Completed { id, problem }
-            }
-            what => return Err(format!("unknown frame kind {what}")),
-        })
+        match what {
+            1 => unpack(fields).map(|(id, keep, image): (_, _, Image)| Self::Save {
+                id,
+                keep,
+                snapshot: image.into(),
+            }),
+            2 => unpack(fields).map(|(id, oldest)| Self::Saved { id, oldest }),
+            3 => unpack(fields).map(|(id, entity, least)| Self::Fetch { id, entity, least }),
+            4 => unpack(fields).map(|(id, image): (_, Option<Image>)| Self::Fetched {
+                id,
+                snapshot: image.map(Snapshot::from),
+            }),
+            5 => unpack(fields).map(|(id, shard)| Self::Complete { id, shard }),
+            6 => unpack(fields).map(|(id, problem)| Self::Completed { id, problem }),
+            what => Err(format!("unknown frame kind {what}")),
+        }
     }
 }
 
@@ -148,32 +116,25 @@ mod tests {
         let (id, entity) = (7, snapshot().entity);
         let image = b"\x05order\x0217\xac\x02\x05\x02\x05state";
         let problem = Some("no".to_owned());
-        let frames: [(Frame, Vec<u8>); 8] = [
-            (
-                Frame::Save { id, keep: 2, snapshot: snapshot() },
-                [b"\x01\x01\x07\x02".as_slice(), image].concat(),
-            ),
-            (Frame::Saved { id, oldest: Seq(300) }, b"\x01\x02\x07\xac\x02".to_vec()),
-            (
-                Frame::Fetch { id, entity, least: Seq(9) },
-                b"\x01\x03\x07\x05order\x0217\x09".to_vec(),
-            ),
-            (
-                Frame::Fetched { id, snapshot: Some(snapshot()) },
-                [b"\x01\x04\x07\x01".as_slice(), image].concat(),
-            ),
-            (Frame::Fetched { id, snapshot: None }, b"\x01\x04\x07\x00".to_vec()),
-            (Frame::Complete { id, shard: ShardId(300) }, b"\x01\x05\x07\xac\x02".to_vec()),
-            (Frame::Completed { id, problem: None }, b"\x01\x06\x07\x00".to_vec()),
-            (Frame::Completed { id, problem }, b"\x01\x06\x07\x01\x02no".to_vec()),
+        let save = [b"\x01\x01\x07\x02".as_slice(), image].concat();
+        let fetched = [b"\x01\x04\x07\x01".as_slice(), image].concat();
+        let frames: [(Frame, &[u8]); 8] = [
+            (Frame::Save { id, keep: 2, snapshot: snapshot() }, &save),
+            (Frame::Saved { id, oldest: Seq(300) }, b"\x01\x02\x07\xac\x02"),
+            (Frame::Fetch { id, entity, least: Seq(9) }, b"\x01\x03\x07\x05order\x0217\x09"),
+            (Frame::Fetched { id, snapshot: Some(snapshot()) }, &fetched),
+            (Frame::Fetched { id, snapshot: None }, b"\x01\x04\x07\x00"),
+            (Frame::Complete { id, shard: ShardId(300) }, b"\x01\x05\x07\xac\x02"),
+            (Frame::Completed { id, problem: None }, b"\x01\x06\x07\x00"),
+            (Frame::Completed { id, problem }, b"\x01\x06\x07\x01\x02no"),
         ];
         for (frame, bytes) in frames {
             assert_eq!(frame.encode().unwrap(), bytes, "{frame:?}");
-            assert_eq!(Frame::decode(&bytes).unwrap(), frame);
+            assert_eq!(Frame::decode(bytes).unwrap(), frame);
             for end in 0..bytes.len() {
                 assert!(Frame::decode(&bytes[..end]).is_err(), "{frame:?} truncated at {end}");
             }
-            let longer = [bytes.as_slice(), b"\0"].concat();
+            let longer = [bytes, b"\0"].concat();
             assert!(Frame::decode(&longer).is_err());
         }
         assert!(Frame::decode(b"\x02\x02\x07\x01").unwrap_err().contains("protocol version 2"));
