@@ -161,20 +161,11 @@ impl Client {
             let shards = map.count();
             let router =
                 Router::start(connection.transport(), map.clone(), ClientCommands::default(), &env);
-            let (closed, stores) = (AtomicBool::new(false), Arc::default());
+            let (closed, stores, tracer) = Default::default();
             let shapes = ClientShapes::new(router.clone(), map.initial());
             // If this fails, the first command tries again.
             let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
-            let inner = Inner {
-                connection,
-                router,
-                map,
-                shapes,
-                closed,
-                env,
-                stores,
-                tracer: OnceLock::new(),
-            };
+            let inner = Inner { connection, router, map, shapes, closed, env, stores, tracer };
             let client = Self { inner: Arc::new(inner), preferred: None };
             tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
             Ok(client)

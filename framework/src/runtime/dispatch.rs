@@ -132,14 +132,9 @@ impl<'a> EncodedCommand<'a> {
         if self.shared.router.is_none() || shard.hold.check().is_ok() {
             return self.here().await;
         }
-        let Call { command, version, payload } = self.call;
-        let outgoing = Outgoing {
-            entity: self.to,
-            command,
-            version: *version,
-            payload,
-            options: &self.options,
-        };
+        let Call { ref command, version, ref payload } = *self.call;
+        let outgoing =
+            Outgoing { entity: self.to, command, version, payload, options: &self.options };
         let (_, reply) = self.way.try_remote(&outgoing, shard.hold.known_leader()).await?;
         Ok(reply)
     }

@@ -88,9 +88,8 @@ impl Host for CommandDispatcher {
             }
             Some(kind) => kind.clone().inbound(all_voters::hold_reply(&shared, inbound)),
             None => {
-                inbound
-                    .reply
-                    .send(Err(AskError::unknown_command(inbound.entity.kind(), &inbound.command)));
+                let error = AskError::unknown_command(inbound.entity.kind(), &inbound.command);
+                inbound.reply.send(Err(error));
             }
         }
     }
@@ -112,9 +111,8 @@ fn check_address(shared: &NodeContext, inbound: InboundCommand) -> Option<Inboun
     }
     let sender = inbound.reply;
     let reply = RemoteReply::new(inbound.entity.clone(), move |result| {
-        let reason = || "it was split during the request".to_owned();
         sender.send(match map.was_split(shard, &known) {
-            true => Err(AskError::outcome_unknown(shard, reason())),
+            true => Err(AskError::outcome_unknown(shard, "it was split during the request")),
             false => result,
         });
     });

@@ -182,8 +182,7 @@ pub(crate) trait WakeupScheduler: Send + Sync {
     /// Records that the entity needs no wakeup before `due`, or none at all.
     fn leave(&self, entity: &EntityId, shard: ShardId, due: Option<Timestamp>, forget: bool);
 
-    /// Records another crash of the entity on a work item. Returns the number of such crashes on
-    /// this node.
+    /// Records another crash of the entity on a work item.
     fn crashed(&self, entity: &EntityId, shard: ShardId, work: (u8, u64));
 
     /// Returns how often the entity crashed on a work item.

@@ -124,8 +124,11 @@ async fn covering_snapshot(
     if let Some(exact) = exact.filter(is_usable) {
         return Ok(exact);
     }
-    newest_snapshot(shared, entity, deleted_to).await.ok_or_else(|| AskError::unavailable(shared.map.of(entity), format!(
+    newest_snapshot(shared, entity, deleted_to).await.ok_or_else(|| AskError::Unavailable {
+        shard: shared.map.of(entity),
+        reason: format!(
             "the events of {entity} up to {deleted_to} are deleted, and no snapshot that covers \
              them can be read"
-        )))
+        ),
+    })
 }

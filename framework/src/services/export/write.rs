@@ -105,9 +105,8 @@ async fn suspend(
         }
     }
     let suspended = timeout(SUSPEND_TIMEOUT, kind.suspend(entity)).await;
-    suspended
-        .map(Some)
-        .map_err(|_| AskError::unavailable(shard, format!("{entity} is busy or locked")))
+    let busy = |_| AskError::unavailable(shard, format!("{entity} is busy or locked"));
+    suspended.map(Some).map_err(busy)
 }
 
 /// Saves snapshots on a quorum, and then moves their entities' streams past the deleted events.

@@ -29,9 +29,11 @@ pub(super) async fn warn_if_missed(
                  have received; it continues without them"
             ),
             Err(error) => tracing::warn!(
-            projection,
-            shard = shard.0,
-            %error, "failed to check whether the projection has missed deleted events"),
+                projection,
+                shard = shard.0,
+                %error,
+                "failed to check whether the projection has missed deleted events"
+            ),
         }
     }
 }

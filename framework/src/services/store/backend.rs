@@ -77,10 +77,8 @@ impl Target<'_> {
     ) -> Result<C::Reply, AskError> {
         let reply = self.backend.send(self, call, options).await?;
         decode_reply::<C>(&reply).map_err(|error| {
-            AskError::outcome_unknown(
-                self.backend.source().map().of(self.entity),
-                format!("the reply cannot be decoded: {error}"),
-            )
+            let shard = self.backend.source().map().of(self.entity);
+            AskError::outcome_unknown(shard, format!("the reply cannot be decoded: {error}"))
         })
     }
 }

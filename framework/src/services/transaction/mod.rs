@@ -17,7 +17,6 @@ mod two_phase;
 
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 
-use self::remote::Plan;
 use bytes::Bytes;
 use duractor_journal::{
     CommitStatus, EntityId, RequestId, Tenant,
@@ -28,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::error::{TransactionError, Veto};
+use self::remote::Plan;
 use crate::{
     codec::{
         CodecError,
@@ -132,7 +132,6 @@ pub struct Transaction {
     plan: Plan,
     /// The first command that failed to encode or that its entity does not accept.
     invalid_command: Option<(EntityId, AskError)>,
-
     /// Whether all of the entities deduplicate requests.
     all_deduplicate: bool,
     /// The tenant to which all of the entities must belong, if any.
@@ -474,10 +473,9 @@ impl Service for TransactionService {
     fn declare(&self, node: &mut Declarations) {
         node.kind(Coordinator);
         // The transaction admits its own commands.
-        let clients = ClientAccess::ApplicationEntities;
         node.raw_command(
             remote::Transact::NAME,
-            clients,
+            ClientAccess::ApplicationEntities,
             RateLimit::Exempt,
             Box::new(remote::inbound),
         );

@@ -91,9 +91,8 @@ impl Plan {
         let all_deduplicate = self.parts.iter().all(|part| {
             shared.registry(part.entity.kind()).is_some_and(|it| it.settings().dedup_count > 0)
         });
-        Transaction { shared, plan: self, invalid_command, all_deduplicate, tenant: None }
-            .run()
-            .await
+        let plan = self;
+        Transaction { shared, plan, invalid_command, all_deduplicate, tenant: None }.run().await
     }
 
     /// Has a node drive the transaction. `closed` returns an error once the client has shut down.

@@ -63,7 +63,6 @@ pub(super) async fn committed_before_split(
     Ok(found)
 }
 
-/// Sends a transaction to the owner of `first`.
 /// Sends a transaction to the owner of the shard of `first`. `tries` holds whether retries are
 /// idempotent, and the deadline.
 pub(super) async fn ask(

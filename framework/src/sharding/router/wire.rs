@@ -346,7 +346,6 @@ mod tests {
         }
     }
 
-    /// Returns an error as the caller on another node receives it.
     const SHARD: ShardId = ShardId(0);
 
     fn order() -> EntityId {
@@ -357,6 +356,7 @@ mod tests {
         rejection.ask_error(Member::new(node, 1), &order(), "Pay", &12.into())
     }
 
+    /// Returns an error as the caller on another node receives it.
     fn transmitted(error: &AskError) -> AskError {
         received_from(2, error.into())
     }
