@@ -7,7 +7,7 @@ use duractor_journal::{
     record::InvalidRequestId,
 };
 
-use crate::codec::{CodecError, Command};
+use crate::codec::{CodecError, command::Command};
 
 /// The reason why a command received no reply.
 ///

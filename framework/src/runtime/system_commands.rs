@@ -186,19 +186,17 @@ pub(crate) async fn inspect_system_state<T: Send + 'static>(
     id: &EntityId,
     read: impl FnOnce(&SystemState) -> T + Send + 'static,
 ) -> Result<T, AskError> {
-    offer(kind, id, InspectSystemState { read: Some(read), seen: None }, None)?.await
+    offer(kind, id, InspectSystemState { read: Some(Box::new(read)), seen: None }, None)?.await
 }
 
-struct InspectSystemState<F, T> {
-    read: Option<F>,
+type ReadSystemState<T> = Box<dyn FnOnce(&SystemState) -> T + Send>;
+
+struct InspectSystemState<T> {
+    read: Option<ReadSystemState<T>>,
     seen: Option<T>,
 }
 
-impl<F, T> SystemCommand for InspectSystemState<F, T>
-where
-    F: FnOnce(&SystemState) -> T + Send + 'static,
-    T: Send + 'static,
-{
+impl<T: Send + 'static> SystemCommand for InspectSystemState<T> {
     type Reply = T;
     const NAME: &'static str = "(look at meta)";
     const IS_USE: bool = false;

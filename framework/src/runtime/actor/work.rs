@@ -21,7 +21,7 @@ use tokio::{
 use super::remote_backlog;
 use crate::{
     entity::{
-        command_set::{RawCommand, door},
+        command_set::RawCommand,
         delivery_outcome,
         envelope::RemoteReply,
         erased_effect::{BoxEnvelope, Options},

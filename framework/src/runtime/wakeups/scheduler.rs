@@ -143,7 +143,7 @@ impl WakeupQueue {
         [recheck, due].into_iter().flatten().min()
     }
 
-    /// Records another crash on a work item, and returns the count.
+    /// Records another crash on a work item.
     pub(super) fn crashed(&mut self, id: &EntityId, work: (u8, u64)) {
         let crashes = &mut self.plans.entry(id.clone()).or_default().crashes;
         *crashes.entry(work).or_default() += 1;

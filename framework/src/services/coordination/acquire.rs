@@ -77,14 +77,14 @@ impl<F: Flavor> PermitHandle<F> {
         self.entity.id()
     }
 
-    /// Acquires permits, waiting for at most `wait` if it is set. Returns `None` if `wait` is zero
-    /// and the permits are not available.
+    /// Acquires permits, waiting for at most `wait` if it is set. A `wait` of zero makes one
+    /// request, and reports a timeout if the permits are not available.
     #[inline(never)]
     pub(super) fn acquire(
         &self,
         permits: u32,
         wait: Option<Duration>,
-    ) -> Boxed<'_, Result<Option<Guard>, CoordinationError>> {
+    ) -> Boxed<'_, Result<Guard, CoordinationError>> {
         Boxed::new(async move {
             let started = Instant::now();
             let no_wait = wait == Some(Duration::ZERO);
@@ -102,10 +102,10 @@ impl<F: Flavor> PermitHandle<F> {
                     Some(until) => timeout_at(until, attempt).await.map_err(|_| timed_out())?,
                 };
                 match attempt {
+                    Ok(Some(guard)) => return Ok(guard),
                     Ok(None) => {}
-                    Err(CoordinationError::Timeout { .. }) if no_wait => return Ok(None),
-                    Err(CoordinationError::Timeout { .. }) => return Err(timed_out()),
-                    ended => return ended,
+                    Err(CoordinationError::Timeout { .. }) if !no_wait => return Err(timed_out()),
+                    Err(error) => return Err(error),
                 }
                 tokio::task::yield_now().await;
             }

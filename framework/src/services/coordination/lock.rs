@@ -74,9 +74,7 @@ impl Lock {
     ///
     /// No error leaves the lock held.
     pub async fn try_acquire(&self, timeout: Duration) -> Result<Guard, CoordinationError> {
-        let timed_out =
-            || CoordinationError::Timeout { name: self.name().to_owned(), waited: timeout };
-        self.handle.acquire(1, Some(timeout)).await?.ok_or_else(timed_out)
+        self.handle.acquire(1, Some(timeout)).await
     }
 
     /// Acquires the lock, waiting without a time limit.
@@ -85,11 +83,7 @@ impl Lock {
     ///
     /// The same as for [`try_acquire`](Self::try_acquire), except that it never times out.
     pub async fn acquire(&self) -> Result<Guard, CoordinationError> {
-        loop {
-            if let Some(guard) = self.handle.acquire(1, None).await? {
-                return Ok(guard);
-            }
-        }
+        self.handle.acquire(1, None).await
     }
 
     /// Returns the current holder, if any.

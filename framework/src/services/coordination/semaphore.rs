@@ -49,10 +49,8 @@ impl Semaphore {
         if (1..=self.permits).contains(&permits) {
             return Ok(());
         }
-        let (name, reason) = (
-            self.name().to_owned(),
-            "the number of permits must be between 1 and the semaphore's size",
-        );
+        let name = self.name().to_owned();
+        let reason = "the number of permits must be between 1 and the semaphore's size";
         Err(CoordinationError::Invalid { name, wanted: permits, reason })
     }
 
@@ -74,9 +72,7 @@ impl Semaphore {
         timeout: Duration,
     ) -> Result<Guard, CoordinationError> {
         self.check(permits)?;
-        let timed_out =
-            || CoordinationError::Timeout { name: self.name().to_owned(), waited: timeout };
-        self.handle.acquire(permits, Some(timeout)).await?.ok_or_else(timed_out)
+        self.handle.acquire(permits, Some(timeout)).await
     }
 
     /// Acquires `permits` permits, all or none, waiting without a time limit.
@@ -86,11 +82,7 @@ impl Semaphore {
     /// The same as for [`try_acquire`](Self::try_acquire), except that it never times out.
     pub async fn acquire(&self, permits: u32) -> Result<Guard, CoordinationError> {
         self.check(permits)?;
-        loop {
-            if let Some(guard) = self.handle.acquire(permits, None).await? {
-                return Ok(guard);
-            }
-        }
+        self.handle.acquire(permits, None).await
     }
 
     /// Returns the current holders.

@@ -61,10 +61,8 @@ fn command_encodings_are_stable() {
         "Renew:01ac0282808080808080808002904e010d6475726163746f722e6c6f636b0161ab02050201ab02",
     );
     stable(End { session }, "End:82808080808080808002");
-    stable(
-        Arrive { session, era, number, parties: 3, ttl_ms },
-        "Arrive:01ac020382808080808080808002904e",
-    );
+    let arrive = Arrive { session, era, number, parties: 3, ttl_ms };
+    stable(arrive, "Arrive:01ac020382808080808080808002904e");
     stable(Leave { session, era, number }, "Leave:01ac0282808080808080808002");
     stable(Await { session, era, number }, "Await:01ac0282808080808080808002");
 }

@@ -44,12 +44,10 @@ impl Inner {
         let number = state.next;
         let side = state.sides.entry(shard).or_insert_with(|| SessionLease::new(self.ttl));
         side.check_expiry(self.now());
-        let era = side.want(number, entity, since_ms).ok_or_else(|| {
-            CoordinationError::TooManyTickets {
-                name: entity.local_key().to_owned(),
-                limit: MAX_TICKETS,
-            }
-        })?;
+        let Some(era) = side.want(number, entity, since_ms) else {
+            let name = entity.local_key().to_owned();
+            return Err(CoordinationError::TooManyTickets { name, limit: MAX_TICKETS });
+        };
         self.ensure_renewal_task(shard, side);
         state.next += 1;
         drop(state);

@@ -22,7 +22,6 @@ use crate::{
     codec::command::{Command, encode_reply},
     entity::{
         error::AskError,
-        state_machine::image,
         system_state::{deletion::is_deletion, is_reserved},
     },
     runtime::{

@@ -18,10 +18,7 @@ use super::{
     transaction_error,
 };
 use crate::{
-    codec::{
-        CodecError,
-        command::{Command, decode_reply},
-    },
+    codec::{CodecError, command::decode_reply},
     entity::{
         envelope::RemoteReply,
         erased_effect::Options,
