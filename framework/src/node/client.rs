@@ -167,7 +167,8 @@ impl Client {
             let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
             let inner = Inner { connection, router, map, shapes, closed, env, stores, tracer };
             let client = Self { inner: Arc::new(inner), preferred: None };
-            tracing::info!(me = %client.inner.router.me(), shards, "client connected to the cluster");
+            let me = client.inner.router.me();
+            tracing::info!(%me, shards, "client connected to the cluster");
             Ok(client)
         })
     }
