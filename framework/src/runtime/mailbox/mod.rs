@@ -22,10 +22,12 @@ mod tests;
 use std::{
     collections::{BTreeSet, VecDeque},
     mem,
-    sync::atomic::Ordering::SeqCst,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicUsize, Ordering::Relaxed},
+        Arc, Mutex, MutexGuard, Weak,
+        atomic::{
+            AtomicBool, AtomicU16, AtomicU32, AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
 };
 
@@ -43,8 +45,7 @@ use crate::{
         error::AskError,
         settings::EntitySettings,
         state_machine::Rules,
-        system_state::deletion::DELETION_LEVEL,
-        system_state::{Origin, WorkItem, is_reserved},
+        system_state::{Origin, WorkItem, deletion::DELETION_LEVEL, is_reserved},
         txn::Settled,
     },
     runtime::{
@@ -55,6 +56,7 @@ use crate::{
         watchdog::{Activity, Watched},
     },
     sharding::ownership::{Reader, ShardOwnership},
+    support::locks::lock,
 };
 
 /// The queue capacity that an idle entity retains.
@@ -179,6 +181,7 @@ pub(crate) struct Mailbox {
     suspending: AtomicBool,
 }
 
+#[derive(Default)]
 struct Inner {
     phase: Phase,
     /// The incarnation counter.
@@ -199,7 +202,9 @@ struct Inner {
     passivates: bool,
 }
 
+#[derive(Default)]
 enum Phase {
+    #[default]
     Vacant,
     Starting,
     Active(ActorRef<Signal>),
@@ -230,7 +235,7 @@ impl EntityRegistry {
             shared,
             mailboxes: DashMap::new(),
             active: AtomicUsize::new(0),
-            shadows: ReplicaCache::new(),
+            shadows: ReplicaCache::default(),
             actors: Actors::default(),
             idle: Mutex::new(IdleTracker::new()),
         })
@@ -242,7 +247,7 @@ impl EntityRegistry {
 
     /// Locks the idle tracker. Never lock a mailbox while holding this guard.
     pub(crate) fn idle(&self) -> MutexGuard<'_, IdleTracker<Mailbox>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.idle)
     }
 
     fn remove(&self, mailbox: &Arc<Mailbox>) {
@@ -256,18 +261,7 @@ impl Mailbox {
             id: id.clone(),
             shard: kind.shared.map.of(id).0.into(),
             kind: kind.clone(),
-            inner: Mutex::new(Inner {
-                phase: Phase::Vacant,
-                generation: 0,
-                awake: false,
-                queue: VecDeque::new(),
-                notices: Vec::new(),
-                crowding: BTreeSet::new(),
-                suspension: None,
-                hibernated: None,
-                hibernated_actors: 0,
-                passivates: false,
-            }),
+            inner: Mutex::default(),
             load: AtomicU32::new(0),
             accepted_work: AtomicU32::new(0),
             working: AtomicBool::new(false),
@@ -280,7 +274,13 @@ impl Mailbox {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // No user code runs under the lock, so a panic cannot leave it inconsistent.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
+    }
+
+    /// Removes the mailbox from its registry, so that later commands get a new one.
+    fn discard(self: &Arc<Self>, inner: &mut Inner) {
+        inner.phase = Phase::Gone;
+        self.kind.remove(self);
     }
 
     /// Enqueues a command, and wakes or starts the entity. Returns the command if this mailbox has
@@ -310,8 +310,7 @@ impl Mailbox {
             if matches!(inner.phase, Phase::Vacant) {
                 // The mailbox was created only for this command, so a rejection must not leave it
                 // behind.
-                inner.phase = Phase::Gone;
-                self.kind.remove(self);
+                self.discard(&mut inner);
             }
             shared.counters.refuse(&error);
             return Err(RejectedCommand { error, envelope });

@@ -28,7 +28,7 @@ mod scheduler;
 mod task;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     time::Duration,
 };
 
@@ -61,6 +61,7 @@ use crate::{
         mailbox::{EntityRegistry, RejectedCommand},
         node_context::{DynRegistry, IndexCallback, NodeContext, WakeupScheduler},
     },
+    support::locks::lock,
 };
 
 /// The wakeup indexes of a node's shards.
@@ -81,7 +82,7 @@ struct ShardWakeups {
 
 impl ShardWakeups {
     fn book(&self) -> MutexGuard<'_, WakeupQueue> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.book)
     }
 }
 
@@ -189,8 +190,10 @@ impl WakeupScheduler for Wakeups {
         self.ask(shard, leave, Box::new(done));
     }
 
-    fn crashed(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32 {
-        self.of(shard).map_or(0, |of| of.book().crashed(entity, work))
+    fn crashed(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) {
+        if let Some(of) = self.of(shard) {
+            of.book().crashed(entity, work);
+        }
     }
 
     fn crashes(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32 {

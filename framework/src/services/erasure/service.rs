@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak},
     time::Duration,
 };
 
@@ -20,7 +20,10 @@ use super::{
     state::ErasureState,
     wire::Purged,
 };
-use crate::{cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext};
+use crate::{
+    cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext,
+    support::locks::lock,
+};
 
 /// The time limit for committing to a register.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +76,7 @@ impl Erasures {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(crate) fn map(&self) -> ShardMap {
@@ -101,11 +104,8 @@ impl Erasures {
         shard: ShardId,
     ) -> Result<tokio::sync::MutexGuard<'_, Register>, AskError> {
         let (journal, shards) = (&self.shared.journal, &self.map());
-        let lock = self
-            .registers
-            .get_or_grow(shard, || shards.count(), |_| Default::default())
-            .ok_or(AskError::ShuttingDown)?;
-        let mut register = lock.lock().await;
+        let lock = self.registers.get_or_grow(shard, || shards.count(), |_| Default::default());
+        let mut register = lock.ok_or(AskError::ShuttingDown)?.lock().await;
         let Some(purger) = journal.purger() else { return Ok(register) };
         let last = purger.registered(shard).await.map_err(AskError::journal)?;
         if last < register.seq {
@@ -150,9 +150,7 @@ impl Erasures {
         let entity = batch.entity.clone();
         let appended = timeout(COMMIT_TIMEOUT, self.shared.journal.append(batch)).await;
         let appended = appended.map_err(|_| AskError::Timeout { entity })?;
-        appended
-            .inspect_err(|error| self.shared.on_journal_error(error))
-            .map_err(AskError::journal)?;
+        appended.map_err(|error| self.shared.journal_error(error))?;
         self.changed.notify_one();
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -12,6 +12,8 @@ use duractor_journal::{
     transport::{Channel, Priority, SendError},
 };
 use tokio::time::{Instant, sleep};
+
+use crate::support::locks::lock;
 
 /// The interval between attempts to send deferred replies.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -67,15 +69,11 @@ impl DeferredReplies {
         Arc::new(Self { transport, channel, waiting: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Lane, Queue>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a reply, to be sent once the link has capacity for it and for those before it.
     /// Returns false if the queue is full.
     pub(crate) fn send(self: &Arc<Self>, to: Member, frame: Bytes, until: Instant) -> bool {
         let lane = (to, class_of(&frame));
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let has_task = waiting.contains_key(&lane);
         let queue = waiting.entry(lane).or_default();
         if queue.bytes >= MAX_BYTES {
@@ -91,7 +89,7 @@ impl DeferredReplies {
     }
 
     fn next(&self, lane: Lane) -> Option<DeferredReply> {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let queue = waiting.get_mut(&lane)?;
         let Some((frame, until)) = queue.replies.pop_front() else {
             waiting.remove(&lane);
@@ -102,7 +100,7 @@ impl DeferredReplies {
     }
 
     fn put_back(&self, lane: Lane, (frame, until): DeferredReply) {
-        let mut waiting = self.lock();
+        let mut waiting = lock(&self.waiting);
         let queue = waiting.entry(lane).or_default();
         queue.bytes += cost(&frame);
         queue.replies.push_front((frame, until));
@@ -146,13 +144,13 @@ async fn send_all(late: Weak<DeferredReplies>, lane: Lane) {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-    use duractor_journal::{CommitStatus, EntityId};
+    use duractor_journal::CommitStatus;
 
     use super::*;
     use crate::{
         entity::{erased_effect::Options, error::AskError},
         net::mock_transport::{MockTransport, PEER, Wire},
-        sharding::router::{Outgoing, Router, wire::Frame},
+        sharding::router::{Router, wire::Frame},
     };
 
     /// A mock link that accepts only frames smaller than a limit.
@@ -207,7 +205,7 @@ mod tests {
         link.open();
         sleep(10 * RETRY_INTERVAL).await;
         assert_eq!(*link.sent.lock().unwrap(), replies);
-        assert!(late.lock().is_empty(), "the lane's task has ended");
+        assert!(lock(&late.waiting).is_empty(), "the lane's task has ended");
     }
 
     /// Cause: a deferred reply was sent first, and its caller's deadline was checked only if the
@@ -219,11 +217,11 @@ mod tests {
         let late = DeferredReplies::new(link.clone(), Channel::Entities);
         assert!(late.send(PEER, Bytes::new(), Instant::now() + 2 * RETRY_INTERVAL));
         sleep(10 * RETRY_INTERVAL).await;
-        assert!(late.lock().is_empty());
+        assert!(lock(&late.waiting).is_empty());
         assert!(late.send(PEER, Bytes::new(), Instant::now()));
         link.open();
         sleep(10 * RETRY_INTERVAL).await;
-        assert!(late.lock().is_empty());
+        assert!(lock(&late.waiting).is_empty());
         assert!(link.sent.lock().unwrap().is_empty());
     }
 
@@ -248,15 +246,11 @@ mod tests {
     async fn large_command_does_not_delay_heartbeats() {
         let link = LimitedLink::new(usize::MAX);
         let router = Router::for_test(link.clone());
-        let entity = EntityId::new("file", "1").unwrap();
         for (bytes, reported) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
-            let payload = Bytes::from(vec![0; bytes]);
             let options = Options { reported, ..Options::default() };
-            let (entity, payload, options) = (&entity, &payload, &options);
-            let outgoing = Outgoing { entity, command: "Put", version: 1, payload, options };
             let until = Instant::now() + Duration::from_secs(1);
-            let reply = router.ask(PEER, &outgoing, false, until).await;
-            assert!(matches!(reply, Err(AskError::Timeout { .. })), "the mock link never replies");
+            let error = router.rejection(bytes, options, until).await;
+            assert!(matches!(error, AskError::Timeout { .. }), "the mock link never replies");
         }
         assert_eq!(link.classes(), [Priority::Data, Priority::Bulk, Priority::Data]);
     }
@@ -266,12 +260,8 @@ mod tests {
     async fn large_command_on_full_link_is_retryable() {
         let link = LimitedLink::new(BULK_THRESHOLD);
         let router = Router::for_test(link.clone());
-        let entity = EntityId::new("file", "1").unwrap();
-        let (payload, options) = (Bytes::from(vec![0; BULK_THRESHOLD]), Options::default());
-        let (entity, payload, options) = (&entity, &payload, &options);
-        let outgoing = Outgoing { entity, command: "Put", version: 1, payload, options };
         let until = Instant::now() + Duration::from_secs(60);
-        let error = router.ask(PEER, &outgoing, false, until).await.unwrap_err();
+        let error = router.rejection(BULK_THRESHOLD, Options::default(), until).await;
         assert!(matches!(error, AskError::Unavailable { .. }) && error.is_transient(), "{error}");
         assert_eq!(error.commit_status(), CommitStatus::None);
     }
