@@ -364,8 +364,12 @@ async fn starting_node_hands_off_shards_it_was_elected_to_lead() {
 
 /// Starts the entity runtime on a member, whose group changes are then coordinated with its
 /// entities.
-async fn with_entities(place: &Place, cluster: &Cluster) -> Node {
-    place.entities(cluster).register(Counter).start().await.expect("the node should start")
+async fn with_entities(place: &Place, clusters: &[Cluster]) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for cluster in clusters {
+        nodes.push(place.entities(cluster).register(Counter).start().await.unwrap());
+    }
+    nodes
 }
 
 async fn stop_with_entities(nodes: &[Node], clusters: Vec<Cluster>) {
@@ -378,10 +382,7 @@ async fn stop_with_entities(nodes: &[Node], clusters: Vec<Cluster>) {
 #[tokio::test(start_paused = true)]
 async fn shutdown_transfers_leaderships_first() {
     let (place, clusters) = new_cluster(6, 3).await;
-    let mut nodes = Vec::new();
-    for cluster in &clusters {
-        nodes.push(with_entities(&place, cluster).await);
-    }
+    let nodes = with_entities(&place, &clusters).await;
     balanced(&clusters[0]).await;
     let member = clusters[2].me();
     assert!(place.led(member) > 0);
@@ -499,10 +500,7 @@ async fn singletons_that_never_finish_are_dropped() {
 #[tokio::test(start_paused = true)]
 async fn entities_are_evicted_gradually_after_handoff() {
     let (place, clusters) = balanced_cluster(3, 3).await;
-    let mut nodes = Vec::new();
-    for cluster in &clusters {
-        nodes.push(with_entities(&place, cluster).await);
-    }
+    let nodes = with_entities(&place, &clusters).await;
     let leader = place.world.group_of(1).leader;
     let from = clusters.iter().position(|cluster| Some(cluster.me()) == leader).unwrap();
     let counters = (0..).map(|n| nodes[from].entity::<Counter>(&n.to_string()).unwrap());
@@ -524,7 +522,7 @@ async fn entities_are_evicted_gradually_after_handoff() {
 #[tokio::test(start_paused = true)]
 async fn hot_entities_and_shards_are_reported() {
     let (place, clusters) = new_cluster(3, 1).await;
-    let node = with_entities(&place, &clusters[0]).await;
+    let node = with_entities(&place, &clusters).await.remove(0);
     let (hot, cold) =
         (node.entity::<Counter>("hot").unwrap(), node.entity::<Counter>("cold").unwrap());
     for second in 0..15 {

@@ -65,14 +65,12 @@ impl Model {
         if up {
             self.view.up.insert(member, u64::MAX);
             self.view.down.remove(&member);
-            let (properties, level, stopping) = (Properties::default(), LEVEL, false);
-            let (reaches, revision) = (Vec::new(), u64::MAX);
             let about = MemberReport {
-                properties,
-                level,
-                stopping,
-                reaches,
-                revision,
+                properties: Properties::default(),
+                level: LEVEL,
+                stopping: false,
+                reaches: Vec::new(),
+                revision: u64::MAX,
                 log_delay_ms: 0,
                 probes: true,
                 disk_full: false,
@@ -284,6 +282,12 @@ fn perform(model: &mut Model, what: &Action) {
     }
 }
 
+fn after(history: &[Action]) -> Model {
+    let mut model = Model::new();
+    history.iter().for_each(|what| perform(&mut model, what));
+    model
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..Default::default() })]
 
@@ -291,10 +295,7 @@ proptest! {
     fn groups_converge_to_placement_after_any_history(
         history in prop::collection::vec(action(), 1..40),
     ) {
-        let mut model = Model::new();
-        for what in &history {
-            perform(&mut model, what);
-        }
+        let mut model = after(&history);
         for member in present(&model) {
             model.set_up(member, true);
             model.record(&ClusterEvent::Resumed { member, reason: String::new() });
@@ -317,10 +318,7 @@ proptest! {
     fn drained_nodes_eventually_become_safe_to_stop(
         history in prop::collection::vec(action(), 1..40),
     ) {
-        let mut model = Model::new();
-        for what in &history {
-            perform(&mut model, what);
-        }
+        let mut model = after(&history);
         for member in present(&model) {
             model.set_up(member, true);
         }
@@ -691,8 +689,7 @@ fn events_unknown_to_a_member_are_not_recorded() {
 #[test]
 fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
     use Action::{Down, Drain, Join, Replace, Steps};
-    let mut model = Model::new();
-    for what in [
+    let mut model = after(&[
         Join(7),
         Replace(1),
         Join(1),
@@ -705,9 +702,7 @@ fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
         Down(6),
         Replace(6),
         Join(1),
-    ] {
-        perform(&mut model, &what);
-    }
+    ]);
     present(&model).into_iter().for_each(|member| model.set_up(member, true));
     model.settle();
 }

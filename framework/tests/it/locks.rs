@@ -8,6 +8,8 @@ use crate::common::*;
 const TTL: Duration = secs(3);
 const NOW: Duration = Duration::ZERO;
 
+type Arrival = Result<u64, CoordinationError>;
+
 fn session(node: &Node, label: &str) -> Session {
     node.open_session(SessionOptions::default().ttl(TTL).label(label))
 }
@@ -18,6 +20,11 @@ async fn take(session: &Session, wait: Duration) -> Result<Guard, CoordinationEr
 
 fn spawn_take(session: Session, wait: Duration) -> JoinHandle<Result<Guard, CoordinationError>> {
     tokio::spawn(async move { take(&session, wait).await })
+}
+
+fn spawn_arrive(session: &Session, parties: u32, wait: Duration) -> JoinHandle<Arrival> {
+    let barrier = session.barrier("b", parties).unwrap();
+    tokio::spawn(async move { barrier.wait(wait).await })
 }
 
 async fn single_node() -> Node {
@@ -410,10 +417,7 @@ async fn barrier_parties_wait_for_each_other_across_a_move() {
 async fn lost_message_does_not_block_barrier_for_long() {
     let pair = start_pair().await;
     let (near, far) = (session(&pair.nodes[0], "near"), session(&pair.nodes[1], "far"));
-    let arrive = |session: &Session| {
-        let barrier = session.barrier("b", 2).unwrap();
-        tokio::spawn(async move { barrier.wait(secs(60)).await })
-    };
+    let arrive = |session: &Session| spawn_arrive(session, 2, secs(60));
     // This establishes the session's lease, so its next message is the arrival.
     far.barrier("b", 1).unwrap().wait(secs(1)).await.unwrap();
     pair.wires.lose();
@@ -438,10 +442,7 @@ async fn lost_message_does_not_block_barrier_for_long() {
 #[tokio::test(start_paused = true)]
 async fn barrier_timeout_without_reply_has_unknown_outcome() {
     let pair = start_pair().await;
-    let arrive = |n: usize, wait| {
-        let barrier = session(&pair.nodes[n], "party").barrier("b", 2).unwrap();
-        tokio::spawn(async move { barrier.wait(wait).await })
-    };
+    let arrive = |n: usize, wait| spawn_arrive(&session(&pair.nodes[n], "party"), 2, wait);
     let first = arrive(1, secs(60));
     sleep(secs(1)).await;
     // The owner's writes commit, but it never gets the acknowledgements.
@@ -456,10 +457,7 @@ async fn barrier_timeout_without_reply_has_unknown_outcome() {
 async fn late_cancelled_or_dead_party_breaks_the_barrier() {
     let node = single_node().await;
     let (one, two) = (session(&node, "one"), session(&node, "two"));
-    let wait = |session: &Session, wait| {
-        let barrier = session.barrier("b", 3).unwrap();
-        tokio::spawn(async move { barrier.wait(wait).await })
-    };
+    let wait = |session: &Session, wait| spawn_arrive(session, 3, wait);
     let broken = |error: CoordinationError, expected: u64| match error {
         CoordinationError::Broken { generation, .. } => assert_eq!(generation, expected),
         error => panic!("{error}"),
@@ -494,10 +492,7 @@ async fn ended_session_breaks_barrier_promptly_with_long_lease() {
     let node = single_node().await;
     let options = SessionOptions::default().ttl(secs(3_600));
     let [one, two] = [(); 2].map(|()| node.open_session(options.clone()));
-    let wait = |session: &Session| {
-        let barrier = session.barrier("b", 3).unwrap();
-        tokio::spawn(async move { barrier.wait(secs(60)).await })
-    };
+    let wait = |session: &Session| spawn_arrive(session, 3, secs(60));
     let (waits, _ends) = (wait(&one), wait(&two));
     sleep(secs(1)).await;
     two.end().await;

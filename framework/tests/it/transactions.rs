@@ -121,8 +121,7 @@ async fn single_shard_transaction_is_one_log_entry() {
 #[tokio::test(start_paused = true)]
 async fn veto_aborts_all_and_reports_entity_and_reply() {
     for together in [true, false] {
-        let world = World::new();
-        let node = start(&world).await;
+        let node = start(&World::new()).await;
         let [a, b] = &purses(&node, together);
         b.ask(Move { by: 3 }).await.unwrap().unwrap();
         let error = transfer(&node, b, a, 5).run().await.unwrap_err();
@@ -213,8 +212,7 @@ async fn retry_that_meets_first_attempt_has_unknown_outcome() {
 
 #[tokio::test(start_paused = true)]
 async fn timeout_can_be_unlimited() {
-    let world = World::new();
-    let node = start(&world).await;
+    let node = start(&World::new()).await;
     let [a, b] = &purses(&node, false);
     a.ask(Move { by: 10 }).timeout(Duration::MAX).await.unwrap().unwrap();
     transfer(&node, a, b, 4).timeout(Duration::MAX).run().await.unwrap();
@@ -225,8 +223,7 @@ async fn timeout_can_be_unlimited() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_transfers_preserve_the_total() {
     for together in [true, false] {
-        let world = World::new();
-        let node = start(&world).await;
+        let node = start(&World::new()).await;
         let all = purses::<3>(&node, together);
         for purse in &all {
             purse.ask(Move { by: 100 }).await.unwrap().unwrap();
@@ -287,8 +284,7 @@ async fn retry_returns_original_replies() {
 #[tokio::test(start_paused = true)]
 async fn request_id_can_be_reused_for_other_entities() {
     for together in [true, false] {
-        let world = World::new();
-        let node = start(&world).await;
+        let node = start(&World::new()).await;
         let [a, b, c, d] = &purses(&node, together);
         for (from, to) in [(a, b), (c, d)] {
             from.ask(Move { by: 5 }).await.unwrap().unwrap();
@@ -340,8 +336,7 @@ async fn coordinators_are_passivated_quickly() {
 /// pay twice. An entity that remembers the request therefore takes precedence.
 #[tokio::test(start_paused = true)]
 async fn read_only_participant_cannot_veto_committed_transaction() {
-    let world = World::new();
-    let node = start(&world).await;
+    let node = start(&World::new()).await;
     let [a, b] = &purses(&node, true);
     b.ask(Move { by: 5 }).await.unwrap().unwrap();
     let run = async || {
@@ -394,8 +389,7 @@ async fn one_entity_remembering_the_request_is_enough() {
 #[tokio::test(start_paused = true)]
 async fn invalid_transactions_are_rejected() {
     for together in [true, false] {
-        let world = World::new();
-        let node = start(&world).await;
+        let node = start(&World::new()).await;
         let [a, b] = &purses(&node, together);
         let mut transaction = node.transaction();
         transaction.ask(a, Move { by: 1 });

@@ -3,7 +3,7 @@
 
 use std::{
     cell::{OnceCell, RefCell},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,7 +20,7 @@ use super::{
     result::{CommandResult, StepResult},
     stores::{Access, StoreHandle, Stores},
 };
-use crate::simulator::env::SimEnv;
+use crate::simulator::{env::SimEnv, lock::Lock};
 
 /// Minimum duration of a step. The paused clock advances only when all tasks are idle, so after any
 /// sleep, however short, all ready work has finished.
@@ -35,7 +35,7 @@ pub(crate) fn registers<E: EventSourced>(entity: Arc<E>) -> Register {
 }
 
 /// Failures of the reply check, collected from detached tasks.
-type Failures = Arc<Mutex<Vec<String>>>;
+type Failures = Arc<Lock<Vec<String>>>;
 
 pub(super) struct Harness<E: EventSourced> {
     pub(super) observer: Observer<E>,
@@ -149,7 +149,7 @@ impl<E: EventSourced> Harness<E> {
         let task = tokio::spawn(async move {
             let reply_result = match reply_result.await {
                 Ok(reply) if check => checks::reply::<C>(&reply).or_else(|failure| {
-                    failures.lock().unwrap_or_else(PoisonError::into_inner).push(failure);
+                    failures.lock().push(failure);
                     Ok(reply)
                 }),
                 reply_result => reply_result,
@@ -163,7 +163,7 @@ impl<E: EventSourced> Harness<E> {
     /// Finishes a step: runs all ready work, performs the checks and returns the result.
     pub(super) async fn step(&mut self) -> Result<StepResult<E>, String> {
         sleep(SETTLE).await;
-        if let Some(failure) = self.failures.lock().unwrap_or_else(PoisonError::into_inner).pop() {
+        if let Some(failure) = self.failures.lock().pop() {
             return Err(failure);
         }
         let records = self.stores().records(&self.observer.id, self.shown).await?;

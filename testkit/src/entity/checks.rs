@@ -4,7 +4,7 @@
 //! fix it.
 
 use duractor::{
-    Command, Event,
+    Command, Event, Schema,
     command::{decode_reply, encode_reply},
     testing::{is_kept, to_hex},
 };
@@ -80,14 +80,10 @@ pub(super) fn event<V: Event>(record: &EventRecord) -> Result<(), String> {
     }
     let events = decode::<V>(record)?;
     let written = &record.event;
-    let is = |event: &V| {
-        let schema = event.schema();
-        (schema.name, schema.version) == (&*written.name, written.schema_version)
-    };
-    let current = V::schemas()
-        .iter()
-        .any(|s| (s.name, s.version) == (&*written.name, written.schema_version));
-    if current && !matches!(&events[..], [event] if is(event)) {
+    let is_written =
+        |schema: Schema| (schema.name, schema.version) == (&*written.name, written.schema_version);
+    let current = V::schemas().iter().copied().any(is_written);
+    if current && !matches!(&events[..], [event] if is_written(event.schema())) {
         return Err(format!(
             "{} has the newest version, but decodes to {} event(s) with a different name or \
              version.\nThe newest version must decode to itself: only older versions go through \

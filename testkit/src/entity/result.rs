@@ -169,10 +169,7 @@ impl<E: EventSourced, C: Command> CommandResult<E, C> {
     /// completes in a later step.
     pub fn answer(&self) -> Option<Result<&C::Reply, &AskError>> {
         if self.reply.get().is_none() {
-            let reply = match self.reply_rx.borrow_mut().try_recv() {
-                Ok(reply) => reply,
-                Err(_) => return None,
-            };
+            let reply = self.reply_rx.borrow_mut().try_recv().ok()?;
             // Cannot fail: the cell was empty above and is not shared.
             let _ = self.reply.set(reply);
         }

@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use duractor::{EntityId, Journal, Seq, SnapshotStore};
@@ -24,6 +24,8 @@ use futures_util::{
     future::{BoxFuture, ready},
     stream,
 };
+
+use crate::simulator::lock::Lock;
 
 /// A failure to inject into the next writes or reads. See
 /// [`EntityTestKit::fail_next`](super::EntityTestKit::fail_next).
@@ -70,9 +72,9 @@ struct Faults {
 pub(super) struct Stores {
     pub(super) journal: Arc<MemoryJournal>,
     pub(super) snapshots: Arc<MemorySnapshots>,
-    faults: Mutex<Faults>,
+    faults: Lock<Faults>,
     /// Every committed record, including those deleted since.
-    written: Mutex<BTreeMap<(EntityId, Seq), EventRecord>>,
+    written: Lock<BTreeMap<(EntityId, Seq), EventRecord>>,
 }
 
 impl Stores {
@@ -80,13 +82,13 @@ impl Stores {
         Arc::new(Self {
             journal: MemoryJournal::new(1, Limits::default()),
             snapshots: Arc::default(),
-            faults: Mutex::default(),
-            written: Mutex::default(),
+            faults: Lock::default(),
+            written: Lock::default(),
         })
     }
 
     pub(super) fn fail_next(&self, n: usize, fail: Fail) {
-        let mut faults = self.faults();
+        let mut faults = self.faults.lock();
         let planted = || "injected by the test".to_owned();
         let in_flight = || JournalError::FailedUnderWay { cause: planted() };
         let file = || Path::new("(simulated)").to_owned();
@@ -119,25 +121,17 @@ impl Stores {
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk
                 .map_err(|error| format!("the test kit failed to read the journal: {error}"))?;
-            let mut written = self.written();
+            let mut written = self.written.lock();
             written.extend(chunk.into_iter().map(|r| ((r.entity.clone(), r.seq), r)));
         }
         let range = (entity.clone(), after.next())..=(entity.clone(), Seq::MAX);
-        Ok(self.written().range(range).map(|(_, record)| record.clone()).collect())
-    }
-
-    fn faults(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn written(&self) -> MutexGuard<'_, BTreeMap<(EntityId, Seq), EventRecord>> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        Ok(self.written.lock().range(range).map(|(_, record)| record.clone()).collect())
     }
 
     /// Saves a copy of a committed batch's records.
     fn keep(&self, batch: &AppendBatch, at: Appended) {
         let count = batch.events.len();
-        let mut written = self.written();
+        let mut written = self.written.lock();
         for (n, event) in batch.events.iter().enumerate() {
             let seq = Seq(at.last_seq.0 - (count - 1 - n) as u64);
             let record = EventRecord {
@@ -179,7 +173,7 @@ impl StoreHandle {
 
     /// Returns the pending faults, unless this node is exempt from them.
     fn faults(&self) -> Option<MutexGuard<'_, Faults>> {
-        (!self.is_read_only()).then(|| self.stores.faults())
+        (!self.is_read_only()).then(|| self.stores.faults.lock())
     }
 }
 
@@ -299,7 +293,7 @@ impl SnapshotStore for StoreHandle {
         if self.is_read_only() {
             return Box::pin(ready(Err(SnapshotError::Closed)));
         }
-        let left = &mut self.stores.faults().saves;
+        let left = &mut self.stores.faults.lock().saves;
         if *left > 0 {
             *left -= 1;
             return Box::pin(ready(Err(planted("saving"))));

@@ -147,16 +147,9 @@ fn short(tree: &Tree) -> String {
 }
 
 /// A serialization error.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct Failed(String);
-
-impl fmt::Display for Failed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Failed {}
 
 impl ser::Error for Failed {
     fn custom<T: fmt::Display>(reason: T) -> Self {
@@ -181,19 +174,12 @@ fn parts(variant: Option<&'static str>) -> Result<Compound, Failed> {
 }
 
 impl Compound {
+    /// Wraps the finished parts in their enum variant, if they have one.
     fn wrap(variant: Option<&'static str>, tree: Tree) -> Tree {
         match variant {
             Some(variant) => Tree::Named(variant, Box::new(tree)),
             None => tree,
         }
-    }
-
-    fn list(self) -> Result<Tree, Failed> {
-        Ok(Self::wrap(self.variant, Tree::List(self.items)))
-    }
-
-    fn fields(self) -> Result<Tree, Failed> {
-        Ok(Self::wrap(self.variant, Tree::Fields(self.fields)))
     }
 }
 
@@ -324,7 +310,7 @@ macro_rules! lists {
             }
 
             fn end(self) -> Result<Tree, Failed> {
-                self.list()
+                Ok(Self::wrap(self.variant, Tree::List(self.items)))
             }
         })*
     };
@@ -353,7 +339,7 @@ macro_rules! structs {
             }
 
             fn end(self) -> Result<Tree, Failed> {
-                self.fields()
+                Ok(Self::wrap(self.variant, Tree::Fields(self.fields)))
             }
         })*
     };

@@ -35,7 +35,7 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, fmt, hash::Hash};
+use std::{collections::BTreeMap, hash::Hash};
 
 use self::search::{Found, search};
 
@@ -75,11 +75,17 @@ pub enum Outcome<R> {
 }
 
 /// The reason why a history failed the check.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Verdict {
     /// No order of the calls explains the replies.
+    #[error(
+        "history is not linearizable: the longest valid order is {:?}, after which call {} does \
+         not fit",
+        .0.order, .0.call
+    )]
     NotLinearizable(Stuck),
     /// The search was abandoned because one key had too many possible orders.
+    #[error("search abandoned: {calls} calls have too many possible orders")]
     GivenUp {
         /// The number of calls on that key.
         calls: usize,
@@ -94,25 +100,6 @@ pub struct Stuck {
     /// Index of the call that had ended by that point but cannot be placed in the order.
     pub call: usize,
 }
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Verdict::NotLinearizable(Stuck { order, call }) => {
-                write!(
-                    f,
-                    "history is not linearizable: the longest valid order is {order:?}, after \
-                     which call {call} does not fit"
-                )
-            }
-            Verdict::GivenUp { calls } => {
-                write!(f, "search abandoned: {calls} calls have too many possible orders")
-            }
-        }
-    }
-}
-
-impl std::error::Error for Verdict {}
 
 /// Checks that a history is linearizable. The calls may be listed in any order.
 ///

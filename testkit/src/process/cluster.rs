@@ -153,17 +153,9 @@ impl Cluster {
     /// Fails if a group does not within `longest`.
     pub async fn wait_whole(&self, longest: Duration) -> Result<(), Failure> {
         let started = self.nodes().filter(|node| self.node(*node).is_some()).count();
-        let (end, copies) = (Instant::now() + longest, started.min(self.setup.replication()));
-        for shard in 0..self.setup.shards {
-            while self.leader(shard).await.is_none_or(|(_, group)| group.voters.len() != copies) {
-                if Instant::now() > end {
-                    let statuses = self.statuses().await;
-                    return Err(format!("shard {shard} is not fully replicated: {statuses}").into());
-                }
-                sleep(TICK).await;
-            }
-        }
-        Ok(())
+        let copies = started.min(self.setup.replication());
+        self.wait_for_leaders(longest, "is not fully replicated", |it| it.voters.len() == copies)
+            .await
     }
 
     /// Connects a client to a cluster of complete nodes.
@@ -409,12 +401,22 @@ impl Cluster {
     ///
     /// Fails if a group has no leader after `longest`.
     pub async fn wait_led(&self, longest: Duration) -> Result<(), Failure> {
+        self.wait_for_leaders(longest, "has no leader", |_| true).await
+    }
+
+    /// Waits until every shard has a leader whose status satisfies `holds`.
+    async fn wait_for_leaders(
+        &self,
+        longest: Duration,
+        problem: &str,
+        holds: impl Fn(&Group) -> bool,
+    ) -> Result<(), Failure> {
         let end = Instant::now() + longest;
         for shard in 0..self.setup.shards {
-            while self.leader(shard).await.is_none() {
+            while self.leader(shard).await.is_none_or(|(_, group)| !holds(&group)) {
                 if Instant::now() > end {
                     let statuses = self.statuses().await;
-                    return Err(format!("shard {shard} has no leader: {statuses}").into());
+                    return Err(format!("shard {shard} {problem}: {statuses}").into());
                 }
                 sleep(TICK).await;
             }

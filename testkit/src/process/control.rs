@@ -96,14 +96,11 @@ impl Control {
         let unexpected = |error: serde_json::Error| CallError::Strange(error.to_string());
         let line = line(&Numbered { id, body: request }).map_err(unexpected)?;
         self.lines.send(line).map_err(|_| CallError::Gone)?;
-        let response = match timeout(longest, rx).await {
-            Ok(response) => response.map_err(|_| CallError::Gone)?,
-            Err(_) => {
-                let mut waiting = self.waiting.lock();
-                waiting.as_mut().and_then(|table| table.calls.remove(&id));
-                return Err(CallError::TimedOut);
-            }
+        let Ok(response) = timeout(longest, rx).await else {
+            self.waiting.lock().as_mut().and_then(|table| table.calls.remove(&id));
+            return Err(CallError::TimedOut);
         };
+        let response = response.map_err(|_| CallError::Gone)?;
         serde_json::from_value(response.map_err(CallError::Refused)?).map_err(unexpected)
     }
 }

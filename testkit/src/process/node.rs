@@ -5,9 +5,7 @@
 use std::{collections::BTreeSet, io::IsTerminal, sync::Arc};
 
 use duractor::link::{LinkConfig, Links, Security, TlsFiles};
-use duractor_journal::{
-    Env, Journal, LogConfig, LogJournal, Member, Replication, ShardId, Transport,
-};
+use duractor_journal::{Env, Journal, LogConfig, LogJournal, Replication, ShardId, Transport};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tokio::{
@@ -143,7 +141,9 @@ impl Node {
                     self.journal.initialize(ShardId(shard), voters.clone()).await?;
                 }
             }
-            Request::ChangeMembers { shard, voters } => self.change(shard, voters).await?,
+            Request::ChangeMembers { shard, voters } => {
+                self.journal.change_members(ShardId(shard), voters, BTreeSet::new()).await?;
+            }
             Request::Transfer { shard, to } => {
                 self.journal.transfer_leadership(ShardId(shard), to).await?;
             }
@@ -154,10 +154,6 @@ impl Node {
             Request::Own(_) => {}
         }
         Ok(Value::Null)
-    }
-
-    async fn change(&self, shard: u16, voters: BTreeSet<Member>) -> Result<(), Failure> {
-        Ok(self.journal.change_members(ShardId(shard), voters, BTreeSet::new()).await?)
     }
 }
 

@@ -103,16 +103,12 @@ impl Proxy {
 
     /// Attributes the connections of process `pid` to `node`.
     pub fn set_process(&self, node: u32, pid: u32) {
-        self.shared.change(|state| {
-            state.processes.insert(node, pid);
-        });
+        self.shared.change(|state| state.processes.insert(node, pid));
     }
 
     /// Sets the address on which a node actually listens.
     pub fn set_target(&self, node: u32, address: SocketAddr) {
-        self.shared.change(|state| {
-            state.targets.insert(node, address);
-        });
+        self.shared.change(|state| state.targets.insert(node, address));
     }
 
     /// Blocks traffic from one node to another. The opposite direction is not cut.
@@ -142,7 +138,7 @@ fn pair((a, b): Direction) -> Direction {
 }
 
 impl ProxyContext {
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) {
         change(&mut self.state.lock());
         self.changed.notify_waiters();
     }

@@ -52,14 +52,10 @@ impl NodeConfig {
     /// Returns the heartbeat and election timing.
     #[must_use]
     pub fn timing(&self) -> Timing {
-        self.timing.map_or_else(
-            Timing::default,
-            |[heartbeat_ms, election_min_ms, election_max_ms]| Timing {
-                heartbeat_ms,
-                election_min_ms,
-                election_max_ms,
-            },
-        )
+        let Some([heartbeat_ms, election_min_ms, election_max_ms]) = self.timing else {
+            return Timing::default();
+        };
+        Timing { heartbeat_ms, election_min_ms, election_max_ms }
     }
 }
 

@@ -2,12 +2,7 @@
 //! chunks, ends workers, and records a trace.
 
 use std::{
-    collections::BTreeMap,
-    future::poll_fn,
-    pin::pin,
-    sync::{Arc, MutexGuard},
-    task::Poll,
-    time::Duration,
+    collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration,
 };
 
 use duractor::{
@@ -66,25 +61,21 @@ impl<P> FaultInjector<P> {
 
     /// Returns the position up to which a shard is projected.
     pub(super) fn at(&self, shard: ShardId) -> Position {
-        self.notes().at.get(&shard).copied().unwrap_or_default()
+        self.notes.lock().at.get(&shard).copied().unwrap_or_default()
     }
 
     /// Returns the last lines of the trace.
     pub(super) fn trace(&self) -> String {
-        let trace = &self.notes().trace;
+        let trace = &self.notes.lock().trace;
         let left_out = trace.len().saturating_sub(SHOWN);
         let dots = (left_out > 0).then_some("..");
         let lines = dots.into_iter().chain(trace[left_out..].iter().map(String::as_str));
         lines.flat_map(|line| ["  ", line, "\n"]).collect()
     }
 
-    fn notes(&self) -> MutexGuard<'_, InjectorState> {
-        self.notes.lock()
-    }
-
     /// Records why a shard's worker ends.
     fn ends(&self, shard: ShardId, reason: BoxError) -> BoxError {
-        self.notes().trace.push(format!("shard {shard}: {reason}"));
+        self.notes.lock().trace.push(format!("shard {shard}: {reason}"));
         reason
     }
 }
@@ -147,37 +138,37 @@ impl<P: Projection> Projection for FaultInjector<P> {
         worker: &Singleton,
     ) -> Result<(), BoxError> {
         let (shard, through) = (chunk.shard, chunk.through);
-        let chunks = self.notes().cut(chunk);
+        let chunks = self.notes.lock().cut(chunk);
         let mut deposed = Vec::new();
         for chunk in chunks {
-            let late = Duration::from_millis(self.notes().below(10));
+            let late = Duration::from_millis(self.notes.lock().below(10));
             sleep(late).await;
-            if self.notes().chance(0.1) {
+            if self.notes.lock().chance(0.1) {
                 deposed.push(copy(&chunk)?);
             }
-            let fate = self.notes().give(&chunk);
+            let fate = self.notes.lock().give(&chunk);
             let met = run_with_fate(fate, self.projection.project(chunk, worker)).await;
             met.map_err(|reason| self.ends(shard, reason))?;
         }
         for chunk in deposed {
-            self.notes().record_chunk("late delivery to a deposed worker:", &chunk);
+            self.notes.lock().record_chunk("late delivery to a deposed worker:", &chunk);
             // Rejecting the chunk is correct, and would end only the deposed worker.
             let _ = self.projection.project(chunk, worker).await;
         }
-        self.notes().at.insert(shard, through);
+        self.notes.lock().at.insert(shard, through);
         Ok(())
     }
 
     async fn deleted(&self, deletion: Deletion, worker: &Singleton) -> Result<(), BoxError> {
         let (shard, through) = (deletion.shard, deletion.through);
         let fate = {
-            let mut notes = self.notes();
+            let mut notes = self.notes.lock();
             notes.trace.push(format!("shard {shard}: deleted {} {}", deletion.key, deletion.seq));
             notes.fate()
         };
         let met = run_with_fate(fate, self.projection.deleted(deletion, worker)).await;
         met.map_err(|reason| self.ends(shard, reason))?;
-        self.notes().at.insert(shard, through);
+        self.notes.lock().at.insert(shard, through);
         Ok(())
     }
 
@@ -191,7 +182,7 @@ impl<P: Projection> Projection for FaultInjector<P> {
         let resume =
             resume.map_err(|error| self.ends(shard, format!("`resume`: {error}").into()))?;
         if let Resume::After(position) = resume {
-            self.notes().at.insert(shard, position);
+            self.notes.lock().at.insert(shard, position);
         }
         Ok(resume)
     }

@@ -1,21 +1,15 @@
 //! A sample application test, which is the `app` scenario of `sim`. Purses run on three nodes for
 //! five seconds. One node is partitioned for a while, and another loses power and restarts.
 
-use std::time::Duration;
-
-use duractor::{EntitySettings, NodeBuilder};
-use futures_util::FutureExt;
-
 use crate::{
     scenarios::{
         bank::{Purse, Shift, Weigh},
-        storage::{Report, Violation},
+        prelude::*,
     },
     sim::{
         Sim, World,
         run::{Scenario, run_one},
     },
-    sometimes,
 };
 
 const NODES: u32 = 3;

@@ -1,20 +1,12 @@
 //! What the `backup` and `projections` scenarios share: calls, waits and faults on a standalone
 //! node or a cluster.
 
-use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
+use std::fmt::Display;
 
-use duractor::{Node, testing::replace_marks};
-use duractor_journal::{NodeId, ShardId};
-use tokio::time::{Instant, sleep};
+use duractor::testing::replace_marks;
 
 use super::seed::simulate;
-use crate::simulator::{
-    machines::{Site, is_fully_replicated},
-    network::Stop,
-    report::{Checked, Report, violated},
-    rng::Rng,
-    splits,
-};
+use crate::{scenarios::prelude::*, simulator::machines::is_fully_replicated};
 
 /// Invariant V: the time limit for each step of a recovery once all faults are healed.
 pub(super) const RECOVERY: Duration = Duration::from_secs(60);

@@ -11,8 +11,10 @@ pub mod cluster;
 #[cfg(feature = "tools")]
 mod deployment;
 pub mod journal;
+mod macros;
 mod outside;
 mod planting;
+mod prelude;
 #[cfg(feature = "tools")]
 pub mod projections;
 pub(crate) mod rare;

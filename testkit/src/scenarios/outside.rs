@@ -1,20 +1,13 @@
 //! A client outside the cluster.
 
-use std::sync::Arc;
-
 use duractor::{
     Client,
     cluster::{ClientComponents, ClusterError, connect::Connect, discovery::Fixed},
     config::Loader,
 };
-use duractor_journal::{Member, Transport};
-use futures_util::future::BoxFuture;
+use duractor_journal::Transport;
 
-use crate::simulator::{
-    env::SimEnv,
-    lock::Lock,
-    network::{SimNetwork, Stop},
-};
+use crate::scenarios::prelude::*;
 
 /// The client's links.
 struct ClientLinks {

@@ -1,6 +1,6 @@
 //! Declares the scenarios' planted bugs, and plants them for the duration of a run.
 
-use crate::simulator::report::Report;
+use crate::scenarios::prelude::*;
 
 /// An enum that [`bugs`] has declared.
 pub(super) trait Bug: Copy {

@@ -1,12 +1,7 @@
 //! Runs one seed of a scenario.
 
 use super::planting::{Bug, with_bug};
-use crate::simulator::{
-    env::paused_runtime,
-    report::{Report, watched},
-    rng::Rng,
-    watchdog::watch_seed,
-};
+use crate::{scenarios::prelude::*, simulator::watchdog::watch_seed};
 
 /// Runs a seed with a bug planted, and exits the process if it hangs.
 pub(super) fn run_seed(

@@ -37,9 +37,7 @@ pub struct SimEntity<E: EventSourced> {
 
 impl<E: EventSourced> Clone for SimEntity<E> {
     fn clone(&self) -> Self {
-        let Self { world, key, node, timeout, _kind } = self;
-        let (world, key) = (world.clone(), key.clone());
-        Self { world, key, node: *node, timeout: *timeout, _kind: *_kind }
+        Self { world: self.world.clone(), key: self.key.clone(), ..*self }
     }
 }
 
@@ -221,12 +219,8 @@ impl<E: EventSourced> RetryState<'_, E> {
         let command = C::decode(C::VERSION, &self.payload).map_err(AskError::Codec)?;
         let entity = node.entity::<E>(&self.entity.key)?;
         self.no_dedup = settings(&entity).dedup_count == 0;
-        let ask = entity
-            .ask(command)
-            .request_id(self.request.clone())
-            .timeout(ATTEMPT_TIMEOUT)
-            .into_future();
-        match inner.call(&process, ATTEMPT_TIMEOUT + GRACE_PERIOD, ask).await {
+        let ask = entity.ask(command).request_id(self.request.clone()).timeout(ATTEMPT_TIMEOUT);
+        match inner.call(&process, ATTEMPT_TIMEOUT + GRACE_PERIOD, ask.into_future()).await {
             Some(result) => result,
             None if process.is_dead() => Err(AskError::Lost { entity: id.clone() }),
             None => {

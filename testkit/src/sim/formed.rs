@@ -33,10 +33,7 @@ static FORMED: Lock<BTreeMap<Shape, Formed>> = Lock::new(BTreeMap::new());
 /// it fails to form; a run that starts from empty disks then reports why.
 pub(super) fn formed(setup: &Setup) -> Option<Arc<SavedMachines>> {
     let shape = (setup.nodes, setup.zones, setup.shards, setup.config.clone());
-    let formed = {
-        let mut all = FORMED.lock();
-        all.entry(shape).or_default().clone()
-    };
+    let formed = FORMED.lock().entry(shape).or_default().clone();
     formed.get_or_init(|| form(setup)).clone()
 }
 

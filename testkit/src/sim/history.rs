@@ -244,11 +244,8 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
                 // The retry counted as a new command, and it is unknown which of the two replied.
                 return Ok(ObservedCommand { began: *began, ended: None, written: None });
             }
-            return Err(EntityViolation::at(
-                last,
-                "A",
-                format!("{}, is in the journal twice", text()),
-            ));
+            let what = format!("{}, is in the journal twice", text());
+            return Err(EntityViolation::at(last, "A", what));
         }
         if *settled == CommandOutcome::Nothing {
             let what = format!("{}, was rejected without effect, but is in the journal", text());

@@ -144,10 +144,8 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
             let how = if fault == Fault::Crash { Stop::Crashed } else { Stop::Killed };
             inner.stop(node, how);
             inner.back_after(node, Duration::from_millis(away_ms));
-            format!(
-                "node {node} is {} for {away_ms} ms",
-                if fault == Fault::Crash { "without power" } else { "killed" }
-            )
+            let state = if fault == Fault::Crash { "without power" } else { "killed" };
+            format!("node {node} is {state} for {away_ms} ms")
         }
         Fault::Restart => {
             let inner = inner.clone();
@@ -202,10 +200,8 @@ fn one(inner: &Arc<Inner>, number: usize, fault: Fault, most_down: usize, mut rn
             inner.fail_sync(node, rule, Duration::from_millis(away_ms));
             format!("node {node}'s log fails to sync, and the node restarts {away_ms} ms later")
         }
+        Fault::LostDisk if !inner.can_lose_a_disk() => return,
         Fault::LostDisk => {
-            if !inner.can_lose_a_disk() {
-                return;
-            }
             inner.stop(node, Stop::Crashed);
             inner.replace_disk(node);
             inner.start(node, false);

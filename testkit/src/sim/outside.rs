@@ -1,10 +1,6 @@
 //! The world outside the cluster: unreliable external systems, and values that outlive the nodes.
 
-use std::{
-    fmt,
-    sync::{Arc, MutexGuard},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
@@ -120,24 +116,15 @@ impl<Q, A> Clone for Endpoint<Q, A> {
 }
 
 /// An error from a call to an [`Endpoint`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CallFailed {
     /// The call did not reach the external system.
+    #[error("the external system rejected the call")]
     Refused,
     /// The call may have been executed.
+    #[error("the call to the external system timed out")]
     TimedOut,
 }
-
-impl fmt::Display for CallFailed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            CallFailed::Refused => "the external system rejected the call",
-            CallFailed::TimedOut => "the call to the external system timed out",
-        })
-    }
-}
-
-impl std::error::Error for CallFailed {}
 
 impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
     /// Creates an external system that responds using `handle`.
@@ -166,13 +153,8 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         handle: impl Fn(&Q) -> A + Send + Sync + 'static,
     ) -> Self {
         let state = State { rng, received: Vec::new(), down: false };
-        Self {
-            inner: Arc::new(EndpointInner {
-                faults,
-                state: Lock::new(state),
-                handle: Box::new(handle),
-            }),
-        }
+        let inner = EndpointInner { faults, state: Lock::new(state), handle: Box::new(handle) };
+        Self { inner: Arc::new(inner) }
     }
 
     /// Calls the external system. A request that was sent still arrives if this future is dropped,
@@ -186,7 +168,7 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
     pub async fn call(&self, request: Q) -> Result<A, CallFailed> {
         let Unreliable { refused: rejected, lost, doubled, slow } = self.inner.faults;
         let (before, after, rejected, lost, doubled) = {
-            let State { rng, down, .. } = &mut *self.lock();
+            let State { rng, down, .. } = &mut *self.inner.state.lock();
             let most = slow.as_millis() as u64 + 1;
             // Take at least 1 ms, or a retry loop would keep virtual time from advancing and hang
             // the test.
@@ -215,24 +197,20 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         if doubled {
             // The duplicate's response is discarded.
             (self.inner.handle)(&request);
-            self.lock().received.push(request.clone());
+            self.inner.state.lock().received.push(request.clone());
         }
-        self.lock().received.push(request);
+        self.inner.state.lock().received.push(request);
         response
     }
 
     /// Returns all requests received, in order. Duplicated requests appear twice.
     #[must_use]
     pub fn received(&self) -> Vec<Q> {
-        self.lock().received.clone()
+        self.inner.state.lock().received.clone()
     }
 
     /// Sets whether the system rejects every call.
     pub fn set_down(&self, down: bool) {
-        self.lock().down = down;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<Q>> {
-        self.inner.state.lock()
+        self.inner.state.lock().down = down;
     }
 }

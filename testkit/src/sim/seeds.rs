@@ -4,11 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write,
     ops::Range,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
+
+use futures_util::FutureExt;
 
 use super::{
     builder::{Passes, Sim},
@@ -17,8 +16,7 @@ use super::{
     run::{Outcome, Scenario, Script, run_one},
     world::{Check, World},
 };
-use crate::simulator::rng::mix;
-use futures_util::FutureExt;
+use crate::simulator::{lock::Lock, rng::mix};
 
 /// Maximum number of runs for minimizing the faults.
 const SHRINK_RUNS: usize = 60;
@@ -85,13 +83,8 @@ fn wanted(sim: &Sim) -> RunOptions {
     let threads = number("SIM_THREADS").map_or(sim.threads.unwrap_or(cores), |n| n as usize);
     let twice = number("SIM_TWICE").is_some_and(|twice| twice > 0);
     if let Some(seed) = number("SIM_SEED") {
-        return RunOptions {
-            seeds: seed..seed + 1,
-            replay: true,
-            faults: faults(),
-            threads: 1,
-            twice,
-        };
+        let seeds = seed..seed + 1;
+        return RunOptions { seeds, replay: true, faults: faults(), threads: 1, twice };
     }
     let seeds =
         number("SIM_SEEDS").map_or(sim.seeds.clone(), |n| sim.seeds.start..sim.seeds.start + n);
@@ -165,7 +158,7 @@ pub(super) fn run_all(sim: &Sim, name: &str, test: &Script<'_>) {
     if replay {
         logs::show();
     }
-    let (next, sum) = (AtomicU64::new(seeds.start), Mutex::new(Totals::default()));
+    let (next, sum) = (AtomicU64::new(seeds.start), Lock::new(Totals::default()));
     let work = || loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= seeds.end {
@@ -180,10 +173,10 @@ pub(super) fn run_all(sim: &Sim, name: &str, test: &Script<'_>) {
         if outcome.violation.is_some() {
             next.store(seeds.end, Ordering::Relaxed);
         }
-        sum.lock().unwrap_or_else(PoisonError::into_inner).add(outcome);
+        sum.lock().add(outcome);
     };
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    let mut sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut sum = sum.lock();
     match sum.failed.take() {
         Some(failed) if replay => panic!("{}", replayed(name, &failed)),
         Some(failed) => panic!("{}", failure_report(sim, name, test, sum.runs, failed)),

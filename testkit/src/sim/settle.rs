@@ -219,8 +219,7 @@ fn single_writer(id: &EntityId, journal: &[EventRecord]) -> Result<(), String> {
 }
 
 fn has_replica(inner: &Inner, id: NodeId, shard: ShardId) -> bool {
-    let cluster = inner.process(id).and_then(|(process, _)| process.up().cluster);
-    cluster.is_some_and(|it| it.groups().group(shard).voters.contains(&it.me()))
+    inner.cluster(id).is_some_and(|it| it.groups().group(shard).voters.contains(&it.me()))
 }
 
 /// Returns the state from the node that runs the entity.

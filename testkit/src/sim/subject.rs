@@ -3,11 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{
-    any::Any,
-    collections::BTreeMap,
-    sync::{Arc, MutexGuard},
-};
+use std::{any::Any, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use duractor::{
@@ -46,8 +42,7 @@ impl Subjects {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<dyn Subject>> {
-        let all = self.all.lock();
-        all.values().map(|(subject, _)| subject.clone()).collect()
+        self.all.lock().values().map(|(subject, _)| subject.clone()).collect()
     }
 }
 
@@ -81,10 +76,6 @@ impl<E: EventSourced> TypedSubject<E> {
         &self.id
     }
 
-    fn commands(&self) -> MutexGuard<'_, Vec<SentCommand<E>>> {
-        self.commands.lock()
-    }
-
     /// Records a command before it is sent. Returns its number within this entity and its request
     /// id.
     pub(super) fn begin<C: Command>(&self, began: u64, payload: Bytes) -> (u64, RequestId)
@@ -97,7 +88,7 @@ impl<E: EventSourced> TypedSubject<E> {
                 let context = testing::context(id.clone(), revision, now, Some(request.clone()));
                 testing::decide(entity, state, C::decode(C::VERSION, &payload)?, &context)
             };
-        let mut commands = self.commands();
+        let mut commands = self.commands.lock();
         let number = commands.len() as u64;
         // This format is always a valid request id.
         let request = RequestId::new(&format!("sim-{number}")).expect("the request id is valid");
@@ -114,7 +105,7 @@ impl<E: EventSourced> TypedSubject<E> {
     }
 
     pub(super) fn end(&self, number: u64, settled: CommandOutcome) {
-        self.commands()[number as usize].settled = settled;
+        self.commands.lock()[number as usize].settled = settled;
     }
 }
 
@@ -147,7 +138,7 @@ impl<E: EventSourced> Subject for TypedSubject<E> {
         let (entity, settings) = (testing::shared(&found), testing::settings(&found));
         let book =
             JournalModel::<E>::read(journal, settings).map_err(|error| format!("S: {error}"))?;
-        let mut commands = self.commands();
+        let mut commands = self.commands.lock();
         for command in commands.iter_mut() {
             command.seen = testing::seen(&self.id, &command.request);
         }

@@ -53,9 +53,9 @@ pub(super) fn sweep(
                 place.ok_or(Mismatch::Reply { command: n, from, to })?
             }
         };
-        let far = effects.last().is_none_or(|(_, last, _)| *last < place);
+
         let (place, command) = match effects.last() {
-            Some((_, last, command)) if !far => (*last, *command),
+            Some((_, last, command)) if *last >= place => (*last, *command),
             _ => (place, n),
         };
         effects.push((ended, place, command));

@@ -279,7 +279,7 @@ impl World {
     /// Returns a node's cluster handle, or `None` while it is down.
     #[must_use]
     pub fn cluster(&self, node: u32) -> Option<Cluster> {
-        self.inner.process(self.id(node))?.0.up().cluster
+        self.inner.cluster(self.id(node))
     }
 
     /// Returns whether a node can accept commands.

@@ -296,10 +296,7 @@ impl Stall {
 
 impl Inline {
     fn abort(&self) {
-        let mut workers = self.workers.lock();
-        for worker in workers.drain(..) {
-            worker.abort();
-        }
+        self.workers.lock().drain(..).for_each(|worker| worker.abort());
     }
 }
 

@@ -328,14 +328,12 @@ impl Stage for Processes {
             return;
         }
         let stage = self.clone();
-        starting.insert(
-            node,
-            tokio::spawn(async move {
-                if let Err(error) = stage.inner.cluster.restart(node).await {
-                    stage.record_failure(format!("node {node} failed to start: {error}"));
-                }
-            }),
-        );
+        let start = async move {
+            if let Err(error) = stage.inner.cluster.restart(node).await {
+                stage.record_failure(format!("node {node} failed to start:{error}"));
+            }
+        };
+        starting.insert(node, tokio::spawn(start));
     }
 
     fn cut(&self, from: u32, to: u32) {

@@ -31,49 +31,10 @@ pub(crate) use serde::{Deserialize, Serialize};
 use tracing::subscriber::DefaultGuard;
 use tracing_subscriber::{filter::LevelFilter, util::SubscriberInitExt};
 
-/// Defines commands, each as its struct followed by its reply type.
-macro_rules! commands {
-    () => {};
-    ($(#[$doc:meta])* $vis:vis struct $name:ident { $($fields:tt)* } -> $reply:ty;
-     $($rest:tt)*) => {
-        $(#[$doc])*
-        #[derive(duractor::Command)]
-        #[command(reply = $reply)]
-        $vis struct $name { $($fields)* }
-        $crate::common::commands! { $($rest)* }
-    };
-    ($(#[$doc:meta])* $vis:vis struct $name:ident $(($($types:tt)*))? -> $reply:ty;
-     $($rest:tt)*) => {
-        $(#[$doc])*
-        #[derive(duractor::Command)]
-        #[command(reply = $reply)]
-        $vis struct $name $(($($types)*))?;
-        $crate::common::commands! { $($rest)* }
-    };
-}
-pub(crate) use commands;
+pub(crate) use self::macros::{commands, handler};
 
-/// Implements `Handle` with a closure that gets the state, the command and the context.
-macro_rules! handler {
-    ($entity:ty, $command:ty, $handle:expr) => {
-        impl Handle<$command> for $entity {
-            fn handle(
-                &self,
-                state: &<Self as EventSourced>::State,
-                command: $command,
-                cx: &Context,
-            ) -> Effect<Self, <$command as Command>::Reply> {
-                let handle: fn(
-                    &<Self as EventSourced>::State,
-                    $command,
-                    &Context,
-                ) -> Effect<Self, _> = $handle;
-                handle(state, command, cx)
-            }
-        }
-    };
-}
-pub(crate) use handler;
+#[path = "../../src/scenarios/macros.rs"]
+mod macros;
 
 #[derive(Event)]
 pub(crate) struct Deposited {

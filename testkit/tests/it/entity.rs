@@ -552,7 +552,7 @@ fn async_code_runs_on_kit_runtime() {
 
 /// The account of an older release, with deposits in whole euros and no limits.
 mod older {
-    use duractor::prelude::*;
+    use crate::common::*;
 
     #[derive(Event)]
     pub(super) enum Moved {
@@ -560,7 +560,7 @@ mod older {
         Closed,
     }
 
-    crate::common::commands! {
+    commands! {
         pub(super) struct Deposit(pub(super) u32) -> ();
         pub(super) struct Close -> ();
     }
@@ -580,17 +580,11 @@ mod older {
         }
     }
 
-    impl Handle<Deposit> for Account {
-        fn handle(&self, _: &u32, Deposit(euros): Deposit, _: &Context) -> Effect<Self, ()> {
-            Self::persist(Moved::Deposited { euros }).no_reply()
-        }
-    }
+    handler!(Account, Deposit, |_, Deposit(euros), _| {
+        Self::persist(Moved::Deposited { euros }).no_reply()
+    });
 
-    impl Handle<Close> for Account {
-        fn handle(&self, _: &u32, _: Close, _: &Context) -> Effect<Self, ()> {
-            Self::persist(Moved::Closed).no_reply()
-        }
-    }
+    handler!(Account, Close, |_, _, _| Self::persist(Moved::Closed).no_reply());
 }
 
 /// Returns recordings from a node of the older release: alice with 7 euros, and bob with 3 euros

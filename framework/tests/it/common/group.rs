@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use duractor_journal::{
-    Ownership, Ownerships,
+    Ownership, Ownerships, Purger,
     follow::{Filter, Pages},
     transport::{Event, Receiver, SendError},
 };
@@ -287,6 +287,15 @@ pub(crate) use replica_methods;
 impl Journal for View {
     replica_methods!();
 
+    fn inner(&self) -> Option<&dyn Journal> {
+        Some(self.memory())
+    }
+
+    // A view cannot erase data from the other replicas.
+    fn purger(&self) -> Option<&dyn Purger> {
+        None
+    }
+
     fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
         self.claims.fetch_add(1, SeqCst);
         let mut result = self.not_leader(shard);
@@ -391,15 +400,6 @@ impl Journal for View {
         self.group.memory.head(entity)
     }
 
-    fn skip_to(
-        &self,
-        entity: &EntityId,
-        to: Seq,
-        epoch: Term,
-    ) -> BoxFuture<'static, Result<(), JournalError>> {
-        self.group.memory.skip_to(entity, to, epoch)
-    }
-
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
         if self.seen().stalled {
             return stream::pending().boxed();
@@ -412,10 +412,6 @@ impl Journal for View {
             true => Box::pin(std::future::pending()),
             false => Box::pin(std::future::ready(Ok(Position::ZERO))),
         }
-    }
-
-    fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
-        self.group.memory.end(shard)
     }
 }
 

@@ -1,19 +1,11 @@
 //! Long runs: one worker process per core cycles through the scenarios until the time is up.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
-
-use indicatif::{ProgressBar, ProgressStyle};
-use tokio::{runtime, time::Instant};
+use std::{path::PathBuf, sync::Arc};
 
 use crate::{
-    Args, report,
+    Args,
+    prelude::*,
+    report,
     run::note_failures,
     tally::{Tallies, Tally},
     what::What,

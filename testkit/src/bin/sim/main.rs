@@ -2,6 +2,7 @@
 
 mod hours;
 mod marks;
+mod prelude;
 mod report;
 mod run;
 mod tally;

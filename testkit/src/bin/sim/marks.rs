@@ -1,10 +1,9 @@
 //! Coverage marks: anything that seeds count by name, such as a rare code path (`buggify`), a
 //! condition that held (`sometimes!`) or a deadlock.
 
-use std::collections::BTreeMap;
-
-use duractor_testkit::consistency::Report;
 use serde::{Deserialize, Serialize};
+
+use crate::prelude::*;
 
 /// Wildcard for any fault and any mark. Sorts before all names.
 const ALL: &str = "(all seeds)";

@@ -1,12 +1,9 @@
 //! Output of a long run: a progress line, a table and a Markdown report.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write,
-    time::Duration,
-};
+use std::{collections::BTreeSet, fmt::Write};
 
 use crate::{
+    prelude::*,
     tally::{Tallies, Tally},
     what::What,
 };
@@ -135,7 +132,6 @@ fn table<'a>(
 
 #[cfg(test)]
 mod tests {
-    use duractor_testkit::consistency::Report;
 
     use super::*;
 

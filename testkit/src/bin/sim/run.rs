@@ -1,25 +1,13 @@
 //! Runs many seeds of one scenario on all cores and formats the results.
 
-use std::{
-    collections::BTreeMap,
-    fs::OpenOptions,
-    io::Write as _,
-    path::Path,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{fs::OpenOptions, io::Write as _, sync::atomic::AtomicU64};
 
-use duractor_testkit::consistency::{Report, Violation};
-use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
-use tokio::time::Instant;
+use duractor_testkit::consistency::Violation;
 
 use crate::{
     Args,
     marks::Marks,
+    prelude::*,
     what::{Bug, What},
     worker::{self, Worker},
 };

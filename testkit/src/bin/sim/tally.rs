@@ -1,10 +1,6 @@
 //! Totals of the seeds that ran for each scenario.
 
-use std::{collections::BTreeMap, time::Duration};
-
-use serde_json::{Value, json};
-
-use crate::{marks::Marks, what::What, worker};
+use crate::{marks::Marks, prelude::*, what::What, worker};
 
 /// Accumulated results of a scenario.
 #[derive(Default)]

@@ -1,16 +1,11 @@
 //! Worker processes, which run this program again for a range of seeds. This isolates crashes and
 //! memory growth.
 
-use std::{
-    path::Path,
-    process::{Output, Stdio},
-    time::Duration,
-};
+use std::process::{Output, Stdio};
 
-use serde_json::Value;
-use tokio::{process::Command, runtime, time::timeout};
+use tokio::{process::Command, time::timeout};
 
-use crate::{Args, what::What};
+use crate::{Args, prelude::*, what::What};
 
 /// The job of one worker process.
 pub(crate) struct Worker {

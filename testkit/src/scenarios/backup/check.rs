@@ -1,25 +1,16 @@
 //! Reading the entities' states, and comparing restored ones with the original's.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Debug,
-    sync::Arc,
-};
-
-use duractor::{AskError, Node, Timestamp};
-use duractor_journal::NodeId;
+use std::fmt::Debug;
 
 use super::{
     entities::{self, ASK_TIMEOUT, DIARIES, Entry, PURSES},
     load::{Timing, Write},
     world::World,
 };
-use crate::{
-    scenarios::{
-        bank::{Listing, Purse},
-        deployment::Deployment,
-    },
-    simulator::report::{Checked, Violation, violated},
+use crate::scenarios::{
+    bank::{Listing, Purse},
+    deployment::Deployment,
+    prelude::*,
 };
 
 /// The states of all entities.
@@ -116,11 +107,8 @@ impl Contents {
             return violated(format!("A: transfer {half} is half applied"));
         }
         let ordered = |entries: &[Entry]| -> Vec<Entry> {
-            entries
-                .iter()
-                .copied()
-                .filter(|it| is_paused || !matches!(it, Entry::Took(_)))
-                .collect()
+            let is_ordered = |it: &Entry| is_paused || !matches!(it, Entry::Took(_));
+            entries.iter().copied().filter(is_ordered).collect()
         };
         for (diary, (found, all)) in self.diaries.iter().zip(&original.diaries).enumerate() {
             check_prefix(&format!("diary {diary}"), &ordered(found), &ordered(all))?;

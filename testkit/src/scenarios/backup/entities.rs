@@ -1,15 +1,9 @@
 //! The workload's entities besides the purses. Their states list what happened to them, so that two
 //! histories can be compared although events are deleted.
 
-use std::time::Duration;
+use duractor::{DurableState, Replace};
 
-use duractor::{
-    AskError, Command, Context, DurableState, Effect, EntitySettings, Event, EventSourced, Handle,
-    Node, NodeBuilder, Persist, Replace, RequestId,
-};
-use serde::{Deserialize, Serialize};
-
-use crate::scenarios::bank::Purse;
+use crate::scenarios::{bank::Purse, prelude::*};
 
 pub(super) const PURSES: usize = 5;
 /// The number of diaries. Their kinds are, in turn: one that keeps its events, one that deletes
@@ -24,10 +18,10 @@ pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) fn register(builder: NodeBuilder, settings: EntitySettings) -> NodeBuilder {
     builder
         .register(Purse { settings: settings.clone() })
-        .register(Diary::<false>(settings.clone().delete_events(false)))
-        .register(Diary::<true>(settings.clone()))
+        .register::<Kept>(Diary(settings.clone().delete_events(false)))
+        .register::<Trimmed>(Diary(settings.clone()))
         .register(Card(settings.clone()))
-        .register(Draft(settings))
+        .register::<Draft>(Diary(settings))
 }
 
 /// An entry in a diary. Each write has its own number.
@@ -45,18 +39,22 @@ pub(super) struct Added {
     entry: Entry,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-pub(super) struct Add(Entry);
+commands! {
+    pub(super) struct Add(Entry) -> ();
+    pub(super) struct Read -> Vec<Entry>;
+}
 
-#[derive(Command)]
-#[command(reply = Vec<Entry>)]
-pub(super) struct Read;
+/// An event-sourced kind, given by its index in [`KINDS`].
+pub(super) struct Diary<const KIND: usize>(EntitySettings);
 
-pub(super) struct Diary<const DELETES: bool>(EntitySettings);
+const KINDS: [&str; 3] = ["kept", "trimmed", "draft"];
+type Kept = Diary<0>;
+type Trimmed = Diary<1>;
+/// An entity that deletes itself every few writes, and is then used again.
+type Draft = Diary<2>;
 
-impl<const DELETES: bool> EventSourced for Diary<DELETES> {
-    const KIND: &'static str = if DELETES { "trimmed" } else { "kept" };
+impl<const KIND: usize> EventSourced for Diary<KIND> {
+    const KIND: &'static str = KINDS[KIND];
     type State = Vec<Entry>;
     type Event = Added;
     type Commands = (Add, Read);
@@ -70,20 +68,23 @@ impl<const DELETES: bool> EventSourced for Diary<DELETES> {
     }
 }
 
-impl<const DELETES: bool> Handle<Add> for Diary<DELETES> {
-    fn handle(&self, _: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
+impl<const KIND: usize> Handle<Add> for Diary<KIND> {
+    fn handle(&self, entries: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
         let effect = Self::persist(Added { entry });
+        if KINDS[KIND] == "draft" && entries.len() as u64 + 1 == DISCARD_EVERY {
+            return effect.delete().no_reply();
+        }
         let Entry::Sent(write, to) = entry else { return effect.no_reply() };
         let (key, took) = (to.to_string(), Add(Entry::Took(write)));
         match to % 3 {
-            0 => effect.deliver::<Diary<false>, Add>(key, took).into(),
-            1 => effect.deliver::<Diary<true>, Add>(key, took).into(),
+            0 => effect.deliver::<Kept, Add>(key, took).into(),
+            1 => effect.deliver::<Trimmed, Add>(key, took).into(),
             _ => effect.deliver::<Card, Add>(key, took).into(),
         }
     }
 }
 
-impl<const DELETES: bool> Handle<Read> for Diary<DELETES> {
+impl<const KIND: usize> Handle<Read> for Diary<KIND> {
     fn handle(&self, entries: &Vec<Entry>, _: Read, _: &Context) -> Effect<Self, Vec<Entry>> {
         Effect::reply(entries.clone())
     }
@@ -102,51 +103,11 @@ impl DurableState for Card {
     }
 }
 
-impl Handle<Add> for Card {
-    fn handle(&self, entries: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
-        Self::replace([&entries[..], &[entry]].concat()).no_reply()
-    }
-}
+handler!(Card, Add, |entries, Add(entry), _| {
+    Self::replace([&entries[..], &[entry]].concat()).no_reply()
+});
 
-impl Handle<Read> for Card {
-    fn handle(&self, entries: &Vec<Entry>, _: Read, _: &Context) -> Effect<Self, Vec<Entry>> {
-        Effect::reply(entries.clone())
-    }
-}
-
-/// An entity that deletes itself every few writes, and is then used again.
-struct Draft(EntitySettings);
-
-impl EventSourced for Draft {
-    const KIND: &'static str = "draft";
-    type State = Vec<Entry>;
-    type Event = Added;
-    type Commands = (Add, Read);
-
-    fn apply(entries: &mut Vec<Entry>, event: &Added) {
-        entries.push(event.entry);
-    }
-
-    fn settings(&self) -> EntitySettings {
-        self.0.clone()
-    }
-}
-
-impl Handle<Add> for Draft {
-    fn handle(&self, entries: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
-        let effect = Self::persist(Added { entry });
-        match entries.len() as u64 + 1 {
-            DISCARD_EVERY => effect.delete().no_reply(),
-            _ => effect.no_reply(),
-        }
-    }
-}
-
-impl Handle<Read> for Draft {
-    fn handle(&self, entries: &Vec<Entry>, _: Read, _: &Context) -> Effect<Self, Vec<Entry>> {
-        Effect::reply(entries.clone())
-    }
-}
+handler!(Card, Read, |entries, _, _| Effect::reply(entries.clone()));
 
 /// Returns the draft's state after its writes from 1 to `last`.
 pub(super) fn draft_after(last: u64) -> Vec<Entry> {
@@ -167,8 +128,8 @@ macro_rules! ask_diary {
     ($node:ident, $diary:ident, $command:expr) => {{
         let key = $diary.to_string();
         match $diary % 3 {
-            0 => $node.entity::<Diary<false>>(&key)?.ask($command).timeout(ASK_TIMEOUT).await,
-            1 => $node.entity::<Diary<true>>(&key)?.ask($command).timeout(ASK_TIMEOUT).await,
+            0 => $node.entity::<Kept>(&key)?.ask($command).timeout(ASK_TIMEOUT).await,
+            1 => $node.entity::<Trimmed>(&key)?.ask($command).timeout(ASK_TIMEOUT).await,
             _ => $node.entity::<Card>(&key)?.ask($command).timeout(ASK_TIMEOUT).await,
         }
     }};
@@ -187,7 +148,7 @@ pub(super) async fn read(node: &Node, diary: usize) -> Result<Vec<Entry>, AskErr
 }
 
 pub(super) async fn erase(node: &Node) -> Result<(), String> {
-    let diary = node.entity::<Diary<true>>(&ERASED.to_string()).map_err(|it| it.to_string())?;
+    let diary = node.entity::<Trimmed>(&ERASED.to_string()).map_err(|it| it.to_string())?;
     let erased = node.erase(diary.id()).await;
     if let Err(duractor::erasure::EraseError::NotFound { .. }) = erased {
         // Every write to the diary has failed. This one lets a later attempt succeed.

@@ -1,13 +1,9 @@
 //! The faults that are injected while the original nodes are under load.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_journal::NodeId;
-
 use super::{store::Bucket, world::World};
-use crate::{
-    scenarios::deployment::{Deployment, NodeFault},
-    simulator::{faults::downtime_ms, machines::Site, rng::Rng},
+use crate::scenarios::{
+    deployment::{Deployment, NodeFault},
+    prelude::*,
 };
 
 /// Gives the run a slow store, and some runs a failing one and a slow link.

@@ -1,27 +1,13 @@
 //! The clients, and their record of when each write was requested and acknowledged.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
-
-use duractor::{BoxError, Node, Timestamp};
-use tokio::{task::JoinSet, time::sleep};
-
 use super::{
     entities::{self, ASK_TIMEOUT, DIARIES, ERASED, Entry, PURSES},
     world::World,
 };
-use crate::{
-    scenarios::{
-        bank::{Book, Parts, Purse, Shift},
-        deployment::Deployment,
-    },
-    simulator::{lock::Lock, machines::Site, rng::Rng},
+use crate::scenarios::{
+    bank::{Book, Parts, Purse, Shift},
+    deployment::Deployment,
+    prelude::*,
 };
 
 const CLIENTS: usize = 3;

@@ -23,12 +23,6 @@ pub mod sites;
 mod store;
 mod world;
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::Timestamp;
-use duractor_journal::NodeId;
-use tokio::time::{sleep, timeout};
-
 use self::{
     check::{Bounds, Contents},
     load::Load,
@@ -41,13 +35,7 @@ use super::{
     deployment::{Deployment, RECOVERY, simulate_with_marks},
     seed::run_seed,
 };
-use crate::simulator::{
-    machines::Site,
-    network::Stop,
-    report::{Checked, Report, Violation, violated},
-    rng::Rng,
-    splits::has_splits,
-};
+use crate::scenarios::prelude::*;
 
 pub use planted::Defect;
 

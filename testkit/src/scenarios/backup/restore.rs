@@ -1,11 +1,7 @@
 //! Restoring a backup onto new machines, and checking the result.
 
-use std::{path::Path, sync::Arc, time::Duration};
-
-use duractor::{AskError, Node, Timestamp, restore::RestoreTarget};
+use duractor::restore::RestoreTarget;
 use duractor_backup::{BackupError, Catalog, Location, Target};
-use duractor_journal::NodeId;
-use tokio::time::{sleep, timeout};
 
 use super::{
     check::{Bounds, Contents},
@@ -15,15 +11,9 @@ use super::{
     store::Bucket,
     world::World,
 };
-use crate::{
-    scenarios::deployment::{Deployment, RECOVERY},
-    simulator::{
-        env::SimEnv,
-        machines::Site,
-        network::Stop,
-        report::{Checked, Violation, violated},
-        rng::Rng,
-    },
+use crate::scenarios::{
+    deployment::{Deployment, RECOVERY},
+    prelude::*,
 };
 
 const DIR: &str = "/data";

@@ -1,14 +1,8 @@
 //! What the original nodes, their restored copies and the store share: the plan and the records.
 
-use std::sync::Arc;
+use duractor::config::BackupSection;
 
-use duractor::{
-    EntitySettings, Env, Timestamp,
-    config::BackupSection,
-    encryption::{Keyring, MasterKey},
-};
-
-use crate::simulator::{env::SIM_START, recorder::Recorder, rng::Rng};
+use crate::scenarios::prelude::*;
 
 /// The parameters of a seed.
 #[derive(Debug)]

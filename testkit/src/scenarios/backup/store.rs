@@ -1,24 +1,18 @@
 //! An object store that is slow and fails. A failed write may take effect, also much later.
 
-use std::{
-    sync::{Arc, MutexGuard},
-    time::Duration,
-};
-
 use bytes::Bytes;
-use duractor::Env;
 use duractor_backup::{
     Location,
     store::{MemoryStore, Store, StoreError, StoreFuture},
 };
 use futures_util::{
-    FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::BoxFuture, stream, stream::BoxStream,
+    TryFutureExt,
+    stream::{self, BoxStream},
 };
-use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::run::Run;
-use crate::simulator::{lock::Lock, machines::Process, rng::Rng};
+use crate::scenarios::prelude::*;
 
 /// The longest delay of a write that takes effect after it has failed.
 const LATEST_MS: u64 = 1_500;
@@ -52,19 +46,15 @@ impl Bucket {
         copy
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Sets the longest time that a request takes, and the fraction that fails. Ends an outage.
     pub(super) fn behave(&self, latency_ms: u64, failure_rate: f64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.latency_ms, state.failure_rate) = (latency_ms, failure_rate);
         state.down_until = Instant::now();
     }
 
     pub(super) fn fail_for(&self, time: Duration) {
-        self.state().down_until = Instant::now() + time;
+        self.state.lock().down_until = Instant::now() + time;
     }
 
     /// Returns a location in this bucket. It sends no more requests once `process` has ended.
@@ -95,7 +85,7 @@ impl Client {
                 return std::future::pending().await;
             }
             let (mut rng, latency_ms, failure_rate, is_down) = {
-                let mut state = bucket.state();
+                let mut state = bucket.state.lock();
                 let is_down = Instant::now() < state.down_until;
                 (state.rng.fork(), state.latency_ms, state.failure_rate, is_down)
             };

@@ -1,29 +1,10 @@
 //! One deployment: the original nodes, or a restored copy.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
-
-use duractor::{Env, Node, NodeBuilder, config::Config};
+use duractor::config::Config;
 use duractor_backup::Backup;
-use duractor_journal::NodeId;
-use tokio::time::sleep;
 
 use super::{entities, run::Run, store::Bucket};
-use crate::{
-    scenarios::deployment::Deployment,
-    simulator::{
-        disk::DiskFaults,
-        machines::{Machines, Process, Site},
-        network::NetConfig,
-        recorder::Recorder,
-        rng::Rng,
-    },
-};
+use crate::scenarios::{deployment::Deployment, prelude::*};
 
 /// What another scenario adds to the nodes.
 pub(super) trait Extension: Send + Sync {
@@ -65,17 +46,11 @@ impl World {
     ) -> Arc<Self> {
         let disk = DiskFaults { unordered_names: rng.chance(0.5), ..DiskFaults::default() };
         let machines = Machines::new(nodes, NetConfig::default(), &disk, rng);
-        machines
-            .nodes
-            .values()
-            .for_each(|place| place.sim().advance_wall_clock(run.recorder.elapsed()));
-        Arc::new(Self {
-            run: run.clone(),
-            bucket,
-            extension,
-            machines,
-            is_finished: AtomicBool::new(false),
-        })
+        for place in machines.nodes.values() {
+            place.sim().advance_wall_clock(run.recorder.elapsed());
+        }
+        let is_finished = AtomicBool::new(false);
+        Arc::new(Self { run: run.clone(), bucket, extension, machines, is_finished })
     }
 
     pub(super) fn leader(&self) -> Option<Arc<Process>> {

@@ -6,10 +6,9 @@
 
 mod purse;
 
-use std::collections::BTreeMap;
+use crate::scenarios::prelude::*;
 
 pub use self::purse::{Listing, Purse, Shift, Shifted, Shifts, Weigh};
-use crate::simulator::{lock::Lock, rng::Rng};
 
 /// The purses of a transfer and the amount added to each. The amounts sum to zero.
 pub type Parts = Vec<(usize, i64)>;

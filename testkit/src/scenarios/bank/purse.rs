@@ -1,8 +1,7 @@
 //! The entity of the transfer workload. It records every transfer that it took part in and is never
 //! overdrawn.
 
-use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist};
-use serde::{Deserialize, Serialize};
+use crate::scenarios::prelude::*;
 
 /// A purse's initial balance.
 const INITIAL_BALANCE: i64 = 40;

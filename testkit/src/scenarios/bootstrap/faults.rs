@@ -1,17 +1,7 @@
 //! The faults that are injected while a cluster forms.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_journal::NodeId;
-use tokio::time::sleep;
-
 use super::world::{SHARDS, World};
-use crate::simulator::{
-    faults::downtime_ms,
-    machines::{Site, is_fully_replicated},
-    network::Stop,
-    rng::Rng,
-};
+use crate::{scenarios::prelude::*, simulator::machines::is_fully_replicated};
 
 /// Starts a node after a delay, unless it is running by then.
 pub(super) fn start_after(world: &Arc<World>, node: NodeId, ms: u64) {

@@ -13,19 +13,9 @@ mod faults;
 mod planted;
 mod world;
 
-use std::{sync::Arc, time::Duration};
-
-use tokio::time::{Instant, sleep};
-
 use self::world::{SHARDS, World};
 use super::seed::{run_seed, simulate};
-use crate::simulator::{
-    faults::downtime_ms,
-    machines::{Site, is_fully_replicated},
-    network::Stop,
-    report::Report,
-    rng::Rng,
-};
+use crate::{scenarios::prelude::*, simulator::machines::is_fully_replicated};
 
 pub use planted::Defect;
 

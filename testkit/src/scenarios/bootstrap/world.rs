@@ -1,22 +1,8 @@
 //! The machines of a run, and the checks of what their disks hold.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-    sync::{Arc, MutexGuard},
-};
+use duractor_journal::transport::Channel;
 
-use duractor::NodeBuilder;
-use duractor_journal::{NodeId, Role, ShardId, transport::Channel};
-
-use crate::simulator::{
-    disk::DiskFaults,
-    lock::Lock,
-    machines::{Machines, Process, Site},
-    network::NetConfig,
-    recorder::Recorder,
-    rng::Rng,
-};
+use crate::scenarios::prelude::*;
 
 pub(super) const SHARDS: u16 = 2;
 

@@ -1,9 +1,6 @@
 //! The entity of the main workload. It stores every operation applied to it, in order.
 
-use duractor::{Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist};
-use serde::{Deserialize, Serialize};
-
-use crate::simulator::rng::mix;
+use crate::scenarios::prelude::*;
 
 /// An operation was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
@@ -13,23 +10,17 @@ pub(crate) struct Applied {
     pub(crate) padding: Vec<u8>,
 }
 
-/// Applies an operation. Replies with the number of operations applied, including this one.
-#[derive(Debug, Clone, Command)]
-#[command(reply = u64)]
-pub(crate) struct Apply {
-    pub(crate) op: u64,
-    pub(crate) padding: u32,
+commands! {
+    /// Applies an operation. Replies with the number of operations applied, including this one.
+    #[derive(Debug, Clone)]
+    pub(crate) struct Apply { pub(crate) op: u64, pub(crate) padding: u32 } -> u64;
+    /// Replies with the number of operations applied and their digest.
+    #[derive(Debug, Clone)]
+    pub(crate) struct Look -> (u64, u64);
+    /// Replies with all operations.
+    #[derive(Debug, Clone)]
+    pub(crate) struct All -> Vec<u64>;
 }
-
-/// Replies with the number of operations applied and their digest.
-#[derive(Debug, Clone, Command)]
-#[command(reply = (u64, u64))]
-pub(crate) struct Look;
-
-/// Replies with all operations.
-#[derive(Debug, Clone, Command)]
-#[command(reply = Vec<u64>)]
-pub(crate) struct All;
 
 /// The workload's entity.
 pub(crate) struct Account {
@@ -62,21 +53,11 @@ impl EventSourced for Account {
     }
 }
 
-impl Handle<Apply> for Account {
-    fn handle(&self, _: &Ops, Apply { op, padding }: Apply, _: &Context) -> Effect<Self, u64> {
-        let event = Applied { op, padding: vec![op as u8; padding as usize] };
-        Self::persist(event).reply(|state| state.ops.len() as u64)
-    }
-}
+handler!(Account, Apply, |_, Apply { op, padding }, _| {
+    let event = Applied { op, padding: vec![op as u8; padding as usize] };
+    Self::persist(event).reply(|state| state.ops.len() as u64)
+});
 
-impl Handle<Look> for Account {
-    fn handle(&self, state: &Ops, _: Look, _: &Context) -> Effect<Self, (u64, u64)> {
-        Effect::reply((state.ops.len() as u64, digest(&state.ops)))
-    }
-}
+handler!(Account, Look, |state, _, _| Effect::reply((state.ops.len() as u64, digest(&state.ops))));
 
-impl Handle<All> for Account {
-    fn handle(&self, state: &Ops, _: All, _: &Context) -> Effect<Self, Vec<u64>> {
-        Effect::reply(state.ops.clone())
-    }
-}
+handler!(Account, All, |state, _, _| Effect::reply(state.ops.clone()));

@@ -1,20 +1,13 @@
 //! Checks of load-based leadership moves: counts them, and verifies that none happens while
 //! balancing is paused.
 
-use std::sync::Arc;
-
-use duractor::{
-    Event, Journal,
-    cluster::{
-        ClusterState,
-        event::{ClusterEvent, state_entity},
-    },
+use duractor::cluster::{
+    ClusterState,
+    event::{ClusterEvent, state_entity},
 };
-use duractor_journal::ReplayRange;
-use futures_util::TryStreamExt;
 
 use super::world::World;
-use crate::simulator::machines::Site;
+use crate::scenarios::prelude::*;
 
 /// Replays the cluster's state history and checks its leadership moves.
 pub(crate) async fn check(world: &Arc<World>) {

@@ -5,18 +5,8 @@
 //! higher generation. At the end of the run (**V**), a broken barrier is reported to its waiters,
 //! and all parties can pass together again.
 
-use std::{future::Future, sync::Arc, time::Duration};
-
-use duractor::{CoordinationError, Node};
-use duractor_journal::NodeId;
-use futures_util::future::join_all;
-use tokio::time::Instant;
-
 use super::{clients::failed, locks::options, records::barriers::check, world::World};
-use crate::simulator::{
-    machines::{Process, Site},
-    rng::Rng,
-};
+use crate::scenarios::prelude::*;
 
 const NAME: &str = "gate";
 /// Grace period beyond a party's own timeout.
@@ -25,24 +15,13 @@ const GRACE_PERIOD: Duration = Duration::from_secs(6);
 /// earlier.
 const WORKS_WITHIN: Duration = Duration::from_secs(20);
 
-/// A client that arrives at the barrier repeatedly.
-pub(crate) struct BarrierWorkload {
-    world: Arc<World>,
-    rng: Rng,
-}
-
-impl BarrierWorkload {
-    pub(crate) fn new(world: &Arc<World>) -> Self {
-        Self { rng: world.extra_rng(), world: world.clone() }
-    }
-
-    pub(crate) async fn run(mut self) {
-        while !self.world.is_ending() {
-            let time_limit = Duration::from_millis(100 + self.rng.below(1_500));
-            let own = self.rng.chance(0.3);
-            arrive(&self.world, self.world.any_node(&mut self.rng), own, time_limit).await;
-            self.world.pause(2, &mut self.rng).await;
-        }
+/// Arrives at the barrier repeatedly, until the load phase ends.
+pub(crate) async fn run(world: Arc<World>, mut rng: Rng) {
+    while !world.is_ending() {
+        let time_limit = Duration::from_millis(100 + rng.below(1_500));
+        let own = rng.chance(0.3);
+        arrive(&world, world.any_node(&mut rng), own, time_limit).await;
+        world.pause(2, &mut rng).await;
     }
 }
 
@@ -111,7 +90,7 @@ pub(crate) async fn work(world: &Arc<World>) {
     if parties == 0 {
         return;
     }
-    let nodes: Vec<_> = world.machines.nodes.keys().copied().collect();
+    let nodes = world.ids();
     if parties > 2 {
         let gives_up = arrive(world, nodes[1], true, Duration::from_millis(500));
         let waits = arrive(world, nodes[0], false, WORKS_WITHIN);
@@ -134,7 +113,5 @@ pub(crate) async fn work(world: &Arc<World>) {
                 .violated(format!("V: parties can no longer pass the barrier: {outcome:?}"));
         }
     }
-    if let Err(violation) = check(&world.barriers.inner.lock(), parties) {
-        world.violated(violation);
-    }
+    world.check(check(&world.barriers.inner.lock(), parties));
 }

@@ -1,20 +1,12 @@
 //! An external client, which is not a cluster member and sends commands throughout the run.
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::{AskError, ClientRef, CommitStatus, RequestId};
-use futures_util::future::BoxFuture;
-use tokio::time::{sleep, timeout};
+use duractor::ClientRef;
 
 use super::{
     account::{Account, Apply, Look},
-    history::ObservedRead,
     world::World,
 };
-use crate::{
-    scenarios::outside::connect_client,
-    simulator::{machines::Site, rng::Rng},
-};
+use crate::scenarios::{outside::connect_client, prelude::*};
 
 /// Grace period beyond an ask's own timeout.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -60,7 +52,7 @@ async fn apply(world: &Arc<World>, rng: &mut Rng, entity: &ClientRef<Account>, a
                 return world.on_ack();
             }
             Some(Err(error)) if error.commit_status() == CommitStatus::None => {}
-            Some(Err(_)) | None => world.notes().history.ops[op as usize].unknown = true,
+            Some(Err(_)) | None => world.notes().history.unknown(op),
         }
         if world.is_ending() {
             return;
@@ -73,9 +65,7 @@ async fn inspect(world: &World, entity: &ClientRef<Account>, account: usize) {
     let begun = world.tick();
     let ask = entity.ask(Look).timeout(world.plan.settings.ask_timeout);
     if let Some(Ok((count, digest))) = reply(world, ask.into_future()).await {
-        let history = &mut world.notes().history;
-        let ended = history.tick();
-        history.seen.push(ObservedRead { account, begun, ended, count, digest });
+        world.notes().history.read(account, begun, count, digest);
     }
 }
 

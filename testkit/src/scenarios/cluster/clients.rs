@@ -1,20 +1,11 @@
 //! The main workload: clients that send commands through any node, retry until the outcome is
 //! known, and read accounts.
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::{AskError, CommitStatus, RequestId};
-use tokio::time::sleep;
-
 use super::{
     account::{Account, Apply, Look},
-    history::ObservedRead,
     world::World,
 };
-use crate::simulator::{
-    machines::{Process, Site},
-    rng::Rng,
-};
+use crate::scenarios::prelude::*;
 
 /// Maximum number of attempts per operation.
 const MAX_ATTEMPTS: usize = 40;
@@ -47,7 +38,7 @@ impl Client {
                 0..55 => {
                     let burst = if self.rng.chance(0.3) { 1 + self.rng.index(5) } else { 1 };
                     let ops = (0..burst).map(|_| Client::new(&self.world).apply(account));
-                    futures_util::future::join_all(ops).await;
+                    join_all(ops).await;
                 }
                 55..70 => self.apply_once(account).await,
                 _ => self.inspect(account).await,
@@ -69,7 +60,7 @@ impl Client {
             match self.try_once(account, &command, id).await {
                 AttemptOutcome::Done => return,
                 AttemptOutcome::Nothing => {}
-                AttemptOutcome::Unknown => self.unknown(command.op),
+                AttemptOutcome::Unknown => self.world.notes().history.unknown(command.op),
             }
             if self.world.is_ending() {
                 return;
@@ -82,12 +73,8 @@ impl Client {
     async fn apply_once(&mut self, account: usize) {
         let command = self.command(account);
         if self.try_once(account, &command, None).await == AttemptOutcome::Unknown {
-            self.unknown(command.op);
+            self.world.notes().history.unknown(command.op);
         }
-    }
-
-    fn unknown(&self, op: u64) {
-        self.world.notes().history.ops[op as usize].unknown = true;
     }
 
     async fn try_once(
@@ -123,12 +110,11 @@ impl Client {
                     CommitStatus::Unknown => AttemptOutcome::Unknown,
                 }
             }
+            None if process.is_dead() => AttemptOutcome::Unknown,
             None => {
-                if !process.is_dead() {
-                    self.world.violated(format!(
-                        "a command at node {node} got no reply within its timeout plus 2 s"
-                    ));
-                }
+                let what =
+                    format!("a command at node {node} got no reply within its timeout plus 2 s");
+                self.world.violated(what);
                 AttemptOutcome::Unknown
             }
         }
@@ -146,9 +132,7 @@ impl Client {
                 self.world.log_step(40 ^ count << 8, || {
                     format!("read of account {account} at node {node}: {count}")
                 });
-                let history = &mut self.world.notes().history;
-                let ended = history.tick();
-                history.seen.push(ObservedRead { account, begun, ended, count, digest });
+                self.world.notes().history.read(account, begun, count, digest);
             }
             Some(Err(error)) => failed(&self.world, &process, &error),
             None => {}

@@ -4,22 +4,13 @@
 //! Callers may be rejected, but only with transient errors. Once the load stops, every hop of every
 //! accepted command must have taken effect exactly once.
 
-use std::{collections::BTreeMap, future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::{
-    AskError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, NodeBuilder,
-    Persist,
-};
-use futures_util::future::join_all;
-use tokio::time::sleep;
-
 use super::{
     clients::failed,
     deliveries::{await_done, history},
     extra::Cycle,
     world::World,
 };
-use crate::simulator::{machines::Site, rng::Rng};
+use crate::scenarios::prelude::*;
 
 /// The number of times that a command is passed on.
 const HOPS: u32 = 2;
@@ -36,11 +27,8 @@ struct Hopped {
     hop: u32,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Hop {
-    op: u64,
-    hop: u32,
+commands! {
+    struct Hop { op: u64, hop: u32 } -> ();
 }
 
 impl EventSourced for Relay {

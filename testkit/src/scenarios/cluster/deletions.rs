@@ -3,16 +3,8 @@
 //! One client sends one command at a time, so it knows each basket's contents exactly. After a
 //! command that may or may not have taken effect, it continues with a new key.
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::{
-    Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Node, Persist,
-};
-use futures_util::FutureExt;
-use tokio::time::sleep;
-
 use super::world::World;
-use crate::simulator::{machines::Site, rng::Rng};
+use crate::scenarios::prelude::*;
 
 pub(super) struct Basket(pub(super) EntitySettings);
 
@@ -21,12 +13,9 @@ pub(super) struct Filled {
     item: u64,
 }
 
-/// Adds an item and replies with all of them. With `deletes`, the basket is then deleted.
-#[derive(Command)]
-#[command(reply = Vec<u64>)]
-pub(super) struct Fill {
-    item: u64,
-    deletes: bool,
+commands! {
+    /// Adds an item and replies with all of them. With `deletes`, the basket is then deleted.
+    pub(super) struct Fill { item: u64, deletes: bool } -> Vec<u64>;
 }
 
 impl EventSourced for Basket {
@@ -44,12 +33,10 @@ impl EventSourced for Basket {
     }
 }
 
-impl Handle<Fill> for Basket {
-    fn handle(&self, _: &Vec<u64>, fill: Fill, _: &Context) -> Effect<Self, Vec<u64>> {
-        let effect = Self::persist(Filled { item: fill.item }).reply(Clone::clone);
-        if fill.deletes { effect.delete() } else { effect }
-    }
-}
+handler!(Basket, Fill, |_, fill, _| {
+    let effect = Self::persist(Filled { item: fill.item }).reply(Clone::clone);
+    if fill.deletes { effect.delete() } else { effect }
+});
 
 /// The client of this workload.
 pub(super) struct DeletionWorkload {

@@ -2,10 +2,7 @@
 //! deliveries and load-based leadership moves.
 
 use super::Planted;
-use crate::{
-    simulator::rng::{Rng, mix},
-    simulator::splits::has_splits,
-};
+use crate::scenarios::prelude::*;
 
 /// The optional workloads of a seed. They use a separate random generator, so that regression seeds
 /// keep their behavior. Every fourth seed has none of them.

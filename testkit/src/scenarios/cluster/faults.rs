@@ -1,14 +1,7 @@
 //! Fault injection. Faults start one at a time, but some last a while and overlap.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
-
 use duractor::cluster::Groups;
-use duractor_journal::{Member, NodeId, Role, ShardId};
-use futures_util::future::BoxFuture;
-use tokio::{sync::Mutex, time::sleep};
+use tokio::sync::Mutex;
 
 use super::{
     Planted,
@@ -17,12 +10,9 @@ use super::{
     operator_actions::{self, OperatorAction, change_members},
     world::{LOGS_CORRUPTED, World},
 };
-use crate::simulator::{
-    env::SimEnv,
-    faults::{self, Size, down, downtime_ms, leader, ms, two},
-    machines::{Process, Site},
-    network::{SimNetwork, Stop},
-    rng::Rng,
+use crate::{
+    scenarios::prelude::*,
+    simulator::faults::{self, Size, down, leader, ms, two},
 };
 
 impl faults::Nodes for World {

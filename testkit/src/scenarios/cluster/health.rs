@@ -1,13 +1,6 @@
 //! Cluster health checks: every node is a member, every group is fully replicated, and every entity
 //! is available.
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::AskError;
-use duractor_journal::NodeId;
-use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
-
 use super::{
     account::{Account, Look},
     clients::failed,
@@ -15,7 +8,7 @@ use super::{
     locks::all_free,
     world::World,
 };
-use crate::simulator::machines::{self, Site};
+use crate::{scenarios::prelude::*, simulator::machines};
 
 /// Invariant V: time limit for an entity to become available again.
 pub(crate) const SERVES_WITHIN: Duration = Duration::from_secs(10);
@@ -23,6 +16,20 @@ pub(crate) const SERVES_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) const REPLICATED_WITHIN: Duration = Duration::from_secs(60);
 /// Time limit for a node to rejoin after losing its disk, or to leave.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Repeats an attempt at this interval until it succeeds. Returns its first error after `until`.
+pub(crate) async fn retry<T>(
+    until: Instant,
+    interval_ms: u64,
+    mut attempt: impl AsyncFnMut() -> Result<T, String>,
+) -> Result<T, String> {
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() <= until => sleep(Duration::from_millis(interval_ms)).await,
+            result => return result,
+        }
+    }
+}
 
 /// Waits until every account replies through every node and every singleton is running.
 pub(crate) async fn await_available(world: &Arc<World>) {
@@ -93,15 +100,12 @@ pub(crate) async fn await_replicated(world: &Arc<World>) {
 
 /// Waits until every node reports that it is ready.
 pub(crate) async fn await_ready(world: &Arc<World>) {
-    let until = Instant::now() + REPLICATED_WITHIN;
-    loop {
+    let attempt = async || {
         let mut reasons = world.clusters().filter_map(|it| Some((it.me(), it.readiness().err()?)));
-        let Some((member, reason)) = reasons.next() else { return };
-        if Instant::now() > until {
-            return world.violated(format!("V: node {member} never became ready: {reason}"));
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
+        let Some((member, reason)) = reasons.next() else { return Ok(()) };
+        Err(format!("V: node {member} never became ready: {reason}"))
+    };
+    world.check(retry(Instant::now() + REPLICATED_WITHIN, 50, attempt).await);
 }
 
 /// Returns whether every node is up and every group has all of its replicas.
@@ -124,10 +128,7 @@ pub(crate) async fn soon_replicated(world: &World) -> bool {
 
 /// Waits until a node is ready or the load phase ends.
 pub(crate) async fn ready(world: &Arc<World>, node: NodeId, failure: &str) {
-    let is_ready = || {
-        let cluster = world.process(node).and_then(|(process, _)| process.up().cluster);
-        cluster.is_some_and(|cluster| cluster.status().ready)
-    };
+    let is_ready = || world.cluster(node).is_some_and(|cluster| cluster.status().ready);
     let until = Instant::now() + MEMBERS_WITHIN;
     while !is_ready() {
         if !world.is_ending() && Instant::now() > until {

@@ -1,6 +1,7 @@
 //! Client observations, checked against invariants **A** and **L**.
 
 use super::account::digest;
+use crate::scenarios::prelude::*;
 
 /// Logical time, which ticks whenever a call starts or ends.
 pub(crate) type Moment = u64;
@@ -50,6 +51,16 @@ impl History {
     pub(crate) fn acked(&mut self, op: u64, count: u64) {
         let now = self.tick();
         self.ops[op as usize].acked.get_or_insert((now, count));
+    }
+
+    pub(crate) fn unknown(&mut self, op: u64) {
+        self.ops[op as usize].unknown = true;
+    }
+
+    /// Records a read that ends now.
+    pub(crate) fn read(&mut self, account: usize, begun: Moment, count: u64, digest: u64) {
+        let ended = self.tick();
+        self.seen.push(ObservedRead { account, begun, ended, count, digest });
     }
 
     /// Compares an account's final contents with what its clients observed, and returns the number
@@ -114,12 +125,8 @@ impl History {
     }
 
     /// Returns each operation's position, counting from 1.
-    fn places(
-        &self,
-        account: usize,
-        found: &[u64],
-    ) -> Result<std::collections::BTreeMap<u64, u64>, String> {
-        let mut places = std::collections::BTreeMap::new();
+    fn places(&self, account: usize, found: &[u64]) -> Result<BTreeMap<u64, u64>, String> {
+        let mut places = BTreeMap::new();
         for (place, op) in (1..).zip(found) {
             let known = self.ops.get(*op as usize);
             if known.is_none_or(|known| known.account != account) {
@@ -170,7 +177,7 @@ mod tests {
             let op = history.begin(0);
             match acked {
                 Some(count) => history.acked(op, *count),
-                None => history.ops[op as usize].unknown = true,
+                None => history.unknown(op),
             }
         }
         history
@@ -180,8 +187,7 @@ mod tests {
     fn accepts_consistent_history() {
         let mut all = history(&[Some(1), None, Some(2), None]);
         let begun = all.tick();
-        let ended = all.tick();
-        all.seen.push(ObservedRead { account: 0, begun, ended, count: 2, digest: digest(&[0, 2]) });
+        all.read(0, begun, 2, digest(&[0, 2]));
         assert_eq!(all.check(0, &[0, 2, 3]), Ok(4));
     }
 
@@ -201,8 +207,8 @@ mod tests {
         rejected.ops[0].unknown = false;
         assert!(rejected.check(0, &[0]).expect_err("refused").contains("was rejected"));
         let mut stale = two();
-        let (begun, ended) = (stale.tick(), stale.tick());
-        stale.seen.push(ObservedRead { account: 0, begun, ended, count: 1, digest: digest(&[0]) });
+        let begun = stale.tick();
+        stale.read(0, begun, 1, digest(&[0]));
         assert!(stale.check(0, &[0, 1]).expect_err("stale").starts_with("L: a call"));
         let mut other = two();
         other.seen.push(ObservedRead {

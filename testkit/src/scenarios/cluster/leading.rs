@@ -4,16 +4,10 @@
 //! once per call, and both replies and errors that report no effect are accurate (**L**). At the
 //! end of the run, every node can reach the leader (**V**).
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::{Command, LeaderError, Leadership, Node, NodeBuilder};
-use tokio::time::{Instant, sleep};
+use duractor::{LeaderError, Leadership};
 
 use super::world::World;
-use crate::simulator::{
-    machines::{Boot, Process, Site},
-    rng::Rng,
-};
+use crate::scenarios::prelude::*;
 
 /// The name under which the leader uses the shared resource.
 const LEADER: &str = "the leader";
@@ -22,12 +16,10 @@ const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Invariant V: time limit for the leader to reply after all faults are healed.
 const REPLIES_WITHIN: Duration = Duration::from_secs(10);
 
-/// Makes the leader perform multi-step work. Replies with the leader's token.
-#[derive(Debug, Clone, Command)]
-#[command(reply = u64)]
-struct Work {
-    call: u64,
-    steps: u32,
+commands! {
+    /// Makes the leader perform multi-step work. Replies with the leader's token.
+    #[derive(Debug, Clone)]
+    struct Work { call: u64, steps: u32 } -> u64;
 }
 
 pub(super) fn register(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
@@ -49,14 +41,12 @@ pub(super) fn register(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> 
 /// The leader's handler.
 async fn work(world: &World, leadership: Leadership, command: Work, boot: Boot) -> u64 {
     let (Work { call, steps }, token) = (command, leadership.token());
-    if world.place_of(boot).is_none() {
+    if world.process_of(boot).is_none() {
         // The process has ended, so its reply is never delivered.
         return token;
     }
     world.log_step(22 ^ call << 8, || format!("call {call} runs in process {boot}: {token}"));
-    if let Err(violation) = world.calls.begin(call) {
-        world.violated(violation);
-    }
+    world.check(world.calls.begin(call));
     let run = world.resource.join(LEADER, token, boot);
     for _ in 0..steps {
         sleep(Duration::from_millis(40)).await;
@@ -65,54 +55,42 @@ async fn work(world: &World, leadership: Leadership, command: Work, boot: Boot) 
     if let Some(violation) = world.resource.violation() {
         world.violated(violation);
     }
-    if world.place_of(boot).is_some() {
+    if world.process_of(boot).is_some() {
         world.calls.end(call);
     }
     token
 }
 
-/// A client that calls the leader.
-pub(crate) struct LeaderWorkload {
-    world: Arc<World>,
-    rng: Rng,
+/// Calls the leader until the load phase ends.
+pub(crate) async fn run(world: Arc<World>, mut rng: Rng) {
+    while !world.is_ending() {
+        if let Some((process, host)) = world.any_process(&mut rng) {
+            once(&world, &process, &host, &mut rng).await;
+        }
+        check_single_leader(&world);
+        world.pause(4, &mut rng).await;
+    }
 }
 
-impl LeaderWorkload {
-    pub(crate) fn new(world: &Arc<World>) -> Self {
-        Self { rng: world.extra_rng(), world: world.clone() }
-    }
-
-    pub(crate) async fn run(mut self) {
-        while !self.world.is_ending() {
-            if let Some((process, host)) = self.world.any_process(&mut self.rng) {
-                self.once(&process, &host).await;
-            }
-            check_single_leader(&self.world);
-            self.world.pause(4, &mut self.rng).await;
+async fn once(world: &World, process: &Process, host: &Node, rng: &mut Rng) {
+    let leader = host.leader();
+    let most = if rng.chance(0.3) { 30 } else { 3 };
+    let work = Work { call: world.calls.new_call(), steps: rng.below(most) as u32 };
+    let time_limit = Duration::from_millis(100 + rng.below(2_000));
+    let reply = match rng.below(10) {
+        0..6 => {
+            let forwarded = leader.forward(work.clone(), time_limit);
+            world.call(process, time_limit + GRACE_PERIOD, forwarded).await
         }
-    }
-
-    async fn once(&mut self, process: &Process, host: &Node) {
-        let (world, leader) = (self.world.clone(), host.leader());
-        let most = if self.rng.chance(0.3) { 30 } else { 3 };
-        let work = Work { call: world.calls.new_call(), steps: self.rng.below(most) as u32 };
-        let time_limit = Duration::from_millis(100 + self.rng.below(2_000));
-        let reply = match self.rng.below(10) {
-            0..6 => {
-                let forwarded = leader.forward(work.clone(), time_limit);
-                world.call(process, time_limit + GRACE_PERIOD, forwarded).await
-            }
-            6..8 => world.call(process, GRACE_PERIOD, leader.call(work.clone())).await,
-            _ => {
-                let (run, world) = (work.clone(), &world);
-                let here = leader.run_if_leader(move |leadership| {
-                    self::work(world, leadership, run, process.boot)
-                });
-                world.call(process, GRACE_PERIOD, here).await
-            }
-        };
-        check_result(&world, process, work.call, reply.as_ref());
-    }
+        6..8 => world.call(process, GRACE_PERIOD, leader.call(work.clone())).await,
+        _ => {
+            let run = work.clone();
+            let here = leader
+                .run_if_leader(move |leadership| self::work(world, leadership, run, process.boot));
+            world.call(process, GRACE_PERIOD, here).await
+        }
+    };
+    check_result(world, process, work.call, reply.as_ref());
 }
 
 /// Checks a call's result and returns whether it succeeded.
@@ -132,9 +110,7 @@ fn check_result(
         return false;
     };
     let effect = reply.as_ref().err().map(LeaderError::commit_status);
-    if let Err(violation) = world.calls.reply(call, effect) {
-        world.violated(violation);
-    }
+    world.check(world.calls.reply(call, effect));
     match reply {
         Ok(_) => world.count("leader_calls"),
         Err(

@@ -1,23 +1,13 @@
 //! The application on each node: entities, plus singletons and workers that report to the shared
 //! resource.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::{NodeBuilder, Singleton};
-use duractor_journal::JournalError;
-use tokio::time::sleep;
+use duractor::Singleton;
 
 use super::{
     account::Account, cycles, deliveries, fault_kind::Fault, leading, locks::options, schedules,
     world::World,
 };
-use crate::{
-    scenarios::bank::Purse,
-    simulator::{
-        machines::{Boot, Process, Site},
-        rng::Rng,
-    },
-};
+use crate::scenarios::{bank::Purse, prelude::*};
 
 /// Names of the worker pool and the per-shard workers.
 const WORKERS: &str = "crew";
@@ -35,19 +25,19 @@ fn watch_log(world: &Arc<World>, process: &Process) {
     tokio::spawn(async move {
         let reason = stopped.await;
         let Some(world) = world.upgrade() else { return };
-        let process = world.processes().into_iter().find(|process| process.boot == boot);
+        let process = world.process_of(boot);
         // A graceful shutdown also closes the log.
         if let Some(process) = process.filter(|_| !matches!(reason, JournalError::Closed)) {
-            world.disk_unusable(
-                &process,
-                format!("S: the log of node {} stopped: {reason}", process.node),
-            );
+            let what = format!("S: the log of node {} stopped: {reason}", process.node);
+            world.disk_unusable(&process, what);
         }
     });
 }
 
-/// Registers the application's entities and singletons with a node.
-fn host(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> NodeBuilder {
+/// Watches the log of a node that is starting, and registers the workloads on it.
+pub(super) fn set_up(world: &Arc<World>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
+    watch_log(world, process);
+    let boot = process.boot;
     let builder = builder.register(Account { settings: world.plan.settings.clone() });
     let builder = builder.session(options(world));
     let builder = builder.register(Purse { settings: world.plan.settings.clone() });
@@ -99,8 +89,8 @@ async fn work(
     singleton: &Singleton,
     boot: Boot,
     rng: fn(&World) -> Rng,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    if world.place_of(boot).is_none() {
+) -> Result<(), BoxError> {
+    if world.process_of(boot).is_none() {
         // The process has ended, but this task has not been stopped yet.
         return Ok(());
     }
@@ -108,7 +98,7 @@ async fn work(
     let (name, token) = (singleton.name(), singleton.token());
     world.log_step(20, || format!("{name} starts in process {boot} with token {token}"));
     let run = world.resource.begin(name, token, boot);
-    while world.place_of(boot).is_some() {
+    while world.process_of(boot).is_some() {
         if let Some(violation) = world.resource.violation() {
             world.violated(violation);
         }
@@ -129,10 +119,4 @@ async fn work(
         }
     }
     Ok(())
-}
-
-/// Watches the log of a node that is starting, and registers the workloads on it.
-pub(super) fn set_up(world: &Arc<World>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
-    watch_log(world, process);
-    host(world, builder, process.boot)
 }

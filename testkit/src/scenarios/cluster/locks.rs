@@ -11,18 +11,10 @@
 //! - Deadlocks are detected, without false positives.
 //! - At the end of the run, everything can be acquired again (**V**).
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::{CoordinationError, Guard, Node, Session, SessionOptions};
-use duractor_journal::NodeId;
-use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use duractor::{Guard, Session, SessionOptions};
 
 use super::{clients::failed, history::Moment, records::locks::LockId, world::World};
-use crate::simulator::{
-    machines::{Process, Site},
-    rng::Rng,
-};
+use crate::scenarios::prelude::*;
 
 /// Grace period beyond a call's own timeout.
 const GRACE_PERIOD: Duration = Duration::from_secs(6);
@@ -72,13 +64,11 @@ impl LockWorkload {
             }
             Some(Ok(Err(error))) => self.check_error(process, target, &error),
             Some(Err(_)) if gives_up => self.world.count("locks_given_up"),
+            Some(Err(_)) | None if process.is_dead() => {}
             Some(Err(_)) | None => {
-                if !process.is_dead() {
-                    let name = target.name();
-                    self.world.violated(format!(
-                        "V: acquiring {name} did not complete within its timeout"
-                    ));
-                }
+                let name = target.name();
+                self.world
+                    .violated(format!("V: acquiring {name} did not complete within its timeout"));
             }
         }
     }
@@ -129,7 +119,7 @@ impl LockWorkload {
         let text = || format!("{} at node {node}: token {token}", target.name());
         world.log_step(60 ^ token << 8, text);
         let granted_at = (begun, world.tick());
-        self.check(world.locks.granted(target, &guard, process.boot, granted_at));
+        world.check(world.locks.granted(target, &guard, process.boot, granted_at));
         if let Some(session) = own {
             self.acquire_nested(process, (target, token), session).await;
         }
@@ -138,11 +128,8 @@ impl LockWorkload {
             let most = 1 << self.rng.below(10);
             let ms = 1 + self.rng.below(most);
             // The client is paused while its process is frozen.
-            if world
-                .call(process, GRACE_PERIOD * 4, sleep(Duration::from_millis(ms)))
-                .await
-                .is_none()
-            {
+            let pause = sleep(Duration::from_millis(ms));
+            if world.call(process, GRACE_PERIOD * 4, pause).await.is_none() {
                 break;
             }
             // Some clients check the lock again before writing; others rely on the check made
@@ -164,12 +151,6 @@ impl LockWorkload {
             world.log_step(61 ^ token << 8, || {
                 format!("{token} at node {node} is released: {released:?}")
             });
-        }
-    }
-
-    fn check(&self, found: Result<(), String>) {
-        if let Err(violation) = found {
-            self.world.violated(violation);
         }
     }
 

@@ -57,18 +57,10 @@ mod settle;
 mod transfers;
 mod world;
 
-use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
-
-use duractor_journal::NodeId;
-use tokio::{task::JoinSet, time::timeout};
-
 use self::{
-    barriers::BarrierWorkload,
     clients::Client,
     deletions::DeletionWorkload,
-    deliveries::DeliveryWorkload,
     extra::{Cycle, Extra},
-    leading::LeaderWorkload,
     locks::LockWorkload,
     plan::Plan,
     transfers::TransferWorkload,
@@ -78,7 +70,7 @@ use super::{
     rare,
     seed::{run_seed, simulate},
 };
-use crate::simulator::{machines::Site, report::Report, rng::Rng, splits::split_some};
+use crate::{scenarios::prelude::*, simulator::splits::split_some};
 
 pub use planted::{Defect, Planted};
 
@@ -149,17 +141,19 @@ async fn all(world: &Arc<World>) -> u64 {
         workloads.add(format!("transfer client {n}"), TransferWorkload::new(world).run());
     }
     for n in 0..world.plan.deliveries {
-        workloads.add(format!("delivery client {n}"), DeliveryWorkload::new(world).run());
+        let client = deliveries::run(world.clone(), world.fork_rng());
+        workloads.add(format!("delivery client {n}"), client);
     }
     if world.plan.deliveries > 0 {
         workloads.add("deletion client".to_owned(), DeletionWorkload::new(world).run());
     }
     for n in 0..world.plan.extra.callers {
-        workloads.add(format!("leader client {n}"), LeaderWorkload::new(world).run());
+        workloads.add(format!("leader client {n}"), leading::run(world.clone(), world.extra_rng()));
     }
     if world.plan.extra.parties > 0 {
         for n in 0..world.plan.extra.parties + world.plan.extra.more {
-            workloads.add(format!("barrier client {n}"), BarrierWorkload::new(world).run());
+            let client = barriers::run(world.clone(), world.extra_rng());
+            workloads.add(format!("barrier client {n}"), client);
         }
     }
     if let Some(cycle) = world.plan.extra.cycle {

@@ -2,23 +2,17 @@
 //! replication factor, plus a node that is down long enough for its replicas to be reassigned. At
 //! the end of a run, a drain is rehearsed without faults, when its guarantees must hold exactly.
 
-use std::{sync::Arc, time::Duration};
-
 use duractor::cluster::{Cluster, ClusterError, DrainMode, DrainStatus, RejectReason};
-use duractor_journal::{NodeId, Role, ShardId};
-use tokio::{
-    sync::Mutex,
-    time::{Instant, sleep},
-};
+use tokio::sync::Mutex;
 
 use super::{
     health::{
-        REPLICATED_WITHIN, SERVES_WITHIN, await_available, is_fully_replicated, ready,
+        REPLICATED_WITHIN, SERVES_WITHIN, await_available, is_fully_replicated, ready, retry,
         soon_replicated,
     },
     world::World,
 };
-use crate::simulator::{machines::Site, network::Stop, rng::Rng};
+use crate::scenarios::prelude::*;
 
 /// Timeout of one operator call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,7 +68,7 @@ async fn perform(world: Arc<World>, action: OperatorAction, node: NodeId, mut rn
         OperatorAction::Maintenance => maintain(&world, node, &mut rng).await,
         OperatorAction::Decommission => decommission(&world, node, &mut rng).await,
         OperatorAction::Rolling => {
-            for node in world.machines.nodes.keys().copied().collect::<Vec<_>>() {
+            for node in world.ids() {
                 if world.is_ending() {
                     return;
                 }
@@ -94,10 +88,7 @@ async fn ask<T: Send, F: Future<Output = T> + Send>(
     call: impl FnOnce(Cluster) -> F,
 ) -> Option<T> {
     let mut up = world.processes().into_iter().filter(|process| !process.is_dead());
-    let (process, cluster) = up.find_map(|process| {
-        let cluster = process.up().cluster?;
-        Some((process, cluster))
-    })?;
+    let (cluster, process) = up.find_map(|process| Some((process.up().cluster?, process)))?;
     let reply = world.call(&process, CALL_TIMEOUT, call(cluster)).await;
     if reply.is_none() && process.is_dead() {
         // This request must not take effect after the operator's next one.
@@ -236,25 +227,20 @@ async fn away(world: &Arc<World>, node: NodeId) {
 
 /// Waits until all replicas and leaders are in place and no moves are planned.
 pub(crate) async fn balanced(world: &Arc<World>) {
-    let until = Instant::now() + REPLICATED_WITHIN;
-    loop {
-        let last = match ask(world, |cluster| async move { cluster.plan().await }).await {
-            Some(Ok(plan)) if plan.moves.is_empty() && plan.unknown.is_empty() => return,
-            Some(Ok(plan)) => plan.to_string(),
-            Some(Err(error)) => error.to_string(),
-            None => "no response".to_owned(),
-        };
-        if Instant::now() > until {
-            return world.violated(format!("the cluster never became balanced: {last}"));
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
+    let attempt = async || match ask(world, |cluster| async move { cluster.plan().await }).await {
+        Some(Ok(plan)) if plan.moves.is_empty() && plan.unknown.is_empty() => Ok(()),
+        Some(Ok(plan)) => Err(plan.to_string()),
+        Some(Err(error)) => Err(error.to_string()),
+        None => Err("no response".to_owned()),
+    };
+    let planned = retry(Instant::now() + REPLICATED_WITHIN, 100, attempt).await;
+    world.check(planned.map_err(|last| format!("the cluster never became balanced: {last}")));
 }
 
 /// Returns the shards that a node claims to lead, except those for which other nodes know a later
 /// term. A deposed leader only finds out with the next heartbeat.
 fn led(world: &World, node: NodeId) -> Vec<ShardId> {
-    let Some(cluster) = world.process(node).and_then(|(process, _)| process.up().cluster) else {
+    let Some(cluster) = world.cluster(node) else {
         return Vec::new();
     };
     let known = leaders(world, node);
@@ -328,15 +314,10 @@ async fn hand_over_to(world: &World, node: NodeId, rng: &mut Rng) {
 
 /// Drains a node. Without faults the drain must succeed, and the node must soon be safe to stop.
 async fn must_drain(world: &World, node: NodeId) -> Option<DrainStatus> {
-    let until = Instant::now() + SERVES_WITHIN;
-    loop {
-        match drain(world, node, DrainMode::Leaderships).await {
-            Some(status) if status.safe_to_stop => return Some(status),
-            status if Instant::now() > until => {
-                world.violated(format!("node {node} never became safe to stop: {status:?}"));
-                return None;
-            }
-            _ => sleep(Duration::from_millis(100)).await,
-        }
-    }
+    let attempt = async || match drain(world, node, DrainMode::Leaderships).await {
+        Some(status) if status.safe_to_stop => Ok(status),
+        status => Err(format!("node {node} never became safe to stop: {status:?}")),
+    };
+    let drained = retry(Instant::now() + SERVES_WITHIN, 100, attempt).await;
+    drained.map_err(|what| world.violated(what)).ok()
 }

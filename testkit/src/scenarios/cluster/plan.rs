@@ -1,12 +1,9 @@
 //! The parameters of a seed: the number of nodes, their configuration and the faults to inject.
 
-use std::time::Duration;
-
-use duractor::EntitySettings;
 use duractor_journal::transport::Channel;
 
 use super::{Planted, extra::Extra, fault_kind::Fault};
-use crate::simulator::{disk::DiskFaults, network::NetConfig, rng::Rng};
+use crate::scenarios::prelude::*;
 
 /// The parameters of a seed.
 #[derive(Debug, Clone)]

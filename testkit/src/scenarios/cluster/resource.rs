@@ -1,8 +1,6 @@
 //! A resource outside the cluster that singletons use. It records which instance is using it.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use crate::simulator::{lock::Lock, machines::Boot};
+use crate::scenarios::prelude::*;
 
 /// The shared resource.
 #[derive(Default)]

@@ -9,19 +9,10 @@
 //! - **V**: at the end of the run, the last occurrence completes, and further ones follow if no
 //!   clock was ahead.
 
-use std::{
-    error::Error,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
-
-use duractor::{NodeBuilder, Occurrence, Schedule};
-use duractor_journal::{EntityId, ReplayRange};
-use futures_util::TryStreamExt;
-use tokio::time::{Instant, sleep};
+use duractor::{Occurrence, Schedule};
 
 use super::world::World;
-use crate::simulator::machines::{Boot, Process, Site};
+use crate::scenarios::prelude::*;
 
 /// Invariant V: time limit for the last occurrence and one more to complete. It allows for the
 /// restart backoff of a failed singleton, and for the lagging clocks of machines with new disks.
@@ -54,12 +45,8 @@ pub(super) fn register(world: &Arc<World>, builder: NodeBuilder, boot: Boot) -> 
     (0..extra.schedules).fold(builder, add)
 }
 
-async fn run(
-    world: &World,
-    occurrence: &Occurrence,
-    boot: Boot,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
-    if world.place_of(boot).is_none() {
+async fn run(world: &World, occurrence: &Occurrence, boot: Boot) -> Result<(), BoxError> {
+    if world.process_of(boot).is_none() {
         // The process has ended, but this task has not been stopped yet.
         return Ok(());
     }
@@ -75,8 +62,7 @@ async fn run(
     });
     if again {
         world.count("occurrences_again");
-        let process = world.processes().into_iter().find(|process| process.boot == boot);
-        let Some(process) = process else { return Ok(()) };
+        let Some(process) = world.process_of(boot) else { return Ok(()) };
         if is_recorded(&process, "done", name, at).await {
             world.violated(format!("L: {name} is recorded as done for {at}, but ran again"));
         }
@@ -91,7 +77,7 @@ async fn run(
         }
     }
     let succeeded = world.is_ending() || rng.chance(0.85);
-    if world.place_of(boot).is_some() {
+    if world.process_of(boot).is_some() {
         world.schedules.end(name, at, succeeded);
     }
     if succeeded { Ok(()) } else { Err("simulated random failure".into()) }
@@ -103,8 +89,8 @@ async fn is_recorded(process: &Process, event: &str, name: &str, at: u64) -> boo
     let record = EntityId::new("duractor.schedule", name).ok();
     let (Some(cluster), Some(record)) = (process.up().cluster, record) else { return false };
     let events = cluster.journal().replay(&record, ReplayRange::ALL);
-    let Ok(events) = events.try_collect::<Vec<_>>().await else { return false };
-    let mut found = events.iter().flatten().filter(|record| &*record.event.name == event);
+    let Ok(events) = events.try_concat().await else { return false };
+    let mut found = events.iter().filter(|record| &*record.event.name == event);
     found.any(|record| postcard::from_bytes(&record.event.payload) == Ok(at))
 }
 

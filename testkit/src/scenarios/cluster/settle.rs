@@ -1,20 +1,13 @@
 //! The end of a run: after all faults are healed, every node must serve again, and all stored data
 //! is read and compared.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::Seq;
-use duractor_journal::NodeId;
-use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
-
 use super::{
     account::{Account, All},
-    health::{REPLICATED_WITHIN, SERVES_WITHIN, await_available},
+    health::{REPLICATED_WITHIN, SERVES_WITHIN, await_available, retry},
     transfers,
     world::World,
 };
-use crate::simulator::{machines::Site, network::Stop};
+use crate::scenarios::prelude::*;
 
 /// Restarts every node, and checks that all accounts are available afterwards and sometimes also
 /// before.
@@ -71,42 +64,27 @@ pub(crate) async fn compare(world: &Arc<World>) -> Result<u64, String> {
 /// Returns whether a node is a voter in an account's group.
 fn is_replica(world: &World, id: NodeId, account: usize) -> bool {
     let Some((process, host)) = world.process(id) else { return false };
-    let (Some(cluster), Some(entity)) =
-        (process.up().cluster, world.find::<Account>(&host, account))
-    else {
-        return false;
-    };
+    let Some(entity) = world.find::<Account>(&host, account) else { return false };
+    let Some(cluster) = process.up().cluster else { return false };
     let voters = cluster.groups().group(cluster.shard_map().of(entity.id())).voters;
     voters.contains(&cluster.me())
 }
 
 /// Returns an account's operations as read through a node, and those in the node's own replica.
 async fn read(world: &World, id: NodeId, account: usize) -> Result<(Vec<u64>, Vec<u64>), String> {
-    let until = Instant::now() + SERVES_WITHIN;
-    loop {
-        let reason = match world.process(id) {
-            None => "the node is not up".to_owned(),
-            Some((_, host)) => {
-                let Some(entity) = world.find::<Account>(&host, account) else {
-                    return Ok(Default::default());
-                };
-                let held = entity.ask(All).timeout(Duration::from_secs(2)).await;
-                let kept = entity.history(Seq(1), u64::MAX).await;
-                match (held, kept) {
-                    (Ok(held), Ok(kept)) => {
-                        return Ok((held, kept.iter().map(|event| event.event.op).collect()));
-                    }
-                    // Not every node has a replica of every shard.
-                    (Ok(held), Err(_)) if !is_replica(world, id, account) => {
-                        return Ok((held, Vec::new()));
-                    }
-                    (Err(error), _) | (_, Err(error)) => error.to_string(),
-                }
-            }
+    let attempt = async || {
+        let Some((_, host)) = world.process(id) else { return Err("the node is not up".into()) };
+        let Some(entity) = world.find::<Account>(&host, account) else {
+            return Ok(Default::default());
         };
-        if Instant::now() > until {
-            return Err(format!("V: account {account} cannot be read at node {id}: {reason}"));
+        let held = entity.ask(All).timeout(Duration::from_secs(2)).await;
+        match (held, entity.history(Seq(1), u64::MAX).await) {
+            (Ok(held), Ok(kept)) => Ok((held, kept.iter().map(|event| event.event.op).collect())),
+            // Not every node has a replica of every shard.
+            (Ok(held), Err(_)) if !is_replica(world, id, account) => Ok((held, Vec::new())),
+            (Err(error), _) | (_, Err(error)) => Err(error.to_string()),
         }
-        sleep(Duration::from_millis(20)).await;
-    }
+    };
+    let read = retry(Instant::now() + SERVES_WITHIN, 20, attempt).await;
+    read.map_err(|reason| format!("V: account {account} cannot be read at node {id}: {reason}"))
 }

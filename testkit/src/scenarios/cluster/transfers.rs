@@ -4,18 +4,12 @@
 //! created. Each acknowledged transfer appears once in all of its purses, and each rejected one in
 //! none. No purse stays locked.
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
-
-use duractor::{CommitStatus, RequestId, TransactionError};
-use tokio::time::{Instant, sleep};
+use duractor::TransactionError;
 
 use super::{clients::failed, world::World};
-use crate::{
-    scenarios::bank::{Listing, Parts, Purse, Shift, Weigh},
-    simulator::{
-        machines::{Process, Site},
-        rng::Rng,
-    },
+use crate::scenarios::{
+    bank::{Listing, Purse, Shift, Weigh},
+    prelude::*,
 };
 
 /// Maximum number of attempts per transfer.
@@ -47,14 +41,9 @@ impl TransferWorkload {
         }
     }
 
-    /// Draws a transfer and returns its number and parts.
-    fn begin(&mut self) -> (u64, Parts) {
-        self.world.book.begin(self.world.plan.purses, &mut self.rng)
-    }
-
     /// Makes a transfer. With a request id, it is retried until its outcome is known.
     async fn transfer(&mut self, named: bool) {
-        let (number, parts) = self.begin();
+        let (number, parts) = self.world.book.begin(self.world.plan.purses, &mut self.rng);
         for _ in 0..if named { MAX_ATTEMPTS } else { 1 } {
             let id = RequestId::new(&format!("transfer-{number}")).ok().filter(|_| named);
             if self.try_once(number, &parts, id).await || self.world.is_ending() {

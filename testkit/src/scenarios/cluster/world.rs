@@ -1,19 +1,9 @@
 //! The state of one run: its machines, the application on them, and the recorded observations.
 
-use std::{
-    fmt::Display,
-    sync::{
-        Arc, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::fmt::Display;
 
-use duractor::{
-    AskError, EntityRef, Env, EventSourced, Node, NodeBuilder, cluster::balance::Rules,
-};
-use duractor_journal::{JournalError, NodeId, ShardMap};
-use tokio::time::sleep;
+use duractor::{EntityRef, cluster::balance::Rules};
+use duractor_journal::ShardMap;
 
 use super::{
     Planted,
@@ -26,17 +16,8 @@ use super::{
     resource::Resource,
 };
 use crate::{
-    scenarios::{bank::Book, storage},
-    simulator::{
-        env::{SIM_START, SimEnv},
-        faults,
-        lock::Lock,
-        machines::{Boot, Machines, Process, Site},
-        network::Stop,
-        recorder::Recorder,
-        rng::Rng,
-        splits,
-    },
+    scenarios::{bank::Book, prelude::*, storage},
+    simulator::faults,
 };
 
 /// Name of the counter of corrupted logs.
@@ -171,17 +152,14 @@ impl World {
     /// stopped is restarted shortly, and corruption may still be reported after the disk was
     /// replaced.
     pub(super) fn is_expected_error(&self, error: &AskError) -> bool {
+        let mut sims = self.machines.nodes.values().map(|place| place.sim());
         match error {
             AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)) => {
                 self.recorder.report().counts.contains_key(LOGS_CORRUPTED)
-                    || self
-                        .machines
-                        .nodes
-                        .values()
-                        .any(|place| place.sim().disk().has_flipped_bits())
+                    || sims.any(|sim| sim.disk().has_flipped_bits())
             }
             AskError::NodeFailed { .. } | AskError::Journal(_) => {
-                self.machines.nodes.values().any(|place| place.sim().disk().has_failed())
+                sims.any(|sim| sim.disk().has_failed())
             }
             // Any of the above, as text.
             AskError::Remote { .. } => true,
@@ -189,10 +167,11 @@ impl World {
         }
     }
 
-    // ----- processes
-
-    pub(super) fn place_of(&self, boot: Boot) -> Option<NodeId> {
-        self.processes().iter().find(|process| process.boot == boot).map(|process| process.node)
+    /// Records the error of a check as a violation.
+    pub(super) fn check(&self, found: Result<(), String>) {
+        if let Err(violation) = found {
+            self.violated(violation);
+        }
     }
 }
 
@@ -244,7 +223,24 @@ impl Site for World {
     }
 
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
-        config(self, id)
+        let (heartbeat, min, max) = self.plan.timing_ms;
+        let (zone, rack, weight) = &self.plan.sites[id.0 as usize - 1];
+        let mut config = self.machines.config(id, self.plan.shards);
+        config.extend([
+            ("node.zone", zone.clone()),
+            ("node.rack", rack.clone()),
+            ("node.weight", weight.to_string()),
+            ("cluster.moves", self.plan.moves.to_string()),
+            ("cluster.replace_after_ms", self.plan.replace_after_ms.to_string()),
+            ("timing.heartbeat_ms", heartbeat.to_string()),
+            ("timing.election_min_ms", min.to_string()),
+            ("timing.election_max_ms", max.to_string()),
+            // Bootstrapping waits twice this long to make sure that no cluster exists yet.
+            ("timing.peer_timeout_ms", "250".into()),
+            ("timing.join_timeout_ms", "5000".into()),
+            ("log.segment_bytes", self.plan.segment_bytes.to_string()),
+        ]);
+        config
     }
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
@@ -258,28 +254,6 @@ impl Site for World {
         }
         (self.set_up)(self, builder, process)
     }
-}
-
-/// Returns a node's configuration.
-fn config(world: &World, id: NodeId) -> Vec<(&'static str, String)> {
-    let (heartbeat, min, max) = world.plan.timing_ms;
-    let (zone, rack, weight) = &world.plan.sites[id.0 as usize - 1];
-    let mut config = world.machines.config(id, world.plan.shards);
-    config.extend([
-        ("node.zone", zone.clone()),
-        ("node.rack", rack.clone()),
-        ("node.weight", weight.to_string()),
-        ("cluster.moves", world.plan.moves.to_string()),
-        ("cluster.replace_after_ms", world.plan.replace_after_ms.to_string()),
-        ("timing.heartbeat_ms", heartbeat.to_string()),
-        ("timing.election_min_ms", min.to_string()),
-        ("timing.election_max_ms", max.to_string()),
-        // Bootstrapping waits twice this long to make sure that no cluster exists yet.
-        ("timing.peer_timeout_ms", "250".into()),
-        ("timing.join_timeout_ms", "5000".into()),
-        ("log.segment_bytes", world.plan.segment_bytes.to_string()),
-    ]);
-    config
 }
 
 /// Registers the workloads on a node that is starting.

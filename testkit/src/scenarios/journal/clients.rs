@@ -1,20 +1,12 @@
 //! The workload: clients that append unique values, retry until the outcome is known, read, delete,
 //! and send writes that must be rejected.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_journal::{
-    Ack, CommitStatus, JournalError, NodeId, Position, ReplayRange, Seq, ShardId, Term,
-};
-use futures_util::StreamExt;
-use tokio::time::sleep;
-
 use super::{
-    history::{Deletion, Moment, Outcome, Read, Request},
+    history::{Deletion, Moment, Read, Request},
     owner::{self, AttemptOutcome},
     world::{Process, World},
 };
-use crate::simulator::rng::Rng;
+use crate::scenarios::prelude::*;
 
 /// A client that runs until the load phase ends.
 pub(crate) struct Client {
@@ -78,7 +70,7 @@ impl Client {
         self.world.process(if tries % 3 == 2 { any } else { known })
     }
 
-    fn acked(&self, number: usize, seq: Seq, position: Position) {
+    pub(crate) fn acked(&self, number: usize, seq: Seq, position: Position) {
         let history = &mut self.world.notes().history;
         let end = history.tick();
         history.requests[number].acked.get_or_insert((end, seq, position));
@@ -96,11 +88,8 @@ impl Client {
                     // Sometimes send a burst, which the owner pipelines.
                     let burst = if self.rng.chance(0.3) { 1 + self.rng.index(5) } else { 1 };
                     let numbers: Vec<_> = (0..burst).map(|_| self.request(entity, false)).collect();
-                    let tries = numbers.into_iter().map(|number| {
-                        let client = Client::new(&self.world);
-                        client.append(number, ack)
-                    });
-                    futures_util::future::join_all(tries).await;
+                    let append = |number| Client::new(&self.world).append(number, ack);
+                    join_all(numbers.into_iter().map(append)).await;
                 }
                 88..94 => self.delete(entity).await,
                 94..97 => self.write_stale_epoch(entity).await,
@@ -136,7 +125,7 @@ impl Client {
     async fn delete(&mut self, entity: usize) {
         let shard = self.shard_of(entity);
         let Some((process, epoch)) = self.epoch(shard, 0).await else { return };
-        let number = {
+        let (number, id, to) = {
             let rng = &mut self.rng;
             let history = &mut self.world.notes().history;
             let upto = (entity, Seq(0))..=(entity, Seq::MAX);
@@ -146,19 +135,14 @@ impl Client {
             let to = Seq(1 + rng.below(last.0));
             let start = history.tick();
             history.deletions.push(Deletion { entity, to, start, acked: None, refused: false });
-            history.deletions.len() - 1
-        };
-        let (id, to) = {
-            let notes = self.world.notes();
-            (notes.history.entities[entity].clone(), notes.history.deletions[number].to)
+            (history.deletions.len() - 1, history.entities[entity].clone(), to)
         };
         self.world.log_step(30, || format!("node {}: delete {id} to {to}", process.node));
         let deleted = process.journal().delete_to(&id, to, epoch);
         match self.world.call(&process, deleted).await {
             Some(Ok(())) => {
                 let history = &mut self.world.notes().history;
-                let end = history.tick();
-                history.deletions[number].acked = Some(end);
+                history.deletions[number].acked = Some(history.tick());
             }
             Some(Err(error)) => {
                 let rejected = error.commit_status() == CommitStatus::None;
@@ -317,11 +301,7 @@ async fn read(
         if linearizable { journal.barrier(shard).await? } else { process.log.group(shard).applied };
     let id = world.notes().history.entities[entity].clone();
     let head = journal.head(&id).await?;
-    let mut records = Vec::new();
-    let mut chunks = journal.replay(&id, ReplayRange::ALL);
-    while let Some(chunk) = chunks.next().await {
-        records.extend(chunk?);
-    }
+    let records = journal.replay(&id, ReplayRange::ALL).try_concat().await?;
     let observed = world.notes().history.observe(&records);
     world.check(observed.map_err(|what| format!("A: node {}: {what}", process.node)));
     let last = records.last().map_or(Seq::ZERO, |record| record.seq).max(head.last_seq);
@@ -331,12 +311,4 @@ async fn read(
         format!("node {} {kind} {id}: {} records to {last}", process.node, records.len())
     });
     Ok(Read { entity, start, end: 0, linearizable, reflects, first, last })
-}
-
-/// Returns whether every attempt of a request was rejected, for the summary.
-pub(crate) fn rejected(request: &Request) -> bool {
-    let rejected = |outcome: Option<(Moment, Outcome)>| {
-        outcome.is_some_and(|(_, outcome)| outcome == Outcome::Refused)
-    };
-    request.attempts.iter().all(|attempt| rejected(attempt.answer))
 }

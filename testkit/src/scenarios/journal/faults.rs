@@ -1,21 +1,13 @@
 //! Fault scheduling. Faults are injected one after another, but some persist and overlap.
 
-use std::sync::Arc;
-
-use duractor_journal::{Member, NodeId, Role, ShardId};
-use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep};
-
 use super::{
     fault_kind::Fault,
     tails,
     world::{Process, World},
 };
-use crate::simulator::{
-    env::SimEnv,
-    faults::{self, Size, down, downtime_ms, leader, ms, two},
-    network::{SimNetwork, Stop},
-    rng::Rng,
+use crate::{
+    scenarios::prelude::*,
+    simulator::faults::{self, Size, down, leader, ms, two},
 };
 
 impl faults::Nodes for World {

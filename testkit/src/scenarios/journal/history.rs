@@ -3,11 +3,7 @@
 //! Times are logical timestamps that increase with every call and response. If one operation ended
 //! before another began, it has the smaller timestamp.
 
-use std::collections::BTreeMap;
-
-use duractor_journal::{EntityId, EventRecord, Position, Seq, ShardId, Term};
-
-use crate::simulator::rng::{Rng, mix};
+use crate::scenarios::prelude::*;
 
 /// A logical timestamp in the order of all calls and responses.
 pub type Moment = u64;
@@ -55,6 +51,13 @@ pub struct Request {
     pub lossy: bool,
     /// Its attempts, in order.
     pub attempts: Vec<Attempt>,
+}
+
+impl Request {
+    /// Returns whether every attempt was rejected.
+    pub(super) fn is_rejected(&self) -> bool {
+        self.attempts.iter().all(|attempt| matches!(attempt.answer, Some((_, Outcome::Refused))))
+    }
 }
 
 /// A read of a whole entity.
@@ -184,16 +187,12 @@ impl History {
             let bytes = payload.get(at..at + 4)?.first_chunk::<4>()?;
             Some(u32::from_le_bytes(*bytes))
         };
-        let (Some(request), Some(part)) = (number(0), number(4)) else {
-            return Err(format!("{}: this event was never sent", of()));
-        };
+        let never_sent = || format!("{}: this event was never sent", of());
+        let (request, part) = number(0).zip(number(4)).ok_or_else(never_sent)?;
         let request = request as usize;
-        let entity = match self.requests.get(request) {
-            Some(sent) if part < sent.events && self.entities[sent.entity] == record.entity => {
-                sent.entity
-            }
-            _ => return Err(format!("{}: this event was never sent", of())),
-        };
+        let fits =
+            |sent: &&Request| part < sent.events && self.entities[sent.entity] == record.entity;
+        let entity = self.requests.get(request).filter(fits).ok_or_else(never_sent)?.entity;
         if payload[..] != self.payload(request, part)[..] {
             return Err(format!("{}: the event of request {request} was changed", of()));
         }

@@ -2,22 +2,13 @@
 //! Changes run one at a time and to completion, so at most one voter per group is ever without its
 //! disk.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
-
-use duractor_journal::{JournalError, Member, NodeId, Role, ShardId};
-use tokio::time::sleep;
-
 use super::{
     Planted,
     fault_kind::Fault,
     tails,
     world::{Process, World},
 };
-use crate::simulator::{faults, network::Stop, rng::Rng};
+use crate::{scenarios::prelude::*, simulator::faults};
 
 /// The members of each group, as of the completion of the current change.
 #[derive(Debug, Clone, Default)]
@@ -67,18 +58,9 @@ pub(crate) async fn change(world: Arc<World>, mut members: Members) -> Members {
         match fault {
             Fault::Transfer => transfer(&world, &members, &mut rng).await,
             Fault::Move => move_shard(&world, &mut members, &mut rng).await,
-            Fault::Replace => {
-                let node = faults::any(&world, &mut rng);
-                replace(&world, &mut members, node).await;
-            }
-            Fault::Damage => {
-                let node = faults::any(&world, &mut rng);
-                damage(&world, &mut members, node, &mut rng).await;
-            }
-            Fault::DamageTail => {
-                let node = faults::any(&world, &mut rng);
-                damage_tail(&world, &mut members, node, &mut rng).await;
-            }
+            Fault::Replace => replace(&world, &mut members, faults::any(&world, &mut rng)).await,
+            Fault::Damage => damage(&world, &mut members, &mut rng).await,
+            Fault::DamageTail => damage_tail(&world, &mut members, &mut rng).await,
             _ => {}
         }
     }
@@ -146,8 +128,10 @@ pub(crate) async fn replace(world: &Arc<World>, members: &mut Members, node: Nod
     }
 }
 
-/// Corrupts a node's log and then replaces its disk.
-async fn damage(world: &Arc<World>, members: &mut Members, node: NodeId, rng: &mut Rng) {
+/// Corrupts a random node's log and then replaces its disk.
+async fn damage(world: &Arc<World>, members: &mut Members, rng: &mut Rng) {
+    let node = faults::any(world, rng);
+
     // The node's log may fail to open afterwards, so no shard may depend on it.
     make_expendable(world, members, node).await;
     if faults::corrupt_log(world, node, rng).await && world.planted != Some(Planted::CutAtDamage) {
@@ -155,9 +139,11 @@ async fn damage(world: &Arc<World>, members: &mut Members, node: NodeId, rng: &m
     }
 }
 
-/// Corrupts a node's last write, and waits until the node has recovered or has been replaced. Until
+/// Corrupts a random node's last write, and waits until the node has recovered or has been replaced. Until
 /// then, the write may be on fewer disks than a quorum.
-async fn damage_tail(world: &Arc<World>, members: &mut Members, node: NodeId, rng: &mut Rng) {
+async fn damage_tail(world: &Arc<World>, members: &mut Members, rng: &mut Rng) {
+    let node = faults::any(world, rng);
+
     make_expendable(world, members, node).await;
     tails::damage(world, node, rng).await;
     let member = world.node(node).member();

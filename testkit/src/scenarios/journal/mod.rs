@@ -37,20 +37,12 @@ mod settle;
 mod tails;
 mod world;
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_journal::EntityId;
-use tokio::{
-    task::JoinSet,
-    time::{sleep, timeout},
-};
-
 use self::{clients::Client, history::History, plan::Plan, world::World};
 use super::{
     rare,
     seed::{run_seed, simulate},
 };
-use crate::simulator::{report::Report, rng::Rng};
+use crate::scenarios::prelude::*;
 
 pub use crate::simulator::network;
 pub use planted::{Defect, Planted};
@@ -114,7 +106,7 @@ async fn all(world: &Arc<World>) -> u64 {
     if timeout(load, world.recorder.until_violated()).await.is_ok() {
         return 0;
     }
-    world.ending.store(true, std::sync::atomic::Ordering::Relaxed);
+    world.ending.store(true, Ordering::Relaxed);
     settle::heal(world);
     // Operations in flight finish on their own, because no new ones are started.
     let changed = timeout(Duration::from_secs(30), changed);
@@ -168,7 +160,7 @@ fn report(world: &World, checked: u64) -> Report {
     report.acked = history.acked();
     report.checked = checked + history.reads.len() as u64;
     report.lives = u64::from(world.plan.nodes);
-    let rejected = history.requests.iter().filter(|r| clients::rejected(r)).count();
+    let rejected = history.requests.iter().filter(|r| r.is_rejected()).count();
     report.counts.extend([
         ("requests", history.requests.len() as u64),
         ("requests_refused", rejected as u64),

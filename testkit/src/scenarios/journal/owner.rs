@@ -6,24 +6,17 @@
 //! batch's outcome is unknown, it first claims the shard again, after which no older batch can
 //! commit.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::collections::btree_map::Entry;
 
-use duractor_journal::{
-    Ack, AppendBatch, Appended, CommitStatus, JournalError, NewEvent, Ownership, Position,
-    ReplayRange, RequestId, Seq, ShardId, Term, Timestamp, record,
-};
-use futures_util::StreamExt;
-use tokio::{sync::oneshot, time::sleep};
+use duractor_journal::{Ownership, record};
+use tokio::sync::oneshot;
 
 use super::{
-    history::{Attempt, Claim, Outcome},
+    history::{Attempt, Claim, History, Outcome},
     owners::{LoadedEntity, Owner},
     world::{Process, World},
 };
+use crate::scenarios::prelude::*;
 
 /// Watches shard ownership for the lifetime of the process, and stops the process if its log stops,
 /// as a node does.
@@ -82,11 +75,8 @@ async fn claim(world: Arc<World>, process: Arc<Process>, shard: ShardId, change:
         let claimed = world.call(&process, process.journal().claim(shard)).await;
         match claimed {
             Some(Ok(term)) => {
-                {
-                    let history = &mut world.notes().history;
-                    let end = history.tick();
-                    history.claims[number].granted = Some((end, term));
-                }
+                let end = world.tick();
+                world.notes().history.claims[number].granted = Some((end, term));
                 world.log_step(11, || format!("node {} owns {shard} under {term}", process.node));
                 let mut owner = slot.owner.lock().await;
                 if slot.changes.load(Ordering::Relaxed) == change {
@@ -232,11 +222,7 @@ async fn load(
     let journal = process.journal();
     let head = journal.head(&id).await?;
     let mut done = BTreeMap::new();
-    let mut records = Vec::new();
-    let mut chunks = journal.replay(&id, ReplayRange::ALL);
-    while let Some(chunk) = chunks.next().await {
-        records.extend(chunk?);
-    }
+    let records = journal.replay(&id, ReplayRange::ALL).try_concat().await?;
     let mut notes = world.notes();
     for record in &records {
         if let Ok((_, seen)) = notes.history.recognize(record) {
@@ -322,12 +308,7 @@ fn record_response(
     }
 }
 
-fn batch(
-    history: &super::history::History,
-    number: usize,
-    epoch: Term,
-    expected_seq: Seq,
-) -> AppendBatch {
+fn batch(history: &History, number: usize, epoch: Term, expected_seq: Seq) -> AppendBatch {
     let request = &history.requests[number];
     let event = |part| NewEvent::new("put", 1, history.payload(number, part));
     let id = RequestId::new(&format!("r{number}")).ok();

@@ -1,12 +1,8 @@
 //! The in-memory state of a process for each shard that it owns.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::AtomicU64,
-};
-
-use duractor_journal::{Position, Seq, ShardId, Term};
 use tokio::sync::Mutex;
+
+use crate::scenarios::prelude::*;
 
 /// The owners of all shards in one process.
 pub(crate) struct Owners {
@@ -43,8 +39,7 @@ pub(crate) struct LoadedEntity {
 
 impl Owners {
     pub(crate) fn new(shards: u16) -> Self {
-        let slot = || ShardState::default();
-        Self { shards: (0..shards).map(|_| slot()).collect() }
+        Self { shards: (0..shards).map(|_| ShardState::default()).collect() }
     }
 
     pub(crate) fn slot(&self, shard: ShardId) -> &ShardState {

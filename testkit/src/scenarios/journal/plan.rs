@@ -2,10 +2,10 @@
 //! inject. Each seed enables only some kinds of fault, so that no kind is crowded out by the
 //! others.
 
-use duractor_journal::{LogConfig, Timing};
+use duractor_journal::Timing;
 
 use super::{Planted, fault_kind::Fault};
-use crate::simulator::{disk::DiskFaults, faults::LOG, network::NetConfig, rng::Rng};
+use crate::scenarios::prelude::*;
 
 /// A seed's configuration.
 #[derive(Debug, Clone)]

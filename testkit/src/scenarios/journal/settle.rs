@@ -1,14 +1,6 @@
 //! The final phase of a run: heals all faults, restarts every node, checks that every shard is
 //! available again, and compares all replicas.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
-
-use duractor_journal::{
-    Ack, EntityId, JournalError, Member, NodeId, Position, ReplayRange, ShardId,
-};
-use futures_util::StreamExt;
-use tokio::time::{Instant, sleep, timeout};
-
 use super::{
     checks,
     clients::Client,
@@ -17,7 +9,7 @@ use super::{
     owner::{self, AttemptOutcome},
     world::{Process, World},
 };
-use crate::simulator::network::Stop;
+use crate::scenarios::prelude::*;
 
 /// Invariant V: the time within which a shard must be available again.
 const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,17 +71,15 @@ async fn serves(world: &Arc<World>, shard: ShardId) {
     // The last entities are the probes, one per shard, which no other client writes to.
     let entities = world.notes().history.entities.len();
     let entity = entities - usize::from(world.plan.log.shards) + usize::from(shard.0);
-    let number = Client::new(world).request(entity, false);
+    let mut client = Client::new(world);
+    let number = client.request(entity, false);
     loop {
         for process in world.processes() {
             // Only the leader accepts the write; the other nodes reject it immediately.
             if let AttemptOutcome::Done(seq, position) =
                 owner::append(world, &process, number, Ack::Quorum).await
             {
-                let history = &mut world.notes().history;
-                let end = history.tick();
-                history.requests[number].acked = Some((end, seq, position));
-                return;
+                return client.acked(number, seq, position);
             }
         }
         sleep(Duration::from_millis(25)).await;
@@ -107,18 +97,16 @@ pub(crate) async fn compare(world: &Arc<World>, members: &Members) -> u64 {
         for member in of {
             match replica(world, member, shard, upto).await {
                 Ok(replica) => replicas.push(replica),
-                Err(what) => return fail_with(world, what, checked),
+                Err(what) => {
+                    world.violated(what);
+                    return checked;
+                }
             }
         }
         checked += replicas.iter().map(|replica| replica.records.len() as u64).sum::<u64>();
         let found = checks::shard(&world.notes().history, shard, &replicas);
         world.check(found.map_err(|what| format!("{what} ({shard})")));
     }
-    checked
-}
-
-fn fail_with(world: &World, what: String, checked: u64) -> u64 {
-    world.violated(what);
     checked
 }
 
@@ -146,7 +134,6 @@ async fn replica(
     shard: ShardId,
     upto: Position,
 ) -> Result<Replica, String> {
-    let name = |process: &Process| format!("{} ({shard})", process.member);
     let until = Instant::now() + AVAILABILITY_TIMEOUT;
     let process = loop {
         let process = world.process(member.node).filter(|p| p.member == member);
@@ -159,23 +146,18 @@ async fn replica(
             _ => sleep(Duration::from_millis(20)).await,
         }
     };
-    let read = read(world, &process, shard);
-    match timeout(Duration::from_secs(5), read).await {
-        Ok(Ok((records, heads))) => Ok(Replica { name: name(&process), records, heads }),
-        Ok(Err(error)) => Err(error),
-        Err(_) => Err(format!("S: reading {} timed out", name(&process))),
-    }
+    let read = timeout(Duration::from_secs(5), read(world, &process, shard)).await;
+    read.map_err(|_| format!("S: reading {member} ({shard}) timed out"))?
 }
 
-type Contents = (
-    Vec<(usize, duractor_journal::Seq, super::history::Seen)>,
-    Vec<(usize, duractor_journal::Seq, duractor_journal::Seq)>,
-);
-
-async fn read(world: &World, process: &Process, shard: ShardId) -> Result<Contents, String> {
+async fn read(world: &World, process: &Process, shard: ShardId) -> Result<Replica, String> {
     let journal = process.journal();
     let node = process.node;
-    let failed = |error: JournalError| format!("S: reading at node {node}: {error}");
+    let failed = |error: JournalError| format!("S: reading at node {node}:{error}");
+    let recognized = |record: &EventRecord| {
+        let found = world.notes().history.recognize(record);
+        found.map_err(|what| format!("A: node {node}: {what}"))
+    };
     let entities: Vec<(usize, EntityId)> = {
         let history = &world.notes().history;
         let of = history.entities.iter().cloned().enumerate();
@@ -189,7 +171,7 @@ async fn read(world: &World, process: &Process, shard: ShardId) -> Result<Conten
         let mut chunks = journal.replay(id, ReplayRange::ALL);
         while let Some(chunk) = chunks.next().await {
             for record in chunk.map_err(failed)? {
-                let (entity, seen) = recognized(world, node, &record)?;
+                let (entity, seen) = recognized(&record)?;
                 replayed.push((entity, record.seq, seen));
             }
         }
@@ -201,7 +183,7 @@ async fn read(world: &World, process: &Process, shard: ShardId) -> Result<Conten
     // A tail never ends, but it returns existing records immediately.
     while let Ok(Some(chunk)) = timeout(Duration::from_millis(2), tail.next()).await {
         for record in chunk.map_err(failed)? {
-            let (entity, seen) = recognized(world, node, &record)?;
+            let (entity, seen) = recognized(&record)?;
             if deleted(entity).is_none_or(|to| record.seq > to) {
                 tailed.push((entity, record.seq, seen));
             }
@@ -216,14 +198,5 @@ async fn read(world: &World, process: &Process, shard: ShardId) -> Result<Conten
             replayed.iter().zip(&tailed).find(|(a, b)| a != b)
         ));
     }
-    Ok((replayed, heads))
-}
-
-fn recognized(
-    world: &World,
-    node: NodeId,
-    record: &duractor_journal::EventRecord,
-) -> Result<(usize, super::history::Seen), String> {
-    let found = world.notes().history.recognize(record);
-    found.map_err(|what| format!("A: node {node}: {what}"))
+    Ok(Replica { name: format!("{} ({shard})", process.member), records: replayed, heads })
 }

@@ -1,18 +1,7 @@
 //! Faults at the end of a node's log, where a torn write and corruption look the same.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
-
-use duractor_journal::NodeId;
-use tokio::time::sleep;
-
 use super::world::World;
-use crate::simulator::{
-    disk::SimDisk,
-    faults::{self, LOG},
-    frames::{Frame, frames},
-    network::Stop,
-    rng::Rng,
-};
+use crate::{scenarios::prelude::*, simulator::faults};
 
 /// The frame kinds of a durability mark and of a segment's end.
 const MARK: u8 = 4;

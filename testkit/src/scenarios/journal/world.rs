@@ -1,22 +1,8 @@
 //! The nodes of a run and the operations on them: start, crash, freeze and disk replacement.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
-
-use duractor_journal::{
-    Env, Journal, JournalError, LogJournal, Member, NodeId, Replication, ShardId,
-};
+use duractor_journal::Replication;
 use futures_util::TryFutureExt;
-use tokio::{
-    sync::Notify,
-    time::{sleep, timeout},
-};
+use tokio::sync::Notify;
 
 use super::{
     Planted,
@@ -25,15 +11,8 @@ use super::{
     plan::Plan,
 };
 use crate::{
-    scenarios::storage,
-    simulator::{
-        env::SimEnv,
-        lock::Lock,
-        machines::call_process,
-        network::{SimNetwork, Stop},
-        recorder::Recorder,
-        rng::Rng,
-    },
+    scenarios::{prelude::*, storage},
+    simulator::machines::call_process,
 };
 
 /// Timeout after which a call is abandoned with an unknown outcome.

@@ -1,10 +1,6 @@
 //! The final comparison of the read models and the query with the committed events.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::{AskError, Node, ProjectionPhase};
-use duractor_journal::NodeId;
-use tokio::time::sleep;
+use duractor::ProjectionPhase;
 
 use super::{
     entities::{Entity, Kind, Lists, has_tag},
@@ -13,14 +9,7 @@ use super::{
     run::Model,
     world::World,
 };
-use crate::{
-    scenarios::deployment::Deployment,
-    simulator::{
-        machines::Site,
-        report::{Checked, violated},
-        rng::Rng,
-    },
-};
+use crate::scenarios::{deployment::Deployment, prelude::*};
 
 /// The pause before the projections' status is read again.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);

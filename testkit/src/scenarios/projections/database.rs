@@ -3,25 +3,16 @@
 //! Each request is a transaction that commits after a delay, even if its caller has timed out, lost
 //! the shard or crashed meanwhile.
 
-use std::{
-    sync::{
-        Arc, MutexGuard,
-        atomic::{AtomicU32, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::sync::atomic::Ordering::Relaxed;
 
-use duractor::{
-    Batch, BoxError, Chunk, Projection, Resume, Singleton, Sink, SinkError, Worker, sometimes,
-};
-use tokio::time::{Instant, sleep, timeout};
+use duractor::{Batch, Chunk, Projection, Resume, Singleton, Sink, SinkError, Worker};
 
 use super::{
     entities::{Added, Entity, Fact, Kept, Kind},
     run::{Model, Run},
     tables::{Caller, Tables},
 };
-use crate::simulator::{lock::Lock, machines::Process, rng::Rng};
+use crate::scenarios::prelude::*;
 
 /// How long a sink waits for a reply.
 const TIMEOUT: Duration = Duration::from_millis(400);
@@ -69,24 +60,20 @@ impl Database {
         self.tables.lock()
     }
 
-    fn behavior(&self) -> MutexGuard<'_, Behavior> {
-        self.behavior.lock()
-    }
-
     /// Sets the latencies and the failure rate, and ends any outage.
     pub(super) fn behave(&self, latency_ms: [u64; 2], failure_rate: f64) {
-        let mut it = self.behavior();
+        let mut it = self.behavior.lock();
         (it.latency_ms, it.failure_rate, it.down_until) =
             (latency_ms, failure_rate, Instant::now());
     }
 
     pub(super) fn fail_for(&self, time: Duration) {
-        self.behavior().down_until = Instant::now() + time;
+        self.behavior.lock().down_until = Instant::now() + time;
     }
 
     /// Returns a request's fate and its delay.
     fn draw(&self, version: u32, risk: f64) -> (Fate, Duration) {
-        let Behavior { rng, latency_ms, failure_rate, down_until } = &mut *self.behavior();
+        let Behavior { rng, latency_ms, failure_rate, down_until } = &mut *self.behavior.lock();
         let fate = if Instant::now() < *down_until {
             Fate::Refused
         } else if rng.chance(*failure_rate * risk) {

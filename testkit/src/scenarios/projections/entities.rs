@@ -1,12 +1,9 @@
 //! The workload's entities. Each state lists the numbers that were written, in order, so it shows
 //! the committed events even if the journal has deleted them.
 
-use std::{collections::BTreeMap, time::Duration};
+use duractor::{ConsistencyToken, DurableState, EventQuery, Replace};
 
-use duractor::{
-    AskError, Command, ConsistencyToken, Context, DurableState, Effect, EntityId, EntitySettings,
-    Event, EventQuery, EventSourced, Handle, Node, NodeBuilder, Persist, Replace,
-};
+use crate::scenarios::prelude::*;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of entities of each kind.
@@ -147,13 +144,10 @@ pub(super) struct Added {
     pub(super) number: u64,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-pub(super) struct Add(Vec<u64>);
-
-#[derive(Command)]
-#[command(reply = Vec<u64>)]
-pub(super) struct Read;
+commands! {
+    pub(super) struct Add(Vec<u64>) -> ();
+    pub(super) struct Read -> Vec<u64>;
+}
 
 /// An event-sourced kind, given by its index in [`Kind::ALL`].
 pub(super) struct List<const KIND: usize>(EntitySettings);
@@ -209,14 +203,8 @@ impl DurableState for Card {
     }
 }
 
-impl Handle<Add> for Card {
-    fn handle(&self, list: &Vec<u64>, Add(numbers): Add, _: &Context) -> Effect<Self, ()> {
-        Self::update(list, |list| list.extend(numbers)).no_reply()
-    }
-}
+handler!(Card, Add, |list, Add(numbers), _| {
+    Self::update(list, |list| list.extend(numbers)).no_reply()
+});
 
-impl Handle<Read> for Card {
-    fn handle(&self, list: &Vec<u64>, _: Read, _: &Context) -> Effect<Self, Vec<u64>> {
-        Effect::reply(list.clone())
-    }
-}
+handler!(Card, Read, |list, _, _| Effect::reply(list.clone()));

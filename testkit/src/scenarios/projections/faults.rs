@@ -1,11 +1,9 @@
 //! The faults that are injected under load.
 
-use std::{sync::Arc, time::Duration};
-
 use super::world::World;
-use crate::{
-    scenarios::deployment::{Deployment, NodeFault},
-    simulator::{faults::downtime_ms, machines::Site, rng::Rng},
+use crate::scenarios::{
+    deployment::{Deployment, NodeFault},
+    prelude::*,
 };
 
 /// Gives the run a slow database, and most runs a failing one.

@@ -1,10 +1,6 @@
 //! The clients that write, and then read their own writes on any node.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::{ConsistencyToken, Node, ProjectionError, sometimes};
-use duractor_journal::NodeId;
-use tokio::time::{Instant, sleep};
+use duractor::{ConsistencyToken, ProjectionError};
 
 use super::{
     entities::{Entity, Kind},
@@ -12,9 +8,9 @@ use super::{
     tables::Promise,
     world::World,
 };
-use crate::{
-    scenarios::deployment::{CALL_TIMEOUT, Deployment},
-    simulator::{machines::Site, rng::Rng},
+use crate::scenarios::{
+    deployment::{CALL_TIMEOUT, Deployment},
+    prelude::*,
 };
 
 pub(super) const WRITERS: usize = 2;

@@ -23,27 +23,14 @@ mod run;
 mod tables;
 mod world;
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::sometimes;
-use duractor_journal::ShardId;
 use futures_util::future::join;
-use tokio::{
-    task::JoinSet,
-    time::{sleep, timeout},
-};
 
 use self::{check::Truth, entities::Kind, queries::QueryReader, run::Run, world::World};
 use super::{
     deployment::{Deployment, RECOVERY, simulate_with_marks},
     seed::run_seed,
 };
-use crate::simulator::{
-    machines::Site,
-    report::{Checked, Report, violated},
-    rng::Rng,
-    splits::{self, has_splits},
-};
+use crate::{scenarios::prelude::*, simulator::splits};
 
 pub use planted::Defect;
 

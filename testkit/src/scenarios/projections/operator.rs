@@ -1,19 +1,13 @@
 //! The operator, who upgrades the nodes, pauses and resets projections, and handles dead letters.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
-
-use duractor::{Node, ProjectionError, sometimes};
-use tokio::time::sleep;
+use duractor::ProjectionError;
 
 use super::{
     entities::Entity,
     run::{FATAL_KEY, Model, Release},
     world::World,
 };
-use crate::{
-    scenarios::deployment::Deployment,
-    simulator::{machines::Site, network::Stop, rng::Rng},
-};
+use crate::scenarios::{deployment::Deployment, prelude::*};
 
 async fn pause(most_ms: u64, rng: &mut Rng) {
     sleep(Duration::from_millis(1 + rng.below(most_ms))).await;

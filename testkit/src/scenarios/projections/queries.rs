@@ -1,19 +1,13 @@
 //! A reader that takes a few events from a query, and resumes it elsewhere from the cursor's text.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor::{Change, Client, EventCursor, Events, Node, QueryError};
-use futures_util::StreamExt;
-use tokio::time::{Instant, sleep, timeout_at};
+use duractor::{Change, Client, EventCursor, Events, QueryError};
+use tokio::time::timeout_at;
 
 use super::{
     entities::{Entity, Fact, Kind, Lists, query},
     world::World,
 };
-use crate::{
-    scenarios::{deployment::Deployment, outside::connect_client},
-    simulator::{machines::Site, rng::Rng},
-};
+use crate::scenarios::{deployment::Deployment, outside::connect_client, prelude::*};
 
 /// How long one stream is read under load, and at the end.
 const SIP_TIME: Duration = Duration::from_millis(150);

@@ -1,15 +1,9 @@
 //! What the nodes, the clients and the database share: the plan, the poison and the notes.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, MutexGuard},
-};
-
 use duractor::{FailurePolicy, SinkError};
-use duractor_journal::NodeId;
 
 use super::entities::{Entity, Fact, Kind, has_tag, query};
-use crate::simulator::{lock::Lock, recorder::Recorder, rng::Rng};
+use crate::scenarios::prelude::*;
 
 /// The key of the entities whose poison events never succeed, and must be discarded.
 pub(super) const FATAL_KEY: usize = 0;

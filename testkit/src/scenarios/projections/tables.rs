@@ -1,14 +1,12 @@
 //! The contents of the simulated database, and its transactions. They follow the PostgreSQL sink.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use duractor::{Batch, Position, ShardId, SinkError, sometimes};
-use tokio::time::Instant;
+use duractor::{Batch, SinkError};
 
 use super::{
     entities::{Entity, Fact, Lists},
     run::{Model, Run},
 };
+use crate::scenarios::prelude::*;
 
 /// The identity that a worker sends with each request.
 #[derive(Debug, Clone, Copy)]

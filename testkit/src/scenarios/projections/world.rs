@@ -1,12 +1,6 @@
 //! The nodes, their application and its database.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, MutexGuard},
-};
-
-use duractor::{NodeBuilder, ProjectionSpec};
-use duractor_journal::NodeId;
+use duractor::ProjectionSpec;
 use duractor_sinks::embedded::{ReadError, ReadModel, Rows, View};
 
 use super::{
@@ -15,17 +9,7 @@ use super::{
     run::{Model, Release, Run},
     tables::Promise,
 };
-use crate::{
-    scenarios::deployment::Deployment,
-    simulator::{
-        disk::DiskFaults,
-        lock::Lock,
-        machines::{Boot, Machines, Process, Site},
-        network::NetConfig,
-        recorder::Recorder,
-        rng::Rng,
-    },
-};
+use crate::scenarios::{deployment::Deployment, prelude::*};
 
 pub(super) struct World {
     pub(super) run: Arc<Run>,
@@ -101,7 +85,7 @@ impl Site for World {
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
         let (plan, local) = (&self.run.plan, ReadModel::new());
         let mut builder = entities::register(builder, plan.snapshot_every);
-        let Some(process) = self.processes().into_iter().find(|it| it.boot == process.boot) else {
+        let Some(process) = self.process_of(process.boot) else {
             return builder;
         };
         let sink = |model| DatabaseSink::new(&self.database, &process, model);

@@ -1,15 +1,12 @@
 //! Tests of checkpoint transfer between two logs: the transferred contents, interruptions, a crash
 //! at any step, and corruption in the replaced data.
 
-use std::path::Path;
-
 use duractor_journal::{
-    AppendBatch, EntityId, EventRecord, Head, JournalError, LogConfig, NewEvent, Seq, ShardId,
-    Term, Timestamp,
+    Head,
     probe::{Probe, ProbeCut, ProbeImage, ProbeStaged},
 };
 
-use crate::{Keep, Rng, SimEnv, run_sim};
+use crate::{Keep, scenarios::prelude::*};
 
 const SHARDS: u16 = 2;
 const ENTITIES: u64 = 12;
@@ -302,14 +299,9 @@ fn corrupt(sim: &SimEnv, shard: ShardId) -> usize {
             continue;
         }
         let bytes = sim.disk().peek(&path).unwrap();
-        let mut at = 64;
-        while at + 32 <= bytes.len() && bytes[at + 12] != 0 {
-            let len = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap()) as usize;
-            if bytes[at + 12] == 1 && bytes[at + 14] == shard.0 as u8 {
-                corrupted += usize::from(sim.disk().flip_bit(&path, at as u64 + 34, 1));
-                break;
-            }
-            at += 32 + len;
+        let is_batch = |frame: &Frame| frame.kind == 1 && bytes[frame.at + 14] == shard.0 as u8;
+        if let Some(frame) = frames(&bytes).into_iter().find(is_batch) {
+            corrupted += usize::from(sim.disk().flip_bit(&path, frame.at as u64 + 34, 1));
         }
     }
     corrupted
@@ -381,11 +373,8 @@ mod slow {
                     let mut rng = Rng::new(seed);
                     let (source, target, cut) = source_and_target(&sim, &mut rng).await;
                     let expected = observe(&source, ShardId(0)).await.unwrap();
-                    let before = [0, 1].map(ShardId);
-                    let before = [
-                        observe(&target, before[0]).await.unwrap(),
-                        observe(&target, before[1]).await.unwrap(),
-                    ];
+                    let before = observe(&target, ShardId(0)).await.unwrap();
+                    let other = observe(&target, ShardId(1)).await.unwrap();
                     let staged = send(&source, &target, ShardId(0), cut, &mut rng).await.unwrap();
                     sim.disk().crash_at(step);
                     let installed = target.install(staged).await;
@@ -413,10 +402,10 @@ mod slow {
                             installed.is_err(),
                             "seed {seed}, step {step}: an acknowledged installation was lost"
                         );
-                        assert_eq!(now, before[0], "seed {seed}, step {step}");
+                        assert_eq!(now, before, "seed {seed}, step {step}");
                         old += 1;
                     }
-                    assert_eq!(observe(&target, ShardId(1)).await.unwrap(), before[1]);
+                    assert_eq!(observe(&target, ShardId(1)).await.unwrap(), other);
                     let left = sim.disk().files();
                     let left = left
                         .iter()

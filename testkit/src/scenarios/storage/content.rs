@@ -1,11 +1,9 @@
 //! Random batches with self-describing records: each payload starts with its batch number and its
 //! index in the batch.
 
-use std::collections::BTreeMap;
+use duractor_journal::Request;
 
-use duractor_journal::{AppendBatch, EntityId, NewEvent, Request, RequestId, Seq, Term, Timestamp};
-
-use crate::simulator::rng::Rng;
+use crate::scenarios::prelude::*;
 
 pub(super) const STAMP: usize = 10;
 

@@ -1,12 +1,7 @@
 //! The encryption keys of one seed, which may change between process lifetimes.
 
-use duractor_journal::{
-    Env,
-    encryption::{Keyring, MasterKey},
-};
-
 use super::planted::Planted;
-use crate::simulator::rng::Rng;
+use crate::scenarios::prelude::*;
 
 /// One seed in this many uses encryption or compression.
 const SEEDS_PER_ENCRYPTED: u64 = 3;

@@ -5,15 +5,10 @@
 //! seen. If its outcome is unknown, or it was in flight when the process stopped, it must be
 //! present completely or not at all; reading everything after a restart settles that permanently.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use duractor_journal::{
-    AppendBatch, Appended, CommitStatus, EntityId, EventRecord, Head, JournalError, Position, Seq,
-    ShardId, Term,
-};
+use duractor_journal::Head;
 
 use super::content::stamp_of;
-use crate::simulator::report::{Checked, violated};
+use crate::scenarios::prelude::*;
 
 /// The known state of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

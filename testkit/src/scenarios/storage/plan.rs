@@ -1,9 +1,8 @@
 //! The plan for one process lifetime: its faults, its crash point and how it ends.
 
-use crate::simulator::{
-    disk::{Fault, Op, Rule, SimDisk},
-    env::SimEnv,
-    rng::Rng,
+use crate::{
+    scenarios::prelude::*,
+    simulator::disk::{Fault, Op, Rule},
 };
 
 /// How a process ends.

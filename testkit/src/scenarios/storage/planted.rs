@@ -2,27 +2,14 @@
 //! skips some of its disk operations. The others are inside the crates, behind their `planted`
 //! feature.
 
-use std::{
-    io,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
-};
+use std::io;
 
-use duractor_journal::{
-    Env,
-    disk::{Disk, DiskFile, DiskLock},
-};
+use duractor_journal::disk::{Disk, DiskFile, DiskLock};
 
 use super::Scenario;
-use crate::{
-    scenarios::planting::{Bug, bugs, with_bug},
-    simulator::{
-        env::SimEnv,
-        report::{Checked, Report, watched},
-    },
+use crate::scenarios::{
+    planting::{Bug, bugs, with_bug},
+    prelude::*,
 };
 
 bugs! {

@@ -1,16 +1,9 @@
 //! Reads everything from a log and checks it against the model.
 
-use std::time::Duration;
-
-use duractor_journal::{
-    EntityId, EventRecord, Journal, JournalError, Position, RecordChunks, ReplayRange, ShardId,
-    Timestamp, follow::Filter,
-};
-use futures_util::{StreamExt, TryStreamExt};
-use tokio::time::timeout;
+use duractor_journal::follow::Filter;
 
 use super::model::{Model, Seen};
-use crate::simulator::report::{Checked, violated};
+use crate::scenarios::prelude::*;
 
 /// Reads an entity's head and events consistently, retrying until no write intervenes. Nothing
 /// yields after the last read of the head, so the result is also current.
@@ -22,11 +15,7 @@ pub(super) async fn entity(
     tokio::task::unconstrained(async {
         loop {
             let head = journal.head(id).await?;
-            let mut records = Vec::new();
-            let mut pieces = journal.replay(id, range);
-            while let Some(piece) = pieces.next().await {
-                records.extend(piece?);
-            }
+            let records = journal.replay(id, range).try_concat().await?;
             if journal.head(id).await? == head {
                 return Ok(Seen { head, records });
             }

@@ -81,7 +81,7 @@ where
     let (number, _) = of.begin::<C>(1, command.encode().expect("it encodes"));
     let reply = testing::encode_reply::<C>(&reply).expect("it encodes");
     of.end(number, CommandOutcome::Replied { at: 2, reply, again: false });
-    let mut commands = of.commands();
+    let mut commands = of.commands.lock();
     commands[0].seen.push((Seq::ZERO, Timestamp(7)));
     let book = JournalModel::<Desk>::read(journal, settings).expect("it decodes");
     let checked = book.check(&Desk, &[&commands[0]], &book.states[journal.len()]);

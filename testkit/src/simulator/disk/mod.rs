@@ -78,15 +78,17 @@ mod state;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, MutexGuard},
 };
 
 use duractor_journal::disk::{Disk, DiskFile, DiskLock};
 
 pub use faults::{DiskCounts, DiskFaults, Fault, Op, Rule};
 pub use image::Keep;
-use mount::{Mount, SharedState, lock};
+use mount::{Mount, SharedState};
 use state::State;
+
+use crate::simulator::{lock::Lock, rng::Rng};
 
 /// A simulated disk with controls for crashes and fault injection.
 ///
@@ -101,7 +103,7 @@ impl SimDisk {
     /// which always exists.
     #[must_use]
     pub fn new(seed: u64, faults: DiskFaults) -> Arc<Self> {
-        Arc::new(Self { shared: Arc::new(Mutex::new(State::new(seed, faults))) })
+        Arc::new(Self { shared: Arc::new(Lock::new(State::new(seed, faults))) })
     }
 
     /// Returns the disk as seen by the current process. Once that process crashes or is killed,
@@ -116,7 +118,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.shared)
+        self.shared.lock()
     }
 
     /// Returns a copy that uses `seed` for all further random choices, so that one history can be
@@ -124,9 +126,9 @@ impl SimDisk {
     #[must_use]
     pub fn fork(&self, seed: u64) -> Arc<Self> {
         let mut state = self.state().clone();
-        state.rng = crate::simulator::rng::Rng::new(seed);
+        state.rng = Rng::new(seed);
         state.kill();
-        Arc::new(Self { shared: Arc::new(Mutex::new(state)) })
+        Arc::new(Self { shared: Arc::new(Lock::new(state)) })
     }
 
     // ----- crashes and kills

@@ -3,7 +3,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use duractor_journal::disk::{Disk, DiskFile, DiskLock};
@@ -12,13 +12,9 @@ use super::{
     names::FileId,
     state::{Boot, State},
 };
+use crate::simulator::lock::Lock;
 
-pub(super) type SharedState = Arc<Mutex<State>>;
-
-pub(super) fn lock(shared: &SharedState) -> MutexGuard<'_, State> {
-    // A test that panicked while holding the lock fails anyway; keep its disk inspectable.
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
+pub(super) type SharedState = Arc<Lock<State>>;
 
 /// The disk as one process sees it.
 pub(super) struct Mount {
@@ -34,37 +30,37 @@ impl Mount {
 
 impl Disk for Mount {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        lock(&self.shared).create_dir_all(self.boot, dir)
+        self.shared.lock().create_dir_all(self.boot, dir)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        lock(&self.shared).list(self.boot, dir)
+        self.shared.lock().list(self.boot, dir)
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let id = lock(&self.shared).create(self.boot, path)?;
+        let id = self.shared.lock().create(self.boot, path)?;
         Ok(self.file(id))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let id = lock(&self.shared).open(self.boot, path)?;
+        let id = self.shared.lock().open(self.boot, path)?;
         Ok(self.file(id))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        lock(&self.shared).rename(self.boot, from, to)
+        self.shared.lock().rename(self.boot, from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        lock(&self.shared).remove(self.boot, path)
+        self.shared.lock().remove(self.boot, path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        lock(&self.shared).sync_dir(self.boot, dir)
+        self.shared.lock().sync_dir(self.boot, dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        lock(&self.shared).lock(self.boot, path)?;
+        self.shared.lock().lock(self.boot, path)?;
         let shared = Arc::clone(&self.shared);
         Ok(Box::new(SimLock { shared, boot: self.boot, path: path.to_owned() }))
     }
@@ -78,29 +74,29 @@ struct SimFile {
 
 impl DiskFile for SimFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        lock(&self.shared).read(self.boot, self.id, offset, buf)
+        self.shared.lock().read(self.boot, self.id, offset, buf)
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        lock(&self.shared).write(self.boot, self.id, offset, data)
+        self.shared.lock().write(self.boot, self.id, offset, data)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        lock(&self.shared).sync(self.boot, self.id)
+        self.shared.lock().sync(self.boot, self.id)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        lock(&self.shared).set_len(self.boot, self.id, len)
+        self.shared.lock().set_len(self.boot, self.id, len)
     }
 
     fn len(&self) -> io::Result<u64> {
-        lock(&self.shared).len(self.boot, self.id)
+        self.shared.lock().len(self.boot, self.id)
     }
 }
 
 impl Drop for SimFile {
     fn drop(&mut self) {
-        lock(&self.shared).close(self.boot, self.id);
+        self.shared.lock().close(self.boot, self.id);
     }
 }
 
@@ -114,6 +110,6 @@ impl DiskLock for SimLock {}
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        lock(&self.shared).unlock(self.boot, &self.path);
+        self.shared.lock().unlock(self.boot, &self.path);
     }
 }

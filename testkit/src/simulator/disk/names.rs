@@ -86,11 +86,9 @@ impl Tree {
                 self.dirs.insert(dir);
             }
         }
-        let files = std::mem::take(&mut self.files);
-        self.files = files
-            .into_iter()
-            .filter(|(path, _)| path.parent().is_some_and(|parent| self.is_dir(parent)))
-            .collect();
+        let mut files = std::mem::take(&mut self.files);
+        files.retain(|path, _| path.parent().is_some_and(|parent| self.is_dir(parent)));
+        self.files = files;
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
     faults::{Fault, Op, crashed},
     image::torn_len,
     names::FileId,
-    state::{Boot, State, not_found},
+    state::{Boot, State, fail_unless_crash, not_found},
 };
 
 /// Maximum file size. A larger offset indicates a bug and must not exhaust memory.
@@ -135,11 +135,7 @@ impl State {
 
     pub(super) fn len(&mut self, boot: Boot, id: FileId) -> io::Result<u64> {
         let fault = self.begin_on(boot, Op::Len, id)?;
-        if let Some(fault) = fault
-            && fault != Fault::Crash
-        {
-            return Err(fault.error());
-        }
+        fail_unless_crash(fault)?;
         let done = self.image(id).map(|image| image.len() as u64);
         self.end(fault, done)
     }
@@ -154,11 +150,7 @@ impl State {
         let fault = self.begin_on(boot, Op::Read, id)?;
         self.note(offset);
         self.note(buf.len() as u64);
-        if let Some(fault) = fault
-            && fault != Fault::Crash
-        {
-            return Err(fault.error());
-        }
+        fail_unless_crash(fault)?;
         let bytes = self.image(id)?.volatile();
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
         let len = buf.len().min(bytes.len() - start);
@@ -213,11 +205,7 @@ impl State {
     pub(super) fn set_len(&mut self, boot: Boot, id: FileId, len: u64) -> io::Result<()> {
         let fault = self.begin_on(boot, Op::SetLen, id)?;
         self.note(len);
-        if let Some(fault) = fault
-            && fault != Fault::Crash
-        {
-            return Err(fault.error());
-        }
+        fail_unless_crash(fault)?;
         let len = place(len, 0)?;
         let free = self.free();
         let now = self.image(id)?.len();

@@ -132,10 +132,7 @@ impl State {
         op: Op,
         path: &Path,
     ) -> io::Result<Option<Fault>> {
-        match self.begin(boot, op, path)? {
-            Some(fault) if fault != Fault::Crash => Err(fault.error()),
-            fault => Ok(fault),
-        }
+        fail_unless_crash(self.begin(boot, op, path)?)
     }
 
     // ----- files
@@ -318,4 +315,12 @@ impl State {
 
 pub(super) fn not_found(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", path.display()))
+}
+
+/// Fails an operation before it has any effect. A crash is returned, because it strikes afterwards.
+pub(super) fn fail_unless_crash(fault: Option<Fault>) -> io::Result<Option<Fault>> {
+    match fault {
+        Some(fault) if fault != Fault::Crash => Err(fault.error()),
+        fault => Ok(fault),
+    }
 }

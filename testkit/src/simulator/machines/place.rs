@@ -51,11 +51,7 @@ impl Process {
     }
 
     pub(crate) fn up(&self) -> Up {
-        self.lock().clone()
-    }
-
-    pub(super) fn lock(&self) -> MutexGuard<'_, Up> {
-        self.up.lock()
+        self.up.lock().clone()
     }
 }
 

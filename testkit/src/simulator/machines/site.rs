@@ -120,6 +120,16 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         places.filter_map(|place| place.lock().process.clone()).collect()
     }
 
+    /// Returns the running process with this number.
+    fn process_of(&self, boot: Boot) -> Option<Arc<Process>> {
+        self.processes().into_iter().find(|process| process.boot == boot)
+    }
+
+    /// Returns the cluster handle of a node that is up.
+    fn cluster(&self, id: NodeId) -> Option<Cluster> {
+        self.process(id)?.0.up().cluster
+    }
+
     /// Picks a random machine, and returns its process if it can accept commands.
     fn any_process(&self, rng: &mut Rng) -> Option<(Arc<Process>, Arc<Node>)> {
         self.process(self.any_node(rng))
@@ -309,7 +319,7 @@ async fn reap(process: Arc<Process>, life: Option<AbortHandle>) {
     if let Some(life) = life {
         life.abort();
     }
-    let up = std::mem::take(&mut *process.lock());
+    let up = std::mem::take(&mut *process.up.lock());
     if let Some(host) = up.host {
         host.kill().await;
     }
@@ -329,10 +339,8 @@ async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form:
         form &= !matches!(error, ClusterError::AlreadyFormed { .. });
         site.log_step(3, || format!("node {} failed to start: {error}", process.node));
         if let ClusterError::Journal(error) = &error {
-            site.disk_unusable(
-                process,
-                format!("S: node {} failed to open its journal: {error}", process.node),
-            );
+            let what = format!("S: node {} failed to open its journal: {error}", process.node);
+            site.disk_unusable(process, what);
         }
         if let ClusterError::TimedOut { .. } = &error {
             stop_waiting_for(site, process.node);
@@ -377,7 +385,7 @@ async fn try_start<S: Site>(
         true => Cluster::bootstrap_with(parts).await?,
         false => Cluster::start_with(parts).await?,
     };
-    process.lock().cluster = Some(cluster.clone());
+    process.up.lock().cluster = Some(cluster.clone());
     host(site, process, builder.cluster(&cluster)).await;
     Ok(())
 }
@@ -390,14 +398,13 @@ async fn host<S: Site>(site: &Arc<S>, process: &Process, builder: NodeBuilder) {
                 Some(cluster) => format!("node {} is up as {}", process.node, cluster.me()),
                 None => format!("node {} is up", process.node),
             });
-            process.lock().host = Some(Arc::new(host));
+            process.up.lock().host = Some(Arc::new(host));
             site.started(process);
         }
         Err(error) => {
-            site.disk_unusable(
-                process,
-                format!("S: node {} failed to start its entity runtime: {error}", process.node),
-            );
+            let what =
+                format!("S: node {} failed to start its entity runtime: {error}", process.node);
+            site.disk_unusable(process, what);
         }
     }
 }

@@ -25,7 +25,7 @@ mod link;
 mod state;
 
 use std::{
-    sync::{Arc, MutexGuard, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -249,7 +249,7 @@ impl SimNetwork {
     /// Returns whether a node is frozen.
     #[must_use]
     pub fn is_frozen(&self, node: NodeId) -> bool {
-        self.shared.lock().ends.get(&node).is_some_and(|end| end.frozen)
+        self.shared.state.lock().ends.get(&node).is_some_and(|end| end.frozen)
     }
 
     /// Calls `then` when the node sends its `n`th journal frame of [`Priority::Control`] from now.
@@ -262,18 +262,18 @@ impl SimNetwork {
     /// Returns the statistics so far.
     #[must_use]
     pub fn counts(&self) -> NetCounts {
-        self.shared.lock().counts.clone()
+        self.shared.state.lock().counts.clone()
     }
 
     /// Returns the bytes sent by or to a node so far.
     pub(crate) fn traffic(&self, node: u32) -> u64 {
-        self.shared.lock().traffic.get(&NodeId(node)).copied().unwrap_or(0)
+        self.shared.state.lock().traffic.get(&NodeId(node)).copied().unwrap_or(0)
     }
 
     /// Returns a hash of every delivered frame and its arrival time.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
-        self.shared.lock().hash
+        self.shared.state.lock().hash
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
@@ -288,14 +288,10 @@ impl Drop for SimNetwork {
 }
 
 impl NetworkContext {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Modifies the state, and wakes the delivery task if an event is now due in an earlier
     /// millisecond, which is the clock's resolution.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let result = change(&mut state);
         let wakes = state.sleeps_until.div_ceil(1_000);
         if state.next_at().is_some_and(|at| at.div_ceil(1_000) < wakes) {
@@ -326,7 +322,7 @@ async fn run_delivery(shared: Weak<NetworkContext>) {
 /// Delivers all due events and returns when the next one is due.
 fn deliver(shared: &NetworkContext) -> Option<Instant> {
     loop {
-        let mut state = shared.lock();
+        let mut state = shared.state.lock();
         let now = state.now();
         let Some(arrival) = state.pop(now) else {
             let next = state.next_at();
@@ -395,16 +391,10 @@ impl Transport for SimTransport {
             let then = due.then(|| state.after_control.remove(&self.member.node)).flatten();
             Ok(then)
         });
-        match sent {
-            None => Err(SendError::NotConnected),
-            Some(Err(error)) => Err(error),
-            Some(Ok(then)) => {
-                if let Some((_, then)) = then {
-                    then();
-                }
-                Ok(())
-            }
+        if let Some((_, then)) = sent.unwrap_or(Err(SendError::NotConnected))? {
+            then();
         }
+        Ok(())
     }
 
     fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {

@@ -129,15 +129,15 @@ impl State {
     }
 
     fn line(&mut self, from: NodeId, to: NodeId) -> &mut Link {
-        if !self.lines.contains_key(&(from, to)) {
+        self.lines.entry((from, to)).or_insert_with(|| {
             let (least, most) = self.config.delay_us;
             let delay_us = least + self.rng.below(most.saturating_sub(least) + 1);
-            let line = Link::new(delay_us, self.config.jitter_us);
-            self.lines.insert((from, to), line);
-        }
-        self.lines
-            .get_mut(&(from, to))
-            .unwrap_or_else(|| unreachable!("the link was just inserted"))
+            Link::new(delay_us, self.config.jitter_us)
+        })
+    }
+
+    fn others(&self, node: NodeId) -> Vec<NodeId> {
+        self.ends.keys().copied().filter(|other| *other != node).collect()
     }
 
     fn is_up(&self, node: NodeId) -> bool {
@@ -155,11 +155,10 @@ impl State {
     // ----- processes
 
     pub(super) fn start(&mut self, member: Member) -> u64 {
-        let others: Vec<NodeId> = self.ends.keys().copied().filter(|n| *n != member.node).collect();
         let end = self.ends.entry(member.node).or_default();
         let boot = end.boot + 1;
         *end = Endpoint { member: Some(member), up: true, boot, ..Endpoint::default() };
-        for other in others {
+        for other in self.others(member.node) {
             self.line(member.node, other);
             self.line(other, member.node);
             self.update_silence(member.node, other);
@@ -180,8 +179,7 @@ impl State {
         // Cancel any handshake in flight. The next process must not complete it, especially as a
         // different member.
         self.queue.retain(|_, next| !matches!(next, Arrival::Up { at, .. } if *at == node));
-        let peers: Vec<NodeId> = self.ends.keys().copied().filter(|n| *n != node).collect();
-        for peer in peers {
+        for peer in self.others(node) {
             let session = self.line(node, peer).session.take();
             self.line(node, peer).held.clear();
             if let (Some((session, _)), Stop::Killed) = (session, how) {
@@ -227,17 +225,15 @@ impl State {
         let held = std::mem::take(&mut line.held);
         for sent in held {
             let now = self.now();
-            let Self { lines, rng, .. } = self;
-            let Some(line) = lines.get_mut(&(from, to)) else { break };
-            let at = line.arrival_us(now, sent.class, 0, rng);
+            let Some(line) = self.lines.get_mut(&(from, to)) else { break };
+            let at = line.arrival_us(now, sent.class, 0, &mut self.rng);
             self.put(at, Arrival::Frame(sent));
         }
         self.update_silence(from, to);
     }
 
     fn update_all_silence(&mut self, node: NodeId) {
-        let others: Vec<NodeId> = self.ends.keys().copied().filter(|n| *n != node).collect();
-        for other in others {
+        for other in self.others(node) {
             self.update_silence(node, other);
             self.update_silence(other, node);
         }
@@ -304,10 +300,8 @@ impl State {
         self.line(a, b).begin(session, second);
         calls.extend(self.calls(a, &Event::Up { peer: second, session }));
         let now = self.now();
-        self.line(a, b);
-        let Self { lines, rng, .. } = self;
-        let Some(line) = lines.get_mut(&(a, b)) else { return calls };
-        let at = line.after_all_us(now, rng);
+        let Some(line) = self.lines.get_mut(&(a, b)) else { return calls };
+        let at = line.after_all_us(now, &mut self.rng);
         self.put(at, Arrival::Up { at: b, peer: first, session });
         self.counts.sessions += 1;
         calls
@@ -339,9 +333,8 @@ impl State {
         let now = self.now();
         let reset = self.rng.chance(0.5);
         self.line(from, peer);
-        let Self { lines, rng, .. } = self;
-        let Some(line) = lines.get_mut(&(from, peer)) else { return };
-        let at = if reset { now + line.delay_us } else { line.after_all_us(now, rng) };
+        let Some(line) = self.lines.get_mut(&(from, peer)) else { return };
+        let at = if reset { now + line.delay_us } else { line.after_all_us(now, &mut self.rng) };
         self.put(at, Arrival::Close { at: peer, peer: from, session });
     }
 

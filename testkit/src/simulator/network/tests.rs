@@ -1,7 +1,5 @@
 //! Tests of the network's guarantees and faults.
 
-use std::sync::Mutex as StdMutex;
-
 use duractor_journal::transport::Event;
 use tokio::time::sleep;
 
@@ -9,17 +7,17 @@ use super::*;
 use crate::simulator::env::run_sim;
 
 #[derive(Default)]
-struct Recorder(StdMutex<Vec<Event>>);
+struct Recorder(Lock<Vec<Event>>);
 
 impl Receiver for Recorder {
     fn event(&self, event: Event) {
-        self.0.lock().unwrap().push(event);
+        self.0.lock().push(event);
     }
 }
 
 impl Recorder {
     fn take(&self) -> Vec<Event> {
-        std::mem::take(&mut self.0.lock().unwrap())
+        std::mem::take(&mut self.0.lock())
     }
 
     fn frames(&self) -> Vec<u8> {

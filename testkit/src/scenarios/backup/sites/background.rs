@@ -1,26 +1,15 @@
 //! What runs beside the operator: faults, writes to every site, and the clients' choice of a site.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc, MutexGuard,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::sync::atomic::Ordering::Relaxed;
 
 use duractor::site::SiteRole;
-use tokio::time::sleep;
 
 use super::{
     super::{STEP, faults, load::Load},
     entities,
     wan::Wan,
 };
-use crate::{
-    scenarios::deployment::Deployment,
-    simulator::{lock::Lock, machines::Site, rng::Rng},
-};
+use crate::scenarios::{deployment::Deployment, prelude::*};
 
 /// The longest pause between two writes to multi-site entities, and the longest delay of an alarm.
 const PAUSE_MS: u64 = 250;
@@ -64,14 +53,10 @@ pub(super) async fn direct_clients(wan: Arc<Wan>, load: Arc<Load>, mut rng: Rng)
 #[derive(Default)]
 pub(super) struct Writes {
     pub(super) next: AtomicU64,
-    acked: Lock<BTreeSet<u64>>,
+    pub(super) acked: Lock<BTreeSet<u64>>,
 }
 
 impl Writes {
-    pub(super) fn acked(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.acked.lock()
-    }
-
     pub(super) async fn write_everywhere(
         self: Arc<Self>,
         wan: Arc<Wan>,
@@ -83,7 +68,7 @@ impl Writes {
             let world = &worlds[rng.index(worlds.len())];
             let (node, ms) = (world.any_node(&mut rng), 1 + rng.below(ALARM_MS));
             if world.on(node, |node| entities::write(node, number)).await.is_ok() {
-                self.acked().insert(number);
+                self.acked.lock().insert(number);
                 wan.run.recorder.count("multi_site_writes");
             }
             // Only the primary accepts this.

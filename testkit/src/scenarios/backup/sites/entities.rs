@@ -1,16 +1,13 @@
 //! The multi-site entities, and alarms, which only a wakeup index can ring.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
-
 use duractor::{
-    BoxError, DurableState, Replace, Seq,
-    prelude::*,
+    DurableState, Replace,
     site::{Counter, EventOrigin, OrSet, Register},
     store::Storable,
 };
-use serde::{Deserialize, Serialize};
 
 use super::super::entities::ASK_TIMEOUT;
+use crate::scenarios::prelude::*;
 
 /// The keys of each multi-site kind.
 const KEYS: [&str; 3] = ["x", "y", "z"];
@@ -38,17 +35,11 @@ struct Marked {
     write: u64,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Mark(u64);
-
-#[derive(Command)]
-#[command(reply = BoardState)]
-struct ReadBoard;
-
-#[derive(Command)]
-#[command(reply = u64)]
-struct ReadSign;
+commands! {
+    struct Mark(u64) -> ();
+    struct ReadBoard -> BoardState;
+    struct ReadSign -> u64;
+}
 
 struct Board;
 
@@ -76,17 +67,9 @@ impl EventSourced for Board {
     }
 }
 
-impl Handle<Mark> for Board {
-    fn handle(&self, _: &BoardState, Mark(write): Mark, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Marked { write }).no_reply()
-    }
-}
+handler!(Board, Mark, |_, Mark(write), _| Self::persist(Marked { write }).no_reply());
 
-impl Handle<ReadBoard> for Board {
-    fn handle(&self, board: &BoardState, _: ReadBoard, _: &Context) -> Effect<Self, BoardState> {
-        Effect::reply(board.clone())
-    }
-}
+handler!(Board, ReadBoard, |board, _, _| Effect::reply(board.clone()));
 
 struct Sign;
 
@@ -100,17 +83,11 @@ impl DurableState for Sign {
     }
 }
 
-impl Handle<Mark> for Sign {
-    fn handle(&self, _: &u64, Mark(write): Mark, _: &Context) -> Effect<Self, ()> {
-        if write % 4 == 0 { Effect::reply(()).delete() } else { Self::replace(write).no_reply() }
-    }
-}
+handler!(Sign, Mark, |_, Mark(write), _| {
+    if write % 4 == 0 { Effect::reply(()).delete() } else { Self::replace(write).no_reply() }
+});
 
-impl Handle<ReadSign> for Sign {
-    fn handle(&self, sign: &u64, _: ReadSign, _: &Context) -> Effect<Self, u64> {
-        Effect::reply(*sign)
-    }
-}
+handler!(Sign, ReadSign, |sign, _, _| Effect::reply(*sign));
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Note(u64);
@@ -157,16 +134,10 @@ impl EventSourced for Alarm {
     fn apply((): &mut (), _: &Marked) {}
 }
 
-impl Handle<Mark> for Alarm {
-    fn handle(&self, (): &(), Mark(ms): Mark, _: &Context) -> Effect<Self, ()> {
-        let effect = Self::persist(Marked { write: ms }).no_reply();
-        if ms == 0 {
-            effect
-        } else {
-            effect.remind_after("ring", Duration::from_millis(ms), Mark(0))
-        }
-    }
-}
+handler!(Alarm, Mark, |(), Mark(ms), _| {
+    let effect = Self::persist(Marked { write: ms }).no_reply();
+    if ms == 0 { effect } else { effect.remind_after("ring", Duration::from_millis(ms), Mark(0)) }
+});
 
 pub(super) async fn set_alarm(node: Arc<Node>, number: u64, ms: u64) -> Result<(), AskError> {
     node.entity::<Alarm>(&number.to_string())?.ask(Mark(ms)).timeout(ASK_TIMEOUT).await

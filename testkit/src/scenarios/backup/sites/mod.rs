@@ -15,19 +15,11 @@ mod entities;
 mod planted;
 mod wan;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::sync::atomic::Ordering::Relaxed;
 
-use duractor::{AskError, Node, Timestamp, site::SiteRole};
+use duractor::site::SiteRole;
 use duractor_backup::site::{Promotion, SiteError, SiteStatus};
-use duractor_journal::NodeId;
-use futures_util::TryStreamExt;
-use tokio::time::{sleep, timeout};
 
-pub use self::planted::Defect;
 use self::{
     background::{Writes, direct_clients, inject_faults},
     wan::{NAMES, Wan},
@@ -38,17 +30,13 @@ use super::{
     load::Load,
     run::Run,
 };
-use crate::{
-    scenarios::{
-        deployment::{Deployment, RECOVERY},
-        seed::run_seed,
-    },
-    simulator::{
-        machines::Site,
-        report::{Checked, Report, Violation, violated},
-        rng::Rng,
-    },
+use crate::scenarios::{
+    deployment::{Deployment, RECOVERY},
+    prelude::*,
+    seed::run_seed,
 };
+
+pub use self::planted::Defect;
 
 const FIRST: NodeId = NodeId(1);
 const FOREVER: Timestamp = Timestamp(u64::MAX);
@@ -129,11 +117,8 @@ impl Operator {
         self.check_convergence(&writes).await?;
 
         let (world, last) = (wan.world(self.primary), writes.next.load(Relaxed));
-        world
-            .eventually("the alarms", async || {
-                world.on(FIRST, |it| entities::check_alarms(it, last)).await
-            })
-            .await?;
+        let have_rung = async || world.on(FIRST, |it| entities::check_alarms(it, last)).await;
+        world.eventually("the alarms", have_rung).await?;
         if plan.erases && lost_after.is_none() {
             let is_erased = async |node: Arc<Node>| match read(&node, ERASED).await {
                 Err(AskError::Erased { .. }) => Ok(()),
@@ -179,9 +164,8 @@ impl Operator {
             }
             switched
         };
-        wan.world(site)
-            .eventually("a switchover", async || wan.operate(site, switch).await)
-            .await?;
+        let attempt = async || wan.operate(site, switch).await;
+        wan.world(site).eventually("a switchover", attempt).await?;
         run.recorder.count("switchovers");
         self.note_primary(site).await
     }
@@ -256,14 +240,13 @@ impl Operator {
         let [states] = worlds[0].eventually("the multi-site entities", attempt).await?;
         let boards = || states.iter().map(|(board, ..)| board);
         let found: BTreeSet<_> = boards().flat_map(|board| &board.writes).copied().collect();
-        if let Some(lost) = writes.acked().difference(&found).next() {
+        if let Some(lost) = writes.acked.lock().difference(&found).next() {
             return violated(format!("A: the multi-site write {lost} is lost"));
         }
-        match boards().map(|board| board.count.value()).sum::<i64>() {
-            count if count == found.len() as i64 => Ok(()),
-            count => {
-                violated(format!("A: {} multi-site writes were applied {count} times", found.len()))
-            }
+        let count: i64 = boards().map(|board| board.count.value()).sum();
+        if count == found.len() as i64 {
+            return Ok(());
         }
+        violated(format!("A: {} multi-site writes were applied {count} times", found.len()))
     }
 }

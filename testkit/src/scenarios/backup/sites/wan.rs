@@ -1,17 +1,9 @@
 //! The sites of a run, and the slow, failing network between them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, MutexGuard, Weak},
-    time::Duration,
-};
+use std::sync::Weak;
 
 use bytes::Bytes;
-use duractor::{BoxError, Node, NodeBuilder};
 use duractor_backup::site::{self, SiteError, SiteLink};
-use duractor_journal::NodeId;
-use futures_util::future::BoxFuture;
-use tokio::time::sleep;
 
 use super::{
     super::{
@@ -21,15 +13,7 @@ use super::{
     },
     entities,
 };
-use crate::{
-    scenarios::deployment::Deployment,
-    simulator::{
-        lock::Lock,
-        machines::{Process, Site},
-        report::Checked,
-        rng::Rng,
-    },
-};
+use crate::scenarios::{deployment::Deployment, prelude::*};
 
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 /// The time that a message takes in each direction, and how much longer some take.

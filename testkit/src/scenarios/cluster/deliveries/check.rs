@@ -1,13 +1,7 @@
 //! Checks of the events written by senders and receivers.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
-
-use duractor::Timestamp;
-
 use super::entities::{Noted, Took};
+use crate::scenarios::prelude::*;
 
 /// The check waits only for reminders due within this time.
 const SOON: Duration = Duration::from_secs(15);

@@ -1,11 +1,8 @@
 //! The workload's entities: senders, receivers and remembered watches.
 
-use std::time::Duration;
+use duractor::Outcome;
 
-use duractor::{
-    Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, NodeBuilder, Outcome,
-    Persist, Timestamp,
-};
+use crate::scenarios::prelude::*;
 
 pub(in crate::scenarios::cluster) fn register(
     builder: NodeBuilder,
@@ -32,35 +29,19 @@ pub(super) enum Noted {
     Rung { op: u64, at: Timestamp },
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-pub(super) struct Send {
-    pub(super) op: u64,
-    pub(super) to: u32,
-    pub(super) tells: bool,
+commands! {
+    pub(super) struct Send { pub(super) op: u64, pub(super) to: u32, pub(super) tells: bool } -> ();
+    pub(super) struct Told(Outcome<Take>) -> ();
+    pub(super) struct Set { pub(super) op: u64, pub(super) after_ms: u64 } -> ();
+    pub(super) struct Ring { pub(super) op: u64 } -> ();
+    pub(super) struct Take { pub(super) op: u64 } -> u64;
+    pub(super) struct Begin -> ();
 }
-
-#[derive(Command)]
-#[command(reply = ())]
-pub(super) struct Told(Outcome<Take>);
 
 impl From<Outcome<Take>> for Told {
     fn from(outcome: Outcome<Take>) -> Self {
         Self(outcome)
     }
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-pub(super) struct Set {
-    pub(super) op: u64,
-    pub(super) after_ms: u64,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-pub(super) struct Ring {
-    pub(super) op: u64,
 }
 
 impl EventSourced for Sender {
@@ -79,49 +60,35 @@ impl EventSourced for Sender {
     }
 }
 
-impl Handle<Send> for Sender {
-    fn handle(&self, _: &u64, Send { op, to, tells }: Send, _: &Context) -> Effect<Self, ()> {
-        let effect = Self::persist(Noted::Sent { op, to, tells });
-        if tells {
-            return effect.deliver_then::<Receiver, Take, Told>(to.to_string(), Take { op }).into();
-        }
-        effect.deliver::<Receiver, Take>(to.to_string(), Take { op }).into()
+handler!(Sender, Send, |_, Send { op, to, tells }, _| {
+    let effect = Self::persist(Noted::Sent { op, to, tells });
+    if tells {
+        return effect.deliver_then::<Receiver, Take, Told>(to.to_string(), Take { op }).into();
     }
-}
+    effect.deliver::<Receiver, Take>(to.to_string(), Take { op }).into()
+});
 
-impl Handle<Told> for Sender {
-    fn handle(&self, _: &u64, reported: Told, _: &Context) -> Effect<Self, ()> {
-        match reported.0.reply() {
-            Ok(op) => Self::persist(Noted::Told { op }).no_reply(),
-            Err(_) => Effect::reply(()),
-        }
+handler!(Sender, Told, |_, reported, _| {
+    match reported.0.reply() {
+        Ok(op) => Self::persist(Noted::Told { op }).no_reply(),
+        Err(_) => Effect::reply(()),
     }
-}
+});
 
-impl Handle<Set> for Sender {
-    fn handle(&self, _: &u64, Set { op, after_ms }: Set, cx: &Context) -> Effect<Self, ()> {
-        let due = cx.now().plus(Duration::from_millis(after_ms));
-        Self::persist(Noted::Set { op, due }).remind_at(op.to_string(), due, Ring { op }).into()
-    }
-}
+handler!(Sender, Set, |_, Set { op, after_ms }, cx| {
+    let due = cx.now().plus(Duration::from_millis(after_ms));
+    Self::persist(Noted::Set { op, due }).remind_at(op.to_string(), due, Ring { op }).into()
+});
 
-impl Handle<Ring> for Sender {
-    fn handle(&self, _: &u64, Ring { op }: Ring, cx: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted::Rung { op, at: cx.now() }).no_reply()
-    }
-}
+handler!(Sender, Ring, |_, Ring { op }, cx| {
+    Self::persist(Noted::Rung { op, at: cx.now() }).no_reply()
+});
 
 pub(super) struct Receiver(EntitySettings);
 
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 #[event(name = "took")]
 pub(super) struct Took {
-    pub(super) op: u64,
-}
-
-#[derive(Command)]
-#[command(reply = u64)]
-pub(super) struct Take {
     pub(super) op: u64,
 }
 
@@ -140,18 +107,10 @@ impl EventSourced for Receiver {
     }
 }
 
-impl Handle<Take> for Receiver {
-    fn handle(&self, _: &u64, Take { op }: Take, _: &Context) -> Effect<Self, u64> {
-        Self::persist(Took { op }).reply_with(op)
-    }
-}
+handler!(Receiver, Take, |_, Take { op }, _| Self::persist(Took { op }).reply_with(op));
 
 /// A remembered entity, which stays in memory after its first command.
 pub(super) struct Watch(EntitySettings);
-
-#[derive(Command)]
-#[command(reply = ())]
-pub(super) struct Begin;
 
 impl EventSourced for Watch {
     const KIND: &'static str = "watch";
@@ -168,8 +127,4 @@ impl EventSourced for Watch {
     }
 }
 
-impl Handle<Begin> for Watch {
-    fn handle(&self, _: &u64, _: Begin, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(())
-    }
-}
+handler!(Watch, Begin, |_, _, _| Effect::reply(()));

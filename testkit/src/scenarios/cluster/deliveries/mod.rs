@@ -7,18 +7,16 @@
 mod check;
 mod entities;
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
+use duractor::testing::is_active;
 
-use duractor::{Command, EventSourced, Handle, Seq, testing::is_active};
-use tokio::time::{Instant, sleep};
-
-pub(super) use self::entities::register;
 use self::{
     check::AllEvents,
     entities::{Begin, Receiver, Send, Sender, Set, Watch},
 };
 use super::{clients::failed, world::World};
-use crate::simulator::{machines::Site, rng::Rng};
+use crate::scenarios::prelude::*;
+
+pub(super) use self::entities::register;
 
 const SENDERS: usize = 3;
 const RECEIVERS: usize = 3;
@@ -26,80 +24,63 @@ const WATCHES: usize = 4;
 /// Invariant V: time limit for due work to complete after all faults are healed.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
-/// A client of this workload.
-pub(crate) struct DeliveryWorkload {
-    world: Arc<World>,
-    rng: Rng,
-}
-
-impl DeliveryWorkload {
-    pub(crate) fn new(world: &Arc<World>) -> Self {
-        Self { rng: world.fork_rng(), world: world.clone() }
-    }
-
-    pub(crate) async fn run(mut self) {
-        while !self.world.is_ending() {
-            let sender = self.rng.index(SENDERS);
-            match self.rng.below(10) {
-                0..6 => self.send(sender).await,
-                6..9 => self.set(sender).await,
-                _ => self.begin().await,
-            }
-            self.world.pause(4, &mut self.rng).await;
-        }
-    }
-
-    fn op(&self) -> u64 {
-        let mut received = self.world.deliveries.lock();
+/// Sends commands until the load phase ends.
+pub(crate) async fn run(world: Arc<World>, mut rng: Rng) {
+    let next_op = || {
+        let mut received = world.deliveries.lock();
         received.next += 1;
         received.next
-    }
-
-    async fn send(&mut self, sender: usize) {
-        let (op, to) = (self.op(), self.rng.index(RECEIVERS) as u32);
-        let command = Send { op, to, tells: self.rng.chance(0.5) };
-        if self.ask::<Sender, Send>(sender, command).await {
-            self.world.deliveries.lock().acked.insert(op, sender);
-            self.world.count("deliveries");
+    };
+    let acked = |op, sender, what| {
+        world.deliveries.lock().acked.insert(op, sender);
+        world.count(what);
+    };
+    while !world.is_ending() {
+        let sender = rng.index(SENDERS);
+        match rng.below(10) {
+            0..6 => {
+                let op = next_op();
+                let send = Send { op, to: rng.index(RECEIVERS) as u32, tells: rng.chance(0.5) };
+                if ask::<Sender, Send>(&world, sender, send, &mut rng).await {
+                    acked(op, sender, "deliveries");
+                }
+            }
+            6..9 => {
+                let op = next_op();
+                let set = Set { op, after_ms: rng.below(world.plan.remind_ms) };
+                if ask::<Sender, Set>(&world, sender, set, &mut rng).await {
+                    acked(op, sender, "reminders");
+                }
+            }
+            _ => {
+                let watch = rng.index(WATCHES);
+                if ask::<Watch, Begin>(&world, watch, Begin, &mut rng).await {
+                    world.deliveries.lock().watches.insert(watch);
+                }
+            }
         }
+        world.pause(4, &mut rng).await;
     }
+}
 
-    async fn set(&mut self, sender: usize) {
-        let (op, after_ms) = (self.op(), self.rng.below(self.world.plan.remind_ms));
-        if self.ask::<Sender, Set>(sender, Set { op, after_ms }).await {
-            self.world.deliveries.lock().acked.insert(op, sender);
-            self.world.count("reminders");
-        }
+/// Sends a command once through a random node, and returns whether it was acknowledged.
+async fn ask<E, C>(world: &Arc<World>, key: usize, command: C, rng: &mut Rng) -> bool
+where
+    E: Handle<C>,
+    C: Command<Reply: std::fmt::Debug>,
+{
+    let Some((process, host)) = world.any_process(rng) else { return false };
+    let Some(entity) = world.find::<E>(&host, key) else { return false };
+    let time_limit = world.plan.settings.ask_timeout + Duration::from_secs(2);
+    let asked = world.call(&process, time_limit, entity.ask(command).into_future()).await;
+    let text = || format!("{} at {} {key} by node {}: {asked:?}", C::NAME, E::KIND, process.node);
+    world.log_step(50 ^ (key as u64) << 8, text);
+    match &asked {
+        Some(Ok(_)) => world.on_ack(),
+        Some(Err(error)) => failed(world, &process, error),
+        None => {}
     }
-
-    async fn begin(&mut self) {
-        let watch = self.rng.index(WATCHES);
-        if self.ask::<Watch, Begin>(watch, Begin).await {
-            self.world.deliveries.lock().watches.insert(watch);
-        }
-    }
-
-    /// Sends a command once through a random node, and returns whether it was acknowledged.
-    async fn ask<E, C>(&mut self, key: usize, command: C) -> bool
-    where
-        E: Handle<C>,
-        C: Command<Reply: std::fmt::Debug>,
-    {
-        let Some((process, host)) = self.world.any_process(&mut self.rng) else { return false };
-        let Some(entity) = self.world.find::<E>(&host, key) else { return false };
-        let time_limit = self.world.plan.settings.ask_timeout + Duration::from_secs(2);
-        let asked = self.world.call(&process, time_limit, entity.ask(command).into_future()).await;
-        let (node, kind) = (process.node, E::KIND);
-        self.world.log_step(50 ^ (key as u64) << 8, || {
-            format!("{} at {kind} {key} by node {node}: {asked:?}", C::NAME)
-        });
-        match &asked {
-            Some(Ok(_)) => self.world.on_ack(),
-            Some(Err(error)) => failed(&self.world, &process, error),
-            None => {}
-        }
-        matches!(asked, Some(Ok(_)))
-    }
+    matches!(asked, Some(Ok(_)))
 }
 
 /// Waits until all pending work is done, and checks that it was done once.

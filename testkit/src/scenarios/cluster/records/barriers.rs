@@ -1,8 +1,6 @@
 //! Arrivals at the barrier, as recorded during a run.
 
-use std::collections::BTreeMap;
-
-use crate::{scenarios::cluster::history::Moment, simulator::lock::Lock};
+use crate::scenarios::{cluster::history::Moment, prelude::*};
 
 /// All recorded arrivals.
 #[derive(Default)]

@@ -1,10 +1,6 @@
 //! Calls to the leader, as recorded during a run.
 
-use std::collections::BTreeMap;
-
-use duractor::CommitStatus;
-
-use crate::simulator::lock::Lock;
+use crate::scenarios::prelude::*;
 
 /// The recorded state of all calls.
 #[derive(Default)]
@@ -80,11 +76,7 @@ mod tests {
         );
         assert_eq!(calls.begin(lost), Ok(()));
         assert_eq!(calls.reply(lost, Some(CommitStatus::Unknown)), Ok(()));
-        assert!(
-            calls
-                .reply(lost, Some(CommitStatus::None))
-                .expect_err("no")
-                .contains("had already started")
-        );
+        let error = calls.reply(lost, Some(CommitStatus::None)).expect_err("no");
+        assert!(error.contains("had already started"));
     }
 }

@@ -1,6 +1,6 @@
 //! Deliveries and reminders that clients requested, as recorded during a run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use crate::scenarios::prelude::*;
 
 /// The acknowledgements that clients received.
 #[derive(Default)]

@@ -1,17 +1,8 @@
 //! Lock and semaphore holders, as recorded during a run.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, MutexGuard},
-    time::Duration,
-};
+use duractor::{Guard, Session};
 
-use duractor::{CoordinationError, Guard, Session};
-
-use crate::{
-    scenarios::cluster::history::Moment,
-    simulator::{lock::Lock, machines::Boot, rng::Rng},
-};
+use crate::scenarios::{cluster::history::Moment, prelude::*};
 
 /// Recorded state of all locks and the resources that they protect.
 #[derive(Default)]
@@ -126,7 +117,7 @@ impl Locks {
     pub(crate) fn is_cycle(&self, held: (usize, u64)) -> bool {
         let nested = self.nested();
         let Some(wanted) = nested.get(&held) else { return false };
-        let mut reached = std::collections::BTreeSet::from([*wanted]);
+        let mut reached = BTreeSet::from([*wanted]);
         loop {
             let next = nested.iter().filter(|((lock, _), _)| reached.contains(lock));
             let next: Vec<_> = next.map(|(_, wanted)| *wanted).collect();

@@ -1,11 +1,6 @@
 //! Runs of the schedules, as recorded during a run.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicU64, Ordering},
-};
-
-use crate::simulator::lock::Lock;
+use crate::scenarios::prelude::*;
 
 /// Recorded runs of all schedules.
 #[derive(Default)]

@@ -14,11 +14,8 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use duractor_journal::{Seq, ShardId, Term};
-
-use super::history::{History, Outcome, Replica};
+use super::history::{Claim, Deletion, History, Replica, Seen};
+use crate::scenarios::prelude::*;
 
 /// The result of a check, with a description of the violation as its error.
 pub type Found = Result<(), String>;
@@ -62,7 +59,7 @@ pub fn replicas_are_equal(replicas: &[Replica]) -> Found {
     Ok(())
 }
 
-type Record = (usize, Seq, super::history::Seen);
+type Record = (usize, Seq, Seen);
 
 fn retained(replica: &Replica) -> Vec<&Record> {
     let deleted: BTreeMap<usize, Seq> = replica.heads.iter().map(|(e, _, to)| (*e, *to)).collect();
@@ -76,7 +73,7 @@ fn retained(replica: &Replica) -> Vec<&Record> {
 ///
 /// Returns a description of an event that was lost, duplicated, changed or fabricated.
 pub fn nothing_is_lost(history: &History, shard: ShardId, end: &Replica) -> Found {
-    let mut present: BTreeMap<(usize, Seq), &super::history::Seen> = BTreeMap::new();
+    let mut present: BTreeMap<(usize, Seq), &Seen> = BTreeMap::new();
     let mut places: BTreeMap<(usize, u32), Seq> = BTreeMap::new();
     for (entity, seq, seen) in &end.records {
         if present.insert((*entity, *seq), seen).is_some() {
@@ -103,7 +100,7 @@ pub fn nothing_is_lost(history: &History, shard: ShardId, end: &Replica) -> Foun
 
 fn heads_fit(
     history: &History,
-    present: &BTreeMap<(usize, Seq), &super::history::Seen>,
+    present: &BTreeMap<(usize, Seq), &Seen>,
     (entity, last, deleted): (usize, Seq, Seq),
 ) -> Found {
     let id = &history.entities[entity];
@@ -160,12 +157,7 @@ fn requests_fit(
                 ));
             }
         }
-        let rejected = |reply: Option<(_, Outcome)>| {
-            reply.is_some_and(|(_, outcome)| outcome == Outcome::Refused)
-        };
-        if request.attempts.iter().all(|attempt| rejected(attempt.answer))
-            && found.iter().any(Option::is_some)
-        {
+        if request.is_rejected() && found.iter().any(Option::is_some) {
             return Err(format!("A: request {number} of {id} was rejected, but is at {found:?}"));
         }
         // A request's events are written atomically, but deleted ones may already be removed.
@@ -220,7 +212,7 @@ pub fn epochs_do_not_mix(history: &History, shard: ShardId, end: &Replica) -> Fo
 }
 
 fn claims_grow(history: &History, shard: ShardId) -> Found {
-    let granted = |claim: &super::history::Claim| {
+    let granted = |claim: &Claim| {
         let (end, term) = claim.granted?;
         (claim.shard == shard).then_some((claim.start, end, term))
     };
@@ -332,7 +324,7 @@ fn reflects(history: &History, end: &Replica, number: usize) -> Found {
         ));
     }
     let Some(first) = read.first.filter(|first| first.0 > 1) else { return Ok(()) };
-    let requested = |d: &&super::history::Deletion| {
+    let requested = |d: &&Deletion| {
         d.entity == read.entity && d.start < read.end && !d.refused && d.to.next() >= first
     };
     match history.deletions.iter().find(requested) {

@@ -3,7 +3,7 @@
 use duractor_journal::{EntityId, Position};
 
 use super::*;
-use crate::scenarios::journal::history::{Attempt, Claim, Deletion, Read, Request, Seen};
+use crate::scenarios::journal::history::{Attempt, Outcome, Read, Request};
 
 const SHARD: ShardId = ShardId(0);
 

@@ -1,25 +1,20 @@
 //! Cleanly closed log and snapshot files, and their expected contents.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
+use std::{cell::RefCell, rc::Rc};
 
-use duractor_journal::{
-    EntityId, Env, EventRecord, Journal, LogConfig, LogJournal, Position, ReplayRange, Seq,
-    ShardId, Term, encryption::Keyring,
-};
-use duractor_snapshot::{RedbSnapshots, Retention, Snapshot, SnapshotOptions, SnapshotStore};
+use duractor_snapshot::Snapshot;
 
-use crate::{
-    scenarios::storage::{
-        Planted, Violation, content,
+use crate::scenarios::{
+    prelude::*,
+    storage::{
+        Planted, content,
         keys::Keys,
         model::{Model, Seen},
         read::{self, Reads},
         snapshot,
     },
-    simulator::{disk::SimDisk, env::run_sim, report::Checked, rng::Rng},
 };
 
-pub(super) const LOG: &str = "/data/log";
 pub(super) const SNAPSHOTS: &str = "/data/snapshots.redb";
 pub(super) const ENTITIES: u64 = 6;
 
@@ -41,11 +36,9 @@ thread_local! {
 
 /// Returns base file set `number`, reusing the one from this thread's previous seed if it matches.
 pub(super) fn base(number: u64, planted: Option<Planted>) -> Checked<Rc<Base>> {
-    let have = BASE.with_borrow(|base| match base {
-        Some((n, bug, base)) if (*n, *bug) == (number, planted) => Some(base.clone()),
-        _ => None,
-    });
-    if let Some(base) = have {
+    if let Some((n, bug, base)) = BASE.with_borrow(Clone::clone)
+        && (n, bug) == (number, planted)
+    {
         return Ok(base);
     }
     let built = Rc::new(run_sim(number, async |sim| {

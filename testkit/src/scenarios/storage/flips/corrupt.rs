@@ -1,18 +1,11 @@
 //! File corruption methods.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
-
-use duractor_journal::{Env, disk::Disk};
+use duractor_journal::disk::Disk;
 
 use super::base::Base;
 use crate::{
-    scenarios::storage::{Planted, Report},
-    simulator::{
-        disk::SimDisk,
-        frames::{End, Frame, frames, is_log},
-        report::Trace,
-        rng::Rng,
-    },
+    scenarios::{prelude::*, storage::Planted},
+    simulator::frames::End,
 };
 
 const SECTOR: usize = 512;
@@ -31,13 +24,9 @@ pub(super) struct Trial<'a> {
 impl Trial<'_> {
     /// Corrupts files whose paths start with `of`, and returns the affected bytes.
     pub(super) fn corrupt_files(&mut self, of: &str) -> Vec<(PathBuf, usize)> {
-        let files: Vec<_> = self
-            .disk
-            .files()
-            .into_iter()
-            .filter(|(path, len)| path.to_string_lossy().starts_with(of) && *len > 0)
-            .map(|(path, _)| path)
-            .collect();
+        let mut files = self.disk.files();
+        files.retain(|(path, len)| path.to_string_lossy().starts_with(of) && *len > 0);
+        let files: Vec<_> = files.into_iter().map(|(path, _)| path).collect();
         let corrupted = match self.rng.below(100) {
             0..55 => self.flip(&files, 1),
             55..75 => {

@@ -23,19 +23,14 @@ mod base;
 mod corrupt;
 pub mod scrub;
 
-use duractor_journal::{Journal, JournalError, LogJournal, Position, ReplayRange, ShardId};
-use duractor_snapshot::{Criteria, RedbSnapshots, Snapshot, SnapshotOptions, SnapshotStore};
+use duractor_snapshot::Snapshot;
 
 use self::{
-    base::{ENTITIES, LOG, SNAPSHOTS, base, options},
+    base::{ENTITIES, SNAPSHOTS, base, options},
     corrupt::Trial,
 };
-use super::{Planted, Report, planted::checked, read, snapshot};
-use crate::simulator::{
-    env::run_sim,
-    report::{Checked, Trace, violated},
-    rng::Rng,
-};
+use super::{Planted, planted::checked, read, snapshot};
+use crate::scenarios::prelude::*;
 
 /// Number of seeds that share one set of base files.
 const SEEDS_PER_BASE: u64 = 256;

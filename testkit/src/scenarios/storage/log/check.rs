@@ -1,13 +1,7 @@
 //! Reads of a running log, checked against the model.
 
-use duractor_journal::{EventRecord, ReplayRange};
-use futures_util::{FutureExt, StreamExt};
-
 use super::life::Life;
-use crate::{
-    scenarios::storage::read,
-    simulator::report::{Checked, violated},
-};
+use crate::scenarios::{prelude::*, storage::read};
 
 impl Life<'_, '_> {
     pub(super) async fn read_all(&mut self) -> Checked {

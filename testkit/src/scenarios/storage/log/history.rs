@@ -1,16 +1,8 @@
 //! State of one seed's log, kept across all process lifetimes.
 
-use std::time::Duration;
-
-use duractor_journal::{EntityId, Env, JournalError, LogConfig, Seq};
-
-use crate::{
-    scenarios::storage::{Planted, keys::Keys, model::Model, plan::Plan, planted::env_with},
-    simulator::{
-        env::SimEnv,
-        report::{Checked, Trace, violated},
-        rng::Rng,
-    },
+use crate::scenarios::{
+    prelude::*,
+    storage::{Planted, keys::Keys, model::Model, plan::Plan, planted::env_with},
 };
 
 /// A call that takes longer than this is considered hung: nothing in the log waits for more than a

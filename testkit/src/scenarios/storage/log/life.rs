@@ -1,21 +1,9 @@
 //! One process lifetime of a log: the calls made and their results.
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_journal::{
-    AppendBatch, Appended, Journal, JournalError, LogJournal, Position, RecordChunks, Seq,
-};
-use futures_util::future::BoxFuture;
-use tokio::time::sleep;
-
 use super::history::{EntityUsage, Lives};
-use crate::{
-    scenarios::storage::{plan::Plan, read::Reads},
-    simulator::{
-        lock::Lock,
-        report::{Checked, violated},
-        rng::Rng,
-    },
+use crate::scenarios::{
+    prelude::*,
+    storage::{plan::Plan, read::Reads},
 };
 
 /// The result of a call, tagged with the call.
@@ -64,7 +52,7 @@ impl Life<'_, '_> {
         lives.model.send(index, batch.clone());
         lives.uses[index].waiting += 1;
         let results = self.results.clone();
-        let done = move |result| push(&results, CallResult::Append(number, result));
+        let done = move |result| results.lock().push(CallResult::Append(number, result));
         self.journal.submit(batch, Box::new(done));
     }
 
@@ -75,7 +63,10 @@ impl Life<'_, '_> {
         to_result: impl FnOnce(Result<T, JournalError>) -> CallResult + Send + 'static,
     ) {
         let results = self.results.clone();
-        tokio::spawn(async move { push(&results, to_result(call.await)) });
+        tokio::spawn(async move {
+            let result = to_result(call.await);
+            results.lock().push(result);
+        });
     }
 
     pub(super) fn process_results(&mut self) -> Checked {
@@ -174,8 +165,4 @@ impl Life<'_, '_> {
         };
         if expected { Ok(()) } else { violated(format!("call failed unexpectedly: {error}")) }
     }
-}
-
-fn push(results: &CallResults, reply: CallResult) {
-    results.lock().push(reply);
 }

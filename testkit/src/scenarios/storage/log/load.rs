@@ -1,16 +1,12 @@
 //! The log workload: all kinds of writes, claims, deletions and maintenance.
 
-use duractor_journal::{AppendBatch, Journal, JournalError, LogJournal, Seq, ShardId, Term};
-use futures_util::FutureExt;
-use tokio::time::timeout;
-
 use super::{
     history::CALL_TIMEOUT,
     life::{CallResult, Life},
 };
-use crate::{
-    scenarios::storage::content::{self, again, batch},
-    simulator::report::{Checked, violated},
+use crate::scenarios::{
+    prelude::*,
+    storage::content::{self, again, batch},
 };
 
 /// Bytes that a single-shard log writes around its first batch after startup, excluding the marker

@@ -16,27 +16,19 @@ mod history;
 mod life;
 mod load;
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_journal::{Journal, JournalError, LogJournal, Position, ShardId};
-use tokio::time::{error::Elapsed, sleep, timeout};
+use tokio::time::error::Elapsed;
 
 use self::{
     history::{CALL_TIMEOUT, EntityUsage, Lives},
     life::{CallResults, Life},
 };
 use super::{
-    Planted, Report,
+    Planted,
     keys::Keys,
     plan::{End, Plan, finish},
     planted::checked,
 };
-use crate::simulator::{
-    disk::DiskFaults,
-    env::run_sim_with,
-    report::{Checked, violated},
-    rng::Rng,
-};
+use crate::{scenarios::prelude::*, simulator::env::run_sim_with};
 
 /// Runs one seed.
 #[must_use]
@@ -51,9 +43,8 @@ pub fn run(seed: u64, planted: Option<Planted>, trace: bool) -> Report {
             report.checked = lives.model.checked;
             report.lives = lives.count;
             report.take_faults(sim.disk());
-            for (kind, count) in [("power_loss", lives.crashes), ("kill", lives.kills)] {
-                report.fault(kind, count);
-            }
+            report.fault("power_loss", lives.crashes);
+            report.fault("kill", lives.kills);
             report.trace = lives.trace.hash ^ sim.disk().trace_hash();
             result
         })
@@ -66,14 +57,7 @@ impl Lives<'_> {
             let mut plan = Plan::draw(&mut self.rng);
             if self.torn_tails {
                 let crash_at = Some(1 + self.rng.below(40));
-                plan = Plan {
-                    rules: Vec::new(),
-                    free_bytes: None,
-                    end: End::Crash,
-                    crash_at,
-                    early: false,
-                    ..plan
-                };
+                plan = Plan { end: End::Crash, crash_at, steps: plan.steps, ..Plan::fault_free() };
             }
             self.life(&plan).await?;
         }
@@ -118,14 +102,14 @@ impl Lives<'_> {
             Ok(Err(error)) => self.check_open_error(plan, &error).map(|()| plan.end)?,
             Ok(Ok(journal)) => {
                 plan.opened(self.sim.disk());
-                let (replies, tight) = (CallResults::default(), plan.free_bytes.is_some());
+
                 let life = Life {
                     lives: self,
                     plan,
                     journal,
-                    results: replies,
+                    results: CallResults::default(),
                     tail: None,
-                    space_limited: tight,
+                    space_limited: plan.free_bytes.is_some(),
                     closing: false,
                 };
                 life.live().await?

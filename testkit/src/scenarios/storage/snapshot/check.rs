@@ -1,18 +1,13 @@
 //! Reads of the snapshot store, checked against the model.
 
-use std::{path::Path, sync::Arc};
-
-use duractor_snapshot::{Criteria, RedbSnapshots, Snapshot, SnapshotStore};
+use duractor_snapshot::Snapshot;
 
 use super::{
     history::Lives,
     model::Change,
-    states::{content, id, state},
+    states::{content, id},
 };
-use crate::{
-    scenarios::storage::plan::Plan,
-    simulator::report::{Checked, violated},
-};
+use crate::scenarios::{prelude::*, storage::plan::Plan};
 
 impl Lives<'_> {
     /// Loads every known `(entity, seq)` key and each entity's newest snapshot. With `decide`,
@@ -47,8 +42,7 @@ impl Lives<'_> {
             match value {
                 None if reported => self.report.count("absent_reported"),
                 value if !may_be.contains(&value) => {
-                    let what = format!("{name} is {value:?}, expected one of {may_be:?}");
-                    return violated(what);
+                    return violated(format!("{name} is {value:?}, expected one of{may_be:?}"));
                 }
                 value if decide => self.model.seen(place, value),
                 _ => {}
@@ -102,9 +96,7 @@ impl Lives<'_> {
     /// Returns a snapshot's number after checking that it matches what was saved.
     fn known(&self, found: &Snapshot) -> Checked<u64> {
         let number = found.timestamp.0;
-        let mut same = content(found.entity.clone(), found.seq, number);
-        same.state = state(number);
-        if *found == same {
+        if *found == content(found.entity.clone(), found.seq, number) {
             return Ok(number);
         }
         violated(format!("snapshot of {} at {} has the wrong state", found.entity, found.seq))

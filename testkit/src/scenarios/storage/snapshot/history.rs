@@ -1,16 +1,9 @@
 //! State of one seed's snapshot store, kept across all process lifetimes.
 
-use duractor_journal::Env;
-use duractor_snapshot::SnapshotError;
-
 use super::model::Model;
-use crate::{
-    scenarios::storage::{Planted, Report, keys::Keys, plan::Plan, planted::env_with},
-    simulator::{
-        env::SimEnv,
-        report::{Checked, Trace, violated},
-        rng::Rng,
-    },
+use crate::scenarios::{
+    prelude::*,
+    storage::{Planted, keys::Keys, plan::Plan, planted::env_with},
 };
 
 pub(super) struct Lives<'a> {

@@ -1,19 +1,13 @@
 //! The snapshot store workload: saves and deletions.
 
-use std::sync::Arc;
-
-use duractor_journal::{EntityId, Seq};
-use duractor_snapshot::{
-    Compression, Criteria, RedbSnapshots, Retention, Saved, SnapshotError, SnapshotOptions,
-    SnapshotStore,
-};
-use futures_util::future::BoxFuture;
+use duractor_snapshot::{Compression, Saved};
 
 use super::{
     history::Lives,
     model::Change,
     states::{id, names, snapshot},
 };
+use crate::scenarios::prelude::*;
 
 pub(super) type InFlightCall = (u64, BoxFuture<'static, Result<(), SnapshotError>>);
 

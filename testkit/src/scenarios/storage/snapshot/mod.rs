@@ -17,25 +17,16 @@ mod load;
 mod model;
 mod states;
 
-use std::{sync::Arc, time::Duration};
-
-use duractor_snapshot::{RedbSnapshots, SnapshotStore};
-use tokio::time::timeout;
-
-pub(super) use self::states::{content, id};
 use self::{history::Lives, load::InFlightCall, model::Model};
 use super::{
-    Planted, Report,
+    Planted,
     keys::Keys,
     plan::{End, Plan, finish},
     planted::checked,
 };
-use crate::simulator::{
-    disk::DiskFaults,
-    env::run_sim_with,
-    report::{Checked, Trace, violated},
-    rng::Rng,
-};
+use crate::{scenarios::prelude::*, simulator::env::run_sim_with};
+
+pub(super) use self::states::{content, id};
 
 const PATH: &str = "/data/snapshots.redb";
 /// A call that takes longer than this is considered hung.

@@ -1,9 +1,6 @@
 //! Model of a snapshot store's possible contents, given the results of its calls.
 
-use std::collections::BTreeMap;
-
-use duractor_journal::{CommitStatus, EntityId, Seq};
-use duractor_snapshot::SnapshotError;
+use crate::scenarios::prelude::*;
 
 /// One change to one `(entity, seq)` key. Changes are kept in call order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! Snapshots derived deterministically from a number.
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Seq, Timestamp};
 use duractor_snapshot::Snapshot;
 
-use crate::simulator::rng::Rng;
+use crate::scenarios::prelude::*;
 
 pub(in crate::scenarios::storage) fn id(number: u64) -> EntityId {
     EntityId::new("order", &format!("key {number}")).unwrap_or_else(|_| unreachable!())
@@ -20,7 +19,7 @@ pub(in crate::scenarios::storage) fn content(entity: EntityId, seq: Seq, number:
     Snapshot { entity, seq, timestamp, schema_version, state: state(number) }
 }
 
-pub(super) fn state(number: u64) -> Bytes {
+fn state(number: u64) -> Bytes {
     let mut rng = Rng::new(number);
     let mut bytes = vec![0; [0, 40, 900, 5_000][rng.index(4)]];
     if rng.chance(0.5) {

@@ -1,12 +1,6 @@
 //! Damage to the log files of one node.
 
-use std::path::PathBuf;
-
-use crate::simulator::{
-    disk::SimDisk,
-    frames::{frames, is_log},
-    rng::Rng,
-};
+use crate::scenarios::prelude::*;
 
 /// The generator polynomial of CRC-32C. Flipping these bits leaves a frame's checksum valid.
 const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];

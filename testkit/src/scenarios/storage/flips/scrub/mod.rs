@@ -19,23 +19,11 @@ mod damage;
 mod nodes;
 mod planted;
 
-use std::time::Duration;
-
-use duractor_journal::{Journal, JournalError};
-
 use self::{
     damage::Flipped,
     nodes::{Nodes, node_id},
 };
-use crate::{
-    scenarios::seed::run_seed,
-    simulator::{
-        env::paused_runtime,
-        network::Stop,
-        report::{Checked, Report, Trace, violated, watched},
-        rng::Rng,
-    },
-};
+use crate::scenarios::{prelude::*, seed::run_seed};
 
 pub use planted::Planted;
 

@@ -1,23 +1,8 @@
 //! The nodes of a trial, their workload, and the contents that they must have.
 
-use std::{sync::Arc, time::Duration};
+use duractor_journal::{Replication, ScrubStatus};
 
-use duractor_journal::{
-    AppendBatch, EntityId, Journal, JournalError, LogConfig, LogJournal, Member, NewEvent, NodeId,
-    ReplayRange, Replication, Role, ScrubStatus, Seq, ShardId, Term, Timestamp,
-};
-use tokio::time::{Instant, sleep, timeout};
-
-use crate::{
-    scenarios::storage::read,
-    simulator::{
-        env::SimEnv,
-        faults::LOG,
-        network::{NetConfig, SimNetwork},
-        report::{Checked, Violation, violated},
-        rng::Rng,
-    },
-};
+use crate::scenarios::{prelude::*, storage::read};
 
 /// The virtual time within which a write, a catch-up or a repair must complete.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
