@@ -2,7 +2,7 @@
 //!
 //! Uses real nodes and a real client, over mutual TLS on loopback.
 
-use duractor::cluster::ClusterStatus;
+use duractor::{QueryError, cluster::ClusterStatus};
 
 use crate::{common::*, link_kit::wait_until};
 
@@ -192,10 +192,6 @@ stub_entity!(Mistaken, kind = "counter", state = u64, event = Miscounted, comman
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_queries_continue_through_leader_failure() {
-    use duractor::{EventQuery, QueryError, Seq};
-    use futures_util::{StreamExt, TryStreamExt};
-    use tokio::time::timeout;
-
     let (_site, mut members, client) = connected(3).await;
     wait_until("links to all members", || client.linked().len() == 3).await;
     let (entity, query) = (client.entity::<Counter>("a").unwrap(), EventQuery::of::<Counter>);

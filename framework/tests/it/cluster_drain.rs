@@ -77,12 +77,8 @@ async fn drain_that_would_break_quorum_is_rejected() {
     let cluster = alone.bootstrap().await;
     for mode in [DrainMode::Leaderships, DrainMode::Decommission] {
         let error = cluster.drain(NodeId(1), mode, "why").await;
-        match error {
-            Err(ClusterError::Refused(RejectReason::NobodyTakesOver { node, shards })) => {
-                assert_eq!((node, shards.len()), (NodeId(1), 2));
-            }
-            other => panic!("{other:?}"),
-        }
+        assert_err!(error, ClusterError::Refused(RejectReason::NobodyTakesOver { node, shards })
+            if (*node, shards.len()) == (NodeId(1), 2));
     }
     cluster.shutdown().await;
 }
@@ -97,12 +93,8 @@ async fn departure_cannot_rely_on_node_in_maintenance() {
     clusters[0].drain(NodeId(3), DrainMode::Leaderships, "a new fan").await.unwrap();
     let sold = clusters[0].drain(NodeId(2), DrainMode::Decommission, "sold").await.map(drop);
     for rejected in [sold, clusters[1].leave().await] {
-        match rejected {
-            Err(ClusterError::Refused(RejectReason::WouldBreakQuorum { node, shards })) => {
-                assert_eq!((node, shards.len()), (NodeId(2), 6));
-            }
-            other => panic!("{other:?}"),
-        }
+        assert_err!(rejected, ClusterError::Refused(RejectReason::WouldBreakQuorum { node, shards })
+            if (*node, shards.len()) == (NodeId(2), 6));
     }
     stop_all(clusters).await;
 }

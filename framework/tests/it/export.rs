@@ -129,13 +129,8 @@ async fn round_trip_keeps_everything_with_another_number_of_shards() {
     add(&source, "long", 13).await;
     let metadata = Metadata::new().with("user", "ada").unwrap();
     let pay = async |node: &Node| {
-        let account = account(node, "short");
-        account
-            .ask(Add { by: 5 })
-            .request_id(request("r"))
-            .metadata(metadata.clone())
-            .await
-            .unwrap()
+        let ask = account(node, "short").ask(Add { by: 5 }).request_id(request("r"));
+        ask.metadata(metadata.clone()).await.unwrap()
     };
     pay(&source).await;
     source.entity::<Samples>("s").unwrap().ask(Record {}).await.unwrap();

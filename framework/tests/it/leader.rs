@@ -11,6 +11,9 @@ commands! {
     struct Which { number: u32 } -> (u32, u32, u64);
     /// Never replies.
     struct Hang {} -> ();
+    /// Has no handler.
+    struct Unknown {} -> ();
+    struct Panics {} -> ();
 }
 
 const TIMEOUT: Duration = secs(5);
@@ -179,12 +182,6 @@ async fn application_can_supply_its_own_forwarder() {
 
 #[tokio::test(start_paused = true)]
 async fn failures_have_typed_errors() {
-    #[derive(Command)]
-    #[command(reply = ())]
-    struct Unknown {}
-    #[derive(Command)]
-    #[command(reply = ())]
-    struct Panics {}
     let view = View::leading();
     let handler = |_: Leadership, _: Panics| async { panic!("injected panic") };
     let twice = view.builder().leader_handler(handler).leader_handler(handler).start().await;

@@ -426,52 +426,16 @@ async fn concurrent_recoveries_are_limited() {
     finish(node).await;
 }
 
-/// A snapshot store that takes one second to load an account.
-struct Slow(Arc<MemorySnapshots>);
-
-impl SnapshotStore for Slow {
-    fn save(
-        &self,
-        snapshots: Vec<Snapshot>,
-        retention: Retention,
-    ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
-        self.0.save(snapshots, retention)
-    }
-
-    fn load(
-        &self,
-        entity: &EntityId,
-        criteria: Criteria,
-    ) -> BoxFuture<'static, Result<Option<Snapshot>, SnapshotError>> {
-        let (found, is_account) = (self.0.load(entity, criteria), entity.kind() == "account");
-        Box::pin(async move {
-            if is_account {
-                wait(1_000).await;
-            }
-            found.await
-        })
-    }
-
-    fn delete(
-        &self,
-        entity: &EntityId,
-        criteria: Criteria,
-    ) -> BoxFuture<'static, Result<u64, SnapshotError>> {
-        self.0.delete(entity, criteria)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.0.shutdown()
-    }
-}
-
 fn read_accounts(node: &Node, count: u32) -> Vec<JoinHandle<Result<i64, AskError>>> {
     (0..count).map(|n| spawn_ask(account(node, &format!("k{n}")).ask(Get {}))).collect()
 }
 
 /// Starts a node that recovers one account per second.
+/// Starts a node whose snapshot store takes one second to load an account.
 async fn start_slow(world: &World, settings: EntitySettings) -> Node {
-    let builder = world.builder().snapshots(Arc::new(Slow(world.snapshots.clone())));
+    let load_time = |id: &EntityId| (id.kind() == "account").then_some(SECOND);
+    let slow = SlowSnapshots { store: world.snapshots.clone(), load_time, read: None };
+    let builder = world.builder().snapshots(Arc::new(slow));
     builder.register(Account { settings }).max_concurrent_recoveries(1).start().await.unwrap()
 }
 

@@ -188,7 +188,7 @@ async fn singleton_runs_on_single_node() {
 #[tokio::test(start_paused = true)]
 async fn workers_spread_over_shards_and_shard_workers_run_once_per_shard() {
     type Running = Arc<Mutex<Vec<(String, usize, u16)>>>;
-    type Ran = Result<(), Box<dyn std::error::Error + std::marker::Send + Sync>>;
+    type Ran = Result<(), BoxError>;
     fn work(running: &Running) -> impl Fn(Singleton) -> BoxFuture<'static, Ran> + use<> {
         let running = running.clone();
         move |worker: Singleton| {

@@ -190,48 +190,9 @@ async fn no_event_is_deleted_if_snapshot_was_not_saved() {
 
 /// A store whose saves complete only during a load, after the lookup and before its result is
 /// returned.
-struct Slow {
-    store: Arc<MemorySnapshots>,
-    read: Arc<Notify>,
-}
-
-impl SnapshotStore for Slow {
-    fn save(
-        &self,
-        snapshots: Vec<Snapshot>,
-        retention: Retention,
-    ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
-        let (store, read) = (self.store.clone(), self.read.clone());
-        Box::pin(async move {
-            read.notified().await;
-            store.save(snapshots, retention).await
-        })
-    }
-
-    fn load(
-        &self,
-        entity: &EntityId,
-        criteria: Criteria,
-    ) -> BoxFuture<'static, Result<Option<Snapshot>, SnapshotError>> {
-        let found = self.store.load(entity, criteria);
-        self.read.notify_waiters();
-        Box::pin(async move {
-            wait().await;
-            found.await
-        })
-    }
-
-    fn delete(
-        &self,
-        entity: &EntityId,
-        criteria: Criteria,
-    ) -> BoxFuture<'static, Result<u64, SnapshotError>> {
-        self.store.delete(entity, criteria)
-    }
-
-    fn shutdown(&self) -> BoxFuture<'static, ()> {
-        self.store.shutdown()
-    }
+fn slow(world: &World, read: Arc<Notify>) -> Arc<SlowSnapshots> {
+    let store = world.snapshots.clone();
+    Arc::new(SlowSnapshots { store, load_time: |_| Some(millis(10)), read: Some(read) })
 }
 
 /// Cause: an entity can be passivated while its snapshot is being saved. If it was reactivated
@@ -241,10 +202,10 @@ impl SnapshotStore for Slow {
 #[tokio::test(start_paused = true)]
 async fn entity_can_recover_while_its_snapshot_is_being_saved() {
     let world = World::new();
-    let slow = Slow { store: world.snapshots.clone(), read: Arc::default() };
+
     let settings = EntitySettings::default().snapshot_every(1).keep_snapshots(1);
     let account_kind = Account { settings: settings.delete_events(true) };
-    let builder = world.builder().snapshots(Arc::new(slow)).register(account_kind);
+    let builder = world.builder().snapshots(slow(&world, Arc::default())).register(account_kind);
     let node = builder.start().await.unwrap();
     let one = account(&node, "one");
     let deleted = async || world.journal.head(one.id()).await.unwrap().deleted_to.0;
@@ -288,8 +249,8 @@ handler!(Session, Close, |_, close, _| {
 async fn snapshot_requested_during_save_is_taken_later() {
     let world = World::new();
     let read = Arc::new(Notify::new());
-    let slow = Slow { store: world.snapshots.clone(), read: read.clone() };
-    let builder = world.builder().snapshots(Arc::new(slow)).register(Session);
+
+    let builder = world.builder().snapshots(slow(&world, read.clone())).register(Session);
     let node = builder.start().await.unwrap();
     for (key, leave) in [("stays", false), ("leaves", true)] {
         let session = node.entity::<Session>(key).unwrap();

@@ -1,7 +1,5 @@
 //! Shared imports, commands and helpers. Test modules begin with `use crate::common::*`.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 pub(crate) use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -1,7 +1,5 @@
 //! Minimal regression tests for bugs that the consistency simulations found.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::sync::Arc;
 
 use duractor_journal::{

@@ -1,7 +1,5 @@
 //! The real file system and the simulated disk satisfy the same contract.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 mod std_disk {
     use std::sync::Arc;
 

@@ -1,7 +1,5 @@
 //! Tests of what survives a crash on the simulated disk.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::path::PathBuf;
 
 use crate::common::*;

@@ -1,8 +1,6 @@
 //! Checks that the simulated disk is both fair and sensitive: a small, correct log survives all
 //! faults, and a log with any one bug does not.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::io;
 
 use duractor_testkit::Fault;

@@ -1,7 +1,5 @@
 //! Tests of each fault of the simulated disk.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::io::{Error, ErrorKind};
 
 use duractor_testkit::Fault;

@@ -1,7 +1,5 @@
 //! Tests of the entity test kit on a small, realistic entity: an account with limits.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use duractor::{RequestId, SideEffectContext};
 use duractor_journal::JournalError;
 use duractor_testkit::{

@@ -1,7 +1,5 @@
 //! How soon a leader is replaced, and what idle shards cost, in virtual time.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use duractor_journal::Role;
 
 use crate::{

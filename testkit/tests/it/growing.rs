@@ -1,7 +1,5 @@
 //! Growing a deployment: from a standalone node to a cluster, and changing the replication factor.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use duractor::{NodeError, cluster::event::STATE_KIND, config::Loader};
 use duractor_journal::LogJournal;
 use duractor_testkit::{SimEnv, run_sim};

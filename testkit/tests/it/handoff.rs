@@ -1,8 +1,6 @@
 //! Shard handoff between complete nodes with real journal groups: how the next owner prepares, and
 //! which nodes are ineligible.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::cell::Cell;
 
 use duractor::cluster::Cluster;

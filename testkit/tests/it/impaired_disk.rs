@@ -1,8 +1,6 @@
 //! A node whose disk is slow or full, with real journal groups: how soon it gives up its shards,
 //! and which reads it still serves. All times are virtual.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use duractor::cluster::DrainMode;
 
 use crate::common::*;

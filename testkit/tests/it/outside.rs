@@ -1,14 +1,13 @@
 //! Tests with an external system that the application calls and the test inspects.
 
-use std::{collections::BTreeSet, time::Duration};
-
-use duractor::{AskError, BoxError, SideEffectContext, Singleton, prelude::*};
+use duractor::{BoxError, SideEffectContext, Singleton};
 use duractor_testkit::{
     run_sim,
-    sim::{CallFailed, Endpoint, Fault, Nemesis, Sim, Unreliable, World, sim_test},
-    sometimes,
+    sim::{CallFailed, Endpoint, Fault, Unreliable},
 };
 use tokio::time::{Instant, timeout};
+
+use crate::common::*;
 
 /// Number of orders placed.
 const ORDERS: u64 = 30;
@@ -19,21 +18,11 @@ enum Noted {
     Mailed { order: u64 },
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Place {
-    order: u64,
-}
-
-/// Returns the oldest order that is not recorded as mailed.
-#[derive(Command)]
-#[command(reply = Option<u64>)]
-struct Oldest;
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Sent {
-    order: u64,
+commands! {
+    struct Place { order: u64 } -> ();
+    /// Returns the oldest order that is not recorded as mailed.
+    struct Oldest -> Option<u64>;
+    struct Sent { order: u64 } -> ();
 }
 
 struct Shop;
@@ -52,23 +41,11 @@ impl EventSourced for Shop {
     }
 }
 
-impl Handle<Place> for Shop {
-    fn handle(&self, _: &BTreeSet<u64>, Place { order }: Place, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted::Placed { order }).no_reply()
-    }
-}
+handler!(Shop, Place, |_, Place { order }, _| Self::persist(Noted::Placed { order }).no_reply());
 
-impl Handle<Oldest> for Shop {
-    fn handle(&self, waiting: &BTreeSet<u64>, _: Oldest, _: &Context) -> Effect<Self, Option<u64>> {
-        Effect::reply(waiting.first().copied())
-    }
-}
+handler!(Shop, Oldest, |waiting, _, _| Effect::reply(waiting.first().copied()));
 
-impl Handle<Sent> for Shop {
-    fn handle(&self, _: &BTreeSet<u64>, Sent { order }: Sent, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Noted::Mailed { order }).no_reply()
-    }
-}
+handler!(Shop, Sent, |_, Sent { order }, _| Self::persist(Noted::Mailed { order }).no_reply());
 
 /// Returns the run's mailer, shared by the application and the test.
 fn mailer(world: &World) -> Endpoint<u64, ()> {
@@ -93,7 +70,7 @@ async fn mail(singleton: Singleton, mailer: Endpoint<u64, ()>) -> Result<(), Box
         tokio::select! {
             biased;
             () = singleton.ending() => return Ok(()),
-            () = tokio::time::sleep(Duration::from_millis(20)) => {}
+            () = tokio::time::sleep(millis(20)) => {}
         }
     }
 }
@@ -103,14 +80,14 @@ async fn each_order_is_mailed_despite_crashes(world: World) -> Result<(), AskErr
     world.nemesis(Nemesis::of([Fault::Crash, Fault::Kill]));
     for order in 0..ORDERS {
         world.ask::<Shop, _>("shop", Place { order }).await?;
-        world.advance(Duration::from_millis(50)).await;
+        world.advance(millis(50)).await;
     }
     let mailer = mailer(&world);
     let all = async || {
         let mailed: BTreeSet<u64> = mailer.received().into_iter().collect();
         mailed.len() as u64 == ORDERS
     };
-    world.until("each order is mailed", Duration::from_secs(60), all).await;
+    world.until("each order is mailed", secs(60), all).await;
     Ok(())
 }
 
@@ -121,11 +98,11 @@ async fn time_advances_while_endpoint_is_down(world: World) -> Result<(), AskErr
     let mailer = mailer(&world);
     mailer.set_down(true);
     world.ask::<Shop, _>("shop", Place { order: 1 }).await?;
-    world.advance(Duration::from_secs(1)).await;
+    world.advance(secs(1)).await;
     assert!(mailer.received().is_empty());
     mailer.set_down(false);
     let mailed = async || !mailer.received().is_empty();
-    world.until("the order is mailed", Duration::from_secs(20), mailed).await;
+    world.until("the order is mailed", secs(20), mailed).await;
     Ok(())
 }
 
@@ -137,7 +114,7 @@ fn endpoint_works_without_world() {
         let mailer = Endpoint::seeded(7, lost, |order: &u64| *order);
         let began = Instant::now();
         assert_eq!(mailer.call(5).await, Err(CallFailed::TimedOut));
-        assert!(began.elapsed() >= Duration::from_millis(100));
+        assert!(began.elapsed() >= millis(100));
         assert_eq!(mailer.received(), [5]);
     });
 }
@@ -163,7 +140,7 @@ impl Handle<Place> for Hasty {
         let mailer = self.mailer.clone();
         Self::persist(Noted::Placed { order })
             .then(async move |_: SideEffectContext| {
-                tokio::time::sleep(Duration::from_secs(1)).await;
+                tokio::time::sleep(secs(1)).await;
                 Ok(mailer.call(order).await?)
             })
             .no_reply()
@@ -185,14 +162,14 @@ fn hasty(node: NodeBuilder, world: &World) -> NodeBuilder {
 async fn node_crash_cancels_side_effects(world: World) -> Result<(), AskError> {
     world.ask::<Hasty, _>("shop", Place { order: 1 }).await?;
     (1..=3).for_each(|node| world.crash(node));
-    world.advance(Duration::from_secs(3)).await;
+    world.advance(secs(3)).await;
     assert!(good_mailer(&world).received().is_empty());
     Ok(())
 }
 
 /// Returns a slow endpoint that only one singleton instance may use.
 fn printer(world: &World) -> Endpoint<u64, ()> {
-    let slow = Unreliable { slow: Duration::from_secs(5), ..Unreliable::default() };
+    let slow = Unreliable { slow: secs(5), ..Unreliable::default() };
     world.shared("printer", || Endpoint::new(world, slow, |_| ()))
 }
 
@@ -202,7 +179,7 @@ async fn print(singleton: Singleton, printer: Endpoint<u64, ()>) -> Result<(), B
         tokio::select! {
             biased;
             () = singleton.ending() => return Ok(()),
-            _ = timeout(Duration::from_millis(100), printer.call(singleton.token())) => {}
+            _ = timeout(millis(100), printer.call(singleton.token())) => {}
         }
     }
 }
@@ -218,12 +195,12 @@ fn call_may_arrive_after_those_of_next_owner() {
     let is_late = |seed| {
         let outcome = sim.run(seed, async |world: World| {
             for node in 1..=3 {
-                world.advance(Duration::from_secs(1)).await;
+                world.advance(secs(1)).await;
                 world.crash(node);
-                world.advance(Duration::from_secs(2)).await;
+                world.advance(secs(2)).await;
                 world.restart(node);
             }
-            world.advance(Duration::from_secs(5)).await;
+            world.advance(secs(5)).await;
             let tokens = printer(&world).received();
             sometimes!(tokens.windows(2).any(|two| two[0] > two[1]), "a lower token came later");
         });

@@ -1,8 +1,6 @@
 //! Tests that the projection test kit accepts correct projections and detects mistakes, and tests
 //! of projections in a simulated cluster.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::sync::MutexGuard;
 
 use duractor::{BoxError, Chunk, Position, Projection, Resume, Singleton};

@@ -1,7 +1,5 @@
 //! Readiness of complete nodes with real journal groups.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use duractor::NotReady;
 
 use crate::{

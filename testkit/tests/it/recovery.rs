@@ -1,7 +1,5 @@
 //! Complete nodes that find the last write in their log damaged.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use crate::common::*;
 
 const TIMEOUT: Duration = secs(30);

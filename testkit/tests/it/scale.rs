@@ -1,15 +1,12 @@
 //! Large simulated clusters: forming, splitting, rebalancing, a zone failure and a rolling restart.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-use std::time::Duration;
-
-use duractor_testkit::sim::World;
-
-use crate::growing::{Count, Counter, sim};
+use crate::{
+    common::*,
+    growing::{Count, Counter, sim},
+};
 
 const ZONES: u32 = 3;
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = secs(300);
 
 async fn count(world: &World, expected: u64) {
     for key in 0..40 {
@@ -19,7 +16,7 @@ async fn count(world: &World, expected: u64) {
 
 async fn balanced(world: &World) {
     let is_balanced = async || {
-        world.advance(Duration::from_millis(500)).await;
+        world.advance(millis(500)).await;
         let Some(cluster) = world.cluster(1) else { return false };
         cluster.plan().await.is_ok_and(|plan| plan.moves.is_empty() && plan.unknown.is_empty())
     };
@@ -34,9 +31,9 @@ async fn ready(world: &World, node: u32) {
 /// Checks that a typical idle node's traffic does not grow with the cluster, and that the cluster
 /// leader's is at most proportional to its size.
 async fn check_idle_traffic(world: &World, nodes: u32) {
-    world.advance(Duration::from_secs(4)).await;
+    world.advance(secs(4)).await;
     let before: Vec<_> = (1..=nodes).map(|node| world.traffic(node)).collect();
-    world.advance(Duration::from_secs(3)).await;
+    world.advance(secs(3)).await;
     let rate = |(node, before)| (world.traffic(node) - before) / 3;
     let mut rates: Vec<u64> = (1..).zip(before).map(rate).collect();
     rates.sort_unstable();
@@ -48,8 +45,8 @@ async fn check_idle_traffic(world: &World, nodes: u32) {
 
 /// Starts with the default number of shards, and follows the advice, which must lead to `shards`.
 fn run(nodes: u32, shards: u16) {
-    let sim = sim(nodes).shards(12).zones(ZONES).ends_within(Duration::from_secs(3_600));
-    let outcome = sim.run(1, async |world: World| {
+    let sim = sim(nodes).shards(12).zones(ZONES).ends_within(secs(3_600));
+    passes(sim, 1, async |world: World| {
         balanced(&world).await;
         count(&world, 1).await;
 
@@ -83,16 +80,14 @@ fn run(nodes: u32, shards: u16) {
         }
         count(&world, 4).await;
     });
-    outcome.passed();
 }
 
 #[test]
 fn three_idle_nodes() {
-    let outcome = sim(3).shards(12).run(1, async |world: World| {
+    passes(sim(3).shards(12), 1, async |world: World| {
         balanced(&world).await;
         check_idle_traffic(&world, 3).await;
     });
-    outcome.passed();
 }
 
 #[test]

@@ -1,17 +1,11 @@
 //! Tests of the background scrub on simulated disks, in virtual time.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use duractor_journal::{
-    AppendBatch, EntityId, Journal, LogConfig, LogJournal, Member, NewEvent, NodeId, ReplayRange,
-    Replication, Role, ScrubStatus, Seq, ShardId, Timestamp, Timing, Transport,
+    AppendBatch, EntityId, Journal, LogConfig, LogJournal, Member, NewEvent, ReplayRange,
+    Replication, Role, ScrubStatus, Timestamp, Timing, Transport,
     transport::{Channel, NoPeers, Priority, Receiver, SendError},
 };
 use duractor_testkit::{
@@ -22,9 +16,11 @@ use duractor_testkit::{
 use futures_util::TryStreamExt;
 use tokio::time::{sleep, timeout};
 
+use crate::common::*;
+
 const SHARD: ShardId = ShardId(0);
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+const SECOND: Duration = secs(1);
+const MINUTE: Duration = secs(60);
 
 /// Returns a configuration with the default scrub, in which files are never merged.
 fn config() -> LogConfig {

@@ -1,16 +1,11 @@
 //! Splitting shards. The `cluster`, `backup` and `projections` scenarios also split under faults.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+use duractor::EntityId;
 
-use std::{collections::BTreeSet, time::Duration};
-
-use duractor::{
-    AskError, EntityId, ShardId,
-    cluster::{ClusterError, RejectReason},
+use crate::{
+    common::*,
+    growing::{Count, Counter, TIMEOUT, sim},
 };
-use duractor_testkit::sim::World;
-
-use crate::growing::{Count, Counter, TIMEOUT, sim};
 
 const KEYS: u64 = 60;
 
@@ -21,7 +16,7 @@ async fn split(world: &World, node: u32, shard: u16) -> ShardId {
 #[test]
 fn no_command_fails_while_shards_are_split() {
     for nodes in [3, 5] {
-        let outcome = sim(nodes).shards(2).run(1, async move |world: World| {
+        passes(sim(nodes).shards(2), 1, async move |world: World| {
             // These callers neither retry nor send request ids.
             world.clients(12, move |world, n| async move {
                 let node = world.node(1 + n as u32 % nodes).unwrap();
@@ -29,21 +24,20 @@ fn no_command_fails_while_shards_are_split() {
                 node.entity::<Counter>(&key).unwrap().ask(Count).await.unwrap();
             });
             for (expected, (node, shard)) in (2..).zip([(1, 1), (2, 0), (3, 2), (nodes, 1)]) {
-                world.advance(Duration::from_millis(700)).await;
+                world.advance(millis(700)).await;
                 assert_eq!(split(&world, node, shard).await, ShardId(expected));
             }
-            world.advance(Duration::from_secs(5)).await;
+            world.advance(secs(5)).await;
             let map = world.cluster(1).unwrap().shard_map();
             let id = |key: u64| EntityId::new("counter", &key.to_string()).unwrap();
             assert_eq!((0..KEYS).map(|key| map.of(&id(key))).collect::<BTreeSet<_>>().len(), 6);
         });
-        outcome.passed();
     }
 }
 
 #[test]
 fn listing_locks_and_erasures_carry_over() {
-    let outcome = sim(4).shards(1).run(1, async |world: World| {
+    passes(sim(4).shards(1), 1, async |world: World| {
         let node = world.node(4).unwrap();
         let counter = |key: u64| node.entity::<Counter>(&key.to_string()).unwrap();
         let mut guards = Vec::new();
@@ -60,7 +54,7 @@ fn listing_locks_and_erasures_carry_over() {
             split(&world, 2, shard).await;
         }
         // Longer than a lease.
-        world.advance(Duration::from_secs(30)).await;
+        world.advance(secs(30)).await;
 
         keys.extend(node.keys::<Counter>(keys.last().map(String::as_str), 100).await.unwrap());
         let mut keys: Vec<u64> = keys.iter().map(|key| key.parse().unwrap()).collect();
@@ -74,12 +68,11 @@ fn listing_locks_and_erasures_carry_over() {
             guard.release().await.unwrap();
         }
     });
-    outcome.passed();
 }
 
 #[test]
 fn node_that_missed_splits_catches_up_and_serves_them() {
-    let outcome = sim(3).shards(2).run(1, async |world: World| {
+    passes(sim(3).shards(2), 1, async |world: World| {
         let count = async |expected| {
             for key in 0..KEYS {
                 let reply = world.ask::<Counter, _>(key.to_string(), Count).await;
@@ -101,5 +94,4 @@ fn node_that_missed_splits_catches_up_and_serves_them() {
         let unknown = world.cluster(3).unwrap().split(ShardId(5), "a test").await;
         assert!(matches!(unknown, Err(ClusterError::Refused(RejectReason::UnknownShard { .. }))));
     });
-    outcome.passed();
 }

@@ -10,6 +10,7 @@ mod macros;
 mod mock_cluster;
 pub mod purse;
 pub mod saga;
+mod slow_snapshots;
 mod tasks;
 mod time;
 mod tls;
@@ -23,6 +24,7 @@ pub(crate) use self::{
     imports::*,
     macros::*,
     mock_cluster::*,
+    slow_snapshots::*,
     tasks::*,
     time::*,
     tls::*,
