@@ -126,8 +126,9 @@ fn few_in_flight() -> Account {
 
 #[tokio::test(start_paused = true)]
 async fn unknown_journal_outcome_is_reported_as_unknown() {
-    let pair = Pair::written().await;
+    let pair = Pair::led().await;
     let node = &pair.nodes[0];
+    add(node, "a", 1).await.unwrap().unwrap();
     let lost = |shard| JournalError::OutcomeUnknown { shard, reason: "planted".into() };
     let shard = account(node, "a").id().shard(SHARDS);
     pair.views[0].fail_writes(Some(lost(shard)));
@@ -142,8 +143,9 @@ async fn unknown_journal_outcome_is_reported_as_unknown() {
 /// Without a time limit, a deposed owner's entity and its callers would wait forever.
 #[tokio::test(start_paused = true)]
 async fn unreported_journal_outcome_becomes_unknown_after_timeout() {
-    let pair = Pair::written().await;
+    let pair = Pair::led().await;
     let node = &pair.nodes[0];
+    add(node, "a", 1).await.unwrap().unwrap();
     pair.views[0].mute_writes();
     let one = account(node, "a").ask(Add { by: 1 }).timeout(secs(60));
     let one = spawn_ask(one);
@@ -161,8 +163,9 @@ async fn unreported_journal_outcome_becomes_unknown_after_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn write_rejected_by_journal_names_new_leader() {
-    let pair = Pair::written().await;
+    let pair = Pair::led().await;
     let node = &pair.nodes[0];
+    add(node, "a", 1).await.unwrap().unwrap();
     // The journal learns of the new leader before the node does.
     pair.views[0].cut();
     pair.elect(1).await;
@@ -213,8 +216,9 @@ async fn wait_for_claim_is_bounded() {
 /// missed an acknowledged write. Fix: such a reply waits for an ownership confirmation.
 #[tokio::test(start_paused = true)]
 async fn partitioned_owner_serves_no_reads() {
-    let pair = Pair::written().await;
+    let pair = Pair::led().await;
     let [old, new] = &pair.nodes;
+    add(old, "a", 1).await.unwrap().unwrap();
     assert_eq!(get(old, "a").await.unwrap().unwrap(), 1);
     pair.views[0].cut();
     pair.elect(1).await;
@@ -241,8 +245,9 @@ async fn partitioned_owner_serves_no_reads() {
 /// stale.
 #[tokio::test(start_paused = true)]
 async fn owner_that_unknowingly_regained_shard_sees_intervening_writes() {
-    let pair = Pair::written().await;
+    let pair = Pair::led().await;
     let [old, new] = &pair.nodes;
+    add(old, "a", 1).await.unwrap().unwrap();
     pair.views[0].cut();
     pair.elect(1).await;
     add(new, "a", 1).await.unwrap().unwrap();
@@ -291,8 +296,9 @@ async fn reads_of_a_shard_share_their_confirmations() {
 /// A confirmation that started before the read arrived does not cover it.
 #[tokio::test(start_paused = true)]
 async fn read_waits_for_confirmation_started_after_it() {
-    let pair = Pair::written().await;
+    let pair = Pair::led().await;
     let node = &pair.nodes[0];
+    add(node, "a", 1).await.unwrap().unwrap();
     pair.views[0].cut();
     let first = get(node, "a");
     settle().await;

@@ -1,4 +1,5 @@
-//! Short definitions of commands and their handlers. The integration tests include this file too.
+//! Short definitions of commands and their handlers. The integration tests of the test kit and of
+//! the framework include this file too.
 
 /// Defines commands, each as its struct followed by its reply type.
 macro_rules! commands {

@@ -2,26 +2,10 @@
 
 use std::fmt::Display;
 
-/// Defines commands, each as its struct followed by its reply type.
-macro_rules! commands {
-    () => {};
-    ($(#[$doc:meta])* $vis:vis struct $name:ident { $($fields:tt)* } -> $reply:ty;
-     $($rest:tt)*) => {
-        $(#[$doc])*
-        #[derive(Command)]
-        #[command(reply = $reply)]
-        $vis struct $name { $($fields)* }
-        $crate::common::commands! { $($rest)* }
-    };
-    ($(#[$doc:meta])* $vis:vis struct $name:ident $(($($types:tt)*))? -> $reply:ty;
-     $($rest:tt)*) => {
-        $(#[$doc])*
-        #[derive(Command)]
-        #[command(reply = $reply)]
-        $vis struct $name $(($($types)*))?;
-        $crate::common::commands! { $($rest)* }
-    };
-}
+pub(crate) use self::shared::{commands, handler};
+
+#[path = "../../../../testkit/src/scenarios/macros.rs"]
+mod shared;
 
 /// Defines commands that report the outcome of a delivery, like [`commands`].
 macro_rules! outcomes {
@@ -34,27 +18,6 @@ macro_rules! outcomes {
             }
         }
     )*};
-}
-
-/// Implements `Handle` with a closure that gets the state, the command and the context.
-macro_rules! handler {
-    ($entity:ty, $command:ty, $handle:expr) => {
-        impl Handle<$command> for $entity {
-            fn handle(
-                &self,
-                state: &<Self as EventSourced>::State,
-                command: $command,
-                cx: &Context,
-            ) -> Effect<Self, <$command as Command>::Reply> {
-                let handle: fn(
-                    &<Self as EventSourced>::State,
-                    $command,
-                    &Context,
-                ) -> Effect<Self, _> = $handle;
-                handle(state, command, cx)
-            }
-        }
-    };
 }
 
 /// Implements an entity of which only the kind and the types matter, because it never runs.
@@ -93,8 +56,7 @@ macro_rules! assert_commit_status {
 
 pub(crate) use assert_commit_status;
 pub(crate) use assert_err;
-pub(crate) use commands;
-pub(crate) use handler;
+
 pub(crate) use outcomes;
 pub(crate) use stub_entity;
 

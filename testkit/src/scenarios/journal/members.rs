@@ -139,8 +139,8 @@ async fn damage(world: &Arc<World>, members: &mut Members, rng: &mut Rng) {
     }
 }
 
-/// Corrupts a random node's last write, and waits until the node has recovered or has been replaced. Until
-/// then, the write may be on fewer disks than a quorum.
+/// Corrupts a random node's last write, and waits until the node has recovered or has been
+/// replaced. Until then, the write may be on fewer disks than a quorum.
 async fn damage_tail(world: &Arc<World>, members: &mut Members, rng: &mut Rng) {
     let node = faults::any(world, rng);
 
