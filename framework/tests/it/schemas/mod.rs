@@ -18,9 +18,11 @@ macro_rules! release {
             use duractor::{Json, Payload, Upcast, prelude::*};
             use serde::{Deserialize, Serialize};
 
+            use crate::common::commands;
+
             $($item)*
 
-            crate::common::commands! {
+            commands! {
                 pub struct Write -> String;
                 pub struct Show -> String;
             }
