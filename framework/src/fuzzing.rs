@@ -98,8 +98,8 @@ pub fn events<E: Event + Debug + PartialEq>(data: &[u8]) {
     let schemas = E::schemas();
     let name = schemas[usize::from(name) % schemas.len()].name;
     for event in E::decode(name, u16::from(version), payload).unwrap_or_default() {
-        let (schema, bytes) =
-            (event.schema(), event.encode().expect("a decoded value can be encoded"));
+        let schema = event.schema();
+        let bytes = event.encode().expect("a decoded value can be encoded");
         assert_eq!(E::decode(schema.name, schema.version, &bytes), Ok(vec![event]));
     }
 }

@@ -76,7 +76,8 @@ pub fn check_together_in(
     map: &ShardMap,
 ) -> Result<(), JournalError> {
     let max_events = limits.max_batch_events.min(Position::MAX_RECORDS_PER_ENTRY);
-    let (mut events, mut bytes) = (1, 0);
+    let mut events = 1;
+    let mut bytes = 0;
     let mut entities = BTreeSet::new();
     for (n, batch) in batches.iter().enumerate() {
         check_batch(batch, limits)?;

@@ -151,7 +151,8 @@ pub(crate) async fn prepare_split(
     (parent, map): (ShardId, &ShardMap),
     (epoch, timestamp): (Term, Timestamp),
 ) -> Result<(), JournalError> {
-    let (child, mut events) = (ShardId(map.count() - 1), BTreeMap::new());
+    let child = ShardId(map.count() - 1);
+    let mut events = BTreeMap::new();
     let mut chunks = journal.replay(&register_of(parent, map), ReplayRange::ALL);
     while let Some(chunk) = chunks.next().await {
         for erasure in chunk?.iter().filter_map(|record| Erasure::recorded_by(record, map)) {
@@ -171,7 +172,8 @@ async fn append_missing(
     mut events: BTreeMap<[u8; 32], NewEvent>,
     (epoch, timestamp): (Term, Timestamp),
 ) -> Result<(), JournalError> {
-    let (mut chunks, mut expected_seq) = (journal.replay(register, ReplayRange::ALL), Seq::ZERO);
+    let mut chunks = journal.replay(register, ReplayRange::ALL);
+    let mut expected_seq = Seq::ZERO;
     while let Some(chunk) = chunks.next().await {
         for record in chunk? {
             if let Some(erasure) = Erasure::recorded_by(&record, 1) {
@@ -182,7 +184,8 @@ async fn append_missing(
     }
     let events: Vec<_> = events.into_values().collect();
     for events in events.chunks(journal.limits().max_batch_events.clamp(1, EVENTS_PER_BATCH)) {
-        let (entity, events) = (register.clone(), events.to_vec());
+        let entity = register.clone();
+        let events = events.to_vec();
         let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
         expected_seq = journal.append(batch).await?.last_seq;
     }

@@ -608,9 +608,12 @@ pub trait Journal: Send + Sync + 'static {
         filter: Filter,
         after: Position,
     ) -> BoxFuture<'static, Result<Backlog, JournalError>> {
-        let (end, mut pages) = (self.end(shard), self.follow(shard, filter, after));
+        let end = self.end(shard);
+        let mut pages = self.follow(shard, filter, after);
         Box::pin(async move {
-            let (end, mut at, mut backlog) = (end.await?, after, Backlog::default());
+            let end = end.await?;
+            let mut at = after;
+            let mut backlog = Backlog::default();
             while at < end {
                 let page = pages.try_next().await?.ok_or(JournalError::Closed)?;
                 backlog.oldest = backlog.oldest.or(page.records.first().map(|it| it.timestamp));

@@ -63,7 +63,8 @@ impl MemoryJournal {
         let shards = shards.max(1);
         let state =
             State { shards: (0..shards).map(|_| Shard::default()).collect(), ..State::default() };
-        let (state, full) = (Mutex::new(state), AtomicBool::new(false));
+        let state = Mutex::new(state);
+        let full = AtomicBool::new(false);
         let inner = Inner { limits, shards, state, full, changed: Notify::new() };
         Arc::new(MemoryJournal { inner: Arc::new(inner) })
     }

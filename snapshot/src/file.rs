@@ -163,7 +163,9 @@ impl StoreLocation {
     pub(crate) fn open(&self, verify: bool) -> Result<OpenFile, SnapshotError> {
         self.remove_unfinished()?;
         let verify = verify || self.verify_on_open;
-        let (mut made, mut lost, mut read_retries) = (false, 0, 0);
+        let mut made = false;
+        let mut lost = 0;
+        let mut read_retries = 0;
         loop {
             let file = match self.disk.open(&self.path) {
                 Ok(file) => file,
@@ -363,7 +365,8 @@ impl StoreLocation {
         if self.on_damage == OnDamage::Refuse {
             return Err(SnapshotError::Damaged { path: self.path.clone(), reason });
         }
-        let (salvaged, to) = (self.sibling(SALVAGED), self.free_name()?);
+        let salvaged = self.sibling(SALVAGED);
+        let to = self.free_name()?;
         let (mut saved, mut lost) = (0, 0);
         let copied = self.make(&salvaged, |db, paged| {
             let put = |rows: &[salvage::Row]| {
@@ -372,7 +375,8 @@ impl StoreLocation {
                 // copied into memory.
                 paged.settle().map_err(|unsettled| Fault::Damaged(format!("{unsettled:?}")))
             };
-            let (mut rows, mut bytes) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut bytes = 0;
             lost = salvage::values(damaged, |row| {
                 (saved, bytes) = (saved + 1, bytes + row.0.len() + row.1.len());
                 rows.push(row);
@@ -415,7 +419,8 @@ impl StoreLocation {
     pub(crate) fn copy(&self, from: &OpenFile, keep: &Keep) -> Result<(), SnapshotError> {
         self.remove(NEW)?;
         self.make(&self.sibling(NEW), |db, paged| {
-            let (mut rows, mut bytes) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut bytes = 0;
             from.with(|old| {
                 tables::for_each(old, |key, stored| {
                     let seq = key.last_chunk().map(|seq| Seq(u64::from_be_bytes(*seq)));

@@ -16,7 +16,8 @@ use crate::value::{Compression, checksum, decode, encode, key, key_prefix, verif
 /// value requests.
 pub fn snapshot_value(data: &[u8]) {
     let entity = EntityId::new("order", "17").expect("a valid id");
-    let (prefix, key) = (key_prefix(&entity), key(&entity, Seq(258)));
+    let prefix = key_prefix(&entity);
+    let key = key(&entity, Seq(258));
     let mut value = data.to_vec();
     if value.len() < 8 || value[1] == 2 {
         return;

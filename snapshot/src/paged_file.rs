@@ -232,8 +232,8 @@ impl PagedFile {
             sums.truncate((least / BLOCK as u64) as usize);
         }
         for (offset, bytes) in &epoch.parts {
-            let (first, end) =
-                (*offset as usize / BLOCK, (*offset as usize + bytes.len()).div_ceil(BLOCK));
+            let first = *offset as usize / BLOCK;
+            let end = (*offset as usize + bytes.len()).div_ceil(BLOCK);
             if sums.len() < end {
                 sums.resize(end, UNKNOWN);
             }

@@ -63,7 +63,8 @@ pub(crate) fn values<E>(
 /// Returns the numbers of intact and of lost values, and the offset of the first damaged page that
 /// was found.
 pub(crate) fn survey(file: &dyn DiskFile) -> (u64, u64, Option<u64>) {
-    let (mut walk, mut intact) = (Walk::new(file), 0);
+    let mut walk = Walk::new(file);
+    let mut intact = 0;
     let Ok(lost) = walk_values(&mut walk, |_| {
         intact += 1;
         Ok::<(), Infallible>(())

@@ -74,7 +74,8 @@ impl StoreFile {
         let Some(keyring) = keyring else { return Ok(Self::new(file, None)) };
         let (key, wrapped) = keyring.new_data_key().map_err(io::Error::other)?;
         let mut start = placeholder(file.clone())?;
-        let (base, master) = (start.len() as u64, Some(key.master()));
+        let base = start.len() as u64;
+        let master = Some(key.master());
         let mut record = [&MAGIC[..], &base.to_le_bytes()[..], &wrapped[..]].concat();
         record.extend(crc32c::crc32c(&record).to_le_bytes());
         RECORDS.iter().for_each(|at| start[*at..][..RECORD_BYTES].copy_from_slice(&record));
@@ -206,9 +207,11 @@ impl Encrypted {
 impl DiskFile for Encrypted {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let end = self.within(offset.saturating_add(buf.len() as u64))?;
-        let (mut at, mut slot) = (offset, [0; SLOT_BYTES]);
+        let mut at = offset;
+        let mut slot = [0; SLOT_BYTES];
         while at < end {
-            let (skip, len) = ((at % PAGE) as usize, (PAGE - at % PAGE).min(end - at) as usize);
+            let skip = (at % PAGE) as usize;
+            let len = (PAGE - at % PAGE).min(end - at) as usize;
             self.read_page(at / PAGE, &mut slot)?;
             buf[(at - offset) as usize..][..len].copy_from_slice(&slot[skip..][..len]);
             at += len as u64;

@@ -151,7 +151,8 @@ pub(crate) fn for_each(
     mut each: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
     let table = db.begin_read()?.open_table(SNAPSHOTS)?;
-    let (expected, mut seen) = (table.len()?, 0);
+    let expected = table.len()?;
+    let mut seen = 0;
     for (entry, _) in table.iter()?.zip(0..=expected) {
         let (key, stored) = entry?;
         each(key.value(), stored.value())?;
@@ -252,7 +253,9 @@ fn retain(
     keep: Retention,
     damaged: &mut u64,
 ) -> Result<Saved, Fault> {
-    let (mut kept, mut oldest, mut old) = (0, None, Vec::new());
+    let mut kept = 0;
+    let mut oldest = None;
+    let mut old = Vec::new();
     visit(table, entity, Criteria::ALL, |key, verified| match verified {
         Ok(header) if kept < keep.limit() => {
             kept += 1;

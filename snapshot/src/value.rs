@@ -41,7 +41,8 @@ pub enum Compression {
 
 /// Returns the prefix of an entity's keys: everything before the sequence number.
 pub(crate) fn key_prefix(entity: &EntityId) -> Vec<u8> {
-    let (kind, key) = (entity.kind().as_bytes(), entity.key().as_bytes());
+    let kind = entity.kind().as_bytes();
+    let key = entity.key().as_bytes();
     let mut out = Vec::with_capacity(2 + kind.len() + key.len() + 8);
     // An EntityId's kind has at most 64 bytes and its key 255.
     out.push(kind.len() as u8);

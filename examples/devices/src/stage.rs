@@ -144,8 +144,10 @@ impl Task {
         for n in 2..=1 + REPORTS {
             report(nodes, (0..self.active).collect(), n).await?;
         }
-        let (reports_ms, reports) = (millis(again), REPORTS * self.active as u64);
-        let (rss_active, active) = (rss()?, nodes.active()?);
+        let reports_ms = millis(again);
+        let reports = REPORTS * self.active as u64;
+        let rss_active = rss()?;
+        let active = nodes.active()?;
         let measured = Measured { served_ms, reports_ms, reports, ..Measured::default() };
         Ok(Measured { active_served, rss_active, active, ..measured })
     }
@@ -154,10 +156,12 @@ impl Task {
         let found = read_devices(nodes, self.sampled()).await?;
         let served_ms = millis(begun);
         let mut wrong = self.wrong(&found);
-        let (rss_served, active_served) = (settled().await?, nodes.active()?);
+        let rss_served = settled().await?;
+        let active_served = nodes.active()?;
         let found = read_devices(nodes, (0..self.active).collect()).await?;
         wrong += self.wrong(&found);
-        let (rss_active, active) = (settled().await?, nodes.active()?);
+        let rss_active = settled().await?;
+        let active = nodes.active()?;
         let measured = Measured { served_ms, rss_served, active_served, ..Measured::default() };
         Ok(Measured { rss_active, active, wrong, ..measured })
     }
@@ -227,7 +231,8 @@ fn millis(begun: Instant) -> f64 {
 /// Returns the resident memory once it has stopped growing. After startup, a node is still loading
 /// the index of entities with reminders.
 async fn settled() -> Result<u64, Failure> {
-    let (mut high, mut steady) = (rss()?, 0);
+    let mut high = rss()?;
+    let mut steady = 0;
     for _ in 0..MAX_SAMPLES {
         sleep(SAMPLE_INTERVAL).await;
         let now = rss()?;

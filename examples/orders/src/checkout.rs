@@ -167,7 +167,8 @@ impl EventSourced for Checkouts {
         checkout.stage = match event {
             Started { account, amount_cents } => {
                 // Discard the state of any earlier, failed checkout.
-                let (account, amount_cents) = (account.clone(), *amount_cents);
+                let account = account.clone();
+                let amount_cents = *amount_cents;
                 *checkout = Checkout { account, amount_cents, ..Checkout::default() };
                 Stage::Reserving
             }

@@ -133,7 +133,8 @@ async fn lead(
     Body(Lead { node, reason }): Body<Lead>,
 ) -> Result<Json<RebalancePlan>, ApiError> {
     check_text("reason", &reason)?;
-    let (shard, node) = (ShardId(shard), node.map(NodeId));
+    let shard = ShardId(shard);
+    let node = node.map(NodeId);
     // The cluster would accept a preference for a non-voter and then ignore it. This node knows the
     // voters only if it has a replica of the shard.
     let voters = cluster.groups().group(shard).voters;
@@ -168,7 +169,8 @@ async fn decommission(
     Number(node): Number<u32>,
     Reason(reason): Reason,
 ) -> Result<Json<DrainStatus>, ApiError> {
-    let (node, mode) = (NodeId(node), DrainMode::Decommission);
+    let node = NodeId(node);
+    let mode = DrainMode::Decommission;
     let drained = cluster.drain(node, mode, &reason).await;
     if matches!(drained, Err(ClusterError::TimedOut { .. }))
         && let Some(status) = cluster.draining(node).await?

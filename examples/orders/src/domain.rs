@@ -330,7 +330,8 @@ impl EventSourced for Orders {
                 match order.lines.iter_mut().find(|line| line.sku == *sku) {
                     Some(line) => line.quantity += quantity,
                     None => {
-                        let (quantity, unit_cents) = (*quantity, *unit_cents);
+                        let quantity = *quantity;
+                        let unit_cents = *unit_cents;
                         order.lines.push(Line { sku: sku.clone(), quantity, unit_cents });
                     }
                 }

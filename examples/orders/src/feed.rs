@@ -41,7 +41,8 @@ struct Feeds {
 
 /// Returns the route. All feeds end when `stop` completes, so that they do not delay a shutdown.
 pub fn routes(node: Node, stop: impl Future<Output = ()> + Send + 'static) -> Router {
-    let (permits, stop) = (Arc::new(Semaphore::new(MAX_FEEDS)), stop.boxed().shared());
+    let permits = Arc::new(Semaphore::new(MAX_FEEDS));
+    let stop = stop.boxed().shared();
     Router::new().route("/events", get(feed)).with_state(Feeds { node, permits, stop })
 }
 

@@ -188,7 +188,8 @@ impl<S: Sync> FromRequestParts<S> for Key {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let (metadata, tenant) = (metadata::of(&parts.headers)?, tenant_of(&parts.headers)?);
+        let metadata = metadata::of(&parts.headers)?;
+        let tenant = tenant_of(&parts.headers)?;
         let Some(value) = parts.headers.get("idempotency-key") else {
             return Ok(Key { id: None, metadata, tenant });
         };

@@ -78,7 +78,9 @@ impl Book {
     /// gets the same one.
     pub async fn invoice(&self, node: &Node, order: &str) -> Result<Invoice, InvoiceError> {
         let guard = node.lock(LOCK)?.try_acquire(LOCK_TIMEOUT).await?;
-        let (book, order, token) = (self.clone(), order.to_owned(), guard.token());
+        let book = self.clone();
+        let order = order.to_owned();
+        let token = guard.token();
         let entered = Env::production().offload(move || book.enter(token, &order)).await;
         if let Err(error) = guard.release().await {
             tracing::warn!(%error, "failed to release the invoice book's lock; it will be free \

@@ -68,7 +68,8 @@ impl Forward for HttpForward {
         call: LeaderCall,
         time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LeaderError>> {
-        let (pool, address) = (self.pool.clone(), self.nodes.get(&to.member.node.0).copied());
+        let pool = self.pool.clone();
+        let address = self.nodes.get(&to.member.node.0).copied();
         Box::pin(async move {
             let no_address =
                 || unreachable(to.member, "its address is not known", CommitStatus::None);

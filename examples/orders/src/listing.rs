@@ -147,7 +147,8 @@ async fn list(
     parameters: Result<Query<Parameters>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(parameters) = parameters?;
-    let (selection, tenant) = (parameters.selection()?, tenant_of(&headers)?);
+    let selection = parameters.selection()?;
+    let tenant = tenant_of(&headers)?;
     if let Some(token) = parameters.token(&headers)? {
         node.projections().wait_for(NAME, &token, TOKEN_TIMEOUT).await?;
     }

@@ -106,7 +106,8 @@ impl Outside {
     /// Registers the entities and the integrations on the builder of node `number`.
     pub fn add(&self, builder: NodeBuilder, number: u32) -> NodeBuilder {
         let session = SessionOptions::default().ttl(LEASE).label(format!("node {number}"));
-        let (receiver, pool) = (self.notify.clone(), web::pool());
+        let receiver = self.notify.clone();
+        let pool = web::pool();
         let builder = kinds(builder)
             .leader_handler(who_leads(number))
             .session(session)
@@ -213,7 +214,8 @@ pub async fn serve_configured(
 ) -> Result<(), Box<dyn Error>> {
     config.journal.set_backend(duractor_postgres::Postgres);
     // The admin server starts first, so that it answers probes while the node waits for others.
-    let (stop, admin) = (stop(), Admin::new(config.clone())?);
+    let stop = stop();
+    let admin = Admin::new(config.clone())?;
     admin.set_ready(false);
     let admin_address = admin.listen().await?;
     let data = &config.node.data_dir;
@@ -225,7 +227,8 @@ pub async fn serve_configured(
                                start from another working directory or give an absolute path"
         );
     }
-    let (model, number) = (ReadModel::new(), config.node.number);
+    let model = ReadModel::new();
+    let number = config.node.number;
     let builder = match mode {
         Mode::Standalone => admin.prepare(Node::builder(data).storage(&config))?,
         Mode::Member | Mode::Bootstrap => Node::builder(data),
@@ -297,7 +300,8 @@ async fn run(
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), Box<dyn Error>> {
-    let (mut more, mut reject_period) = (Router::new(), Duration::ZERO);
+    let mut more = Router::new();
+    let mut reject_period = Duration::ZERO;
     if let Some(cluster) = node.cluster() {
         match unless_stopped(&stop, wait_ready(node, cluster)).await {
             None => return Ok(()),

@@ -132,7 +132,8 @@ impl Admin {
     ///
     /// Panics outside a Tokio runtime.
     pub fn new(config: Config) -> Result<Self, AdminError> {
-        let (users, tls) = (Users::load(&config.admin)?, ServerTls::load(&config.admin)?);
+        let users = Users::load(&config.admin)?;
+        let tls = ServerTls::load(&config.admin)?;
         let backups = BackupSetup::new(&config)?;
         let link = HttpLink::load(&config.site)?.map(Arc::new);
         prometheus::install_recorder();
@@ -260,7 +261,8 @@ impl Admin {
         }
         self.0.queries.iter().for_each(|install| install(context, node));
         if let Some(keyring) = node.keyring() {
-            let (node, follow) = (node.clone(), context.audit.follow(keyring));
+            let node = node.clone();
+            let follow = context.audit.follow(keyring);
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
@@ -341,7 +343,8 @@ async fn keep_reloading(admin: Weak<Inner>, mut watcher: Watcher) {
         // A cluster node reports the file's problems itself.
         let problem = watcher.problem().filter(|_| inner.context.cluster().is_err());
         let problem = problem.map(|what| format!("the configuration: {what}"));
-        let (env, wanted) = (inner.context.env.clone(), watcher.wanted().clone());
+        let env = inner.context.env.clone();
+        let wanted = watcher.wanted().clone();
         env.offload(move || inner.reload(&wanted, problem)).await;
     }
 }
@@ -351,7 +354,8 @@ impl Inner {
     /// cannot be loaded stay as they are.
     fn reload(&self, wanted: &Config, problem: Option<String>) {
         let current = self.context.policy();
-        let (mut config, mut problems) = (current.config.clone(), Vec::from_iter(problem));
+        let mut config = current.config.clone();
+        let mut problems = Vec::from_iter(problem);
         let mut changed = config.merge_reloadable(wanted, Reloadable::AdminLimits);
         let users = match Users::load(&wanted.admin) {
             Ok(users) => {

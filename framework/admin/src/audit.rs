@@ -63,7 +63,8 @@ pub fn verify(pages: &[AuditPage]) -> Result<Option<&AuditEntry>, ChainError> {
     let entries = || pages.iter().flat_map(|page| &page.entries);
     let mut last: Option<&AuditEntry> = None;
     for entry in entries() {
-        let (seq, (after, previous)) = (entry.seq, last.map_or((0, ""), |it| (it.seq, &it.hash)));
+        let seq = entry.seq;
+        let (after, previous) = last.map_or((0, ""), |it| (it.seq, &it.hash));
         if entry.hash != hash_of(entry) {
             return Err(ChainError::Changed { seq });
         }
@@ -93,7 +94,8 @@ fn page(bytes: &[u8], from: Option<u64>, limit: usize) -> AuditPage {
         Some(from) => lines.partition_point(|(number, _)| *number < from),
         None => lines.len().saturating_sub(limit),
     };
-    let (mut entries, mut invalid_lines) = (Vec::<AuditEntry>::new(), Vec::new());
+    let mut entries = Vec::<AuditEntry>::new();
+    let mut invalid_lines = Vec::new();
     let mut rest = lines[skip..].iter();
     for (number, line) in rest.by_ref().take(limit) {
         match serde_json::from_slice(line) {
@@ -101,7 +103,8 @@ fn page(bytes: &[u8], from: Option<u64>, limit: usize) -> AuditPage {
             Err(_) => invalid_lines.push(*number),
         }
     }
-    let (node, next) = (entries.last().map_or(0, |it| it.node), rest.next().map(|it| it.0));
+    let node = entries.last().map_or(0, |it| it.node);
+    let next = rest.next().map(|it| it.0);
     AuditPage { node, entries, invalid_lines, next, head: None }
 }
 
@@ -232,8 +235,10 @@ impl AuditLog {
         Change { node, user, action, parameters, reason }: Change,
         outcome: AuditOutcome,
     ) -> io::Result<AuditEntry> {
-        let (seq, at_ms) = (head.0.saturating_add(1), self.env.clock.now().0);
-        let (previous, hash) = (head.1.clone(), String::new());
+        let seq = head.0.saturating_add(1);
+        let at_ms = self.env.clock.now().0;
+        let previous = head.1.clone();
+        let hash = String::new();
         let mut entry = AuditEntry {
             seq,
             at_ms,

@@ -157,7 +157,8 @@ impl Context {
         only: Option<u32>,
         query: Q,
     ) -> Result<PerNode<Q::Reply>, ApiError> {
-        let (node, members) = (self.node()?, self.members(only)?);
+        let node = self.node()?;
+        let members = self.members(only)?;
         let mut replies: Vec<_> = members.iter().map(|_| None).collect();
         // The futures are boxed and return nothing, so one `join_all` serves every type of query.
         let mut asking: Vec<BoxFuture<'_, ()>> = Vec::new();

@@ -83,7 +83,8 @@ impl Recorder for ApplicationRecorder {
 
 /// Renders series, in which those of one name are adjacent, followed by the application's metrics.
 pub(crate) fn render(all: &[Series]) -> String {
-    let (mut out, mut described) = (String::new(), "");
+    let mut out = String::new();
+    let mut described = "";
     for series in all {
         let Series { name, help, labels, value, .. } = series;
         if std::mem::replace(&mut described, *name) != *name {

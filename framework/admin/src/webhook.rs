@@ -45,7 +45,8 @@ struct Failure {
 impl Webhook {
     /// Checks the settings. Returns `None` if no URL is set.
     pub(crate) fn load(settings: &AdminSection) -> Result<Option<Self>, AdminError> {
-        let (url, token) = (settings.webhook_url.expose().trim(), settings.webhook_token.expose());
+        let url = settings.webhook_url.expose().trim();
+        let token = settings.webhook_token.expose();
         if url.is_empty() {
             return Ok(None);
         }

@@ -182,7 +182,8 @@ async fn compare(
     plan: &Plan,
     target: &RestoreTarget,
 ) -> Result<u64, BackupError> {
-    let (journal, mut compared) = (target.journal(), 0);
+    let journal = target.journal();
+    let mut compared = 0;
     for parts in batches(plan.parts.iter()) {
         let mut entities: BTreeMap<EntityId, Vec<EventRecord>> = BTreeMap::new();
         let batch = plan.read(location, &parts).await?;

@@ -94,7 +94,8 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(connection: &Connection) -> Result<Self> {
-        let (base_url, token) = (connection.base_url()?, connection.token()?);
+        let base_url = connection.base_url()?;
+        let token = connection.token()?;
         let http = http::client(&connection.tls()?).map_err(|error| Exit::Failed.because(error))?;
         Ok(Self { http, base_url, token, timeout: connection.timeout })
     }

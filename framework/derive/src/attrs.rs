@@ -114,7 +114,8 @@ impl Attrs {
     fn key(&mut self, meta: &ParseNestedMeta<'_>, place: Place) -> Result<()> {
         let key = meta.path.get_ident().map(ToString::to_string).unwrap_or_default();
         if !place.keys().contains(&key.as_str()) {
-            let (place_text, advice) = (place.text(), place.advice(&key));
+            let place_text = place.text();
+            let advice = place.advice(&key);
             return Err(meta.error(format!("`{key}` is not allowed on {place_text}; {advice}")));
         }
         match key.as_str() {
@@ -217,7 +218,9 @@ fn parse_old(input: ParseStream<'_>) -> Result<Old> {
 
 fn parse_retired(meta: &ParseNestedMeta<'_>) -> Result<Retired> {
     const EXAMPLE: &str = "`retired(name = \"placed\", 1 = PlacedV1)`";
-    let (mut name, mut oldest, mut old) = (None, None, Vec::new());
+    let mut name = None;
+    let mut oldest = None;
+    let mut old = Vec::new();
     parse_list(meta, EXAMPLE, |input| {
         if input.peek(LitInt) {
             old.push(parse_old(input)?);

@@ -38,11 +38,14 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
         return Err(Error::new(input.ident.span(), text));
     };
 
-    let (ident, constructor) = (&input.ident, quote!(Self));
+    let ident = &input.ident;
+    let constructor = quote!(Self);
     let History { name, newest, .. } = &history;
-    let (pattern, encode) = (fields.pattern(&constructor), fields.encode());
+    let pattern = fields.pattern(&constructor);
+    let encode = fields.encode();
     let layouts = history.layouts(Some(fields.describe()));
-    let (decode, decode_old) = (fields.decode(&constructor), decode_old(&history));
+    let decode = fields.decode(&constructor);
+    let decode_old = decode_old(&history);
     let (schema, own) = (history.schema(), history.own());
     Ok(quote! {
         #[automatically_derived]

@@ -65,7 +65,8 @@ fn live(
 
 /// Collects all values, or combines all errors into one.
 fn collect<T>(results: impl Iterator<Item = Result<T>>) -> Result<Vec<T>> {
-    let (mut values, mut errors) = (Vec::new(), None::<Error>);
+    let mut values = Vec::new();
+    let mut errors = None::<Error>;
     for result in results {
         match (result, &mut errors) {
             (Ok(value), _) => values.push(value),
@@ -97,7 +98,8 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
         quote!(#constructor { .. } => #schema)
     });
     let encode = live.iter().map(|Live { constructor, fields, history }| {
-        let (pattern, encode) = (fields.pattern(constructor), fields.encode());
+        let pattern = fields.pattern(constructor);
+        let encode = fields.encode();
         let name = &history.name;
         quote! {
             #pattern => {

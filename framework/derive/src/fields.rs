@@ -58,7 +58,8 @@ impl Fields {
                     return Err(Error::new_spanned(default, text));
                 }
                 let since = since.map(|since| (value(Some(&since)), since.span()));
-                let (variable, ty) = (format_ident!("__field_{position}"), field.ty.clone());
+                let variable = format_ident!("__field_{position}");
+                let ty = field.ty.clone();
                 Ok((Field { member, variable, stable, ty, since, default }, span))
             })
             .collect::<Result<Vec<_>>>()?;

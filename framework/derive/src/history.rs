@@ -112,7 +112,8 @@ fn first(
         return Err(Error::new(*span, text));
     }
     let lowest = since.iter().map(|(since, _)| *since).min().unwrap_or(newest);
-    let (oldest, reply) = (value(attrs.oldest.as_ref()), value(attrs.reply_version.as_ref()));
+    let oldest = value(attrs.oldest.as_ref());
+    let reply = value(attrs.reply_version.as_ref());
     let has_more = |version: u16| {
         since.iter().any(|(since, _)| *since == version) || (version == reply && version > lowest)
     };

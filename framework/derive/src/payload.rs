@@ -22,7 +22,8 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     Attrs::parse(&input.attrs, PATHS, Place::PayloadStruct)?;
     let ident = &input.ident;
     let fields = Fields::parse(&data.fields, PATHS, Place::PayloadField)?;
-    let (value, describe) = (fields.decode(&quote!(Self)), fields.describe());
+    let value = fields.decode(&quote!(Self));
+    let describe = fields.describe();
     let warnings = warnings(input);
     Ok(quote! {
         #warnings

@@ -158,7 +158,8 @@ impl ClusterComponents {
         kept: &[ShardId],
     ) -> Result<String, ClusterError> {
         let path = self.config.node.data_dir.join(SNAPSHOTS);
-        let (options, env) = (SnapshotOptions::default(), self.env.clone());
+        let options = SnapshotOptions::default();
+        let env = self.env.clone();
         let keyring = self.config.encryption.loaded();
         let snapshots = RedbSnapshots::open_with_keyring(path, options, keyring, env).await?;
         let store = snapshots.clone();

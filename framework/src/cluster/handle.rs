@@ -543,7 +543,8 @@ impl Cluster {
     ) -> Boxed<'_, Result<Reply, ClusterError>> {
         Boxed::new(async move {
             let until = Instant::now() + self.shared.operation_timeout();
-            let (mut tries, mut last) = (0, String::new());
+            let mut tries = 0;
+            let mut last = String::new();
             loop {
                 // Alternate between the known leader and each other peer, because this node may
                 // have missed that shard 0 moved on without it.
@@ -660,7 +661,8 @@ async fn find(
             |address: &str| errors.is_empty() && connect.unreached(address).is_some();
         // Include the peers from the previous run, which matter until the state is loaded.
         let is_member = |address: &str| {
-            let (last, now) = (shared.identity().peers, shared.state().present());
+            let last = shared.identity().peers;
+            let now = shared.state().present();
             last.iter().map(|(_, known)| known).chain(now.values()).any(|known| known == address)
         };
         dialled.follow(found, &shared.gate, is_unreachable, is_member);

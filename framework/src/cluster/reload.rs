@@ -85,7 +85,9 @@ impl Reloader {
 
     fn link_problems(&self, links: &Links) -> Vec<(String, String)> {
         let mut problems: Vec<_> = links.peer_problems().into_iter().collect();
-        let (deny, me, ours) = (deny_list(&self.config()), links.me(), links.certificates());
+        let deny = deny_list(&self.config());
+        let me = links.me();
+        let ours = links.certificates();
         if deny.nodes.contains(&me.node) {
             problems.push(problem("this node", "deny.nodes lists it"));
         }

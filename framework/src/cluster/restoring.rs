@@ -64,7 +64,8 @@ impl ClusterComponents {
     ) -> Result<Identity, ClusterError> {
         self.config.check()?;
         self.blocking(set_aside::finish).await?;
-        let (dir, expect) = (&self.config.node.data_dir, self.config.bootstrap_expect);
+        let dir = &self.config.node.data_dir;
+        let expect = self.config.bootstrap_expect;
         let stored = self.read_identity().await?;
         if stored.is_none() {
             let may_restore = match Contents::of(dir, &self.env).await? {

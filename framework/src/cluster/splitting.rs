@@ -60,7 +60,8 @@ impl Cluster {
     pub async fn split(&self, shard: ShardId, reason: &str) -> Result<ShardId, ClusterError> {
         Boxed::new(async move {
             self.reject_first_release()?;
-            let (map, what) = (self.shared.groups.shard_map(), "splitting a shard");
+            let map = self.shared.groups.shard_map();
+            let what = "splitting a shard";
             let before = map.get();
             self.operate(what, Operation::Split { shard, depth: before.depth(shard) }, reason)
                 .await?;
@@ -91,7 +92,8 @@ impl Cluster {
     /// half may still be too large.
     #[must_use]
     pub fn split_advice(&self) -> Vec<SplitAdvice> {
-        let (state, balance) = (self.state(), self.shared.overview().unwrap_or_default());
+        let state = self.state();
+        let balance = self.shared.overview().unwrap_or_default();
         if state.has_shared_storage() {
             return Vec::new();
         }

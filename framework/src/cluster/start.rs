@@ -275,7 +275,8 @@ impl ClusterComponents {
     pub(super) async fn log_config(&self, identity: &Identity) -> Result<LogConfig, ClusterError> {
         let mut log = self.config.log_config();
         if log.shards != identity.shards {
-            let (configured, shards) = (log.shards, identity.shards);
+            let configured = log.shards;
+            let shards = identity.shards;
             tracing::warn!(
                 configured,
                 shards,
@@ -298,7 +299,8 @@ impl ClusterComponents {
     }
 
     pub(super) async fn audit(&self, line: &str) -> Result<(), ClusterError> {
-        let (env, line) = (self.env.clone(), line.to_owned());
+        let env = self.env.clone();
+        let line = line.to_owned();
         self.blocking(move |_, dir| audit::write(&env, dir, &line)).await
     }
 

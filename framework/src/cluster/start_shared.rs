@@ -43,7 +43,8 @@ impl ClusterComponents {
     async fn register(&self, storage: SharedStorage) -> Result<Opened, ClusterError> {
         let mut records = StateStore::new(storage.journal.clone(), self.env.clone())?;
         records.refresh().await?;
-        let (state, node) = (records.state, self.config.node_id());
+        let state = records.state;
+        let node = self.config.node_id();
         // A node has no disk to lose, so it stays the same member until it is removed.
         let incarnation = state.newest(node).map_or(1, |last| match state.phase_of(last) {
             Some(Phase::Joining | Phase::Joined) => last.incarnation,

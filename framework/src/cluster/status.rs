@@ -134,7 +134,8 @@ pub(super) fn not_ready(shared: &ClusterContext) -> Option<String> {
         return Some(reason);
     }
     // A forced node has the state of its old cluster until it leads shard 0.
-    let (state, cluster_id) = (shared.state(), Some(shared.identity().cluster_id));
+    let state = shared.state();
+    let cluster_id = Some(shared.identity().cluster_id);
     match state.phase_of(shared.me).filter(|_| state.cluster_id == cluster_id) {
         None => return Some("the cluster state has not been received yet".into()),
         Some(Phase::Joining) => return Some("the node is still catching up".into()),
@@ -186,7 +187,8 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         problem: group.problem,
     });
     let groups: Vec<GroupRow> = groups.collect();
-    let (members, reason) = (members(shared, &state), not_ready(shared));
+    let members = members(shared, &state);
+    let reason = not_ready(shared);
     let ready = reason.is_none() && groups.iter().all(|group| group.problem.is_none());
     let mut problems: Vec<_> =
         reason.map(|reason| format!("not ready: {reason}")).into_iter().collect();

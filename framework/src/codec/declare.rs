@@ -18,7 +18,9 @@ pub struct CommandLayout {
 
 impl CommandLayout {
     pub(crate) fn of<C: Command>() -> Self {
-        let (name, version, reply_version) = (C::NAME, C::VERSION, C::REPLY_VERSION);
+        let name = C::NAME;
+        let version = C::VERSION;
+        let reply_version = C::REPLY_VERSION;
         Self { name, version, reply_version, layouts: C::layouts, reply: Shape::of::<C::Reply> }
     }
 

@@ -99,7 +99,8 @@ pub(super) fn apply_edits(started: &Config, new: &Config) -> (Config, Vec<&'stat
     for entry in ENTRIES.iter().filter(|entry| entry.can_change(started, new)) {
         entry.apply(&mut wanted, new);
     }
-    let (mut left, new) = (wanted.values().unwrap_or_default(), new.values().unwrap_or_default());
+    let mut left = wanted.values().unwrap_or_default();
+    let new = new.values().unwrap_or_default();
     left.retain(|key, value| new.get(key) != Some(value));
     (wanted, left.into_keys().collect())
 }

@@ -10,7 +10,8 @@ pub(super) fn nearest(name: &str) -> Option<(&'static Key, usize)> {
     let name = name.trim_matches('_');
     let in_section = name.split_once('_').map_or(name, |(_, rest)| rest);
     let score = |key: &Key| {
-        let (full, short) = (key.name.replace('.', "_"), key.split().1);
+        let full = key.name.replace('.', "_");
+        let short = key.split().1;
         let pairs = [(name, full.as_str(), 0), (name, short, 1), (in_section, short, 1)];
         // Without its section, a name is short enough to resemble unrelated keys.
         let weighted = |(a, b, missing): (&str, &str, usize)| {

@@ -82,7 +82,8 @@ impl Expander<'_> {
 
     /// Expands `$NAME`, `${NAME}`, `${NAME:-default}` and `$$`.
     pub(super) fn expand(self, text: &str) -> Result<String, String> {
-        let (mut expanded, mut rest) = (String::new(), text);
+        let mut expanded = String::new();
+        let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
             expanded += before;
             if after.starts_with('(') {

@@ -34,8 +34,10 @@ impl Watcher {
     /// ends the process.
     #[must_use]
     pub fn new(config: Config, env: Env) -> Self {
-        let (hangups, last) = (Hangups::subscribe(), Ok(config.clone()));
-        let (started, latest) = (config.clone(), Arc::new(config.clone()));
+        let hangups = Hangups::subscribe();
+        let last = Ok(config.clone());
+        let started = config.clone();
+        let latest = Arc::new(config.clone());
         Self { env, hangups, started, latest, last, wanted: config, problem: None }
     }
 

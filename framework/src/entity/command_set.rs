@@ -35,7 +35,8 @@ fn read<E: Handle<C>, C: Command>(raw: RawCommand) -> Option<BoxEnvelope> {
     let RawCommand { version, payload, options, reply } = raw;
     // Decoding can run user code, such as an upcast, on the task that reads a link.
     let decoded = catch_unwind(|| C::decode(version, &payload)).unwrap_or_else(|panic| {
-        let (name, reason) = (C::NAME.to_owned(), panic_text(panic.as_ref()));
+        let name = C::NAME.to_owned();
+        let reason = panic_text(panic.as_ref());
         Err(CodecError::Malformed { name, version, reason })
     });
     match decoded {

@@ -153,7 +153,8 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
         state: &dyn DynState,
         context: &Context,
     ) -> ErasedEffect {
-        let (entity, state) = (entity.typed::<E>(), state.typed::<E>());
+        let entity = entity.typed::<E>();
+        let state = state.typed::<E>();
         context.note();
         let Some(Effect { mut effect, reply }) = self.decide(entity, state, context) else {
             return ErasedEffect::default();

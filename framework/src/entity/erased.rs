@@ -299,7 +299,8 @@ impl Events {
 /// Encodes an event and replaces it with its decoded payload. Some serde types do not round-trip,
 /// and the state must not depend on anything that recovery would not find.
 fn store<T: Event>(event: &mut T) -> Result<(Schema, Bytes), CodecError> {
-    let (schema, payload) = (event.schema(), event.encode()?);
+    let schema = event.schema();
+    let payload = event.encode()?;
     let reason = match T::decode(schema.name, schema.version, &payload).map(<[T; 1]>::try_from) {
         Ok(Ok([stored])) if stored.schema() == schema => {
             *event = stored;

@@ -207,7 +207,8 @@ fn check_row<E: Event>(events: &[E], name: &str, version: u16, hex: &str) -> Res
         return Err(format!("the newest version is {}. Was it lowered?", current.version));
     }
     let decoded = E::decode(name, version, &from_hex(hex)?).map_err(cannot_read)?;
-    let (found, expected) = (encodings(&decoded)?, encodings(events)?);
+    let found = encodings(&decoded)?;
+    let expected = encodings(events)?;
     if found == expected {
         return Ok(());
     }
@@ -241,7 +242,8 @@ fn check_command<C: Command>(command: &C, version: u16, row: &str) -> Result<(),
     if found == bytes {
         return Ok(());
     }
-    let (found, expected) = (to_hex(&found), to_hex(&bytes));
+    let found = to_hex(&found);
+    let expected = to_hex(&bytes);
     Err(format!("the bytes decode to {found}, but the row expects {expected}. Correct the upcast."))
 }
 

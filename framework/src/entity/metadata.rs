@@ -191,7 +191,8 @@ impl Metadata {
     /// Takes what is valid from entries that another process has sent. The journal would reject a
     /// batch with an overlong entry, and abort the entity's other commands with it.
     pub(crate) fn received(entries: Entries) -> Self {
-        let (sent, mut valid) = (Self::stored(entries), Self::new());
+        let sent = Self::stored(entries);
+        let mut valid = Self::new();
         for (key, value) in sent.iter() {
             let _ = valid.insert(key.to_owned(), value.to_owned());
         }

@@ -79,7 +79,9 @@ impl PendingWork {
             all.dead_letters = letters.map(encoded).collect();
         }
         for (name, set) in meta.reminders().into_iter().flat_map(|it| it.by_name()) {
-            let (name, due, command) = (name.clone(), set.due, set.call.command.clone());
+            let name = name.clone();
+            let due = set.due;
+            let command = set.call.command.clone();
             all.reminders.push(PendingReminder { name, due, command });
         }
         all

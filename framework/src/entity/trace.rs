@@ -34,7 +34,8 @@ impl TraceContext {
     /// Creates a context. Returns `None` if either id is 0, which is not valid.
     #[must_use]
     pub fn new(trace_id: u128, span_id: u64, sampled: bool) -> Option<Self> {
-        let (flags, state) = (if sampled { SAMPLED } else { 0 }, String::new());
+        let flags = if sampled { SAMPLED } else { 0 };
+        let state = String::new();
         (trace_id != 0 && span_id != 0).then_some(Self { trace_id, span_id, flags, state })
     }
 
@@ -48,7 +49,10 @@ impl TraceContext {
             let field = fields.next().filter(|it| it.len() == digits && it.bytes().all(is_hex))?;
             u128::from_str_radix(field, 16).ok()
         };
-        let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+        let version = hex(2)?;
+        let trace_id = hex(32)?;
+        let span_id = hex(16)?;
+        let flags = hex(2)?;
         // Later versions may add fields.
         if version == 0xff || (version == 0 && fields.next().is_some()) {
             return None;

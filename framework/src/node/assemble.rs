@@ -59,7 +59,8 @@ pub(super) async fn stores(
         }
     };
     let open_snapshots = async {
-        let (path, options) = (dir.join(SNAPSHOTS), SnapshotOptions::default());
+        let path = dir.join(SNAPSHOTS);
+        let options = SnapshotOptions::default();
         match snapshots {
             Some(snapshots) => Ok(snapshots),
             None => {
@@ -111,7 +112,8 @@ pub(super) async fn assemble(
         kinds.insert(kind.id, registry.clone());
         all.push(registry);
     }
-    let (kinds, all) = (Arc::new(kinds), Arc::new(all));
+    let kinds = Arc::new(kinds);
+    let all = Arc::new(all);
     let wakeups = Wakeups::new(&shared, &wakeup_index, &all);
     // These are set only here.
     let _ = shared.kinds.set(Arc::downgrade(&kinds));

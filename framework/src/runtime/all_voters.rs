@@ -35,7 +35,9 @@ pub(crate) fn hold_reply(shared: &Arc<NodeContext>, inbound: InboundCommand) -> 
     let (Ack::All, Some(until)) = (inbound.options.ack, inbound.options.deadline) else {
         return inbound;
     };
-    let (shared, entity, caller) = (shared.clone(), inbound.entity.clone(), inbound.reply);
+    let shared = shared.clone();
+    let entity = inbound.entity.clone();
+    let caller = inbound.reply;
     let reply = RemoteReply::new(entity.clone(), move |result| {
         let Ok(reply) = result else { return caller.send(result) };
         let runtime = shared.runtime.clone();

@@ -30,7 +30,8 @@ impl ClockWatch {
     pub(crate) fn check(&self, clock: &dyn Clock) -> Option<ClockStep> {
         let mut watched = lock(&self.0);
         let Some(step) = watched.detector.check(clock) else { return watched.last_backward };
-        let (by, now) = (step.size(), step.to.0);
+        let by = step.size();
+        let now = step.to.0;
         if step.is_backward() {
             watched.last_backward = Some(step);
             tracing::warn!(

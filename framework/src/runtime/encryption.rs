@@ -23,7 +23,8 @@ impl EncryptionStatus {
         let files = shared.journal.key_usage().into_iter().chain(shared.snapshots.key_usage());
         let read_models = shared.observed.readers.key_usage.get().into_iter().flat_map(|it| it());
         let files = files.chain(read_models);
-        let (usage, keyring) = (KeyUsage::totals(files), shared.keyring.get());
+        let usage = KeyUsage::totals(files);
+        let keyring = shared.keyring.get();
         let Some(keyring) = keyring else {
             return Self { keys: Vec::new(), usage, problems: Vec::new() };
         };

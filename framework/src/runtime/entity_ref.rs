@@ -67,7 +67,8 @@ impl<E: EventSourced> EntityRef<E> {
 
     /// Returns a reference to a tenant's entity of kind `E` with this key.
     pub(crate) fn find_in(kinds: &Kinds, tenant: &Tenant, key: &str) -> Result<Self, AskError> {
-        let (kind, id) = (find_kind::<E>(kinds)?, tenant.entity_id(E::KIND, key)?);
+        let kind = find_kind::<E>(kinds)?;
+        let id = tenant.entity_id(E::KIND, key)?;
         Ok(Self { kind, id, is_limited: false, entity: PhantomData })
     }
 
@@ -238,7 +239,8 @@ impl<E: EventSourced> EntityRef<E> {
     /// up soon and otherwise from the owner.
     async fn newest_records(&self, from: Seq) -> Result<Records, AskError> {
         self.admit()?;
-        let (shared, ask_timeout) = (&self.kind.shared, self.kind.settings().ask_timeout);
+        let shared = &self.kind.shared;
+        let ask_timeout = self.kind.settings().ask_timeout;
         if shared.router.is_none() {
             return self.records(from).await;
         }

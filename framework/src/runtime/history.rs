@@ -53,7 +53,8 @@ pub(crate) async fn read_with_metadata<V: Event>(
     let mut entry = None;
     while let Some(chunk) = chunks.next().await {
         for record in chunk? {
-            let (at, is_system) = (Some(record.position.index()), is_reserved(&record.event.name));
+            let at = Some(record.position.index());
+            let is_system = is_reserved(&record.event.name);
             if is_system && at == entry {
                 // Framework events are hidden, but they come last in a batch, and the last event
                 // carries the request id. If the user event already has one, this record belongs to

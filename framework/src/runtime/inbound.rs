@@ -102,7 +102,8 @@ fn check_address(shared: &NodeContext, inbound: InboundCommand) -> Option<Inboun
     if !is_reserved(&inbound.command) || !is_address(&inbound.entity) {
         return Some(inbound);
     }
-    let (map, known) = (shared.map.clone(), shared.map.get());
+    let map = shared.map.clone();
+    let known = shared.map.get();
     let shard = known.of(&inbound.entity);
     if is_outdated(&inbound.entity, &known) {
         let reason = "it was split, and the sender or its owner does not know that yet".to_owned();

@@ -157,7 +157,8 @@ impl Watchdog {
         loop {
             self.parked.store(true, Relaxed);
             for (entity, activity, blocked) in sampler.sample(self, Instant::now()) {
-                let ((activity, command), blocked_ms) = (activity.describe(), blocked.as_millis());
+                let (activity, command) = activity.describe();
+                let blocked_ms = blocked.as_millis();
                 tracing::warn!(%entity, command, activity, blocked_ms, "an entity is blocking a \
                     runtime thread, which stalls other entities; move slow or blocking work to \
                     another thread");
@@ -184,7 +185,8 @@ impl Sampler {
     /// Returns the activities to report, each with the least time for which it has been running.
     fn sample(&mut self, watchdog: &Watchdog, now: Instant) -> Vec<(EntityId, Activity, Duration)> {
         self.reported.retain(|_, at| now < *at + REPEAT_AFTER);
-        let (before, mut blocked) = (std::mem::take(&mut self.seen), Vec::new());
+        let before = std::mem::take(&mut self.seen);
+        let mut blocked = Vec::new();
         for (at, slot) in watchdog.slots.iter().enumerate() {
             let state = lock(&slot.0);
             let Some(running) = &state.running else { continue };

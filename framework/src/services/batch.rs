@@ -39,7 +39,8 @@ impl<R, E> AskBatch<R, E> {
         requests: impl Iterator<Item = (Option<EntityId>, Request<R, E>)>,
         commit_status: fn(&E) -> CommitStatus,
     ) -> Self {
-        let (mut queues, mut of_entity) = (Vec::new(), BTreeMap::new());
+        let mut queues = Vec::new();
+        let mut of_entity = BTreeMap::new();
         for (place, (entity, request)) in requests.enumerate() {
             let next = queues.len();
             let queue = entity.map_or(next, |entity| *of_entity.entry(entity).or_insert(next));
@@ -76,7 +77,8 @@ async fn in_order<R, E: From<AskError>>(
     queue: Vec<(usize, Request<R, E>)>,
     commit_status: fn(&E) -> CommitStatus,
 ) -> Vec<(usize, Result<R, E>)> {
-    let (mut results, mut unknown) = (Vec::with_capacity(queue.len()), None);
+    let mut results = Vec::with_capacity(queue.len());
+    let mut unknown = None;
     for (place, request) in queue {
         let result = match unknown {
             None => request.await,

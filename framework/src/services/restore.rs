@@ -81,7 +81,8 @@ impl RestorePlan {
     /// Creates a plan with the default options.
     #[must_use]
     pub fn new(source: impl Into<String>, shards: u16, point: Timestamp) -> Self {
-        let (source, segment_bytes) = (source.into(), LogConfig::new("").segment_bytes);
+        let source = source.into();
+        let segment_bytes = LogConfig::new("").segment_bytes;
         Self {
             source,
             shards,
@@ -136,11 +137,13 @@ impl RestoreTarget {
     pub async fn open(dir: &Path, env: Env, plan: RestorePlan) -> Result<Self, RestoreError> {
         let map = ShardMap::try_from((plan.shards, plan.splits.clone()))
             .map_err(|error| RestoreError::InvalidPlan { reason: error.to_string() })?;
-        let (wanted, now) = (plan.clone(), env.clock.now());
+        let wanted = plan.clone();
+        let now = env.clock.now();
         let (lock, mut state) =
             blocking(dir, &env, move |disk, dir| take(disk, dir, &wanted, now)).await?;
         if state.stage == RestoreStage::Preparing {
-            let (me, term) = (Member::new(1, 1), Term(state.lineage));
+            let me = Member::new(1, 1);
+            let term = Term(state.lineage);
             if !plan.splits.is_empty() {
                 LogJournal::create_with_splits(plan.log_config(dir), env.clone(), map.clone())
                     .await?;
@@ -153,7 +156,8 @@ impl RestoreTarget {
         let rest = async {
             let epochs = try_join_all(map.shards().map(|shard| journal.claim(shard))).await?;
             let options = SnapshotOptions { cache_bytes: 16 << 20, ..SnapshotOptions::default() };
-            let (path, keyring) = (dir.join(SNAPSHOTS), plan.keyring.clone());
+            let path = dir.join(SNAPSHOTS);
+            let keyring = plan.keyring.clone();
             let snapshots = RedbSnapshots::open_with_keyring(path, options, keyring, env.clone());
             Ok::<_, RestoreError>((epochs, snapshots.await?))
         };
@@ -164,8 +168,10 @@ impl RestoreTarget {
                 return Err(error);
             }
         };
-        let (dir, progress) = (dir.to_owned(), AtomicU64::new(state.progress));
-        let (state, _lock) = (Mutex::new(state), lock);
+        let dir = dir.to_owned();
+        let progress = AtomicU64::new(state.progress);
+        let state = Mutex::new(state);
+        let _lock = lock;
         Ok(Self { dir, env, plan, journal, snapshots, epochs, state, progress, _lock })
     }
 
@@ -234,7 +240,8 @@ impl RestoreTarget {
     /// or can be resumed.
     pub async fn finish(self) -> Result<Lineage, RestoreError> {
         let (mut state, at) = (self.state.lock().await.clone(), self.env.clock.now());
-        let (restore_point, paused) = (Some(self.plan.point), self.plan.paused);
+        let restore_point = Some(self.plan.point);
+        let paused = self.plan.paused;
         let began = LineageEvent::Began { number: state.lineage, at, restore_point, paused };
         let recorded = lineage_store::append(&*self.journal, &began, at).await;
         self.close().await;

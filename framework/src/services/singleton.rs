@@ -414,7 +414,9 @@ pub(crate) fn supervise_all(
     plan: &SingletonSpec,
 ) -> Result<Vec<AbortOnDrop>, NodeError> {
     let only = plan.only_run(shared.map.initial())?;
-    let (node, name, run) = (shared.clone(), Arc::<str>::from(plan.name()), plan.run.clone());
+    let node = shared.clone();
+    let name = Arc::<str>::from(plan.name());
+    let run = plan.run.clone();
     let schedule = if let Place::Schedule(it) = &plan.place { Some(it.clone()) } else { None };
     let start = move |name: Arc<str>, index, shard| {
         let runs = SingletonRuns { shard, schedule: schedule.clone(), since: None, failures: 0 };
@@ -526,7 +528,8 @@ async fn run_once(
 ) -> Ended {
     let epoch = singleton.epoch;
     tracing::info!(name = singleton.name(), token = singleton.token(), "singleton starting");
-    let (run, counted) = (run.clone(), BusyGuard::begin(shared));
+    let run = run.clone();
+    let counted = BusyGuard::begin(shared);
     let ignores_loss = singleton.index > 0 && planted!(WorkerGoesOn);
     let guard = OwnershipGuard::enter(shared, hold.shard());
     if !hold.is_held(epoch) {

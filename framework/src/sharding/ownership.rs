@@ -425,7 +425,8 @@ impl ShardOwnership {
 impl ConfirmationRounds {
     /// Abandons all rounds because the epoch has ended. Returns each waiting reader with its round.
     fn abandon(&mut self) -> Vec<(Waiter, u64)> {
-        let (round, next) = (self.round, self.round + 1);
+        let round = self.round;
+        let next = self.round + 1;
         // Skip both rounds, so that the running round's completion is not mistaken for a later one.
         self.round += 2;
         self.running = false;

@@ -39,7 +39,8 @@ pub(crate) struct StepDetector(Option<(Timestamp, Instant)>);
 impl StepDetector {
     /// Returns the step that the clock has made since the previous call, if any.
     pub(crate) fn check(&mut self, clock: &dyn Clock) -> Option<ClockStep> {
-        let (now, wall) = (Instant::now(), clock.now());
+        let now = Instant::now();
+        let wall = clock.now();
         // A thread that was paused between the two readings would see a step.
         if now.elapsed() > STEP_TOLERANCE / 2 {
             return None;

@@ -30,7 +30,8 @@ pub(crate) async fn compact(
     mut urgent: &[(EntityId, Seq)],
 ) -> Result<(), Failure> {
     loop {
-        let (kinds, keys) = (column(urgent, |it| it.0.kind()), column(urgent, |it| it.0.key()));
+        let kinds = column(urgent, |it| it.0.kind());
+        let keys = column(urgent, |it| it.0.key());
         let row =
             session.database.one(Use::Read, "SELECT $s.compact($1, $2)", &[&kinds, &keys]).await?;
         if !row.try_get::<_, bool>(0)? {

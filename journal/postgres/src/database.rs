@@ -158,7 +158,8 @@ impl Database {
             Ok(Err(error)) => return Err(Failure::Unavailable(describe(&error))),
             Err(_) => return Err(Failure::Unavailable(late("connection", self.connect_timeout))),
         });
-        let (sql, typed) = (sql.replace("$s", &self.schema), column(parameters, |it| it.typed()));
+        let sql = sql.replace("$s", &self.schema);
+        let typed = column(parameters, |it| it.typed());
         let failure = match timeout(*limit, client.query_typed(&sql, &typed)).await {
             Ok(Ok(rows)) => {
                 drop(in_use.0.take());

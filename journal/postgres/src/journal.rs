@@ -43,7 +43,8 @@ fn reading<T, F>(
 where
     F: Future<Output = Result<T, Failure>> + Send + 'static,
 {
-    let (checked, read) = (session.shard(shard), read(session.clone()));
+    let checked = session.shard(shard);
+    let read = read(session.clone());
     Box::pin(async move {
         checked?;
         read.await.map_err(|failure| failure.in_shard(shard))
@@ -139,7 +140,9 @@ impl Journal for PostgresJournal {
     }
 
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-        let (session, shard, id) = (self.session.clone(), self.shard_of(entity), entity.clone());
+        let session = self.session.clone();
+        let shard = self.shard_of(entity);
+        let id = entity.clone();
         let chunks = move |head: Head| {
             let first = head.deleted_to.max(Seq(range.from.0.saturating_sub(1)));
             let to = head.last_seq.min(range.to).min(first.plus(range.max));

@@ -49,8 +49,10 @@ impl LeaseManager {
                 is_preferred = false, expires_at = excluded.expires_at
             WHERE n.expires_at <= clock_timestamp() RETURNING node";
         let Session { id, database, settings, .. } = &*self.session;
-        let (node, member) = (i64::from(me.node.0), me.to_u64() as i64);
-        let (lease, deadline) = (self.lease_ms(), Instant::now() + 2 * settings.lease);
+        let node = i64::from(me.node.0);
+        let member = me.to_u64() as i64;
+        let lease = self.lease_ms();
+        let deadline = Instant::now() + 2 * settings.lease;
         loop {
             let rows =
                 database.query(Use::Lease, REGISTER, &[&node, &member, id, &address, &lease]).await;
@@ -75,8 +77,8 @@ impl LeaseManager {
     }
 
     async fn run(self, me: Member) {
-        let (session, mut renew_at) =
-            (&self.session, Instant::now() + self.session.settings.lease / RENEWALS);
+        let session = &self.session;
+        let mut renew_at = Instant::now() + self.session.settings.lease / RENEWALS;
         while session.view().candidacy != Candidacy::Withdrawn {
             let next = renew_at.min(Instant::now() + session.settings.poll);
             let _ = timeout_at(next, session.poll.notified()).await;
@@ -114,7 +116,8 @@ impl LeaseManager {
         let before = session.view().shards.clone();
         let is_preferred = session.view().candidacy == Candidacy::Preferred;
         let held: Vec<_> = (0_i32..).zip(&before).filter(|(_, it)| it.is_held).collect();
-        let (shards, terms) = (column(&held, |it| it.0), column(&held, |it| it.1.term.0 as i64));
+        let shards = column(&held, |it| it.0);
+        let terms = column(&held, |it| it.1.term.0 as i64);
         // The lease ends here first, even if the database's clock runs 10% faster.
         let valid =
             (Instant::now() + session.settings.lease * 9 / 10, session.env.clock.suspended());
@@ -159,11 +162,13 @@ impl LeaseManager {
             ) both_tables ORDER BY 2";
         let session = &*self.session;
         let before = session.view().shards.clone();
-        let (mut nodes, mut may_gain) = (Vec::new(), false);
+        let mut nodes = Vec::new();
+        let mut may_gain = false;
         for row in session.database.query(Use::Lease, POLL, &[&session.id]).await? {
             let member = row.try_get::<_, Option<i64>>(1)?.map(|it| Member::from_u64(it as u64));
             let Some(n) = row.try_get::<_, Option<i32>>(0)?.map(|n| n as usize) else {
-                let (address, is_preferred) = (row.try_get(5)?, row.try_get(6)?);
+                let address = row.try_get(5)?;
+                let is_preferred = row.try_get(6)?;
                 nodes.extend(member.map(|member| LiveNode { member, address, is_preferred }));
                 continue;
             };
@@ -205,7 +210,9 @@ impl LeaseManager {
             return Ok(());
         }
         session.abandon(shard, held.term);
-        let (n, term, member) = (i32::from(shard.0), held.term.0 as i64, to.to_u64() as i64);
+        let n = i32::from(shard.0);
+        let term = held.term.0 as i64;
+        let member = to.to_u64() as i64;
         let rows =
             session.database.query(Use::Lease, TRANSFER, &[&n, &session.id, &term, &member]).await;
         session.announce.notify_one();
@@ -247,7 +254,8 @@ pub(crate) async fn release(session: &Session) {
 async fn confirm(session: Arc<Session>, shard: ShardId, epoch: Term) -> Result<(), JournalError> {
     const CONFIRM: &str =
         "SELECT epoch FROM $s.shards WHERE shard = $1 AND session = $2 AND last_index >= $3";
-    let (n, index) = (i32::from(shard.0), session.held(shard)?.index as i64);
+    let n = i32::from(shard.0);
+    let index = session.held(shard)?.index as i64;
     let rows = session.database.query(Use::Read, CONFIRM, &[&n, &session.id, &index]).await;
     let current = rows.and_then(|rows| rows.first().map(|row| number(row, 0)).transpose());
     match current.map_err(|it| it.in_shard(shard))?.map(Term) {
@@ -279,7 +287,8 @@ impl Leases for LeaseManager {
     }
 
     fn changes(&self) -> BoxStream<'static, ()> {
-        let (session, seen) = (self.session.clone(), self.session.view().revision);
+        let session = self.session.clone();
+        let seen = self.session.view().revision;
         let changes = stream::unfold((session.clone(), seen), |(session, seen)| async move {
             let newer = || Some(session.view().revision).filter(|revision| *revision != seen);
             let seen = until(&session.changed, newer).await;

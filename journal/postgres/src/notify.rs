@@ -29,8 +29,9 @@ pub(crate) async fn run(session: Arc<Session>) {
 /// Sends and receives notifications until the connection ends or hangs.
 async fn exchange(session: &Session) -> Result<(), Failure> {
     let (config, tls) = session.database.address.parts();
-    let (limit, channel, me) =
-        (session.settings.timeout, &session.database.schema, session.id.to_string());
+    let limit = session.settings.timeout;
+    let channel = &session.database.schema;
+    let me = session.id.to_string();
     let Ok(connected) = timeout(limit, config.connect(tls)).await else { return Ok(()) };
     let (client, mut connection) = connected?;
     let receive = async {

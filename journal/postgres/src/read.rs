@@ -27,7 +27,8 @@ pub(crate) async fn heads(
 ) -> Result<Vec<Head>, Failure> {
     const HEADS: &str = "SELECT * FROM $s.heads($1, $2, $3, $4)";
     let shards = column(entities, |it| i32::from(it.shard(session.settings.shards).0));
-    let (kinds, keys) = (column(entities, EntityId::kind), column(entities, EntityId::key));
+    let kinds = column(entities, EntityId::kind);
+    let keys = column(entities, EntityId::key);
     let digests = column(entities, digest);
     let rows = session.database.query(purpose, HEADS, &[&shards, &digests, &kinds, &keys]).await?;
     // An erased entity's -1 becomes `Seq::MAX`, as in `Head::ERASED`.
@@ -55,8 +56,8 @@ pub(crate) async fn events(
     if !records.is_empty() {
         return Ok(records);
     }
-    let (missing, heads) =
-        (after.next(), heads(session, Use::Read, std::slice::from_ref(entity)).await?);
+    let missing = after.next();
+    let heads = heads(session, Use::Read, std::slice::from_ref(entity)).await?;
     Err(match heads.iter().any(|head| head.deleted_to >= missing) {
         true => {
             Failure::Unavailable(format!("events of {entity} were removed during their replay"))
@@ -115,12 +116,14 @@ pub(crate) async fn changes(
             AND NOT EXISTS (SELECT FROM $s.deletions WHERE key = d.key AND kind = d.kind AND seq = $4)
         ORDER BY position";
     const COMPACTED: &str = "SELECT FROM $s.compactions WHERE shard = $1 AND position > $2";
-    let (database, mut changes) = (&session.database, Changes::default());
+    let database = &session.database;
+    let mut changes = Changes::default();
     let budget = bound(max_bytes as u64).min(CHUNK_BYTES);
     let page = scan(session, shard, &Filter::default(), range, (ERASURE, budget)).await?;
     (changes.records, changes.through) = (page.records, page.through);
-    let (shard, from, to) =
-        (i32::from(shard.0), bound(range.0.to_u64()), bound(page.through.to_u64()));
+    let shard = i32::from(shard.0);
+    let from = bound(range.0.to_u64());
+    let to = bound(page.through.to_u64());
     changes.deleted =
         with_seqs(&database.query(Use::Read, DELETED, &[&shard, &from, &to, &ERASURE]).await?)?;
     // This is read last, so that it covers a compaction between the other statements.
@@ -138,8 +141,10 @@ pub(crate) async fn entities(
     const LIST: &str = "SELECT kind, key, deleted_to FROM $s.entities
         WHERE shard = $1 AND digest > $2 AND deleted_position > $3 AND kind IS NOT NULL
         ORDER BY digest LIMIT $4";
-    let (shard, after) = (i32::from(shard.0), after.as_ref().map(digest).unwrap_or_default());
-    let (since, max) = (deleted_since.map_or(-1, |it| bound(it.to_u64())), bound(max as u64));
+    let shard = i32::from(shard.0);
+    let after = after.as_ref().map(digest).unwrap_or_default();
+    let since = deleted_since.map_or(-1, |it| bound(it.to_u64()));
+    let max = bound(max as u64);
     with_seqs(&session.database.query(Use::Read, LIST, &[&shard, &&after[..], &since, &max]).await?)
 }
 

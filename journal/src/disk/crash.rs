@@ -153,7 +153,8 @@ impl State {
     }
 
     fn write(&mut self, inode: usize, at: usize, data: &[u8]) -> io::Result<()> {
-        let (current, end) = (&self.inodes[inode].current, at + data.len());
+        let current = &self.inodes[inode].current;
+        let end = at + data.len();
         let growth = end.saturating_sub(current.len());
         self.check_space(growth as u64)?;
         let is_hole = current.get(at..end).is_some_and(|old| old.iter().all(|byte| *byte == 0));
@@ -284,7 +285,8 @@ impl CrashDisk {
 
     /// Returns a copy of the disk as it would be after a power failure now.
     pub fn copy(&self, keep: Keep) -> Self {
-        let (state, copy) = (self.state(), Self::default());
+        let state = self.state();
+        let copy = Self::default();
         let names = if keep == Keep::Nothing { &state.durable_names } else { &state.names };
         for (path, inode) in names {
             let inode = &state.inodes[*inode];
@@ -338,7 +340,8 @@ impl Disk for CrashDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.call_hook(Operation::Create(path));
         let mut state = self.state();
-        let (step, exists) = (state.step(), state.names.contains_key(path));
+        let step = state.step();
+        let exists = state.names.contains_key(path);
         if state.is_torn() && !exists {
             state.add(path, Inode::default());
         }

@@ -54,7 +54,8 @@ impl CommandKeys {
 
     #[allow(clippy::disallowed_methods, reason = "an external process is never simulated")]
     fn wait(&self, child: &mut Child) -> io::Result<Zeroizing<Vec<u8>>> {
-        let (stdout, stderr) = (collect(child.stdout.take())?, collect(child.stderr.take())?);
+        let stdout = collect(child.stdout.take())?;
+        let stderr = collect(child.stderr.take())?;
         let timed_out = || io::Error::other(format!("it did not finish within {:?}", self.timeout));
         let started = std::time::Instant::now();
         let left = || self.timeout.saturating_sub(started.elapsed());

@@ -120,13 +120,15 @@ fn round_trip<T: Debug + PartialEq>(
 fn records(payload: &[u8]) -> Option<Vec<EventRecord>> {
     let position = Position::new(7, 0);
     let header = Header { position, term: Term(2), ..Header::new(Kind::Batch, payload.len()) };
-    let (payload, mut records) = (Bytes::copy_from_slice(payload), Vec::new());
+    let payload = Bytes::copy_from_slice(payload);
+    let mut records = Vec::new();
     Decoder::new(None).batch(&header, &payload, |_| true, &mut records)?;
     Some(records)
 }
 
 fn batch(payload: &[u8]) {
-    let (head, request) = (decode_batch_head(payload), decode_request(payload));
+    let head = decode_batch_head(payload);
+    let request = decode_request(payload);
     let count = batch_count(payload);
     let labels = Outline::read(payload).and_then(|outline| outline.labels(&mut Vec::new()));
     let Some(read) = records(payload) else { return };

@@ -35,7 +35,8 @@ pub(crate) async fn import<J: Journal + ?Sized>(
     let mut batches = into_batches(records, epoch, journal.limits()).into_iter().peekable();
     let mut written = 0;
     while batches.peek().is_some() {
-        let (mut window, mut bytes) = (Vec::new(), 0);
+        let mut window = Vec::new();
+        let mut bytes = 0;
         while let Some((batch, size)) = batches.next_if(|_| bytes < WINDOW_BYTES) {
             window.push(batch);
             bytes += size;
@@ -71,7 +72,8 @@ fn into_batches(
                 *bytes += size;
             }
             _ => {
-                let (expected_seq, events) = (Seq(seq.0.saturating_sub(1)), vec![event]);
+                let expected_seq = Seq(seq.0.saturating_sub(1));
+                let events = vec![event];
                 let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request, events };
                 batches.push((batch, size));
             }
@@ -99,7 +101,8 @@ async fn submit<J: Journal + ?Sized>(
         journal.submit(batch.clone(), Box::new(move |result| drop(sender.send((n, result)))));
     }
     drop(sender);
-    let (mut actual, mut failed) = (vec![None; batches.len()], None);
+    let mut actual = vec![None; batches.len()];
+    let mut failed = None;
     for _ in 0..batches.len() {
         match results.recv().await.ok_or(JournalError::Closed)? {
             (_, Ok(appended)) if appended.position <= before => {}
@@ -124,7 +127,8 @@ async fn align<J: Journal + ?Sized>(
         let known = heads.entry(batch.entity.clone()).or_default();
         *known = (*known).max(*head);
     }
-    let (mut remaining, mut skips) = (Vec::new(), BTreeMap::new());
+    let mut remaining = Vec::new();
+    let mut skips = BTreeMap::new();
     for (mut batch, _) in rejected {
         let head = heads[&batch.entity];
         if last_seq(&batch) <= head {

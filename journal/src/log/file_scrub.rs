@@ -110,7 +110,8 @@ impl FileScrub {
     pub(crate) async fn verify_meta(&self) -> bool {
         let shared = self.shared.clone();
         let job = move || {
-            let (disk, path) = (&*shared.env.disk, Meta::path(shared.dir()));
+            let disk = &*shared.env.disk;
+            let path = Meta::path(shared.dir());
             let Ok(file) = disk.open(&path) else { return false };
             file.evict(0, 4096);
             let Err(error) = FileHeader::read(&path, &*file) else { return false };
@@ -155,12 +156,14 @@ impl FileScrub {
             // The cursor names an entity, and this file is not encrypted.
             *cursor = first_range();
         }
-        let (shared, bytes) = (self.shared.clone(), progress.encode(self.shared.log_id));
+        let shared = self.shared.clone();
+        let bytes = progress.encode(self.shared.log_id);
         let job = move || {
             if shared.is_stopped() {
                 return Ok(());
             }
-            let (disk, path) = (&shared.env.disk, shared.dir().join(PROGRESS_FILE));
+            let disk = &shared.env.disk;
+            let path = shared.dir().join(PROGRESS_FILE);
             let file = match disk.open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(&path),
                 file => file,

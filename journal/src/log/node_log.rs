@@ -106,7 +106,8 @@ impl NodeLog {
         let fresh = groups.iter().all(|group| group.replica.is_fresh());
         let heads = (config.cached_heads / groups.len().max(1) / 2).max(16);
         let group = |(n, recovered): (usize, Recovered)| {
-            let (shard, replica) = (ShardId(n as u16), recovered.replica);
+            let shard = ShardId(n as u16);
+            let replica = recovered.replica;
             let machine = Machine::new(shard, replica.epoch, heads);
             Arc::new(Group::new(replica, machine, shard))
         };
@@ -306,7 +307,8 @@ impl NodeLog {
         max: usize,
     ) -> impl Future<Output = Result<Vec<EntityId>, JournalError>> + Send + use<> {
         let checked = self.check_shard(shard);
-        let (shared, after) = (self.shared.clone(), after.cloned());
+        let shared = self.shared.clone();
+        let after = after.cloned();
         async move {
             checked?;
             let files = shared.files.clone();
@@ -325,7 +327,9 @@ impl NodeLog {
         max: usize,
     ) -> Result<Vec<ListedEntity>, JournalError> {
         self.check_shard(shard)?;
-        let (files, kind, after) = (self.shared.files.clone(), kind.to_owned(), after.cloned());
+        let files = self.shared.files.clone();
+        let kind = kind.to_owned();
+        let after = after.cloned();
         let job = move || list(&files.now(), shard, Some(&kind), after.as_ref(), max);
         self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
@@ -386,7 +390,8 @@ impl NodeLog {
         filter: Filter,
         after: Position,
     ) -> impl Future<Output = Result<Backlog, JournalError>> + Send + use<> {
-        let (checked, shared) = (self.check_shard(shard), self.shared.clone());
+        let checked = self.check_shard(shard);
+        let shared = self.shared.clone();
         async move {
             checked?;
             backlog(shared, shard, filter, after).await

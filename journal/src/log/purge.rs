@@ -83,9 +83,12 @@ impl LogPurger {
         self.wait(|set| set.live.iter().all(|live| live.id >= active)).await?;
 
         // A merge that began earlier can copy the data to a new file, so look again afterwards.
-        let (mut examined, mut rewritten) = (BTreeSet::new(), 0);
+        let mut examined = BTreeSet::new();
+        let mut rewritten = 0;
         loop {
-            let (set, deleted, marked) = (shared.files.now(), deleted.clone(), marked.clone());
+            let set = shared.files.now();
+            let deleted = deleted.clone();
+            let marked = marked.clone();
             let is_new =
                 |it: &&Arc<Sealed>| it.header.first < active && examined.insert(it.path.clone());
             let files: Vec<_> = set.sealed.iter().filter(is_new).cloned().collect();
@@ -155,7 +158,8 @@ impl LogPurger {
 }
 
 fn check_removals(shared: &LogContext, active: u64) -> Result<(), JournalError> {
-    let (disk, dir) = (&shared.env.disk, shared.dir());
+    let disk = &shared.env.disk;
+    let dir = shared.dir();
     let names = disk.list(dir).map_err(|error| JournalError::io("listing", dir, &error))?;
     let set = shared.files.now();
     for name in names {

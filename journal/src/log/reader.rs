@@ -74,7 +74,8 @@ impl LogReader {
         log_id: Option<u64>,
         keyring: Option<Keyring>,
     ) -> Result<Self, JournalError> {
-        let (disk, path) = (ReadOnlyDisk, Meta::path(dir));
+        let disk = ReadOnlyDisk;
+        let path = Meta::path(dir);
         disk.open(&path).map_err(|error| JournalError::read(&path, &error))?;
         let meta = Meta::open_or_create(&disk, dir, Meta { log_id: 0, shards: 1 }, log_id)?;
         let config = LogConfig {
@@ -160,7 +161,8 @@ fn chunks(mut next: impl FnMut() -> Chunk) -> impl Iterator<Item = Chunk> {
 
 /// Applies the entries after the last applied marker, in memory, as if they were committed.
 fn apply_rest(files: &Arc<Files>, shard: ShardId, group: &Recovered) -> Result<(), JournalError> {
-    let (set, replica) = (files.now(), &group.replica);
+    let set = files.now();
+    let replica = &group.replica;
     let mut rest: Vec<(&Arc<Live>, Stored)> = Vec::new();
     for live in &set.live {
         let entries = replica.entries.of_segment(live.id, u64::MAX).into_iter();

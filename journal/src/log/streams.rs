@@ -89,7 +89,8 @@ pub(crate) async fn next_page(
         let applied = shared.group(shard).applied.notified();
         tokio::pin!(applied);
         applied.as_mut().enable();
-        let (stopped, end) = (shared.is_stopped(), end(&shared, shard));
+        let stopped = shared.is_stopped();
+        let end = end(&shared, shard);
         let mut read = follow.next(end, ReadMode::Cached);
         if matches!(read, Err(ReadMiss::WouldBlock)) {
             let _turn = shared.page_reads.acquire().await;
@@ -116,7 +117,8 @@ pub(crate) async fn backlog(
     filter: Filter,
     after: Position,
 ) -> Result<Backlog, JournalError> {
-    let (end, env) = (end(&shared, shard), shared.env.clone());
+    let end = end(&shared, shard);
+    let env = shared.env.clone();
     if after >= end {
         return Ok(Backlog::default());
     }

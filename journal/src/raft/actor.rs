@@ -45,7 +45,8 @@ impl Replica {
     /// Purges the entries up to each split, so that a new replica gets a checkpoint instead.
     async fn purge_after_splits(self: Arc<Self>) {
         loop {
-            let (shards, index) = (self.log.map().count(), self.log.last_split());
+            let shards = self.log.map().count();
+            let index = self.log.last_split();
             if self.log.state().purged.unwrap_or_default().index >= index {
                 self.log.map().grown(shards).await;
                 continue;

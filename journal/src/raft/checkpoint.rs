@@ -125,7 +125,8 @@ pub(crate) async fn send(
     else {
         return Err("there is no checkpoint to send".into());
     };
-    let (cut, log) = (&cut, &log);
+    let cut = &cut;
+    let log = &log;
     let mut sending =
         OutgoingCheckpoint { peers, lagging, to, shard, vote, cut, log, image: None, tries: 0 };
     lagging.sent(to, 0);
@@ -209,7 +210,8 @@ impl OutgoingCheckpoint<'_> {
 
     /// Sends the part of the checkpoint that the receiver does not have yet.
     async fn attempt(&mut self) -> Result<RaftVote, Failure> {
-        let (vote, at) = (self.vote, self.cut.at);
+        let vote = self.vote;
+        let at = self.cut.at;
         let begin = Call::CheckpointBegin { vote, cut: self.cut.clone() };
         let mut response = self.request(&begin).await?;
         let mut seek = true;
@@ -222,7 +224,8 @@ impl OutgoingCheckpoint<'_> {
             let image = match self.image.take() {
                 Some(image) => image,
                 None => {
-                    let (shard, to) = (self.shard.0, self.to);
+                    let shard = self.shard.0;
+                    let to = self.to;
                     tracing::info!(shard, %to, ?at, "sending a checkpoint");
                     self.log.image(at, self.cut.epoch).await?
                 }

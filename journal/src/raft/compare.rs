@@ -137,7 +137,8 @@ pub(crate) async fn judge(
     others: &[Member],
     voters: &BTreeSet<Member>,
 ) -> Result<Verdict, Incomplete> {
-    let (mut from, mut differing) = (Some(first_range()), BTreeSet::new());
+    let mut from = Some(first_range());
+    let mut differing = BTreeSet::new();
     let mut others_agree = true;
     while let (Some(cursor), true) = (from.take(), others_agree) {
         let digests = digests(replica, others, &cursor).await?;

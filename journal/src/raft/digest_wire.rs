@@ -55,7 +55,9 @@ impl DigestResponse {
 
     /// Reads the message after its first byte.
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let (hash, pause_ms, has_next) = (reader.varint()?, reader.varint()?, reader.byte()? == 1);
+        let hash = reader.varint()?;
+        let pause_ms = reader.varint()?;
+        let has_next = reader.byte()? == 1;
         let next = has_next.then_some(Bytes::copy_from_slice(reader.bytes()?));
         Some(Self { digest: Digest { hash, next }, pause_ms })
     }

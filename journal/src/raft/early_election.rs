@@ -69,7 +69,8 @@ pub(crate) async fn attempt(replica: Arc<Replica>, vote: RaftVote) {
         return;
     }
     let Ok(end) = log_end(&replica).await else { return };
-    let (me, term) = (replica.me(), vote.leader_id.term + 1);
+    let me = replica.me();
+    let term = vote.leader_id.term + 1;
     let [voters] = &end.members.get_joint_config()[..] else { return };
     let is_other = |id: &&u64| ![me.to_u64(), vote.leader_id.voted_for].contains(id);
     let others = voters.iter().filter(is_other).map(|id| Member::from_u64(*id));
@@ -101,7 +102,8 @@ pub(crate) async fn reply(replica: &Replica, request: VoteRequest<Group>) -> Han
     let is_poll = !request.leadership_transfer;
     let is_silent = is_poll && outwait_promise(replica).await;
     let end = log_end(replica).await?;
-    let (me, candidate) = (replica.me(), Member::from_u64(request.vote.leader_id.voted_for));
+    let me = replica.me();
+    let candidate = Member::from_u64(request.vote.leader_id.voted_for);
     let follows_same_leader = end.vote.committed
         && end.vote.leader_id.term + 1 == request.vote.leader_id.term
         && end.vote.leader_id.voted_for != me.to_u64()

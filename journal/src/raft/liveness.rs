@@ -35,7 +35,8 @@ pub(crate) async fn run(
 ) {
     let mut ticks = interval(Duration::from_millis(timing.heartbeat_ms));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut calls, mut early_elections) = (FuturesUnordered::new(), JoinSet::new());
+    let mut calls = FuturesUnordered::new();
+    let mut early_elections = JoinSet::new();
     loop {
         tokio::select! {
             biased;
@@ -86,7 +87,8 @@ fn inspect(peers: &Peers, registry: &ReplicaRegistry) -> BTreeMap<Member, Offere
 }
 
 async fn send(peers: &Peers, to: Member, (beats, replicas): Offered, timing: Timing) {
-    let (call, sent) = (Call::Beats(beats.clone()), Instant::now());
+    let call = Call::Beats(beats.clone());
+    let sent = Instant::now();
     let timeout = Duration::from_millis(timing.election_max_ms);
     // Without a response the leases run out, which wakes the groups.
     let Ok(Response::Beats(accepted)) = peers.call(to, ShardId(0), &call, timeout).await else {

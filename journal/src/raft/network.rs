@@ -91,7 +91,8 @@ impl RaftNetworkV2<Group> for Link {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Group>, Failure> {
         let (mut stream, mut events) = self.network.peers.open_stream(self.to, self.network.shard);
-        let (term, since) = (term(&request), Instant::now());
+        let term = term(&request);
+        let since = Instant::now();
         let sent = InFlight { seq: 0, term, since, arrives: since, has_entries: false };
         stream.send(&request, Priority::Control).map_err(unreachable)?;
         let response = match tokio::time::timeout(self.network.timeout, events.recv()).await {

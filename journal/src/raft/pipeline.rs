@@ -282,7 +282,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
     }
 
     fn search(&mut self, request: AppendEntriesRequest<Group>) -> Result<(), Failure> {
-        let (term, prev) = (term(&request), request.prev_log_id.as_ref().map(from_log_id));
+        let term = term(&request);
+        let prev = request.prev_log_id.as_ref().map(from_log_id);
         let milestones = self.context.log.milestones(term, prev);
         if milestones.is_empty() {
             *self.context.found = Some((term, None));
@@ -347,8 +348,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         let clear = self.in_flight.back().map_or(since, |last| last.arrives.max(since));
         match sent {
             Ok(seq) => {
-                let (term, arrives) =
-                    (term(&request), clear.max(now) + slow_link_transfer_time(&request));
+                let term = term(&request);
+                let arrives = clear.max(now) + slow_link_transfer_time(&request);
                 self.in_flight.push_back(InFlight { seq, term, since: now, arrives, has_entries });
             }
             // Failing immediately would discard the responses to the in-flight requests. The engine

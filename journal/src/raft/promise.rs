@@ -98,7 +98,8 @@ impl Promise {
     /// Renews the promise for a beat, unless the engine may have left that leader. If no further
     /// beat arrives, an election may start `jitter` after the promise has ended.
     pub(crate) fn accept_beat(&self, leader: Member, term: u64, jitter: Duration) -> bool {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let now = Instant::now();
         if !state.is_quiet || state.following != Some((leader, term)) || term != state.term {
             return false;
         }
@@ -160,7 +161,8 @@ impl Promise {
     /// Decides whether the engine gets ticks, which it needs to start an election. Returns how long
     /// the promise withholds them.
     pub(crate) fn set_ticking(&self, need: Ticks, set: impl FnOnce(bool)) -> Option<Duration> {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let now = Instant::now();
         let left = state.quiet_until.filter(|until| *until > now).map(|until| until - now);
         let ticks = need == Ticks::Always || (need == Ticks::UnlessPromised && left.is_none());
         if ticks && state.is_quiet {

@@ -410,7 +410,8 @@ impl Proposals {
             }
             let Some((tag, ops)) = self.next_entry(&mut builder) else { continue };
             is_shared = ops.count() > 1 || self.all_waiting.load(Relaxed) > 0;
-            let (this, began) = (self.clone(), Instant::now());
+            let this = self.clone();
+            let began = Instant::now();
             let reply = Reply::new(move |result: ClientWriteResult<Group>| {
                 if result.is_ok() {
                     this.commits.record(began.elapsed());

@@ -18,7 +18,8 @@ use crate::log::{format::entry::LogId, group_log::GroupLog};
 /// Returns the committed entry that proves that this node was removed from the group, if the other
 /// nodes know of one.
 pub(crate) async fn removed_at(log: &GroupLog, peers: &Peers) -> Option<LogId> {
-    let (last, me) = (log.state().last?, peers.me());
+    let last = log.state().last?;
+    let me = peers.me();
     let mut asked = [others(log, peers), peers.linked()].concat();
     asked.sort_unstable();
     asked.dedup();

@@ -44,7 +44,8 @@ pub(super) async fn run(replica: &Replica) -> Result<(), Fatal<Group>> {
         return Ok(());
     }
     let heartbeat = Duration::from_millis(replica.timing.heartbeat_ms);
-    let (voters, began) = (BTreeSet::new(), Instant::now());
+    let voters = BTreeSet::new();
+    let began = Instant::now();
     let mut rounds = Rounds { replica, voters, began, quorum_since: None, warned: false };
     let is_caught_up = || recovery.is_reached_by(replica.log.durable().map(to_log_id));
     let mut backoff = heartbeat;
@@ -108,7 +109,8 @@ impl Rounds<'_> {
 
     /// Reports the absent voters, or returns a target without them if the operator allows it.
     fn wait_or_skip(&mut self, survey: &Survey) -> Option<Option<RaftLogId>> {
-        let (replica, shard) = (self.replica, self.replica.shard.0);
+        let replica = self.replica;
+        let shard = self.replica.shard.0;
         let absent = survey.absent.iter().map(Member::to_string).collect::<Vec<_>>().join(", ");
         let since = self.quorum_since.unwrap_or_else(Instant::now);
         self.quorum_since = survey.has_quorum.then_some(since);

@@ -193,7 +193,8 @@ impl ReplicaRegistry {
         let replica = self.replica(shard)?;
         let committed = replica.metrics().local_committed;
         let status = Some(replica.status()).filter(|status| status.role != Role::Outside)?;
-        let (state, now) = (self.lock(), Instant::now());
+        let state = self.lock();
+        let now = Instant::now();
         let history = &state.slots.get(usize::from(shard.0))?.history;
         let lag = |(member, matched): (&Member, &Option<u64>)| {
             let entries = status.last_index.zip(*matched).map(|(last, at)| last.saturating_sub(at));

@@ -134,7 +134,8 @@ impl Replica {
         let lease = Arc::new(Lease::new(me, timing).ending_on_suspend(log.env().clock.clone()));
         let lagging = Arc::new(LaggingFollowers::default());
         let votes = Arc::new(Votes::default());
-        let (promise, sleep) = (Arc::new(Promise::new(timing)), Arc::<Sleep>::default());
+        let promise = Arc::new(Promise::new(timing));
+        let sleep = Arc::<Sleep>::default();
         let spread = timing.election_max_ms.saturating_sub(2 * timing.heartbeat_ms).max(1);
         let jitter = timing.heartbeat_ms + log.env().entropy.next_u64() % spread;
         let network = Network {
@@ -251,7 +252,8 @@ impl Replica {
 
     /// Handles a sleeping leader's beat, and returns whether it is accepted.
     pub(super) fn accept_beat(&self, from: Member, beat: Beat) -> bool {
-        let (state, last) = (self.log.state(), Some(LogId { term: beat.term, index: beat.index }));
+        let state = self.log.state();
+        let last = Some(LogId { term: beat.term, index: beat.index });
         let is_accepted = (state.applied, state.last) == (last, last)
             && !self.recovery.is_active()
             && self.log.check_open().is_ok()
@@ -530,7 +532,8 @@ impl Replica {
     /// read.
     async fn seen_by_quorum(&self, read: &Linearizer<Group>) -> Option<Instant> {
         // A leader's read index is always in its own term.
-        let (lease, term) = (self.lease.clone(), read.read_log_id().committed_leader_id().term);
+        let lease = self.lease.clone();
+        let term = read.read_log_id().committed_leader_id().term;
         let check = move |state: &openraft::RaftState<Group>| {
             lease.seen_by_quorum(term, state.membership_state.effective().membership())
         };

@@ -279,7 +279,8 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T>
         let mut wait = WaitGuard { shared: &self.shared, number: None };
         // Capture by reference. A `move` closure would copy the fields, so the guard would not know
         // its number when it is dropped.
-        let (wait, seen) = (&mut wait, &mut self.seen);
+        let wait = &mut wait;
+        let seen = &mut self.seen;
         std::future::poll_fn(move |cx| {
             let mut state = lock(&wait.shared.state);
             if state.version != *seen {

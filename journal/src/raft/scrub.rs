@@ -60,7 +60,8 @@ impl Scrub {
         transport: Arc<dyn Transport>,
         damage_reporter: DamageReporter,
     ) -> Arc<Self> {
-        let (files, state) = (repairs.log.file_scrub(), Mutex::default());
+        let files = repairs.log.file_scrub();
+        let state = Mutex::default();
         Arc::new(Self {
             files,
             repairs,

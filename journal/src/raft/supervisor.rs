@@ -150,8 +150,10 @@ impl State {
             Phase::Repaired => {}
             Phase::Down => {
                 supervised.phase = Phase::Repaired;
-                let (log, peers) = (self.common.log.group(shard), self.common.parts.peers.clone());
-                let (myself, cleanup) = (myself.clone(), supervised.cleanup.take());
+                let log = self.common.log.group(shard);
+                let peers = self.common.parts.peers.clone();
+                let myself = myself.clone();
+                let cleanup = supervised.cleanup.take();
                 self.repairs.spawn(async move {
                     let repaired = match cleanup {
                         Some(cleanup) => reclaim::run(&log, &peers, cleanup).await,

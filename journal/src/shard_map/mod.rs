@@ -213,7 +213,8 @@ impl ShardMap {
     ///
     /// Fails like [`split`](Self::split).
     pub fn with(mut self, split: Split) -> Result<Self, SplitError> {
-        let (parent, child) = (split.parent, ShardId(self.count()));
+        let parent = split.parent;
+        let child = ShardId(self.count());
         if parent >= child {
             return Err(SplitError::UnknownShard(parent));
         }

@@ -31,7 +31,8 @@ impl SharedShardMap {
     #[must_use]
     pub fn new(map: impl Into<ShardMap>) -> Self {
         let map = map.into();
-        let (initial, count) = (map.initial(), AtomicU16::new(map.count()));
+        let initial = map.initial();
+        let count = AtomicU16::new(map.count());
         Self(Arc::new(Inner { initial, count, map: RwLock::new(map), changed: Notify::new() }))
     }
 

@@ -332,7 +332,8 @@ impl Transport for MemoryTransport {
             return Err(SendError::NotConnected);
         }
         in_flight[class as usize].fetch_add(bytes as u64, SeqCst);
-        let (from, channel) = (self.node.me, channel as u8);
+        let from = self.node.me;
+        let channel = channel as u8;
         let arrived = QueuedFrame { from, session: number, channel, frame, in_flight };
         theirs.frames[class as usize].push_back(arrived);
         drop(theirs);

@@ -91,7 +91,8 @@ impl Facts {
     fn money(&self, faults: &mut Vec<String>) {
         for (buyer, (deposited, account)) in &self.accounts {
             let bought = || self.shipped().filter(|purchase| purchase.buyer == *buyer);
-            let (cents, count) = (bought().map(|p| p.cents).sum::<u64>(), bought().count() as u64);
+            let cents = bought().map(|p| p.cents).sum::<u64>();
+            let count = bought().count() as u64;
             let Account { free_cents, reserved, spent_cents, orders_paid } = account;
             let is = (*free_cents + *spent_cents, *spent_cents, *orders_paid, reserved.len());
             if is != (*deposited, cents, count, 0) {

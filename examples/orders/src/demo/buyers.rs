@@ -83,7 +83,8 @@ fn name(buyer: u32) -> String {
 
 /// Runs one purchase, from placing the order to its invoice.
 async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
-    let (buyer, pieces) = (number % BUYERS, number % 3 + 1);
+    let buyer = number % BUYERS;
+    let pieces = number % 3 + 1;
     let cents = u64::from(pieces) * 500;
     let poor = buyer == BUYERS - 1;
     let rare = number % 7 == 3;
@@ -119,7 +120,9 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
         (_, true) => "cancelled",
         _ => "open",
     };
-    let (buyer, pieces, status) = (name(buyer), pieces.into(), String::new());
+    let buyer = name(buyer);
+    let pieces = pieces.into();
+    let status = String::new();
     Ok(Purchase { order, buyer, cents, pieces, ships, stage, status, must_be })
 }
 

@@ -262,7 +262,8 @@ impl Shared {
 
     /// Returns the next server that is not being avoided, or simply the next one if all are.
     fn next_address(&self) -> Option<SocketAddr> {
-        let (servers, now) = (self.servers(), Instant::now());
+        let servers = self.servers();
+        let now = Instant::now();
         let count = self.attempts.fetch_add(1, Relaxed);
         let first = count.checked_rem(servers.len())?;
         let mut in_turn = servers[first..].iter().chain(&servers[..first]);

@@ -24,7 +24,8 @@ use super::{
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let dir = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
     let dir = dir.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let (receiver, book) = (Receiver::start().await?, dir.path().join("invoices.txt"));
+    let receiver = Receiver::start().await?;
+    let book = dir.path().join("invoices.txt");
     let outside = [
         format!("--notify=http://{}/notices", receiver.address),
         format!("--invoices={}", book.display()),
@@ -67,7 +68,8 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let ((), mut orders, bought) = tokio::try_join!(disturb, place_all(options, &work), buyers)?;
     let took = start.elapsed();
     let facts = buyers::collect_facts(&client, bought, &receiver, &book).await?;
-    let (sent, acknowledged) = (client.sent(), orders.iter().map(|done| done.steps).sum());
+    let sent = client.sent();
+    let acknowledged = orders.iter().map(|done| done.steps).sum();
     nodes.wait_converged().await?;
 
     if options.plant == Some(Plant::Lost) {

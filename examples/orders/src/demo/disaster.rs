@@ -47,7 +47,8 @@ pub(super) struct Drill {
 
 impl Drill {
     pub(super) async fn new(options: &Options, dir: &Path) -> Result<Self, String> {
-        let (env, mut encryption) = (Env::production(), EncryptionSection::default());
+        let env = Env::production();
+        let mut encryption = EncryptionSection::default();
         encryption.key_file = options.key_file.clone().unwrap_or_default();
         let keyring = encryption.keyring(&env).map_err(|error| error.to_string())?;
         let url = options.backup_url.clone();
@@ -83,7 +84,8 @@ impl Drill {
         println!("  backups are running, to {}", self.location.name());
         let client = Client::new(nodes.addresses.clone());
         let work = Arc::new(Work::endless(client.clone(), self.timeline.clone()));
-        let (earlier, checkouts) = (self.env.clock.now().plus(LOAD), Arc::new(AtomicU32::new(0)));
+        let earlier = self.env.clock.now().plus(LOAD);
+        let checkouts = Arc::new(AtomicU32::new(0));
         let load = async {
             let buyers = buyers::buy_all(&client, u32::MAX, checkouts.clone());
             tokio::try_join!(place_all(options, &work), buyers)
@@ -201,7 +203,8 @@ impl Drill {
             history(client, &path, false).await.map(|history| (number, requests, history))
         });
         let mut histories = histories.buffer_unordered(options.clients as usize);
-        let (mut kept, mut missing) = (0, Vec::new());
+        let mut kept = 0;
+        let mut missing = Vec::new();
         while let Some((number, requests, history)) = histories.try_next().await? {
             match restored_requests(number, &requests, &history, point) {
                 Ok(count) => {

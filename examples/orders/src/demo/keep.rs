@@ -63,7 +63,8 @@ async fn place_orders(client: &Client, first: u32) {
         let mut order = "/orders".to_owned();
         for (at, step) in steps(n).iter().enumerate() {
             sleep(PAUSE).await;
-            let (path, key) = (format!("{order}{}", step.path), format!("demo-{n}-{at}"));
+            let path = format!("{order}{}", step.path);
+            let key = format!("demo-{n}-{at}");
             let Ok(reply) = client.ask(&step.method, &path, Some(&key), &step.body).await else {
                 break;
             };

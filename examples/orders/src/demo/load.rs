@@ -102,14 +102,17 @@ impl Work {
         let &Options { orders, plant, rolling, .. } = options;
         // In a rolling restart, the clients continue until all nodes are restarted.
         let (orders, rest) = if rolling { (u32::MAX, REST) } else { (orders, Duration::ZERO) };
-        let (orders, next) = (AtomicU32::new(orders), AtomicU32::new(0));
+        let orders = AtomicU32::new(orders);
+        let next = AtomicU32::new(0);
         Self { client, orders, rest, plant, next, completed: Semaphore::new(0), timeline: None }
     }
 
     /// Creates work that does not end by itself, and records the times of its requests.
     pub(super) fn endless(client: Client, timeline: Arc<Timeline>) -> Self {
-        let (orders, next) = (AtomicU32::new(u32::MAX), AtomicU32::new(0));
-        let (completed, timeline) = (Semaphore::new(0), Some(timeline));
+        let orders = AtomicU32::new(u32::MAX);
+        let next = AtomicU32::new(0);
+        let completed = Semaphore::new(0);
+        let timeline = Some(timeline);
         Self { client, orders, rest: Duration::ZERO, plant: None, next, completed, timeline }
     }
 
@@ -141,7 +144,8 @@ impl Work {
     }
 
     async fn place_order(&self, number: u32) -> Result<Done, String> {
-        let (nothing, no_id) = (Expected::default(), String::new());
+        let nothing = Expected::default();
+        let no_id = String::new();
         let mut done = Done { number: Some(number), expected: nothing, steps: 0, rejection: None };
         let all = steps(number);
         let left = all.len();
@@ -261,9 +265,12 @@ pub(crate) async fn check_all(
     orders: &Arc<Vec<Done>>,
     local: bool,
 ) -> Result<Found, String> {
-    let (mut found, mut checkers) = (Found::default(), JoinSet::new());
+    let mut found = Found::default();
+    let mut checkers = JoinSet::new();
     for first in 0..options.clients as usize {
-        let (client, orders, step) = (client.clone(), orders.clone(), options.clients as usize);
+        let client = client.clone();
+        let orders = orders.clone();
+        let step = options.clients as usize;
         checkers.spawn(async move {
             let mut actual = Vec::new();
             for place in (first..orders.len()).step_by(step) {

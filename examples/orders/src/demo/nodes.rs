@@ -173,8 +173,8 @@ impl Nodes {
 
     /// Waits until the cluster reports these versions for its nodes, in node order.
     pub(super) async fn wait_versions(&self, expected: &[&str]) -> Result<(), String> {
-        let (deadline, client) =
-            (Instant::now() + CONVERGE_TIMEOUT, Client::new(self.addresses.clone()));
+        let deadline = Instant::now() + CONVERGE_TIMEOUT;
+        let client = Client::new(self.addresses.clone());
         loop {
             let reply = client.ask(&Method::GET, "/cluster", None, &Value::Null).await?;
             let members = reply.body["members"].as_array().cloned().unwrap_or_default();

@@ -71,7 +71,8 @@ impl Server {
         let log = tokio::spawn(forward_log(
             child.stderr.take().ok_or("the server's stderr is not piped")?,
         ));
-        let (mut stdout, mut line) = (BufReader::new(stdout), String::new());
+        let mut stdout = BufReader::new(stdout);
+        let mut line = String::new();
         let read = timeout(START_TIMEOUT, stdout.read_line(&mut line)).await;
         read.map_err(|_| format!("the server did not start within {START_TIMEOUT:?}"))?
             .map_err(|error| error.to_string())?;
@@ -138,7 +139,8 @@ impl Server {
 /// Forwards a server's log until it exits. Returns whether the log contained
 /// [`INCOMPLETE_HANDOFF`].
 async fn forward_log(log: ChildStderr) -> bool {
-    let (mut lines, mut left) = (BufReader::new(log).lines(), false);
+    let mut lines = BufReader::new(log).lines();
+    let mut left = false;
     while let Ok(Some(line)) = lines.next_line().await {
         left |= INCOMPLETE_HANDOFF.iter().any(|message| line.contains(message));
         eprintln!("{line}");

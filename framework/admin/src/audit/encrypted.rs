@@ -92,7 +92,8 @@ impl AuditLog {
         let log = self.clone();
         async move {
             loop {
-                let (current, keys) = (keyring.current(), keyring.clone());
+                let current = keyring.current();
+                let keys = keyring.clone();
                 match log.locked(move |log, _| log.rekey(&keys)).await {
                     Ok(()) => keyring.rotated(current).await,
                     Err(error) => {
@@ -113,7 +114,8 @@ impl AuditLog {
         let plain = decrypt(&bytes, Some(keyring)).map_err(io::Error::other)?;
         let text: String =
             lines(&plain).map(|it| encrypt(it, keyring)).collect::<Result<_, _>>()?;
-        let (disk, temporary) = (&self.env.disk, self.dir.join(format!("{ADMIN_AUDIT_FILE}.tmp")));
+        let disk = &self.env.disk;
+        let temporary = self.dir.join(format!("{ADMIN_AUDIT_FILE}.tmp"));
         // If this fails although the file exists, so does the next step.
         let _ = disk.remove(&temporary);
         let file = disk.create(&temporary)?;

@@ -76,7 +76,8 @@ pub(crate) async fn serve_with(
         };
         // Responses are small, so disable Nagle's algorithm.
         let _ = stream.set_nodelay(true);
-        let (acceptor, routes) = (tls.as_ref().map(|tls| tls.acceptor()), routes.clone());
+        let acceptor = tls.as_ref().map(|tls| tls.acceptor());
+        let routes = routes.clone();
         let stop = stop.clone();
         tokio::spawn(async move {
             match acceptor {

@@ -43,7 +43,8 @@ impl ServerTls {
                     .map_err(|error| AdminError::file(client_ca, error))?
             }
         };
-        let (chain, key) = (certificates(tls_cert)?, private_key(tls_key)?);
+        let chain = certificates(tls_cert)?;
+        let key = private_key(tls_key)?;
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .and_then(|it| it.with_client_cert_verifier(verifier).with_single_cert(chain, key))

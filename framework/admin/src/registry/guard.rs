@@ -98,7 +98,8 @@ async fn handle(
 /// Authenticates a request and counts it against the rate limit.
 pub(crate) fn admit(context: &Context, request: &Parts) -> Result<User, ApiError> {
     let policy = context.policy();
-    let (user, per_s) = (policy.users.authenticate(request), policy.config.admin.requests_per_s);
+    let user = policy.users.authenticate(request);
+    let per_s = policy.config.admin.requests_per_s;
     let name = user.as_ref().ok().map(|user| user.name.as_str());
     if !context.limiter.admit(name, per_s, Instant::now()) {
         let who = name.unwrap_or("clients without valid credentials");

@@ -37,7 +37,8 @@ async fn diagnostics(State(context): State<Shared>) -> ApiResult<PerNode<NodeDia
 async fn compare_clock(context: &Shared, node: u32) -> Option<ClockOffset> {
     let mut readings = Vec::new();
     for _ in 0..CLOCK_READINGS {
-        let (sent_ms, sent) = (context.env.clock.now().0, Instant::now());
+        let sent_ms = context.env.clock.now().0;
+        let sent = Instant::now();
         let reply = context.ask(Some(node), ReadClock {}).await;
         let Some(read_ms) = reply.ok().and_then(|mut it| it.nodes.pop()) else { break };
         readings.push(clock_offset(sent_ms, sent.elapsed(), read_ms));
@@ -72,8 +73,10 @@ impl Answer for Measure {
     type Reply = NodeDiagnostics;
 
     async fn answer(self, context: Shared, node: Node) -> NodeDiagnostics {
-        let (policy, env) = (context.policy(), node.env());
-        let (log, admin_cert) = (policy.config.log_config(), policy.config.admin.tls_cert.clone());
+        let policy = context.policy();
+        let env = node.env();
+        let log = policy.config.log_config();
+        let admin_cert = policy.config.admin.tls_cert.clone();
         let fsync = context.fsync.latency(env, log.dir.clone());
         let files = env.offload(move || {
             (disk_space(&log.dir, log.segment_bytes), open_files(), admin_certificate(&admin_cert))
@@ -85,7 +88,8 @@ impl Answer for Measure {
             fsync.as_ref().err().map(|error| format!("cannot measure an fsync: {error}")),
             disk.as_ref().err().map(|error| format!("cannot read the free disk space: {error}")),
         ];
-        let (cluster, has_log) = (node.cluster(), policy.config.journal.url.is_empty());
+        let cluster = node.cluster();
+        let has_log = policy.config.journal.url.is_empty();
         NodeDiagnostics {
             node: context.me().node.0,
             at_ms: env.clock.now().0,
@@ -115,7 +119,8 @@ fn timings(config: &Config) -> BTreeMap<String, u64> {
 fn disk_space(dir: &Path, segment_bytes: u64) -> io::Result<Option<DiskSpace>> {
     let disk = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-    let (free_bytes, total_bytes) = (bytes(disk.f_bavail), bytes(disk.f_blocks));
+    let free_bytes = bytes(disk.f_bavail);
+    let total_bytes = bytes(disk.f_blocks);
     // Some file systems do not track their usage.
     Ok((total_bytes > 0).then_some(DiskSpace { free_bytes, total_bytes, segment_bytes }))
 }
@@ -127,7 +132,8 @@ fn open_files() -> Option<u64> {
 fn certificates(cluster: &Cluster) -> Vec<CertificateValidity> {
     let Some(used) = cluster.certificates() else { return Vec::new() };
     let describe = |(setting, validity): (&str, Option<Validity>)| {
-        let (not_before_ms, not_after_ms) = (validity?.not_before.0, validity?.not_after.0);
+        let not_before_ms = validity?.not_before.0;
+        let not_after_ms = validity?.not_after.0;
         Some(CertificateValidity { setting: setting.to_owned(), not_before_ms, not_after_ms })
     };
     [("tls.cert", Some(used.own)), ("tls.ca", used.ca)].into_iter().filter_map(describe).collect()

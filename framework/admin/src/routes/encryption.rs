@@ -63,7 +63,8 @@ impl Answer for Encryption {
             let reloaded = reloaded.ok_or_else(|| problem("the node is shutting down".into()))?;
             reloaded.map_err(|error| problem(error.to_string()))?;
         }
-        let (mut status, mut problems) = (local.encryption_status(), problems(&context, &local));
+        let mut status = local.encryption_status();
+        let mut problems = problems(&context, &local);
         match context.audit.key_usage().await {
             Ok(audit) => status.usage = KeyUsage::totals(status.usage.into_iter().chain(audit)),
             Err(error) => problems.push(format!("cannot read the audit log: {error}")),

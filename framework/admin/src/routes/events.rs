@@ -33,7 +33,8 @@ pub(super) fn register(registry: &mut Registry) {
     responses((status = OK, description = "The events", body = NodeEvent,
         content_type = "text/event-stream")))]
 async fn events(State(context): State<Shared>, request: Parts) -> Result<Response, ApiError> {
-    let (after, node) = (last_event_id(&request)?, context.node()?);
+    let after = last_event_id(&request)?;
+    let node = context.node()?;
     if context.stopping.get().is_some() {
         return Err(ErrorCode::Unavailable.because("this node is stopping; use another node"));
     }

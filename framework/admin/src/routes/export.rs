@@ -168,7 +168,8 @@ async fn import(
     Query(params): Query<ImportParams>,
     body: Bytes,
 ) -> ApiResult<Imported> {
-    let (node, dry_run) = (context.node()?, params.dry_run == Some(true));
+    let node = context.node()?;
+    let dry_run = params.dry_run == Some(true);
     let report = match (params.step, params.after) {
         (Some(step), after) if !dry_run => {
             let mut batch = ImportBatch::new(step, after.unwrap_or(0), body.into());

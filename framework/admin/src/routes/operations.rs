@@ -102,7 +102,8 @@ async fn start_drain(
     mode: DrainMode,
     DrainRequest { reason, wait_ms }: DrainRequest,
 ) -> Result<(StatusCode, Json<DrainProgress>), ApiError> {
-    let (cluster, reason) = (context.cluster()?, signed(&reason, user));
+    let cluster = context.cluster()?;
+    let reason = signed(&reason, user);
     let recorded = async || cluster.draining(node).await.ok()?.filter(|it| it.mode == mode);
     // Once the cluster has recorded the drain, it continues without this request.
     let in_progress = async {
@@ -130,7 +131,9 @@ async fn start_drain(
 fn progress(status: DrainStatus) -> DrainProgress {
     let numbers = |shards: Vec<ShardId>| shards.iter().map(|shard| shard.0).collect();
     let DrainStatus { node, mode, reason, leads, keeps, done, safe_to_stop, why, .. } = status;
-    let (mode, leads, keeps) = (drain_kind(mode), numbers(leads), numbers(keeps));
+    let mode = drain_kind(mode);
+    let leads = numbers(leads);
+    let keeps = numbers(keeps);
     DrainProgress { node, mode, reason, leads, keeps, done, safe_to_stop, why }
 }
 
@@ -206,7 +209,9 @@ async fn transfer(
     Path(shard): Path<u16>,
     JsonBody(TransferRequest { reason, node }): JsonBody<TransferRequest>,
 ) -> ApiResult<Done> {
-    let (cluster, shard, reason) = (context.cluster()?, ShardId(shard), signed(&reason, &caller));
+    let cluster = context.cluster()?;
+    let shard = ShardId(shard);
+    let reason = signed(&reason, &caller);
     let Some(node) = node.map(NodeId) else {
         cluster.prefer_leader(shard, None, &reason).await?;
         return done(format!("{shard} no longer has a preferred leader"));

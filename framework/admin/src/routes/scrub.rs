@@ -35,7 +35,8 @@ impl Answer for Scrub {
     type Reply = Result<NodeScrub, Problem>;
 
     async fn answer(self, context: Shared, local: Node) -> Self::Reply {
-        let (node, journal) = (context.me().node.0, local.journal());
+        let node = context.me().node.0;
+        let journal = local.journal();
         let status = journal.scrub_status();
         if self.start && !journal.start_scrub() {
             let message = "the scrub is disabled (scrub.interval_ms)".into();

@@ -104,7 +104,8 @@ impl Answer for GetView {
     type Reply = View;
 
     async fn answer(self, context: Shared, node: Node) -> View {
-        let (journal, me) = (node.journal(), context.me());
+        let journal = node.journal();
+        let me = context.me();
         let all = (0..journal.shards()).map(ShardId);
         let mut problems: Vec<_> =
             node.check_running().err().iter().map(|e| e.to_string()).collect();
@@ -175,7 +176,8 @@ fn shard_status(group: &GroupStatus, me: Member, stats: &[ReplicaStats]) -> Shar
 }
 
 pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
-    let (node, me) = (context.node()?, context.me());
+    let node = context.node()?;
+    let me = context.me();
     let views = context.ask(None, GetView {}).await?;
     let own = node.cluster().map(Cluster::status);
     let mut nodes = match &own {
@@ -279,7 +281,8 @@ fn member_status(member: &cluster::status::MemberStatus) -> NodeStatus {
 }
 
 fn standalone_status(context: &Shared) -> NodeStatus {
-    let (me, settings) = (context.me(), context.policy().config.node.clone());
+    let me = context.me();
+    let settings = context.policy().config.node.clone();
     NodeStatus {
         node: me.node.0,
         member: me.to_string(),

@@ -80,7 +80,8 @@ impl<'a> Chain<'a> {
     }
 
     async fn archive(&mut self, cuts: Vec<Cut>) -> Result<()> {
-        let (session, began) = (self.session, cuts[0].began);
+        let session = self.session;
+        let began = cuts[0].began;
         let (points, confirmed) = self.points(cuts)?;
         let is_settled = self.compacted_at.is_none_or(|at| at < began);
         let (is_first, copied, has_news) = {
@@ -151,7 +152,8 @@ impl<'a> Chain<'a> {
     /// Returns the distinct points of cuts with increasing times, and the time of the last cut.
     fn points(&self, cuts: Vec<Cut>) -> Result<(Vec<Point>, Timestamp)> {
         let confirmed = self.last.ranges.last().map(|range| range.last.time).unwrap_or_default();
-        let (mut points, mut time) = (Vec::<Point>::new(), confirmed.max(self.last.time()));
+        let mut points = Vec::<Point>::new();
+        let mut time = confirmed.max(self.last.time());
         for Cut { point, .. } in cuts {
             if point.positions.iter().zip(self.last.positions()).any(|(now, before)| now < before) {
                 return Err(displaced("it has newer data than this cluster"));
@@ -173,7 +175,8 @@ impl<'a> Chain<'a> {
     }
 
     async fn store_erasures(&mut self, next: &mut Manifest, always: bool) -> Result<()> {
-        let (context, location) = (&self.session.context, &self.session.context.location);
+        let context = &self.session.context;
+        let location = &self.session.context.location;
         let (erased, keys_used): (BTreeSet<_>, _) = {
             let mut work = self.session.work();
             (std::mem::take(&mut work.erased), work.keys_used)
@@ -194,7 +197,8 @@ impl<'a> Chain<'a> {
 
     /// Creates a manifest, unless another writer has created one with its number.
     async fn commit(&self, next: &Manifest, is_first: bool) -> Result<()> {
-        let (context, location) = (&self.session.context, &self.session.context.location);
+        let context = &self.session.context;
+        let location = &self.session.context.location;
         let name = names::manifest(next.number);
         let object = location.seal_json(&name, next).await?;
         let create = || request(&name, location.store.create(&name, object.clone()));

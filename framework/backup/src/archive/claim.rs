@@ -55,11 +55,13 @@ impl Identity {
         journal.barrier(ShardId(0)).await?;
         let records = journal.replay(&entity, ReplayRange::ALL).try_concat().await?;
 
-        let (session, now) = (node.env().entropy.next_u64(), node.env().clock.now());
+        let session = node.env().entropy.next_u64();
+        let now = node.env().clock.now();
         let cluster = node.cluster().and_then(|cluster| cluster.state().cluster_id);
         let lineage = node.lineage().number();
         let mut writer = Writer { family: session, session, lineage, cluster };
-        let (mut sessions, mut since) = (BTreeSet::from([session]), None);
+        let mut sessions = BTreeSet::from([session]);
+        let mut since = None;
         for record in &records {
             let earlier: Writer = serde_json::from_slice(&record.event.payload)
                 .map_err(|error| BackupError::unavailable(format!("{entity}: {error}")))?;

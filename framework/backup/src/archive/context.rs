@@ -51,7 +51,8 @@ pub(super) struct State {
 impl Context {
     pub(super) fn new(node: Node, location: Location, settings: BackupSection) -> Arc<Self> {
         let started = node.env().clock.now();
-        let (state, changed) = (Mutex::default(), Notify::new());
+        let state = Mutex::default();
+        let changed = Notify::new();
         let holder = Holder::start(&node);
         Arc::new(Self { holder, node, location, settings, started, state, changed })
     }

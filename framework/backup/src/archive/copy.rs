@@ -56,7 +56,8 @@ impl Call<Copied> for CopyStep {
         // Erasures name the initial shard, which no split changes.
         let shards = context.node.journal().shard_map().initial();
         let erased = data.events.iter().filter_map(|it| Erasure::recorded_by(it, shards)).collect();
-        let (events, deletions) = (data.events.len() as u64, data.deletions.len() as u64);
+        let events = data.events.len() as u64;
+        let deletions = data.deletions.len() as u64;
         if events + deletions == 0 {
             return Ok(Copied { tasks, object: None, bytes, erased, keys_used: false });
         }

@@ -37,7 +37,8 @@ impl Session {
 
     /// If a full backup is due, returns the manifest that it starts from and its directory.
     fn begin_full(&self) -> Option<(Manifest, String)> {
-        let (context, every) = (&self.context, self.context.settings.full_interval_ms);
+        let context = &self.context;
+        let every = self.context.settings.full_interval_ms;
         let wanted = context.state().full_wanted;
         let mut work = self.work();
         let last = work.last.as_ref()?;
@@ -53,7 +54,8 @@ impl Session {
     }
 
     async fn copy_full(&self, after: &Manifest, dir: String) {
-        let (context, location) = (&self.context, &self.context.location);
+        let context = &self.context;
+        let location = &self.context.location;
         tracing::info!(location = location.name(), "taking a full backup");
         let progress = |upload: &Upload| FullProgress {
             shards_done: upload.tasks.iter().filter(|task| task.is_done()).count() as u16,
@@ -73,7 +75,8 @@ impl Session {
         context.retry(Activity::Full, put).await;
         let FullProgress { events, bytes, .. } = progress(&upload);
         // The manifest that completes the backup sets these two.
-        let (name, first) = (String::new(), Mark { manifest: 0, time: Timestamp(0) });
+        let name = String::new();
+        let first = Mark { manifest: 0, time: Timestamp(0) };
         let full =
             Full { name, dir, chain: after.chain, after: after.number, first, bytes, events };
         self.change(|work| work.copied = Some((full, Instant::now())));

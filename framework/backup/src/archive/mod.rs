@@ -110,7 +110,8 @@ impl Backup {
     /// Returns [`BackupError::Unavailable`] if no leader responds, or the archiver keeps reporting a
     /// problem for 20 seconds. The backup is still taken when the problem ends.
     pub async fn create(&self) -> Result<FullBackup, BackupError> {
-        let (mut since, mut healthy) = (None, Instant::now());
+        let mut since = None;
+        let mut healthy = Instant::now();
         loop {
             let BackupStatus { now, mut catalog, problems, .. } = self.request_full(since).await?;
             let since = *since.get_or_insert(now);
@@ -156,7 +157,8 @@ impl Backup {
     }
 
     async fn request(&self, request: Request) -> Result<BackupStatus, BackupError> {
-        let (context, began) = (&self.0, Instant::now());
+        let context = &self.0;
+        let began = Instant::now();
         if matches!(context.node.site_role(), SiteRole::Standby | SiteRole::Fenced) {
             return Err(BackupError::unavailable("only the primary site takes backups"));
         }
@@ -246,11 +248,11 @@ impl Call<BackupStatus> for Request {
             Self::TakeOver => state.take_over = !state.writes,
         }
         context.changed.notify_waiters();
-        let (location, mut problems) =
-            (context.location.name().to_owned(), state.problems.reported());
+        let location = context.location.name().to_owned();
+        let mut problems = state.problems.reported();
         // A store that does not respond causes no error for a long time.
-        let (age, interval) =
-            (now.since(newest), Duration::from_millis(context.settings.interval_ms));
+        let age = now.since(newest);
+        let interval = Duration::from_millis(context.settings.interval_ms);
         let is_stale = newest > Timestamp(0) && age > STALE_AFTER + 2 * interval;
         if is_stale && problems.is_empty() && state.status.running.is_none() && state.writes {
             problems.push(format!("the newest restore point is {} s old", age.as_secs()));
@@ -298,7 +300,8 @@ async fn write_location(
         tracing::error!(%loss, "the backup location has lost an object");
     }
     let catalog = latest.manifest.as_ref().map(Catalog::of).unwrap_or_default();
-    let (session, opened) = (Session::new(context.clone()), latest.highest);
+    let session = Session::new(context.clone());
+    let opened = latest.highest;
     let chain = Chain::open(&session, identity.writer, claim, latest).await?;
     context.change(|state| state.status.catalog = catalog);
     let started = async {

@@ -80,7 +80,8 @@ pub(super) struct Upload {
 impl Upload {
     /// Creates the tasks for the changes between two cuts. An empty `since` means the beginning.
     pub(super) fn between(since: &[Position], through: &Manifest) -> Self {
-        let (map, through) = (through.map_of(through.positions()), through.positions());
+        let map = through.map_of(through.positions());
+        let through = through.positions();
         Self { objects: Vec::new(), tasks: Task::between(&map, since, through) }
     }
 }
@@ -108,8 +109,10 @@ impl Session {
 
     /// Takes a cut in each interval, whether or not the store is available.
     pub(super) async fn keep_cutting(&self) {
-        let (context, interval) = (&self.context, self.context.settings.interval_ms.max(1));
-        let (mut cutter, mut retries) = (Cutter::new(context.holder.clone()), CUT_RETRIES);
+        let context = &self.context;
+        let interval = self.context.settings.interval_ms.max(1);
+        let mut cutter = Cutter::new(context.holder.clone());
+        let mut retries = CUT_RETRIES;
         loop {
             context.state().cut_wanted = false;
             let began = Instant::now();
@@ -151,7 +154,8 @@ impl Session {
         activity: Activity,
         mut on_step: impl FnMut(&Upload),
     ) {
-        let (context, rate) = (&self.context, self.context.settings.bytes_per_s);
+        let context = &self.context;
+        let rate = self.context.settings.bytes_per_s;
         let max_bytes = if rate == 0 { MAX_STEP_BYTES } else { rate / 8 };
         let max_bytes = max_bytes.clamp(MIN_STEP_BYTES, MAX_STEP_BYTES) as usize;
         let mut delay = RETRY_DELAY;
@@ -162,7 +166,8 @@ impl Session {
             }
             let began = Instant::now();
             Task::follow_splits(&mut upload.tasks, &context.node.journal().shard_map().get());
-            let (mut steps, mut outcome) = (Vec::new(), Ok(()));
+            let mut steps = Vec::new();
+            let mut outcome = Ok(());
             {
                 let work = self.work();
                 let mut nodes: BTreeMap<Member, Vec<Task>> = BTreeMap::new();
@@ -176,7 +181,8 @@ impl Session {
                 }
                 let erasures = work.last.as_ref().map_or(erasures, |last| &last.erasures);
                 for (member, tasks) in nodes {
-                    let (prefix, erasures) = (prefix.to_owned(), erasures.to_owned());
+                    let prefix = prefix.to_owned();
+                    let erasures = erasures.to_owned();
                     let step = CopyStep { prefix, erasures, tasks, max_bytes };
                     steps.push(context.ask(member, step, STEP_TIMEOUT));
                 }

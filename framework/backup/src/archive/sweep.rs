@@ -40,7 +40,8 @@ async fn remove(
     dir: &str,
     is_unneeded: impl Fn(&str, u64) -> bool,
 ) -> Result<()> {
-    let (mut listed, mut unneeded) = (location.store.list(dir, ""), Vec::new());
+    let mut listed = location.store.list(dir, "");
+    let mut unneeded = Vec::new();
     loop {
         let name = request(dir, Box::pin(listed.try_next())).await?;
         let is_last = name.is_none();

@@ -166,7 +166,8 @@ impl Cutter {
             let reply = context.ask(member, Probe {}, PROBE_TIMEOUT);
             replies.push(async move { (member, reply.await) });
         }
-        let (shards, mut positions) = (context.node.journal().shards(), BTreeMap::new());
+        let shards = context.node.journal().shards();
+        let mut positions = BTreeMap::new();
         let mut errors = String::new();
         while let Some(missing) = (0..shards).map(ShardId).find(|it| !positions.contains_key(it)) {
             match replies.next().await {
@@ -198,7 +199,8 @@ impl Cutter {
         let limit = self.limit.max(4 * probed.elapsed()).min(MAX_HOLD);
         let mut nodes: BTreeMap<Member, Vec<ShardId>> = BTreeMap::new();
         self.owners.iter().for_each(|(shard, owner)| nodes.entry(*owner).or_default().push(*shard));
-        let (cut, limit_ms) = (context.node.env().entropy.next_u64(), limit.as_millis() as u64);
+        let cut = context.node.env().entropy.next_u64();
+        let limit_ms = limit.as_millis() as u64;
         let (mut holding, mut releasing) = (Vec::new(), Vec::new());
         for (member, shards) in nodes {
             holding.push(context.ask(member, HoldWrites { cut, shards, limit_ms }, limit));

@@ -57,7 +57,8 @@ impl Task {
 
     /// Creates the tasks for the changes between two cuts. An empty `since` means the beginning.
     pub(crate) fn between(map: &ShardMap, since: &[Position], through: &[Position]) -> Vec<Self> {
-        let (map, mut since) = (map.prefix(through.len() as u16), since.to_vec());
+        let map = map.prefix(through.len() as u16);
+        let mut since = since.to_vec();
         // A new shard has its parent's records with their positions.
         map.inherit(&mut since);
         since.resize(map.count().into(), Position::ZERO);
@@ -160,7 +161,8 @@ impl Reader<'_> {
         task: &Task,
     ) -> Result<Option<EntityId>> {
         deleted.retain(|(entity, _)| RestoreTarget::keeps(entity));
-        let (node, mut left) = (self.node, deleted.len());
+        let node = self.node;
+        let mut left = deleted.len();
         let load = |(entity, to): (EntityId, Seq)| async move {
             (covering(node, &entity, to).await, entity, to)
         };

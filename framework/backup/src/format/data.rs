@@ -78,7 +78,8 @@ impl Data {
         keys: &Erasures,
         mut private: impl FnMut(&EntityId) -> Option<Erasure>,
     ) -> Result<(Vec<u8>, bool)> {
-        let (mut out, mut sealed) = (Vec::new(), BTreeMap::<u64, Vec<u8>>::new());
+        let mut out = Vec::new();
+        let mut sealed = BTreeMap::<u64, Vec<u8>>::new();
         let events = self.events.into_iter().map(|record| {
             let EventRecord { entity, seq, position, timestamp, request, event, .. } = record;
             let request = request.map(|Request { id, reply }| (id, reply));

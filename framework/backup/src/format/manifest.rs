@@ -134,7 +134,8 @@ impl Manifest {
         let Some(first) = self.points.first() else { return };
         let first = Mark { manifest: self.number, time: first.time };
         let last = Mark { manifest: self.number, time: self.time() };
-        let (chain, lineage) = (self.chain, self.writer.lineage);
+        let chain = self.chain;
+        let lineage = self.writer.lineage;
         match self.ranges.last_mut() {
             Some(range) if range.chain == chain && first.time.since(range.last.time) <= max_gap => {
                 range.last = last;

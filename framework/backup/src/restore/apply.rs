@@ -33,7 +33,9 @@ pub(crate) struct Batch {
 
 /// Divides parts into batches.
 pub(crate) fn batches<'a>(parts: impl Iterator<Item = &'a Part>) -> Vec<Vec<Part>> {
-    let (mut batches, mut bytes, mut items) = (Vec::<Vec<Part>>::new(), BATCH_BYTES, 0);
+    let mut batches = Vec::<Vec<Part>>::new();
+    let mut bytes = BATCH_BYTES;
+    let mut items = 0;
     for part in parts {
         if bytes >= BATCH_BYTES || items >= BATCH_ITEMS {
             batches.push(Vec::new());
@@ -138,7 +140,9 @@ async fn delete(
 
 /// Returns the entities whose deleted events no snapshot covers.
 pub(crate) async fn uncovered(target: &RestoreTarget) -> Result<Vec<EntityId>> {
-    let (journal, snapshots, mut found) = (target.journal(), target.snapshots(), Vec::new());
+    let journal = target.journal();
+    let snapshots = target.snapshots();
+    let mut found = Vec::new();
     for shard in (0..journal.shards()).map(ShardId) {
         let mut deletions = journal.deletions(shard);
         while let Some(chunk) = deletions.try_next().await? {

@@ -114,7 +114,8 @@ impl Restore {
         let dir = dir.into();
         Box::pin(async move {
             let (plan, target, unrecoverable) = self.write(&dir).await?;
-            let (point, shards) = (plan.point.time, plan.map.count());
+            let point = plan.point.time;
+            let shards = plan.map.count();
             let lineage = target.finish().await?;
             let Plan { current_until, full, .. } = plan;
             Ok(Restored { point, current_until, backup: full.name, shards, lineage, unrecoverable })
@@ -162,7 +163,8 @@ impl Restore {
 
         let read =
             |step: usize| plan.read(&self.location, steps.get(step).map_or(&[], |it| &it[..]));
-        let (mut batch, mut recorded) = (read(first).await?, Instant::now());
+        let mut batch = read(first).await?;
+        let mut recorded = Instant::now();
         for step in first..steps.len() {
             progress.done += batch.bytes;
             let current = batch;
@@ -180,7 +182,8 @@ impl Restore {
             }
         }
 
-        let (journal, now) = (target.journal(), self.location.env.clock.now());
+        let journal = target.journal();
+        let now = self.location.env.clock.now();
         let shards = plan.map.shards().map(|shard| {
             let is_here = |it: &&Erasure| plan.map.of_hash(it.hash64()) == shard;
             let erased: Vec<_> = plan.erasures.erased.iter().filter(is_here).copied().collect();

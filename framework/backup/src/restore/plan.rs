@@ -105,7 +105,8 @@ impl Plan {
 
     /// Returns the text that identifies this restore in an unfinished directory.
     pub(crate) fn source(&self) -> String {
-        let (time, family) = (show(self.point.time), self.catalog.writer.family);
+        let time = show(self.point.time);
+        let family = self.catalog.writer.family;
         format!("{time} from backup {} of {family:016x}", self.full.name)
     }
 

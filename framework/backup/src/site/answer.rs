@@ -40,7 +40,8 @@ impl SiteHooks for Context {
 
     fn readings(&self) -> (Duration, u64) {
         let merge_lag = peers(self).iter().filter_map(|peer| peer.merge_lag).max();
-        let (state, delay) = (self.state(), Duration::from_millis(self.settings().delay_ms));
+        let state = self.state();
+        let delay = Duration::from_millis(self.settings().delay_ms);
         let applied = state.since.map(|since| state.applied.unwrap_or(since));
         let applied = applied.filter(|_| self.node.site_role() == SiteRole::Standby);
         let lag = applied.map(|time| self.now().since(time).saturating_sub(delay));
@@ -156,7 +157,9 @@ fn operator(cx: &Context, operation: Operation) -> Reply<'_> {
 }
 
 async fn status(cx: &Context) -> Result<SiteStatus> {
-    let (inbox, settings, role) = (Inbox::open(cx).await?, cx.settings(), cx.node.site_role());
+    let inbox = Inbox::open(cx).await?;
+    let settings = cx.settings();
+    let role = cx.node.site_role();
     let is_standby = role == SiteRole::Standby;
     let (primary, source) = match cx.runtime.record() {
         Some((_, record)) => (term_of(&record)?.site.clone(), record.source.clone()),
@@ -164,7 +167,8 @@ async fn status(cx: &Context) -> Result<SiteStatus> {
         None => (settings.name.clone(), String::new()),
     };
     let lag = inbox.time().filter(|_| is_standby).map(|time| cx.now().since(time));
-    let (peers, state) = (peers(cx), cx.state());
+    let peers = peers(cx);
+    let state = cx.state();
     Ok(SiteStatus {
         name: settings.name.clone(),
         role,

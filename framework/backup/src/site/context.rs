@@ -261,7 +261,8 @@ impl Context {
     async fn call(&self, site: &str, request: PeerRequest, limit: Duration) -> Result<Bytes> {
         let history = self.runtime.record().map(|it| it.1.history.clone()).unwrap_or_default();
         let message = encode(&PeerMessage { to: site.to_owned(), history, request })?;
-        let (urls, began) = (self.settings().urls(site).collect::<Vec<_>>(), Instant::now());
+        let urls = self.settings().urls(site).collect::<Vec<_>>();
+        let began = Instant::now();
         let mut error = format!("the site {site} is not in site.peers");
         for _ in &urls {
             let Some(left) = limit.checked_sub(began.elapsed()).filter(|it| !it.is_zero()) else {

@@ -35,7 +35,8 @@ pub(super) async fn step(context: &Context) -> Result<bool> {
     }
     // A promotion must not wait for a source that does not respond.
     drop(turn);
-    let (before, began) = (inbox.progress.feed, Instant::now());
+    let before = inbox.progress.feed;
+    let began = Instant::now();
     let mut feed = before.clone();
     let is_direct =
         context.state().verifier.is_some() || record.source != context.settings().follow;
@@ -89,8 +90,8 @@ pub(super) async fn hurry(context: &Context, inbox: &mut Inbox<'_>) -> Result<()
 /// Asks the source for the next frame, and advances the feed. Also returns whether more is waiting.
 async fn fetch(context: &Context, feed: &mut Feed, budget: Budget) -> Result<(Frame, bool)> {
     let tasks = feed.round.as_ref().map(|round| round.tasks.clone()).unwrap_or_default();
-    let (request, asked) =
-        (PeerRequest::Pull { cursor: feed.cursor.clone(), tasks, budget }, context.now());
+    let request = PeerRequest::Pull { cursor: feed.cursor.clone(), tasks, budget };
+    let asked = context.now();
     let Pulled { began, tasks, mut frame, shapes } =
         context.ask_site(&feed.source, request, LONG).await?;
     if context.state().shapes != Some((frame.log, shapes)) {

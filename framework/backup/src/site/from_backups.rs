@@ -23,7 +23,8 @@ pub(super) async fn fetch(
     feed: &mut Feed,
 ) -> Result<Option<(Frame, bool)>> {
     let (_, newest, keys) = location.latest_with_erasures().await?;
-    let (family, chain) = (newest.writer.family, newest.chain);
+    let family = newest.writer.family;
+    let chain = newest.chain;
     if newest.writer.lineage != lineage {
         return Ok(None);
     }
@@ -46,7 +47,8 @@ pub(super) async fn fetch(
                      this repeats, raise the primary's backup.keep_ms or this site's site.bytes_per_s"
                 );
             }
-            let (full, first) = (Some(dir.clone()), first.manifest);
+            let full = Some(dir.clone());
+            let first = first.manifest;
             BackupCursor { family, chain, full, manifest: after + 1, first, objects: 0 }
         }
         (None, None) => return Err(location.empty().into()),
@@ -61,7 +63,8 @@ pub(super) async fn fetch(
         None if at.manifest == manifest.number => manifest.objects.clone(),
         None => Vec::new(),
     };
-    let (mut parts, compacted) = (Vec::new(), at.full.is_some() || manifest.compacted);
+    let mut parts = Vec::new();
+    let compacted = at.full.is_some() || manifest.compacted;
     for object in objects.iter().skip(at.objects).take(OBJECTS_PER_FRAME) {
         let mut data = location.read_data(object, keys.clone()).await?;
         data.events.retain(SiteRuntime::is_needed);
@@ -86,6 +89,7 @@ pub(super) async fn fetch(
         }
     }
     let has_more = feed.backups.insert(at).manifest <= newest.number;
-    let (map, data) = (newest.map_of(newest.positions()), Packed::new(&parts, true));
+    let map = newest.map_of(newest.positions());
+    let data = Packed::new(&parts, true);
     Ok(Some((Frame { log: family ^ lineage, map, compacted, data, completes }, has_more)))
 }

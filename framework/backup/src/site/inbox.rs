@@ -48,8 +48,8 @@ impl<'a> Inbox<'a> {
 
     /// Returns the last time at which the applied data is known to have had all writes.
     pub(super) fn time(&self) -> Option<Timestamp> {
-        let ((seq, confirmed), cut) =
-            (self.context.state().confirmed, self.progress.current.as_ref()?);
+        let (seq, confirmed) = self.context.state().confirmed;
+        let cut = self.progress.current.as_ref()?;
         Some(if seq == self.progress.applied { cut.time.max(confirmed) } else { cut.time })
     }
 
@@ -73,10 +73,12 @@ impl<'a> Inbox<'a> {
 
     /// Commits a frame together with the place after it.
     pub(super) async fn stage(&mut self, frame: &Frame, feed: Feed) -> Result<()> {
-        let (context, journal) = (self.context, self.context.node.journal());
+        let context = self.context;
+        let journal = self.context.node.journal();
         let mut seq = journal.head(&context.runtime.stream(SiteStream::Inbox)?).await?.last_seq;
         let size = (journal.limits().max_payload_bytes / 2).min(MAX_PART_BYTES);
-        let (mut bytes, mut name) = (encode(frame)?, BEGIN);
+        let mut bytes = encode(frame)?;
+        let mut name = BEGIN;
         while bytes.len() > size {
             let part = NewEvent::new(std::mem::replace(&mut name, PART), 1, bytes.split_to(size));
             seq =
@@ -118,7 +120,8 @@ impl<'a> Inbox<'a> {
         if delay.is_zero() || complete <= applied {
             return Ok(*complete);
         }
-        let (entity, mut due) = (context.runtime.stream(SiteStream::Inbox)?, *applied);
+        let entity = context.runtime.stream(SiteStream::Inbox)?;
+        let mut due = *applied;
         let mut chunks = context.node.journal().replay(&entity, ReplayRange::from(applied.next()));
         while let Some(chunk) = chunks.try_next().await? {
             for record in chunk.iter().filter(|it| &*it.event.name == CUT) {
@@ -136,7 +139,8 @@ impl<'a> Inbox<'a> {
         if applied >= applying {
             return Ok(());
         }
-        let (entity, mut bytes) = (self.context.runtime.stream(SiteStream::Inbox)?, Vec::new());
+        let entity = self.context.runtime.stream(SiteStream::Inbox)?;
+        let mut bytes = Vec::new();
         let range = ReplayRange { to: applying, ..ReplayRange::from(applied.next()) };
         let mut chunks = self.context.node.journal().replay(&entity, range);
         while let Some(chunk) = chunks.try_next().await? {
@@ -155,8 +159,10 @@ impl<'a> Inbox<'a> {
     }
 
     async fn apply_frame(&mut self, seq: Seq, frame: Frame) -> Result<()> {
-        let (context, Frame { log, compacted, .. }) = (self.context, &frame);
-        let (Data { events, deletions }, map) = (frame.data.unpack()?, context.map());
+        let context = self.context;
+        let Frame { log, compacted, .. } = &frame;
+        let Data { events, deletions } = frame.data.unpack()?;
+        let map = context.map();
         let shards = context.runtime.divide((events, deletions), &frame.map, *compacted);
         let mut requests = Vec::new();
         for (shard, ShardChanges { events, deletions, system }) in shards.map_err(rejected)? {
@@ -174,8 +180,8 @@ impl<'a> Inbox<'a> {
 
     /// Deletes the applied frames if they have at least `events` events.
     async fn trim(&mut self, events: u64) -> Result<()> {
-        let (runtime, Progress { applied, must_purge, .. }) =
-            (&self.context.runtime, &self.progress);
+        let runtime = &self.context.runtime;
+        let Progress { applied, must_purge, .. } = &self.progress;
         let head = self.context.node.journal().head(&runtime.stream(SiteStream::Inbox)?).await?;
         if *must_purge || *applied >= head.deleted_to.plus(events) {
             runtime.trim(SiteStream::Inbox, *applied, *must_purge).await?;
@@ -222,7 +228,8 @@ pub(super) async fn apply_here(context: &Context, shard: ShardId, frame: ShardFr
         return Ok(());
     }
     let Data { events, deletions } = Data::from_plain(&data)?;
-    let (owner, changes) = ((shard, epoch), ShardChanges { events, deletions, system });
+    let owner = (shard, epoch);
+    let changes = ShardChanges { events, deletions, system };
     let mut still_early = context.runtime.apply(owner, changes, compacted).await?;
     // A snapshot from another source may include events that were lost.
     let (from, deletions) = std::mem::take(&mut *early);

@@ -44,9 +44,11 @@ impl Merger {
         };
         let request =
             PeerRequest::Merge { cursor, reader: context.log()?, budget: context.budget() };
-        let (asked, began) = (context.now(), Instant::now());
+        let asked = context.now();
+        let began = Instant::now();
         let MergePage { cursor, data, is_last } = context.ask_site(site, request, LONG).await?;
-        let (map, mut shards) = (context.map(), BTreeMap::<_, Data>::new());
+        let map = context.map();
+        let mut shards = BTreeMap::<_, Data>::new();
         for record in data.unpack()?.events {
             shards.entry(map.of(&record.entity)).or_default().events.push(record);
             self.unsaved.get_or_insert(began);
@@ -78,7 +80,8 @@ pub(super) async fn read(
     reader: u64,
     budget: Budget,
 ) -> Result<MergePage> {
-    let (map, log) = (context.map(), Some(context.log()?));
+    let map = context.map();
+    let log = Some(context.log()?);
     let mut after = if cursor.log == log { cursor.positions } else { Vec::new() };
     if after.len() > map.count().into() {
         return Err(unavailable("a shard is being split"));
@@ -102,10 +105,13 @@ pub(super) async fn read_here(
     reader: u64,
     max_bytes: usize,
 ) -> Result<(Position, Bytes, bool)> {
-    let (journal, mut filter) = (context.node.journal(), Filter::default());
+    let journal = context.node.journal();
+    let mut filter = Filter::default();
     filter.tags = vec![MULTI_SITE_TAG.to_owned()];
-    let (end, mut pages) = (journal.end(shard).await?, journal.follow(shard, filter, after));
-    let (mut data, mut bytes) = (Data::default(), 0);
+    let end = journal.end(shard).await?;
+    let mut pages = journal.follow(shard, filter, after);
+    let mut data = Data::default();
+    let mut bytes = 0;
     while after < end && bytes <= max_bytes {
         let page = pages.try_next().await?.ok_or_else(|| unavailable("the journal is closed"))?;
         for mut record in page.records {

@@ -56,7 +56,8 @@ async fn new_term(
     let unknown = if forced_at.is_some() { UNKNOWN_SWITCHOVERS } else { 0 };
     let lineage =
         role::next_lineage(context, record, unknown, context.runtime.enforce_role(SHORT).await?)?;
-    let (site, address) = (record.name.clone(), context.settings().address.clone());
+    let site = record.name.clone();
+    let address = context.settings().address.clone();
     let start = context.ends().await?;
     Ok(PrimaryTerm { site, id: record.id, address, lineage, start, forced_at })
 }
@@ -87,7 +88,8 @@ pub(super) async fn force(context: &Context, options: Promotion) -> Result<Promo
     inbox.apply(if options.discard_delayed { Duration::MAX } else { Duration::ZERO }).await?;
     // The save fails an earlier write to the inbox whose outcome is unknown.
     inbox.save().await?;
-    let (cut, lost_after) = (inbox.progress.current.clone(), inbox.time());
+    let cut = inbox.progress.current.clone();
+    let lost_after = inbox.time();
     let cut = cut.ok_or_else(|| unavailable("the standby has applied no cut"))?;
     let term = new_term(context, &record, Some(cut.positions)).await?;
     let mut next =
@@ -122,7 +124,8 @@ pub(super) async fn switch_over(context: &Context, verified: bool) -> Result<Pro
     };
     timeout(CATCH_UP_TIMEOUT, catch_up).await.map_err(|_| lags())??;
 
-    let (primary, began) = (&term_of(&record)?.site, Instant::now());
+    let primary = &term_of(&record)?.site;
+    let began = Instant::now();
     let request = PeerRequest::Pause { successor: record.name.clone() };
     let (pause, cut): (Seq, Cut) = context.ask_site(primary, request, 2 * SHORT).await?;
     let hand_over = async {

@@ -24,7 +24,8 @@ const LINEAGE_SPREAD: u64 = 512;
 /// Replaces the record at `version`. Each node notices that shortly afterwards.
 pub(super) async fn commit(context: &Context, version: Seq, record: &SiteRecord) -> Result<()> {
     context.store((SiteStream::Role, version), record, None).await?;
-    let (role, primary) = (record.role, &term_of(record)?.site);
+    let role = record.role;
+    let primary = &term_of(record)?.site;
     match role {
         SiteRole::Fenced => {
             tracing::error!(primary, "another site was promoted; this site is fenced")
@@ -41,7 +42,8 @@ pub(super) fn next_lineage(
     unknown: u64,
     epoch: u64,
 ) -> Result<SiteLineage> {
-    let (own, now) = ((context.runtime.base_lineage(), epoch), context.now());
+    let own = (context.runtime.base_lineage(), epoch);
+    let now = context.now();
     let previous = [term_of(record)?.lineage].into_iter().chain(record.lineage);
     let next: Option<Vec<_>> =
         previous.map(|it| SiteLineage::after((it, unknown), own, now)).collect();
@@ -51,7 +53,8 @@ pub(super) fn next_lineage(
 
 /// Records the role that the settings ask for, unless the cluster has one.
 pub(super) async fn begin(context: &Context) -> Result<()> {
-    let (settings, entropy) = (context.settings(), &context.node.env().entropy);
+    let settings = context.settings();
+    let entropy = &context.node.env().entropy;
     context.runtime.confirm(LEADER).await?;
     if !context.node.knows_lineage() {
         return Err(unavailable("the cluster is still forming"));
@@ -62,10 +65,13 @@ pub(super) async fn begin(context: &Context) -> Result<()> {
     }
     let first = |site: &str, id, address: &str, number| {
         let lineage = SiteLineage { number, at: context.now(), base: number, offset: 0 };
-        let (site, address) = (site.to_owned(), address.to_owned());
+        let site = site.to_owned();
+        let address = address.to_owned();
         vec![PrimaryTerm { site, id, address, lineage, start: Vec::new(), forced_at: None }]
     };
-    let (name, source, id) = (settings.name.clone(), settings.follow.clone(), entropy.next_u64());
+    let name = settings.name.clone();
+    let source = settings.follow.clone();
+    let id = entropy.next_u64();
     let history = first(&name, id, &settings.address, context.runtime.base_lineage());
     let role = SiteRole::Primary;
     let mut record =

@@ -28,7 +28,8 @@ pub(super) async fn cut(context: &Context) -> Result<(Vec<Position>, Cut, Durati
             let (mut cutter, began) = (context.cutter.lock().await, Instant::now());
             let probed = cutter.probe().await?;
             let point = cutter.cut(probed, began).await?;
-            let (lineage, positions) = (term_of(&record)?.lineage.number, point.positions.clone());
+            let lineage = term_of(&record)?.lineage.number;
+            let positions = point.positions.clone();
             (point.positions, Cut { lineage, positions, time: point.time }, Duration::ZERO)
         }
         SiteRole::Standby => {
@@ -98,7 +99,8 @@ pub(super) async fn advance<T: DeserializeOwned>(
     max_bytes: usize,
     request: fn(Task, usize) -> OwnerRequest,
 ) -> Result<Vec<T>> {
-    let (map, max_bytes) = (context.map(), max_bytes.clamp(MIN_BYTES, MAX_BYTES));
+    let map = context.map();
+    let max_bytes = max_bytes.clamp(MIN_BYTES, MAX_BYTES);
     Task::follow_splits(tasks, &map);
     let open: Vec<_> =
         tasks.iter_mut().filter(|it| !it.is_done()).take(max_bytes / MIN_BYTES).collect();

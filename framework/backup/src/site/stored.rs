@@ -72,7 +72,8 @@ impl Context {
         &self,
         stream: SiteStream,
     ) -> Result<(Seq, T)> {
-        let (journal, entity) = (self.node.journal(), self.runtime.stream(stream)?);
+        let journal = self.node.journal();
+        let entity = self.runtime.stream(stream)?;
         let last = ReplayRange::from(journal.head(&entity).await?.last_seq.max(Seq(1)));
         match journal.replay(&entity, last).try_concat().await?.pop() {
             None => Ok(Default::default()),
@@ -90,8 +91,10 @@ impl Context {
         version: Seq,
         event: NewEvent,
     ) -> Result<AppendBatch> {
-        let (entity, epoch) = (self.runtime.stream(stream)?, self.runtime.confirm(LEADER).await?);
-        let (timestamp, events) = (self.now(), vec![event]);
+        let entity = self.runtime.stream(stream)?;
+        let epoch = self.runtime.confirm(LEADER).await?;
+        let timestamp = self.now();
+        let events = vec![event];
         Ok(AppendBatch { entity, epoch, expected_seq: version, timestamp, request: None, events })
     }
 

@@ -62,8 +62,8 @@ async fn keep_following(context: &Context) {
 }
 
 async fn keep_merging(context: &Context, site: &str) {
-    let (activity, mut merger) =
-        (format!("merge the multi-site entities of {site}"), Merger::default());
+    let activity = format!("merge the multi-site entities of {site}");
+    let mut merger = Merger::default();
     loop {
         let next = Instant::now() + context.interval();
         if context.note(&activity, merger.step(context, site).await) != Some(true) {
@@ -82,7 +82,8 @@ async fn keep_greeting(context: &Context, site: &str) {
 
 /// Resumes a primary whose successor has not taken over in time.
 async fn limit_pauses(context: &Context) {
-    let (limit, mut seen) = (Duration::from_millis(context.settings().max_pause_ms), None);
+    let limit = Duration::from_millis(context.settings().max_pause_ms);
+    let mut seen = None;
     loop {
         sleep(POLL_INTERVAL).await;
         let pause =

@@ -50,7 +50,8 @@ pub(super) async fn require(context: &Context, inbox: &Inbox<'_>, is_final: bool
 }
 
 async fn advance(context: &Context, inbox: &Inbox<'_>, verifier: &mut Verifier) -> Result<()> {
-    let (source, positions) = (&inbox.progress.feed.source, &inbox.progress.feed.cursor.positions);
+    let source = &inbox.progress.feed.source;
+    let positions = &inbox.progress.feed.cursor.positions;
     verifier.undecided = compare(context, std::mem::take(&mut verifier.undecided)).await?;
     if let Some(since) = verifier.since.replace(positions.clone()).filter(|it| it != positions) {
         let mut tasks = Vec::new();
@@ -75,7 +76,8 @@ async fn advance(context: &Context, inbox: &Inbox<'_>, verifier: &mut Verifier) 
 }
 
 async fn compare(context: &Context, digests: Vec<Digest>) -> Result<Vec<Digest>> {
-    let (map, mut shards) = (context.map(), BTreeMap::<_, Vec<_>>::new());
+    let map = context.map();
+    let mut shards = BTreeMap::<_, Vec<_>>::new();
     digests.into_iter().for_each(|it| shards.entry(map.of(&it.entity)).or_default().push(it));
     let requests =
         shards.into_iter().map(|(shard, it)| (shard, OwnerRequest::Compare(it))).collect();
@@ -88,7 +90,8 @@ pub(super) async fn compare_here(context: &Context, digests: Vec<Digest>) -> Res
 }
 
 async fn compare_one(context: &Context, theirs: Digest) -> Result<Option<Digest>> {
-    let (entity, head) = (&theirs.entity, context.node.journal().head(&theirs.entity).await?);
+    let entity = &theirs.entity;
+    let head = context.node.journal().head(&theirs.entity).await?;
     if head == Head::ERASED {
         return Ok(None);
     }
@@ -190,7 +193,9 @@ async fn digest(
     if !context.runtime.is_copied(&entity) {
         return Ok(None);
     }
-    let (journal, mut hash, mut range) = (context.node.journal(), Xxh3::new(), None);
+    let journal = context.node.journal();
+    let mut hash = Xxh3::new();
+    let mut range = None;
     let mut chunks = journal.replay(&entity, ReplayRange::from(from));
     while let Some(chunk) = chunks.try_next().await? {
         for EventRecord { seq, timestamp, request, event, .. } in
@@ -205,7 +210,7 @@ async fn digest(
         // Reads from the page cache never yield.
         tokio::task::consume_budget().await;
     }
-    let (head, events) =
-        (journal.head(&entity).await?, range.map(|(first, last)| (first, last, hash.digest128())));
+    let head = journal.head(&entity).await?;
+    let events = range.map(|(first, last)| (first, last, hash.digest128()));
     Ok((head != Head::ERASED).then_some(Digest { entity, events, deleted_to: head.deleted_to }))
 }

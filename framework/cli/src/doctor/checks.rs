@@ -177,7 +177,8 @@ fn disk_space(node: &NodeDiagnostics) -> Option<Finding> {
         true => Error,
         false => (free_bytes < total_bytes / 10).then_some(Warning)?,
     };
-    let (free, total) = (bytes(free_bytes), bytes(total_bytes));
+    let free = bytes(free_bytes);
+    let total = bytes(total_bytes);
     let message = format!("node {} has only {free} of {total} free", node.node);
     let remedy = "enlarge the disk or free space, but never delete files in the data directory; a \
                   full disk rejects writes";
@@ -194,7 +195,8 @@ fn fsync_speed(node: &NodeDiagnostics) -> Option<Finding> {
 }
 
 fn file_limit(node: &NodeDiagnostics) -> Option<Finding> {
-    let (limit, open) = (node.file_limit?, node.open_files.unwrap_or(0));
+    let limit = node.file_limit?;
+    let open = node.open_files.unwrap_or(0);
     let severity = match open >= limit - limit / 5 {
         true => Error,
         false => (limit < MIN_FILE_LIMIT).then_some(Warning)?,

@@ -21,7 +21,8 @@ pub(crate) async fn run(client: &Client, out: &Output) -> Result {
     let status = client.get::<Status>(Route::api("cluster/status"));
     let measured = client.get::<PerNode<NodeDiagnostics>>(Route::api("cluster/diagnostics"));
     let (status, measured) = try_join(status, measured).await?;
-    let (status, measured) = (status.value, measured.value);
+    let status = status.value;
+    let measured = measured.value;
     let mut findings = examine(&status, &measured);
     findings.extend(match client.get::<Backups>(Route::api("backup")).await {
         Ok(reply) => checks::backups(Ok(reply.value)),

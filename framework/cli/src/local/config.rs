@@ -92,7 +92,9 @@ impl Report {
             .map(|it| Setting { key: it.key, value: it.value, origin: it.origin })
             .collect();
         self.warnings.extend(config.warnings().iter().map(ToString::to_string));
-        let (env, tls, admin) = (Env::production(), &config.tls, &config.admin);
+        let env = Env::production();
+        let tls = &config.tls;
+        let admin = &config.admin;
         // Neither of these opens a port or touches the data directory.
         let links = ClusterComponents::configured(config.clone(), env.clone());
         self.errors.extend(links.err().map(|error| error.to_string()));

@@ -23,7 +23,8 @@ pub(crate) async fn run(out: &Output, path: &Path, yes: bool, keyring: Option<Ke
         let path = path.display();
         Exit::Rejected.because(format!("{path} belongs to a standalone node, not to a cluster"))
     })?;
-    let (cluster, node) = (owner.cluster, owner.member.node.0);
+    let cluster = owner.cluster;
+    let node = owner.member.node.0;
     let warning = format!(
         "This makes node {node} the only member of {cluster}. Data that only other nodes have is \
          lost. They must be stopped, and must never start with their old disks again."

@@ -75,7 +75,8 @@ fn create(path: &Path, text: &str) -> io::Result<File> {
 /// Replaces a file, keeping its owner and permissions so that the node can still read it.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = path.canonicalize()?;
-    let (old, mut temporary) = (path.metadata()?, path.clone().into_os_string());
+    let old = path.metadata()?;
+    let mut temporary = path.clone().into_os_string();
     if !old.is_file() {
         return Err(io::Error::other("not a regular file"));
     }

@@ -49,7 +49,9 @@ impl NewUser {
     pub(super) fn entry(&self, credential: &str, value: &str) -> String {
         // These JSON strings are also valid TOML.
         let quote = |text: &str| escape_json(&json!(text).to_string());
-        let (user, role, value) = (quote(&self.name), name(self.role), quote(value));
+        let user = quote(&self.name);
+        let role = name(self.role);
+        let value = quote(value);
         let payloads = if self.payloads { "payloads = true\n" } else { "" };
         let tenant = self.tenant.as_ref().map(|tenant| format!("tenant = \"{tenant}\"\n"));
         let rights = format!("role = \"{role}\"\n{payloads}{}", tenant.unwrap_or_default());

@@ -36,14 +36,16 @@ struct Checked {
 
 impl State {
     fn of(self, file: &Path, offset: Option<u64>, detail: impl ToString) -> Checked {
-        let (file, detail) = (file.display().to_string(), detail.to_string());
+        let file = file.display().to_string();
+        let detail = detail.to_string();
         Checked { file, state: self, offset, detail }
     }
 }
 
 pub(crate) fn run(out: &Output, path: &Path, keyring: Option<Keyring>) -> Result {
     let dir = DataDir::open(path)?;
-    let (mut files, identity) = (Vec::new(), path.join("identity"));
+    let mut files = Vec::new();
+    let identity = path.join("identity");
     let owner = dir.owner().unwrap_or_else(|error| {
         files.push(match error {
             ClusterError::File { path, reason } => State::Damaged.of(&path, None, reason),

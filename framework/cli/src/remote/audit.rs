@@ -113,7 +113,9 @@ async fn verify_nodes(
     let PerNode { nodes, mut unreachable, .. } = pages(node, 1).await?;
     let mut verdicts = Vec::new();
     'nodes: for first in nodes {
-        let (node, mut from, mut log) = (first.node, 1, vec![first]);
+        let node = first.node;
+        let mut from = 1;
+        let mut log = vec![first];
         while let Some(next) = log.last().and_then(|page| page.next).filter(|next| *next > from) {
             let mut reply = pages(Some(node), next).await?;
             unreachable.append(&mut reply.unreachable);
@@ -158,7 +160,8 @@ fn show(out: &Output, pages: &[AuditPage]) {
     let mut entries: Vec<&AuditEntry> = pages.iter().flat_map(|page| &page.entries).collect();
     entries.sort_by_key(|entry| entry.at_ms);
     let rows = entries.iter().map(|it| {
-        let (action, outcome) = (format!("{} {}", it.action, it.parameters), name(it.outcome));
+        let action = format!("{} {}", it.action, it.parameters);
+        let outcome = name(it.outcome);
         row![time(it.at_ms), it.node, it.seq, it.user, outcome, action, it.reason]
     });
     let header = ["TIME", "NODE", "ENTRY", "USER", "OUTCOME", "ACTION", "REASON"];

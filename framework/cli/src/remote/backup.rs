@@ -118,7 +118,8 @@ impl Remote<'_> {
             first.print(self.out, |out, _| out.line("The full backup was requested."));
             return Ok(());
         }
-        let (since, mut bar) = (first.value.now_ms, Bar::new(self.out));
+        let since = first.value.now_ms;
+        let mut bar = Bar::new(self.out);
         let (mut healthy, mut started) = (Instant::now(), Instant::now());
         let full = loop {
             sleep(POLL_INTERVAL).await;
@@ -149,7 +150,8 @@ impl Remote<'_> {
         };
         drop(bar);
         self.out.result(&full, |full| {
-            let (events, size) = (count(full.events as usize, "event"), bytes(full.bytes));
+            let events = count(full.events as usize, "event");
+            let size = bytes(full.bytes);
             self.out.line(format!("Backup {} is complete: {events}, {size}.", full.name));
         });
         Ok(())

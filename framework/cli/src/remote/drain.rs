@@ -81,7 +81,8 @@ impl Remote<'_> {
         mut last: Reply<DrainProgress>,
         mut deadline: Instant,
     ) -> Result<Reply<DrainProgress>> {
-        let (node, mut bar) = (last.value.node, Bar::new(self.out));
+        let node = last.value.node;
+        let mut bar = Bar::new(self.out);
         while !(last.value.done && last.value.safe_to_stop) && Instant::now() < deadline {
             bar.update(&last.value);
             if last.value.done {

@@ -79,7 +79,8 @@ impl Remote<'_> {
         // its keys reports a problem, and a slow one has at least begun.
         self.client.post::<Nodes>(reload_route(), Why { reason: None }.body()).await?;
         let bar = progress_bar(!self.out.json, 0, "[{bar:30}] {bytes} of {total_bytes} rewritten");
-        let (started, mut total) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut total = 0;
         loop {
             let reply = self.client.get::<Nodes>(status_route()).await?;
             let Nodes { nodes, unreachable, .. } = &reply.value;

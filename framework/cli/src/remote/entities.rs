@@ -302,7 +302,8 @@ fn show_events(out: &Output, pages: &[EntityEvents], payloads: bool) {
     let rows = pages.iter().flat_map(|page| &page.events).map(|it| {
         let metadata = it.metadata.iter().flatten().map(|(key, value)| format!("{key}={value}"));
         let request = it.request_id.iter().map(|id| format!("request={id}"));
-        let (event, context) = (format!("{} v{}", it.name, it.version), request.chain(metadata));
+        let event = format!("{} v{}", it.name, it.version);
+        let context = request.chain(metadata);
         row![it.seq, time(it.at_ms), event, list(context), payload(it)]
     });
     let last = if payloads { "PAYLOAD" } else { "BYTES" };

@@ -81,7 +81,8 @@ impl Remote<'_> {
             }
             return Ok(());
         };
-        let (began, mut bar) = (Instant::now(), Bar::new(self.out));
+        let began = Instant::now();
+        let mut bar = Bar::new(self.out);
         while last.value.completed_ms.is_none() && began.elapsed() < limit {
             bar.remaining(last.value.pending_nodes.len());
             bar.say(format!("{}: {}", stage(&last.value), waiting(&last.value)));

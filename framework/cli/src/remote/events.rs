@@ -33,7 +33,8 @@ impl Remote<'_> {
     pub(crate) async fn events(&self, Follow { after, count }: Follow) -> Result {
         let mut body = self.client.events(Route::api("events"), after).await?;
         self.out.note("Waiting for events.");
-        let (mut parser, mut seen) = (Parser::default(), 0);
+        let mut parser = Parser::default();
+        let mut seen = 0;
         let cause = loop {
             let frame = match timeout(SILENCE, body.frame()).await {
                 Ok(Some(Ok(frame))) => frame,

@@ -185,7 +185,9 @@ async fn copy(
     file: &mut dyn Write,
     bar: &ProgressBar,
 ) -> std::result::Result<u64, Stop> {
-    let (mut line, mut shards, mut lines) = (Vec::new(), 0, 0_u64);
+    let mut line = Vec::new();
+    let mut shards = 0;
+    let mut lines = 0_u64;
     loop {
         let bytes = client.next_bytes(&mut body).await.map_err(|cause| incomplete(&cause))?;
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {

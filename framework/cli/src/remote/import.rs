@@ -102,7 +102,8 @@ impl Remote<'_> {
                 Ok(None) => return Ok(import.finish()),
                 Err(error) => return Ok(Err(error)),
             };
-            let (step, (done, total)) = (batch.step, import.progress());
+            let step = batch.step;
+            let (done, total) = import.progress();
             let doing = match step {
                 ImportStep::Check => "checking",
                 ImportStep::Write => "writing",
@@ -127,7 +128,9 @@ impl Remote<'_> {
         why: &Why,
         retries: usize,
     ) -> Result<ImportReport> {
-        let (step, text, mut retries) = (batch.step, Bytes::from(batch.text), 0..retries);
+        let step = batch.step;
+        let text = Bytes::from(batch.text);
+        let mut retries = 0..retries;
         let route =
             Route::api("import").query("step", Some(name(step))).query("tenant", batch.tenant);
         let route = route.query("after", Some(batch.after)).query("reason", why.reason.as_ref());

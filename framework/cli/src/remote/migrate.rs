@@ -64,7 +64,9 @@ impl Remote<'_> {
 
     /// Waits for the copy and its verification, and shows their progress.
     async fn until_verified(&self, why: &Why) -> Result<SiteStatus> {
-        let (mut bar, mut healthy, mut shown) = (Bar::new(self.out), Instant::now(), String::new());
+        let mut bar = Bar::new(self.out);
+        let mut healthy = Instant::now();
+        let mut shown = String::new();
         let mut is_started = false;
         loop {
             let reply = match is_started {

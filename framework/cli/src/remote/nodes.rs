@@ -118,7 +118,8 @@ fn show_config(out: &Output, nodes: &[NodeConfig], only_changed: bool) {
 
 fn show_scrub(out: &Output, nodes: &[NodeScrub]) {
     let rows = nodes.iter().map(|it| {
-        let (last, verified) = (optional(it.last_pass_ms.map(time)), bytes(it.verified_bytes));
+        let last = optional(it.last_pass_ms.map(time));
+        let verified = bytes(it.verified_bytes);
         row![it.node, yes_no(it.enabled), it.passes, last, verified, it.found, list(&it.unrepaired)]
     });
     let header = ["NODE", "ENABLED", "PASSES", "LAST PASS", "VERIFIED", "FOUND", "UNREPAIRED"];

@@ -54,13 +54,17 @@ impl Remote<'_> {
         Paging { after: mut cursor, size: PageSize { limit, all } }: Paging,
         show: impl Fn(&Output, &[T]),
     ) -> Result {
-        let (out, route) = (self.out, route.query("limit", limit));
+        let out = self.out;
+        let route = route.query("limit", limit);
         let enough = if out.json || limit.is_some() { 1 } else { SCREENFUL };
-        let (mut pages, mut rows, mut has_printed) = (Vec::new(), 0, false);
+        let mut pages = Vec::new();
+        let mut rows = 0;
+        let mut has_printed = false;
         loop {
             let page = route.clone().query(T::CURSOR, cursor.as_ref());
             let reply = self.client.get::<T>(page).await?;
-            let (page, previous) = (reply.value.extent(), cursor);
+            let page = reply.value.extent();
+            let previous = cursor;
             cursor = page.next.filter(|next| Some(next) != previous.as_ref());
             rows += page.rows;
             let is_last = cursor.is_none() || (!all && rows >= enough) || out.is_closed();

@@ -163,7 +163,8 @@ impl Remote<'_> {
 fn show_workers(out: &Output, all: &ProjectionList) {
     let rows = all.projections.iter().flat_map(|of| {
         of.workers.iter().map(|it| {
-            let (lag, error) = (duration(it.lag_ms), optional(it.error.as_ref()));
+            let lag = duration(it.lag_ms);
+            let error = optional(it.error.as_ref());
             row![of.version, it.shard, it.node, it.position, it.lag_events, lag, it.parked, error]
         })
     });

@@ -103,8 +103,11 @@ impl Query {
     }
 
     async fn follow(self, Remote { client, out }: &Remote<'_>, route: Route) -> Result {
-        let (mut cursor, size) = (self.paging.after, self.paging.size.limit);
-        let (mut left, mut wait_ms, mut failures) = (self.count, None, 0);
+        let mut cursor = self.paging.after;
+        let size = self.paging.size.limit;
+        let mut left = self.count;
+        let mut wait_ms = None;
+        let mut failures = 0;
         while left != Some(0) && !out.is_closed() {
             // The last page must end with the last event, so that its cursor does.
             let limit = left.map(|left| size.unwrap_or(100).min(left as usize)).or(size);

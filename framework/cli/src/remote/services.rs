@@ -43,7 +43,8 @@ impl Remote<'_> {
     pub(crate) async fn singletons(&self) -> Result {
         self.show(Route::api("singletons"), |out, all: &Singletons| {
             let rows = all.singletons.iter().map(|it| {
-                let (node, since) = (optional(it.node), optional(it.since_ms.map(time)));
+                let node = optional(it.node);
+                let since = optional(it.since_ms.map(time));
                 row![it.name, it.shard, node, yes_no(it.running), since, it.failures]
             });
             let header = ["NAME", "SHARD", "NODE", "RUNNING", "SINCE", "FAILURES"];

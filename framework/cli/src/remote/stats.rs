@@ -18,7 +18,8 @@ const SAMPLE_TIME: Duration = Duration::from_secs(1);
 
 impl Remote<'_> {
     pub(crate) async fn stats(&self) -> Result {
-        let (route, mut before) = (Route::api("cluster/stats"), Vec::new());
+        let route = Route::api("cluster/stats");
+        let mut before = Vec::new();
         if !self.out.json {
             before = self.client.get::<PerNode<NodeStats>>(route.clone()).await?.value.nodes;
             tokio::time::sleep(SAMPLE_TIME).await;

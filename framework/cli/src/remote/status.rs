@@ -97,7 +97,9 @@ fn show_nodes(out: &Output, nodes: &[NodeStatus]) {
             DrainKind::Leaderships => "drained".to_owned(),
             DrainKind::Decommission => "decommissioned".to_owned(),
         }));
-        let (state, ready, roles) = (list(state), optional(it.ready.map(yes_no)), list(&it.roles));
+        let state = list(state);
+        let ready = optional(it.ready.map(yes_no));
+        let roles = list(&it.roles);
         row![it.node, it.address, state, ready, it.leads, it.replicas, it.zone, roles, it.version]
     });
     let header =
@@ -114,7 +116,8 @@ fn show_shards(out: &Output, shards: &[ShardStatus]) {
             let lag = it.lag_entries.map(|entries| format!("{entries} behind{time}"));
             format!("node {}: {}", it.node, lag.as_deref().unwrap_or("unknown"))
         });
-        let (leader, applied) = (optional(shard.leader), optional(shard.applied_index));
+        let leader = optional(shard.leader);
+        let applied = optional(shard.applied_index);
         row![shard.shard, leader, shard.term, applied, nodes(true), nodes(false), list(lagging)]
     });
     let header = ["SHARD", "LEADER", "TERM", "APPLIED", "VOTERS", "LEARNERS", "LAG"];

@@ -107,8 +107,10 @@ fn show_quarantine(out: &Output, pages: &[QuarantinePage]) {
 fn show_abandoned(out: &Output, pages: &[AbandonedPage]) {
     let rows = pages.iter().flat_map(|page| &page.deliveries).map(|it| {
         let force = it.needs_force.as_ref().map(|why| format!(" (needs --force: {why})"));
-        let (to, reason) = (entity_name(&it.to), it.reason.clone() + &force.unwrap_or_default());
-        let (from, tenant) = (&it.from, tenant_name(it.from.tenant.as_ref()));
+        let to = entity_name(&it.to);
+        let reason = it.reason.clone() + &force.unwrap_or_default();
+        let from = &it.from;
+        let tenant = tenant_name(it.from.tenant.as_ref());
         row![tenant, from.kind, from.key, it.number, to, it.command, time(it.since_ms), reason]
     });
     let header = ["TENANT", "KIND", "KEY", "NUMBER", "TO", "COMMAND", "CREATED", "REASON"];

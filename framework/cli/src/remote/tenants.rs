@@ -61,7 +61,8 @@ impl Remote<'_> {
         let warning = format!("This destroys all data of the tenant {tenant}.");
         self.out.confirm(flags.yes, &warning, tenant.as_str())?;
         let route = |below| Route::api("tenants").segment(tenant.as_str()).segment(below);
-        let (mut bar, mut erased) = (Bar::new(self.out), 0);
+        let mut bar = Bar::new(self.out);
+        let mut erased = 0;
         let committed_ms = loop {
             let step = self.client.post::<TenantErased>(route("erase"), flags.why.body()).await;
             let step = step.map_err(|failure| match erased {
@@ -76,7 +77,8 @@ impl Remote<'_> {
             }
             bar.say(format!("entities erased so far: {erased}"));
         };
-        let (began, mut purged) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut purged = false;
         while !purged && wait.is_some_and(|limit| began.elapsed() < limit) {
             sleep(POLL_INTERVAL).await;
             let route = route("purge").query("committed_ms", Some(committed_ms));

@@ -65,7 +65,8 @@ impl Reader {
     ///
     /// Fails like [`read`](Self::read).
     pub async fn get<R: Row>(&self, kind: &str, key: &str) -> Result<Option<R>> {
-        let (kind, key) = (kind.to_owned(), key.to_owned());
+        let kind = kind.to_owned();
+        let key = key.to_owned();
         self.read(move |view| view.get(&kind, &key)).await
     }
 

@@ -166,10 +166,12 @@ impl Transaction {
 
     /// Removes all rows of an entity.
     pub(super) fn remove_entity(&mut self, entity: &EntityId) -> Result<()> {
-        let (tenant, owner) = (entity.tenant(), layout::owner(entity.kind(), entity.local_key()));
+        let tenant = entity.tenant();
+        let owner = layout::owner(entity.kind(), entity.local_key());
         for table in self.schema.clone().tables() {
             let low = layout::key_of(table, tenant, &[&owner]);
-            let (high, id_start) = (key::after(low.clone()), low.len() - owner.len());
+            let high = key::after(low.clone());
+            let id_start = low.len() - owner.len();
             let mut keys = Vec::new();
             self.snapshot.scan((&low, &high), false, &mut |key, _| {
                 keys.push(key.to_vec());

@@ -130,7 +130,8 @@ impl State {
 
     /// Starts a batch that follows the position `after`.
     pub(super) fn begin(&self, worker: &Worker, after: Position) -> Result<Basis> {
-        let (snapshot, shard) = (self.snapshot()?.clone(), worker.shard());
+        let snapshot = self.snapshot()?.clone();
+        let shard = worker.shard();
         let position = snapshot.shard(shard)?.progress.position;
         let claim = self.claims[usize::from(shard.0)].as_ref();
         let claim = claim.filter(|it| it.worker.token() == worker.token()).ok_or_else(fenced)?;
@@ -198,7 +199,9 @@ impl State {
     pub(super) fn request_reset(&mut self, worker: &Worker) -> Result<u64> {
         self.claim(worker)?;
         // A root's rows include those of its descendants. They are reset after it, and are empty then.
-        let (map, snapshot, shard) = (worker.shard_map(), self.snapshot()?.clone(), worker.shard());
+        let map = worker.shard_map();
+        let snapshot = self.snapshot()?.clone();
+        let shard = worker.shard();
         let known = map.shards().take(snapshot.shards.len());
         let family: Vec<_> = known.filter(|it| *it == shard || map.root(*it) == shard).collect();
         let is_empty = family

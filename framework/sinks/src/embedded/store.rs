@@ -57,7 +57,8 @@ impl Store {
     pub(super) fn new(worker: &Worker, schema: Arc<Schema>, cache_bytes: usize) -> Self {
         let env = worker.env().clone();
         let directory = Directory::new(env.disk.clone(), worker.data_dir(), worker.name());
-        let (version, keyring) = (worker.version(), worker.keyring().cloned());
+        let version = worker.version();
+        let keyring = worker.keyring().cloned();
         let site = Site { directory, version, keyring, cache_bytes, schema };
         Self {
             env,
@@ -97,7 +98,8 @@ impl Store {
 
     /// Opens the file, unless it is open and usable.
     pub(super) async fn open(self: &Arc<Self>, worker: &Worker) -> Result<()> {
-        let (log_id, lineage) = (worker.storage_id().unwrap_or(0), worker.lineage().number());
+        let log_id = worker.storage_id().unwrap_or(0);
+        let lineage = worker.lineage().number();
         let origin = Origin { log_id, lineage, shards: worker.shard_map().initial() };
         let is_open = move |it: &Self| it.state().snapshot().is_ok_and(|it| it.origin == origin);
         if is_open(self) {
@@ -143,8 +145,8 @@ impl Store {
     /// it if they take too much.
     pub(super) async fn maintain(self: &Arc<Self>) -> Result<()> {
         let snapshot = self.state().snapshot()?.clone();
-        let (bytes, is_rekeyed) =
-            (snapshot.layer_bytes(), self.site.has_current_key(&snapshot.base.file));
+        let bytes = snapshot.layer_bytes();
+        let is_rekeyed = self.site.has_current_key(&snapshot.base.file);
         drop(snapshot);
         if bytes >= 2 * ROUND_BYTES {
             let relieve = |store: &Self, writer: &mut Writer| {

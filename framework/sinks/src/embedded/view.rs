@@ -56,8 +56,11 @@ impl View {
     pub fn find<T, K>(&self, query: Query<T, K>) -> Result<Page<T>> {
         let Query { plan, decoder, .. } = query;
         let (space, table) = self.schema.find(plan.source)?;
-        let (mut items, mut sums) = (Vec::new(), Vec::<(Vec<u8>, u64, i128)>::new());
-        let (mut found, mut last, mut next) = (0, Vec::new(), None);
+        let mut items = Vec::new();
+        let mut sums = Vec::<(Vec<u8>, u64, i128)>::new();
+        let mut found = 0;
+        let mut last = Vec::new();
+        let mut next = None;
         self.scan(&plan, &mut |key, shard, value| {
             // A total has one entry for each shard, and they are adjacent.
             let is_new = found == 0 || key != last;
@@ -106,7 +109,8 @@ impl View {
     ///
     /// Fails like [`Reader::read`](super::Reader::read).
     pub fn count<T, K>(&self, query: Query<T, K>) -> Result<u64> {
-        let (mut count, mut last) = (0, Vec::new());
+        let mut count = 0;
+        let mut last = Vec::new();
         self.scan(&query.plan, &mut |key, _, _| {
             count += u64::from(count == 0 || key != last);
             key.clone_into(&mut last);
@@ -119,7 +123,8 @@ impl View {
     pub(super) fn tenants(&self) -> Result<Vec<Tenant>> {
         let mut tenants = Vec::new();
         for table in self.schema.tables() {
-            let (mut previous, high) = (None, (table + 1).to_be_bytes());
+            let mut previous = None;
+            let high = (table + 1).to_be_bytes();
             loop {
                 let low = key::after(layout::key_of(table, previous.take().as_deref(), &[]));
                 self.snapshot.scan((&low, &high), false, &mut |key, _| {

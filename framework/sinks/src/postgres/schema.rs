@@ -30,7 +30,8 @@ pub(super) struct Names<'a> {
 
 impl<'a> Names<'a> {
     pub(super) fn new(schema: Option<&'a str>, worker: &Worker) -> Result<Self, SinkError> {
-        let (base, version) = (schema.unwrap_or(worker.name()), i64::from(worker.version()));
+        let base = schema.unwrap_or(worker.name());
+        let version = i64::from(worker.version());
         let tables = format!("{base}_v{version}");
         if base.is_empty() || base.contains('\0') || tables.len() > MAX_IDENTIFIER_BYTES {
             return Err(SinkError::unavailable(format!(
@@ -38,7 +39,8 @@ impl<'a> Names<'a> {
                  and may have {MAX_IDENTIFIER_BYTES} bytes including \"_v{version}\""
             )));
         }
-        let (views, tables) = (quote(base), quote(&tables));
+        let views = quote(base);
+        let tables = quote(&tables);
         let positions = format!("{tables}.duractor_positions");
         let active = format!("{views}.duractor_active");
         Ok(Self { base, projection: worker.name(), version, views, tables, positions, active })

@@ -85,8 +85,8 @@ impl<H> PostgresSink<H> {
         }
         scope.begin(client).await.map_err(unavailable)?;
         names.lock(client).await?;
-        let (active, is_new) =
-            (names.active_version(client).await?, !names.has_tables(client).await?);
+        let active = names.active_version(client).await?;
+        let is_new = !names.has_tables(client).await?;
         if active.is_none() {
             names.create_active(client).await?;
         }
@@ -121,7 +121,8 @@ impl<V: Send + Sync + 'static, H: Handler<V>> Sink<V> for PostgresSink<H> {
     }
 
     async fn apply(&self, batch: Batch<V>, worker: &Worker) -> Result<(), SinkError> {
-        let (names, batch) = (&self.names(worker)?, &batch);
+        let names = &self.names(worker)?;
+        let batch = &batch;
         let scope = self.scope(names, worker);
         let applied = self.connections.run(self.timeout, |client| async move {
             advance(&client, names, scope, worker, [batch.after, batch.through]).await?;
@@ -136,7 +137,8 @@ impl<V: Send + Sync + 'static, H: Handler<V>> Sink<V> for PostgresSink<H> {
     }
 
     async fn reset(&self, worker: &Worker) -> Result<(), SinkError> {
-        let (names, timeout) = (&self.names(worker)?, self.timeout * RESET_FACTOR);
+        let names = &self.names(worker)?;
+        let timeout = self.timeout * RESET_FACTOR;
         let scope = Scope { timeout, ..self.scope(names, worker) };
         let reset = self.connections.run(timeout, |client| async move {
             self.set_up(&client, names, scope, H::TABLES, H::KEPT_ON_RESET).await?;
@@ -195,7 +197,9 @@ async fn claim(
     scope: Scope<'_>,
     worker: &Worker,
 ) -> Result<Position, SinkError> {
-    let (table, shard, token) = (&names.positions, i32::from(scope.shard.0), token(worker));
+    let table = &names.positions;
+    let shard = i32::from(scope.shard.0);
+    let token = token(worker);
     let values: [(&(dyn ToSql + Sync), Type); 2] = [(&shard, Type::INT4), (&token, Type::INT8)];
     let upsert = format!(
         "INSERT INTO {table} AS p VALUES ($1, $2, 0)
@@ -233,7 +237,9 @@ async fn advance(
     worker: &Worker,
     positions: [Position; 2],
 ) -> Result<(), SinkError> {
-    let (table, shard, token) = (&names.positions, i32::from(scope.shard.0), token(worker));
+    let table = &names.positions;
+    let shard = i32::from(scope.shard.0);
+    let token = token(worker);
     let [after, through] = positions.map(|position| position.to_u64().cast_signed());
     let values: [(&(dyn ToSql + Sync), Type); 4] =
         [(&shard, Type::INT4), (&token, Type::INT8), (&after, Type::INT8), (&through, Type::INT8)];

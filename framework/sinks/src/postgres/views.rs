@@ -24,7 +24,8 @@ pub(super) async fn publish(
         }
     }
     for name in &new {
-        let (view, table) = (format!("{}.{name}", names.views), format!("{}.{name}", names.tables));
+        let view = format!("{}.{name}", names.views);
+        let table = format!("{}.{name}", names.tables);
         replace(client, &view, &table).await?;
     }
     let update = format!("UPDATE {} SET version = $1", names.active);

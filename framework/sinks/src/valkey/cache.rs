@@ -49,7 +49,8 @@ impl Valkey {
     /// Creates a cache whose keys start with `name`, which no other cache on the server may have.
     #[must_use]
     pub fn cache<E: EventSourced>(&self, name: &'static str) -> StateCache<E> {
-        let (server, keys) = (self.clone(), Keys::new(name));
+        let server = self.clone();
+        let keys = Keys::new(name);
         StateCache { server, name, keys, ttl: None, workers: Arc::default(), kind: PhantomData }
     }
 }

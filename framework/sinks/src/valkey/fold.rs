@@ -24,7 +24,9 @@ pub(super) fn fold<E: EventSourced>(
 ) -> Folded<E::State> {
     let decoded = cached.and_then(|(seq, json)| Some((seq, serde_json::from_slice(json).ok()?)));
     let (start, state) = decoded.map_or((0, None), |(seq, state)| (seq, Some(state)));
-    let (mut seq, mut state, mut is_complete) = (start, state, true);
+    let mut seq = start;
+    let mut state = state;
+    let mut is_complete = true;
     for change in changes.iter().filter(|change| change.seq.0 > start) {
         match &change.action {
             Action::Deleted | Action::Erased => (state, is_complete) = (None, true),

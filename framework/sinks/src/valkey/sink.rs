@@ -126,7 +126,8 @@ impl<E: EventSourced> Sink<E::Event> for StateCache<E> {
 
     async fn reset(&self, worker: &Worker) -> Result<(), SinkError> {
         self.claim(worker).await?;
-        let (pattern, mut cursor) = (self.keys.entries(worker.version()), Some(0));
+        let pattern = self.keys.entries(worker.version());
+        let mut cursor = Some(0);
         while let Some(keys) = self.scan(&pattern, &mut cursor).await? {
             let mut clear = CLEAR.key(self.position_key(worker));
             clear.key(keys).arg((token(worker), worker.shard().0));

@@ -641,7 +641,8 @@ impl ClusterContext {
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {
-        let (mut problems, now) = (lock(&self.problems), Instant::now());
+        let mut problems = lock(&self.problems);
+        let now = Instant::now();
         problems.retain(|_, (_, until)| until.is_none_or(|until| now < until));
         problems.iter().map(|(about, (what, _))| format!("{about}: {what}")).collect()
     }

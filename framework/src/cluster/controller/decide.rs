@@ -103,7 +103,8 @@ impl Decider {
                 Ok(Reply::Forecast { forecast })
             }
             Request::Draining { node } => {
-                let (state, unknown) = (&self.records.state, RejectReason::UnknownNode { node });
+                let state = &self.records.state;
+                let unknown = RejectReason::UnknownNode { node };
                 let member = state.newest(node).ok_or(unknown)?;
                 let status = drain_status(state, &self.shared.view(), member);
                 Ok(Reply::Draining { status })
@@ -147,8 +148,8 @@ impl Decider {
         about: Option<MemberReport>,
         only_if_new: bool,
     ) -> Result<Reply, ClusterError> {
-        let (level, needed) =
-            (about.as_ref().map_or(1, |about| about.level), self.records.state.level);
+        let level = about.as_ref().map_or(1, |about| about.level);
+        let needed = self.records.state.level;
         if level < needed {
             let reason = format!(
                 "the release of node {node} supports cluster state level {level}, but level \
@@ -335,7 +336,8 @@ impl Decider {
     }
 
     async fn replicate(&mut self, factor: u8, reason: String) -> Result<(), ClusterError> {
-        let (state, view) = (&self.records.state, self.shared.view());
+        let state = &self.records.state;
+        let view = self.shared.view();
         if state.replication == factor {
             return Ok(());
         }
@@ -359,7 +361,8 @@ impl Decider {
 
     /// Records an event, provided that every member's release understands it.
     async fn record(&mut self, event: ClusterEvent) -> Result<(), ClusterError> {
-        let (needed, level) = (event.level(), self.shared.view().level(&self.records.state));
+        let needed = event.level();
+        let level = self.shared.view().level(&self.records.state);
         if level < needed {
             let reason = format!(
                 "a member's release supports only cluster state level {level}, but this \
@@ -385,7 +388,9 @@ impl Decider {
 }
 
 fn bound(shard: ShardId, affinity: Option<Affinity>, reason: String) -> ClusterEvent {
-    let (mut nodes, mut role, mut zone) = (Vec::new(), String::new(), String::new());
+    let mut nodes = Vec::new();
+    let mut role = String::new();
+    let mut zone = String::new();
     match affinity {
         Some(Affinity::Nodes(of)) => nodes = of,
         Some(Affinity::Role(of)) => role = of,

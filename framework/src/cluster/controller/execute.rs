@@ -42,7 +42,8 @@ pub(crate) fn execute_step(shared: &Arc<ClusterContext>, revision: u64, step: St
     let (shard, leader, order, handing) = match step {
         Step::Record(_) => return,
         Step::Members { shard, leader, voters, learners } => {
-            let (voters, learners) = (voters.into_iter().collect(), learners.into_iter().collect());
+            let voters = voters.into_iter().collect();
+            let learners = learners.into_iter().collect();
             (shard, leader, Order::Members { voters, learners }, [].into())
         }
         Step::Transfer { shard, leader, to } => {
@@ -209,7 +210,8 @@ pub(crate) fn cancel_change(shared: &Arc<ClusterContext>, shard: ShardId, keep: 
         }
         let group = ours.groups.group(shard);
         if group.role == Role::Leader && !group.changing && !group.learners.is_empty() {
-            let (voters, learners) = (group.voters.into_iter().collect(), Vec::new());
+            let voters = group.voters.into_iter().collect();
+            let learners = Vec::new();
             let dropped = run(&ours, shard, Order::Members { voters, learners }, None).await;
             tracing::info!(
                 shard = shard.0,
@@ -258,7 +260,8 @@ async fn request_transfer(
     if target == shared.me || hops == 0 {
         return Err(RejectReason::NotNow { reason: format!("the leader of {shard} is unknown") });
     }
-    let (order, hops) = (Order::Transfer { to: next }, Some(hops - 1));
+    let order = Order::Transfer { to: next };
+    let hops = Some(hops - 1);
     // The request is not based on a revision, so it is never outdated.
     let request = Request::Order { revision: u64::MAX, shard, order, basis: None, hops };
     let wait = shared.operation_timeout();
@@ -301,7 +304,8 @@ pub(crate) async fn transfer_all(shared: &ClusterContext, within: Duration) {
         HookLookup::NoHooks | HookLookup::Unavailable => false,
     };
     let work = async {
-        let (began, mut together) = (tokio::time::Instant::now(), false);
+        let began = tokio::time::Instant::now();
+        let mut together = false;
         loop {
             // Send a report first, so that two nodes that stop together do not transfer shards to
             // each other.
@@ -384,8 +388,8 @@ async fn attempt(
     let work = async {
         match order {
             Order::Members { voters, learners } => {
-                let (voters, learners) =
-                    (voters.into_iter().collect(), learners.into_iter().collect());
+                let voters = voters.into_iter().collect();
+                let learners = learners.into_iter().collect();
                 if group.voters == voters && group.learners == learners && !group.changing {
                     return Ok(());
                 }

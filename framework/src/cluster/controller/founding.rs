@@ -41,7 +41,8 @@ pub(crate) fn may_decide(shared: &ClusterContext, request: &Request) -> bool {
 /// Returns the founders, or the nodes that are not yet connected as members. A node connects as a
 /// member only after it has stored the cluster's id.
 fn founders(shared: &ClusterContext, state: &ClusterState) -> Result<Vec<Member>, Vec<NodeId>> {
-    let (mut members, mut missing) = (vec![shared.me], Vec::new());
+    let mut members = vec![shared.me];
+    let mut missing = Vec::new();
     for node in (2..=shared.config.bootstrap_expect).map(NodeId) {
         match state.newest(node).filter(|member| shared.gate.is_admitted(*member)) {
             Some(member) => members.push(member),
@@ -67,7 +68,8 @@ pub(crate) async fn complete(
         return Ok(true);
     }
     let Ok(founders) = founders(shared, &records.state) else { return Ok(false) };
-    let (alone, all) = (BTreeSet::from([shared.me]), BTreeSet::from_iter(founders.iter().copied()));
+    let alone = BTreeSet::from([shared.me]);
+    let all = BTreeSet::from_iter(founders.iter().copied());
     // The planner spreads the replicas later if there are more founders than replicas.
     let voters: BTreeSet<Member> =
         founders.iter().copied().take(records.state.replication.into()).collect();

@@ -67,7 +67,9 @@ impl Candidate {
             return storage.leases.set_candidacy(Candidacy::Withdrawn);
         }
         shared.problem("the database", storage.leases.nodes().err().map(|it| it.to_string()));
-        let (state, me, is_isolated) = (shared.state(), shared.me, self.is_isolated(shared));
+        let state = shared.state();
+        let me = shared.me;
+        let is_isolated = self.is_isolated(shared);
         shared.is_isolated.store(is_isolated, Relaxed);
         let is_fit = state.keeps(me) && state.drained(me).is_none() && !shared.about().stopping;
         storage.leases.set_candidacy(match is_fit && !is_isolated {

@@ -28,7 +28,8 @@ pub(crate) async fn append(
     event: &LineageEvent,
     timestamp: Timestamp,
 ) -> Result<(), JournalError> {
-    let (entity, schema) = (entity(journal)?, event.schema());
+    let entity = entity(journal)?;
+    let schema = event.schema();
     let events =
         vec![NewEvent::new(schema.name, schema.version, event.encode().map_err(unreadable)?)];
     let expected_seq = journal.head(&entity).await?.last_seq;

@@ -202,7 +202,8 @@ impl ManagerState {
 
     /// Applies the cluster state on this node: which addresses to dial, and which peers to admit.
     fn follow(&mut self) {
-        let (shared, state) = (&self.shared, &self.decider.records.state);
+        let shared = &self.shared;
+        let state = &self.decider.records.state;
         shared.set_state(state);
         if let HookLookup::HandoffHooks(hooks) = shared.hook_registry.present() {
             hooks.set_mixed(state.is_mixed());
@@ -371,7 +372,8 @@ impl ManagerState {
 
     /// Sends the balance status to every member that understands it.
     fn send_overview(&mut self, view: &View) {
-        let (shared, state) = (&self.shared, &self.decider.records.state);
+        let shared = &self.shared;
+        let state = &self.decider.records.state;
         let term = shared.groups.group(ShardId(0)).term;
         let gist = digest(term, state, view);
         if self
@@ -426,7 +428,8 @@ impl ManagerState {
             return Ok(());
         }
         self.decider.records.refresh_all().await?;
-        let (cluster_id, member) = (identity.cluster_id, shared.me);
+        let cluster_id = identity.cluster_id;
+        let member = shared.me;
         let address = shared.address.clone();
         let event = match self.decider.records.state.cluster_id {
             Some(id) if id == cluster_id => None,

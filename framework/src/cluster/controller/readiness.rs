@@ -156,7 +156,8 @@ async fn check_replicas(
     let elections = Duration::from_millis(shared.config.timing.election_max_ms) * 10;
     let grace = UNAVAILABLE_AFTER.max(elections);
     let checks = (0..).map(ShardId).zip(progress).map(|(shard, progress)| async move {
-        let (need, began) = (outlook.need(&shared.groups.group(shard)), Instant::now());
+        let need = outlook.need(&shared.groups.group(shard));
+        let began = Instant::now();
         progress.doubted_since =
             (need == Need::Doubtful).then(|| progress.doubted_since.unwrap_or(began));
         if need == Need::Barrier

@@ -132,7 +132,8 @@ impl RequestHandler {
                 shared.spawn(handle_probe(shared.clone(), (from, id), member));
             }
             Message::Ask { id, request: Request::Query { name, body } } if known => {
-                let (reply, shared) = (shared.queries.answer(&name, &body), shared.clone());
+                let reply = shared.queries.answer(&name, &body);
+                let shared = shared.clone();
                 shared.clone().spawn(async move {
                     let reply = reply.await;
                     shared.calls.respond_in_bulk(from, id, reply);

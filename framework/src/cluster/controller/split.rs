@@ -79,7 +79,8 @@ pub(super) async fn run(
     (shard, shards): (ShardId, u16),
     finish: Duration,
 ) -> Result<(), JournalError> {
-    let (groups, rejected) = (&shared.groups, |reason| JournalError::Membership { shard, reason });
+    let groups = &shared.groups;
+    let rejected = |reason| JournalError::Membership { shard, reason };
     if groups.shards() < shards {
         return Err(rejected("its leader has not learned of the previous split yet".to_owned()));
     }
@@ -101,7 +102,8 @@ pub(super) async fn run(
     if groups.shards() > shards {
         return Ok(());
     }
-    let (mut pinned, initial) = (check().await?, groups.shard_map().initial());
+    let mut pinned = check().await?;
+    let initial = groups.shard_map().initial();
     if shard == ShardId(0) {
         pinned.extend([state_entity(initial), lineage_entity(initial)].into_iter().flatten());
     }

@@ -40,7 +40,8 @@ pub(crate) struct StateStore {
 impl StateStore {
     pub(crate) fn new(journal: Arc<dyn Journal>, env: Env) -> Result<Self, ClusterError> {
         let entity = entity_of(&*journal)?;
-        let (epoch, state) = (Term(0), ClusterState::default());
+        let epoch = Term(0);
+        let state = ClusterState::default();
         let map = ShardMap::new(journal.shard_map().initial());
         Ok(Self { journal, env, entity, epoch, in_doubt: false, state, map, splitting: None })
     }

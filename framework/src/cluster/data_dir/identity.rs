@@ -134,7 +134,8 @@ impl Identity {
         let reject = |reason: String| {
             Err(ClusterError::WrongIdentity { dir: config.node.data_dir.clone(), reason })
         };
-        let (name, number) = (&config.cluster.name, config.node.number);
+        let name = &config.cluster.name;
+        let number = config.node.number;
         if self.cluster != *name {
             return reject(format!(
                 "it belongs to cluster {:?}, but cluster.name is {name:?}; use this cluster's \

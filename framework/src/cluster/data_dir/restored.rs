@@ -139,7 +139,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
     env: &Env,
     job: impl FnOnce(&dyn Disk, &Path) -> Result<T, RestoreError> + Send + 'static,
 ) -> Result<T, RestoreError> {
-    let (disk, dir) = (env.disk.clone(), PathBuf::from(dir));
+    let disk = env.disk.clone();
+    let dir = PathBuf::from(dir);
     env.offload(move || job(&*disk, &dir)).await.unwrap_or(Err(JournalError::Closed.into()))
 }
 

@@ -49,7 +49,8 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
     let to = read_marker(disk, &marker).map_err(|error| file_error(&marker, &error))?;
     let Some(to) = to else { return Ok(()) };
     for subdir in SUBDIRS {
-        let (from, place) = (dir.join(subdir), to.join(subdir));
+        let from = dir.join(subdir);
+        let place = to.join(subdir);
         let moved = match move_files(disk, &from, &place) {
             // The directory is a separate file system, as `log` can be, so keep its files on it.
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {

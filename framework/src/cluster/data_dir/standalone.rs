@@ -17,8 +17,9 @@ use crate::{cluster::model::error::ClusterError, config::Config};
 /// - [`ClusterError::WrongIdentity`] if `node.number` is not 1.
 /// - [`ClusterError::Journal`] if the standalone node is running, or could not start from its log.
 pub(crate) async fn check(config: &Config, env: &Env) -> Result<Option<u16>, ClusterError> {
-    let (disk, dir, mut log) =
-        (env.disk.clone(), config.node.data_dir.clone(), config.log_config());
+    let disk = env.disk.clone();
+    let dir = config.node.data_dir.clone();
+    let mut log = config.log_config();
     let stored = log.clone();
     let read = move || match read_log_id(&*disk, &dir)? {
         // Only members record their log's id, so this one has lost its identity.

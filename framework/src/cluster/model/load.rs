@@ -76,7 +76,8 @@ struct Rates {
 
 impl Load {
     pub(crate) fn new(map: SharedShardMap) -> Self {
-        let (now, (counted, per_s, entities)) = (Instant::now(), Default::default());
+        let now = Instant::now();
+        let (counted, per_s, entities) = Default::default();
         let rates = Rates { at: now, counted, per_s, window: now, entities };
         Self { map, shards: PerShard::default(), rates: Mutex::new(rates) }
     }

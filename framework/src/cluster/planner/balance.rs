@@ -72,7 +72,8 @@ impl Balancer {
             return None;
         }
         (self.since_ms, self.moved_ms) = (None, Some(now_ms));
-        let (node, pinned) = (Some(to.node), false);
+        let node = Some(to.node);
+        let pinned = false;
         let reason = format!("{from} has more than its share of the load");
         Some(ClusterEvent::LeaderPreferred { shard, node, pinned, reason })
     }

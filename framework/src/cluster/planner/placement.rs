@@ -268,7 +268,8 @@ impl Placement {
         while chosen.len() < copies {
             let left = self.sites.keys().copied().filter(|node| !chosen.contains(node));
             let next = left.min_by_key(|node| {
-                let (zone, rack) = (alike(&chosen, *node, false), alike(&chosen, *node, true));
+                let zone = alike(&chosen, *node, false);
+                let rack = alike(&chosen, *node, true);
                 (!self.matches(affinity, *node), zone, rack, Reverse(hash(shard, *node)), *node)
             });
             let Some(next) = next else { break };

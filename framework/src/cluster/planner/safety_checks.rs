@@ -162,7 +162,8 @@ pub(crate) fn check_replication(
     }
     let counts = |member: Member| view.up.contains_key(&member) && state.drained(member).is_none();
     let lowered = Placement { replication: factor, ..placement(state, view) };
-    let (mut missing, mut shards) = (None, Vec::new());
+    let mut missing = None;
+    let mut shards = Vec::new();
     for (shard, place) in (0..).map(ShardId).zip(lowered.places()) {
         let voters = place.voters.iter().filter_map(|node| state.newest(*node)).collect();
         if spare_voters(&voters, counts).is_none() {

@@ -125,7 +125,8 @@ impl Joiner {
         let inbox = Arc::new(Inbox { calls: Arc::downgrade(&calls), intent: Mutex::new(intent) });
         transport.listen(Channel::Cluster, inbox.clone());
         let (config, env) = (config.clone(), env.clone());
-        let (finder, reached) = (Finder::new(sources), BTreeSet::new());
+        let finder = Finder::new(sources);
+        let reached = BTreeSet::new();
         Self { config, env, address, transport, calls, finder, extra, reached, inbox }
     }
 
@@ -190,7 +191,8 @@ impl Joiner {
         }
         let wait = self.search_time();
         let mut until = Instant::now() + wait;
-        let (mut asked, mut responses) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut asked = BTreeSet::new();
+        let mut responses = FuturesUnordered::new();
         while Instant::now() < until || !responses.is_empty() {
             // The wait begins after the name lookups, which can take much longer.
             if self.is_resolving(connect) {
@@ -234,14 +236,17 @@ impl Joiner {
         let discovery = &self.config.discovery;
         let (mut pause, longest) = (discovery.retry_min_ms, discovery.retry_max_ms);
         let began = Instant::now();
-        let (mut discover_at, mut still_up_since) = (began, None);
+        let mut discover_at = began;
+        let mut still_up_since = None;
         let expect = match self.inbox.intent() {
             Intent::Empty { expect, .. } => expect,
             Intent::Join | Intent::Bootstrap => 0,
         };
-        let (mut search_until, mut search_error) = (began + self.search_time(), None);
+        let mut search_until = began + self.search_time();
+        let mut search_error = None;
         let mut waiting = WaitLog { reason: String::new(), at: began };
-        let (mut last, mut logged) = (String::new(), BTreeSet::new());
+        let mut last = String::new();
+        let mut logged = BTreeSet::new();
         while expect > 0 || began.elapsed() < Duration::from_millis(limit_ms) {
             if Instant::now() >= discover_at {
                 let discovered = self.finder.find().await;
@@ -346,7 +351,8 @@ impl Joiner {
     }
 
     async fn ask(&self, peer: Member, token: u64) -> Result<Identity, RejectReason> {
-        let (node, address) = (self.config.node_id(), self.address.clone());
+        let node = self.config.node_id();
+        let address = self.address.clone();
         let about = MemberReport::initial(Properties::of(&self.config), LEVEL);
         let only_if_new = misplaced::is_possible(&self.config, &self.env).await;
         // The first release would ignore the condition.

@@ -92,7 +92,8 @@ impl Journal for LeasedGroups {
     }
 
     fn ownerships(&self) -> Ownerships {
-        let (leases, me) = (self.storage.leases.clone(), self.me);
+        let leases = self.storage.leases.clone();
+        let me = self.me;
         let mut known = vec![None; self.shards().into()];
         let changes = stream::iter([()]).chain(leases.changes());
         let differences = move |()| {
@@ -112,8 +113,10 @@ impl Journal for LeasedGroups {
 
 impl Groups for LeasedGroups {
     fn group(&self, shard: ShardId) -> GroupStatus {
-        let (lease, mut group) = (self.storage.leases.lease(shard), GroupStatus::outside(shard));
-        let (nodes, index) = (self.storage.leases.nodes(), Some(lease.end.index()));
+        let lease = self.storage.leases.lease(shard);
+        let mut group = GroupStatus::outside(shard);
+        let nodes = self.storage.leases.nodes();
+        let index = Some(lease.end.index());
         group.role = if lease.owner == Some(self.me) { Role::Leader } else { Role::Follower };
         (group.leader, group.term, group.applied) = (lease.owner, lease.term, lease.end);
         (group.last_index, group.applied_index) = (index, index);

@@ -137,7 +137,8 @@ impl Transport for PeerFilter {
         if channel == Channel::Cluster {
             return self.inner.listen(channel, receiver);
         }
-        let (gate, sessions) = (self.me.clone(), RwLock::default());
+        let gate = self.me.clone();
+        let sessions = RwLock::default();
         let filter = Arc::new(ChannelFilter { channel, gate, receiver, sessions });
         lock(&self.filters).insert(channel, filter.clone());
         self.inner.listen(channel, filter);

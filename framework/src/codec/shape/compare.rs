@@ -91,7 +91,8 @@ fn is_empty(ty: &Type) -> bool {
 
 impl Comparison<'_> {
     fn types(&mut self, old: &Type, new: &Type) -> Result<(), Difference> {
-        let (was, is) = (self.old.resolve(old), self.new.resolve(new));
+        let was = self.old.resolve(old);
+        let is = self.new.resolve(new);
         if !self.assumed.insert((ptr::from_ref(was).addr(), ptr::from_ref(is).addr())) {
             return Ok(());
         }

@@ -59,7 +59,8 @@ impl Layout {
 
 impl Fields {
     fn shape(&self, version: u16) -> Shape {
-        let (Self(style, fields), mut tracer) = (self, Tracer::default());
+        let Self(style, fields) = self;
+        let mut tracer = Tracer::default();
         let fields = fields.iter().filter(|field| field.since <= version);
         let fields = fields.map(|field| Member::new(field.name, tracer.trace(field.entry)));
         let root = match style {

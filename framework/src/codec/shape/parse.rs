@@ -176,7 +176,8 @@ impl<'a> Writer<'a> {
         let mut values = vec![None; fields.len()];
         for (name, value) in &given {
             let Some(at) = fields.iter().position(|field| field.is_named(name)) else {
-                let (name, known) = (shorten(name), names(fields));
+                let name = shorten(name);
+                let known = names(fields);
                 return Err(Mismatch::new(format!("unknown field {name:?}; expected [{known}]")));
             };
             if values[at].replace(value.get()).is_some() {

@@ -93,7 +93,8 @@ impl Tracer {
             self.unnamed.pop();
             return ty;
         }
-        let (index, unnamed) = (self.types.len(), std::mem::take(&mut self.unnamed));
+        let index = self.types.len();
+        let unnamed = std::mem::take(&mut self.unnamed);
         self.types.push((found.clone(), Type::Unknown));
         self.types[index].1 = self.layer(entry, found.layer, &choices);
         self.unnamed = unnamed;
@@ -127,7 +128,8 @@ impl Tracer {
     }
 
     fn members(&mut self, entry: Entry, names: Names, choices: &Choices) -> Vec<Member> {
-        let (mut members, mut previous) = (Vec::<Member>::new(), None);
+        let mut members = Vec::<Member>::new();
+        let mut previous = None;
         for (index, name) in names.iter().enumerate() {
             // A hand-written implementation may accept only positions.
             let (ty, member) = [true, false]

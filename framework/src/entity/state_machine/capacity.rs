@@ -53,7 +53,8 @@ impl StateMachine {
         if !window.is_full(&rules.settings) {
             return Ok(());
         }
-        let (entity, waiting) = (self.context.entity.clone(), window.len());
+        let entity = self.context.entity.clone();
+        let waiting = window.len();
         if rules.warnings.request_ids.allows(now) {
             tracing::warn!(%entity, ids = waiting, "the entity remembers too many request ids and \
                 rejects new ones; raise `dedup_max_ids` or lower `dedup_min_age`");
@@ -93,7 +94,8 @@ impl StateMachine {
 
     /// Records and reports the limits that accepted work has exceeded.
     pub(crate) fn note_overflow(&mut self, rules: &Rules, now: Timestamp) {
-        let (entity, pending) = (&self.context.entity, self.meta.pending_deliveries());
+        let entity = &self.context.entity;
+        let pending = self.meta.pending_deliveries();
         if pending <= rules.settings.outbox {
             self.backlog.overflow = None;
         } else {

@@ -23,7 +23,8 @@ impl StateMachine {
         let origin = options.origin.as_ref()?;
         // The sender retried while the first attempt is stashed, and that attempt suffices.
         if self.stash.iter().any(|stashed| stashed.options().origin == options.origin) {
-            let (entity, waiting) = (self.context.entity.clone(), self.stash.len());
+            let entity = self.context.entity.clone();
+            let waiting = self.stash.len();
             envelope.reject(AskError::Busy { entity, waiting });
             return Some(ReplyKind::Read);
         }
@@ -80,9 +81,11 @@ impl StateMachine {
         event: Reserved,
     ) -> Result<Written, Halt> {
         let payload = event.encode().map_err(|error| Halt::Refuse(AskError::Codec(error)))?;
-        let (bytes, limit) = (payload.len(), rules.limits.max_payload_bytes);
+        let bytes = payload.len();
+        let limit = rules.limits.max_payload_bytes;
         if bytes > limit {
-            let (entity, what) = (self.context.entity.clone(), "event payload");
+            let entity = self.context.entity.clone();
+            let what = "event payload";
             return Err(reject(JournalError::TooLarge { entity, what, bytes, limit }));
         }
         let schema = event.schema();
@@ -104,7 +107,8 @@ impl StateMachine {
         let bytes = bytes_of(&self.context.entity, request, events);
         let limit = rules.limits.max_batch_bytes;
         if bytes > limit {
-            let (entity, what) = (self.context.entity.clone(), "batch");
+            let entity = self.context.entity.clone();
+            let what = "batch";
             return Err(reject(JournalError::TooLarge { entity, what, bytes, limit }));
         }
         Ok(bytes)

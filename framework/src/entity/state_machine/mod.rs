@@ -76,7 +76,8 @@ impl Rules {
         let settings = entity.settings().checked();
         let names = entity.event_schemas().iter().map(|s| (s.name, s.name.into())).collect();
         let (backlogs, warnings) = Default::default();
-        let (generations, check_deletion) = (BTreeMap::new(), Box::new(|| Ok(())));
+        let generations = BTreeMap::new();
+        let check_deletion = Box::new(|| Ok(()));
         Self {
             entity,
             settings,
@@ -204,7 +205,8 @@ impl StateMachine {
         event: &NewEvent,
         seq: Seq,
     ) -> Result<(), CodecError> {
-        let (at, origin) = ((&*rules.entity, seq), self.observe(rules, event));
+        let at = (&*rules.entity, seq);
+        let origin = self.observe(rules, event);
         let NewEvent { name, schema_version, payload, .. } = event;
         self.snapshot_deferred |=
             self.state.replay(name, *schema_version, payload, at, origin.as_ref())?;
@@ -471,7 +473,8 @@ impl StateMachine {
             self.check_multi_site(rules, &effect)?;
         }
         let mut marker = self.plan_deletion(rules, &mut effect)?;
-        let (is_marked, deletes) = (marker.is_some(), deletion::deletes(marker.as_ref()));
+        let is_marked = marker.is_some();
+        let deletes = deletion::deletes(marker.as_ref());
         let is_accepted = envelope.is_accepted_work();
         if effect.stash && !is_accepted {
             self.check_stash(rules)?;
@@ -533,7 +536,8 @@ impl StateMachine {
             snapshot = self.snapshot_after_marker(rules, &mut effect).or(snapshot);
         }
         self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
-        let (due, early) = (self.meta.due(), envelope.options().ack == Ack::Leader);
+        let due = self.meta.due();
+        let early = envelope.options().ack == Ack::Leader;
         let draft =
             PendingBatch { expected, last, timestamp: now, request, events: encoded, due, early };
         Ok(Outcome { draft: Some((draft, bytes)), effect, snapshot })

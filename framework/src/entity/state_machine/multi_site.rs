@@ -42,8 +42,8 @@ impl StateMachine {
 
     /// Stamps the events of a batch, without recording them.
     pub(super) fn stamp<'a>(&self, rules: &Rules, events: impl Iterator<Item = &'a mut NewEvent>) {
-        let (mut clock, replica) =
-            (self.meta.clock().cloned().unwrap_or_default(), (rules.replica)());
+        let mut clock = self.meta.clock().cloned().unwrap_or_default();
+        let replica = (rules.replica)();
         for event in events {
             let is_shared = !is_reserved(&event.name) || &*event.name == DELETED;
             let origin =
@@ -77,7 +77,9 @@ impl StateMachine {
         if !last_wins && !clock.has_causes(&stamp) {
             return Err(self.not_multi_site("apply an event before those that it follows"));
         }
-        let (expected, last, deletes) = (self.seq(), self.seq().next(), &*event.name == DELETED);
+        let expected = self.seq();
+        let last = self.seq().next();
+        let deletes = &*event.name == DELETED;
         if let Some(renumber) = rules.entity.renumber_event().filter(|_| !deletes) {
             event.payload = renumber(&event.payload, last).unwrap_or(event.payload);
         }

@@ -352,7 +352,8 @@ impl StateMachine {
             Err(panic) => return Decision::Crashed(envelope, panic_text(panic.as_ref())),
         };
         let snapshot = if wanted { self.snapshot(rules) } else { None };
-        let (last, due) = (self.seq(), self.meta.due());
+        let last = self.seq();
+        let due = self.meta.due();
         let effect = self.transaction_effect(deleted);
         self.hold(ReplyKind::Write(bytes), Some(envelope), effect, snapshot);
         Decision::Submit(PendingBatch { due, ..PendingBatch::new(expected, last, now, encoded) })
@@ -429,7 +430,8 @@ impl StateMachine {
         number: u64,
     ) -> Result<(), Halt> {
         let decided = Reserved::Decided { number, committed: true };
-        let (schema, payload) = (decided.schema(), decided.encode().map_err(codec)?);
+        let schema = decided.schema();
+        let payload = decided.encode().map_err(codec)?;
         let decided = NewEvent::new(schema.name, schema.version, payload);
         let batch = AppendBatch {
             entity: self.context.entity.clone(),

@@ -96,7 +96,8 @@ impl DedupWindow {
             return;
         }
         let inner = self.inner.get_or_insert_default();
-        let (now, oldest) = (replied.at, oldest(replied.at, settings.dedup_age));
+        let now = replied.at;
+        let oldest = oldest(replied.at, settings.dedup_age);
         while inner.queue.front().is_some_and(|first| first.at < oldest) {
             inner.pop();
         }
@@ -202,7 +203,8 @@ impl Inner {
         if self.bytes <= REPLY_BYTES {
             return;
         }
-        let (mut hashes, mut newest) = (Vec::new(), Timestamp(0));
+        let mut hashes = Vec::new();
+        let mut newest = Timestamp(0);
         while self.queue.len() > settings.dedup_count && self.bytes > REPLY_BYTES - REDUCE_BYTES {
             if let Some(replied) = self.pop() {
                 hashes.push(fingerprint(&replied.id));

@@ -88,7 +88,8 @@ impl Reminders {
     pub(crate) fn realign(&self, now: Timestamp, step: Option<ClockStep>) -> Option<Reserved> {
         let (name, reminder) = self.reminders.iter().find(|(_, it)| it.is_ahead(now))?;
         let Reminder { id, every_ms, call, .. } = reminder.clone();
-        let (name, due) = (name.clone(), reminder.realigned(now, step));
+        let name = name.clone();
+        let due = reminder.realigned(now, step);
         Some(Reserved::Remind { name, id, due, every_ms, call })
     }
 

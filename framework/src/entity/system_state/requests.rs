@@ -119,7 +119,8 @@ impl SystemState {
             was_set.unwrap_or_else(|| known.is_some_and(|known| known.contains_key(name)))
         };
         let before = known.map_or(0, BTreeMap::len);
-        let (mut deliveries, mut reminders) = (0, before);
+        let mut deliveries = 0;
+        let mut reminders = before;
         let mut events = Vec::with_capacity(requests.len());
         for request in requests {
             events.push(match request {

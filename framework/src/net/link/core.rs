@@ -166,7 +166,8 @@ impl LinkContext {
             return Err(Rejection::new(Reason::Clients, detail));
         }
         let number = self.next_number.fetch_add(1, SeqCst);
-        let (receivers, traffic) = (self.hub.receivers.clone(), self.traffic.of(met.peer));
+        let receivers = self.hub.receivers.clone();
+        let traffic = self.traffic.of(met.peer);
         let link = Link::new(met, number, dialled, &self.config, receivers, traffic);
         table.links.insert(met.peer, link.clone());
         table.by_token.insert(link.token, link.clone());

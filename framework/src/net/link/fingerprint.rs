@@ -46,7 +46,8 @@ fn twin(der: &[u8], order: &str) -> Option<Vec<u8>> {
 
 /// Returns `order - s` as the contents of a DER integer, or `None` if that is not positive.
 fn subtract(order: &str, s: &[u8]) -> Option<Vec<u8>> {
-    let (mut digits, mut borrow) = (s.iter().rev(), 0);
+    let mut digits = s.iter().rev();
+    let mut borrow = 0;
     let mut result = Vec::new();
     for at in (0..order.len()).step_by(2).rev() {
         let digit = i16::from_str_radix(&order[at..at + 2], 16).ok()?;

@@ -102,7 +102,8 @@ pub(crate) fn records(data: &[u8]) {
 /// Parses these pieces into records, each with its header and bytes. The flag is false if the input
 /// was malformed.
 fn lane<'a>(pieces: impl Iterator<Item = &'a [u8]>, limit: usize) -> (Vec<(String, Bytes)>, bool) {
-    let (mut buffer, mut found) = (BytesMut::new(), Vec::new());
+    let mut buffer = BytesMut::new();
+    let mut found = Vec::new();
     for piece in pieces {
         buffer.extend_from_slice(piece);
         loop {

@@ -80,7 +80,8 @@ impl EventHub {
         *phase = Phase::Up;
         link.set_announced(true);
         let (peer, session) = (link.peer, link.number);
-        let (dialled, version) = (link.dialled, link.version.0);
+        let dialled = link.dialled;
+        let version = link.version.0;
         tracing::info!(%peer, session, dialled, version, "a link is up");
         self.receivers.broadcast(|| Event::Up { peer, session });
         link.drain_early();

@@ -201,7 +201,8 @@ impl Links {
             true => None,
             false => Some(listen_at(config.listen).await?),
         };
-        let (secure, max_clients) = (tls.is_some(), config.max_clients);
+        let secure = tls.is_some();
+        let max_clients = config.max_clients;
         let policy = Policy { tls, deny: Arc::new(deny), max_clients, grace: GRACE };
         let core = LinkContext::new(config, policy, resolver);
         let weak = Arc::downgrade(&core);
@@ -356,7 +357,8 @@ impl Transport for Links {
     }
 
     fn reach(&self, address: &str) {
-        let (core, address) = (self.core.clone(), address.to_owned());
+        let core = self.core.clone();
+        let address = address.to_owned();
         self.core.add_dial(&address.clone(), || {
             tokio::spawn(dialer::keep(core, address)).abort_handle()
         });

@@ -25,7 +25,8 @@ pub(crate) const JOINING_INCARNATION: u32 = Member::JOINING;
 /// collision is about 1 in 10^11.
 pub(crate) fn random_client_id(entropy: &dyn Entropy) -> Member {
     let drawn = entropy.next_u64();
-    let (number, incarnation) = ((drawn >> 32) as u32, drawn as u32);
+    let number = (drawn >> 32) as u32;
+    let incarnation = drawn as u32;
     // An incarnation is at least 1, and the highest value is reserved for joining nodes.
     Member::new(number | FIRST_CLIENT, (incarnation >> 1) + 1)
 }

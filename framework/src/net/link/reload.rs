@@ -17,7 +17,9 @@ pub(super) async fn load(
     files: TlsFiles,
     current: Option<Arc<Tls>>,
 ) -> Result<Arc<Tls>, LinkError> {
-    let (cluster, me, clock) = (config.cluster.clone(), config.me, config.env.clock.clone());
+    let cluster = config.cluster.clone();
+    let me = config.me;
+    let clock = config.env.clock.clone();
     let load = move || -> Result<_, TlsError> {
         let pem = Pem::read(&files)?;
         if let Some(current) = current.as_ref().filter(|current| current.pem == pem) {
@@ -73,8 +75,8 @@ impl Links {
         let Some(current) = self.core.policy.get().tls else { return Ok(()) };
         let new = load(&self.core.config, files, Some(current.clone())).await?;
         if !Arc::ptr_eq(&new, &current) {
-            let (me, Certificates { fingerprint, trusted, .. }) =
-                (self.core.config.me, &new.certificates);
+            let me = self.core.config.me;
+            let Certificates { fingerprint, trusted, .. } = &new.certificates;
             tracing::info!(%me, fingerprint, trusted = trusted.join(","), "reloaded the certificates");
             self.core.policy.update(|policy| policy.tls = Some(new));
         }

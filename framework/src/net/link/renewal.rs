@@ -79,8 +79,8 @@ impl Renewal {
     pub(crate) fn verify(self, tls: &Tls, binding: &[u8; 32]) -> Option<Chain> {
         let first = self.chain.first()?;
         let (_, certificate) = X509Certificate::from_der(first).ok()?;
-        let (key, signed) =
-            (&certificate.public_key().subject_public_key.data, message(binding, first));
+        let key = &certificate.public_key().subject_public_key.data;
+        let signed = message(binding, first);
         let known = tls.server.crypto_provider().signature_verification_algorithms.mapping;
         let is_valid = (known.iter().filter(|(scheme, _)| SCHEMES.contains(scheme)))
             .filter_map(|(_, algorithms)| algorithms.first())

@@ -27,7 +27,8 @@ struct Verdict {
 pub(crate) fn start(policy: Arc<CurrentPolicy>, link: &Arc<Link>) {
     let watched = link.clone();
     let task = tokio::spawn(async move {
-        let (link, peer) = (&*watched, watched.peer);
+        let link = &*watched;
+        let peer = watched.peer;
         let mut review = link.credentials.clone().map(Review::new);
         loop {
             let changed = policy.changed.notified();

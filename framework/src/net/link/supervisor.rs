@@ -102,7 +102,9 @@ impl Actor for LinkSupervisor {
         myself: ActorRef<SupervisorMessage>,
         wire: Wire,
     ) -> Result<Self::State, ActorProcessingErr> {
-        let (me, boot, number) = (self.core.config.me, self.core.boot, self.link.number);
+        let me = self.core.config.me;
+        let boot = self.core.boot;
+        let number = self.link.number;
         let max_message_bytes =
             if is_client(self.link.peer) { CLIENT_BYTES } else { MAX_SESSION_MESSAGE };
         // Names are only compared, and must be unique across all servers.

@@ -85,7 +85,8 @@ impl Pem {
             let bytes = std::fs::read(path).map_err(|error| file_error(path, &error))?;
             Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
         };
-        let (ca, certificate) = (read(&files.ca)?, read(&files.certificate)?);
+        let ca = read(&files.ca)?;
+        let certificate = read(&files.certificate)?;
         Ok(Self { ca, certificate, key: read(&files.key)? })
     }
 }
@@ -189,7 +190,8 @@ pub(crate) fn load(
         .map_err(unusable)?;
     client.resumption = Resumption::disabled();
     client.enable_sni = false;
-    let (server, client) = (Arc::new(server), Arc::new(client));
+    let server = Arc::new(server);
+    let client = Arc::new(client);
     Ok(Tls { server, client, own, certificates, valid_until, pem, roots, clients, time })
 }
 

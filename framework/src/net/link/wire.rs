@@ -218,7 +218,8 @@ pub(crate) async fn read_message<S: AsyncRead + Unpin, M: Message>(
     }
     stream.read_exact(&mut prefix[MAGIC.len()..]).await.map_err(classify_io_error)?;
     let number = |at: usize| u16::from_le_bytes([prefix[at], prefix[at + 1]]);
-    let (kind, theirs) = (prefix[8], Versions { lowest: number(9), highest: number(11) });
+    let kind = prefix[8];
+    let theirs = Versions { lowest: number(9), highest: number(11) };
     let length = usize::from(number(13));
     if length > MAX_MESSAGE {
         return Err(Rejection::new(Reason::TooLong, format!("{length} bytes")));

@@ -62,7 +62,8 @@ fn is_needed(cluster: &Cluster) -> bool {
 }
 
 fn is_catching_up(cluster: &Cluster) -> bool {
-    let (state, group) = (cluster.state(), cluster.groups().group(ShardId(0)));
+    let state = cluster.state();
+    let group = cluster.groups().group(ShardId(0));
     let joins = match state.phase_of(cluster.me()) {
         Some(phase) => phase == Phase::Joining,
         // If shard 0 is present but the cluster state is not, the state is unreadable and waiting

@@ -85,7 +85,8 @@ impl<E: EventSourced> ClientRef<E> {
         &self,
         point: impl Into<AsOf>,
     ) -> Result<PastState<E::State>, QueryError> {
-        let (source, point) = (self.source(Vec::new())?, point.into());
+        let source = self.source(Vec::new())?;
+        let point = point.into();
         let found = entity::state(&source, &self.id, point, ASK_TIMEOUT).await?;
         let subject = Subject::State { version: found.version };
         let own = declared(E::KIND, subject, Shape::of::<E::State>(), Role::CachedState);

@@ -44,7 +44,8 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
         let call = Call::of(&command).map_err(AskError::Codec)?;
         let payload = StaleRead { call }.encode().map_err(AskError::Codec)?;
         let read = async |at: &Arc<Inner>, entity: &EntityId, limit: Duration| {
-            let (until, shard) = (deadline(limit), at.map.of(entity));
+            let until = deadline(limit);
+            let shard = at.map.of(entity);
             at.shapes.check((E::KIND, shard), &CommandLayout::of::<C>(), until).await?;
             let options = &Options { deadline: Some(until), ..options.clone() };
             let outgoing = Outgoing::of::<StaleRead>(entity, &payload, options);

@@ -61,7 +61,9 @@ impl Backend for ClientBackend {
         Call { command, version, payload }: &'a Call,
         mut options: Options,
     ) -> BoxFuture<'a, Result<Bytes, AskError>> {
-        let (inner, entity, until) = (&*self.0.inner, target.entity, deadline(target.timeout));
+        let inner = &*self.0.inner;
+        let entity = target.entity;
+        let until = deadline(target.timeout);
         options.metadata.join_current_trace(inner.tracer.get());
         Box::pin(async move {
             let outgoing =

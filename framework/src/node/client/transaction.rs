@@ -93,7 +93,8 @@ impl ClientTransaction {
         let entity = entity.id().clone();
         match check_known::<E, C>().and_then(|()| command.encode().map_err(AskError::Codec)) {
             Ok(payload) => {
-                let (command, version) = (C::NAME.to_owned(), C::VERSION);
+                let command = C::NAME.to_owned();
+                let version = C::VERSION;
                 self.plan.parts.push(Part { entity: entity.clone(), command, version, payload });
                 self.plan.layouts.push((E::KIND, CommandLayout::of::<C>()));
             }

@@ -85,7 +85,8 @@ impl fmt::Display for ClusterHealth {
 impl fmt::Display for NodeEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use NodeEventKind as K;
-        let (node, observer) = (self.node.0, self.id.observer.0);
+        let node = self.node.0;
+        let observer = self.id.observer.0;
         match &self.kind {
             K::LeaderChanged { shard, previous: Some(NodeId(previous)), .. } => {
                 write!(f, "node {node} took over shard {} from node {previous}", shard.0)

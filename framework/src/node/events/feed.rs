@@ -52,7 +52,8 @@ impl Feed {
     }
 
     pub(super) fn publish(&self, changes: Vec<Change>) {
-        let (at, mut state) = (self.clock.now(), lock(&self.state));
+        let at = self.clock.now();
+        let mut state = lock(&self.state);
         for Change { node, kind, groups } in changes {
             let id = self.id(state.events.last() + 1);
             state.events.push((NodeEvent { id, at, node, kind }, groups));
@@ -79,9 +80,11 @@ impl Feed {
         after: Option<NodeEventId>,
         group: Option<&str>,
     ) -> NodeEvents {
-        let (now, mut state) = (self.clock.now(), lock(&self.state));
+        let now = self.clock.now();
+        let mut state = lock(&self.state);
         state.last_subscriber += 1;
-        let (key, last) = (state.last_subscriber, state.events.last());
+        let key = state.last_subscriber;
+        let last = state.events.last();
         let group = group.map(|group| (group.to_owned(), now));
         state.subscribers.insert(key, Subscriber { group, waker: None });
         let known = after.filter(|id| *id == self.id(id.number) && id.number <= last);
@@ -126,7 +129,8 @@ impl NodeEvents {
     }
 
     fn missed(&self, count: Option<u64>) -> NodeEvent {
-        let (at, node) = (self.feed.clock.now(), self.feed.me);
+        let at = self.feed.clock.now();
+        let node = self.feed.me;
         NodeEvent { id: self.position(), at, node, kind: NodeEventKind::Missed { count } }
     }
 }

@@ -135,7 +135,8 @@ impl Observer {
             self.cursors.insert(node, report.cursor);
         }
         // A change must last for two rounds, because every handoff briefly leaves no leader.
-        let (health, previous) = (round.health(shards), self.health);
+        let health = round.health(shards);
+        let previous = self.health;
         if health != previous && self.health_differed {
             self.health = health;
             add(self.me, Kind::HealthChanged { health, previous });
@@ -147,7 +148,8 @@ impl Observer {
     }
 
     fn reachability(&mut self, round: &Round, groups: &BTreeSet<String>) -> Vec<Change> {
-        let (up, mut changes) = (round.up(), Vec::new());
+        let up = round.up();
+        let mut changes = Vec::new();
         for &node in self.up.difference(&up).filter(|node| round.members.contains_key(node)) {
             self.down.insert(node, groups.clone());
             changes.push(Change { node, kind: Kind::NodeDown, groups: groups.clone() });

@@ -63,7 +63,8 @@ impl EventSource {
         let events = self.feed.subscribe(after, group);
         self.started.call_once(|| {
             // Take the starting point now, so that nothing that happens after this call is missed.
-            let (since, me) = (Instant::now(), self.feed.me);
+            let since = Instant::now();
+            let me = self.feed.me;
             let own = self.report(&GetReport { after: None, watching_ms: 0 });
             let observer = Observer::new(me, &self.round([(me, own)].into()));
             self.shared.runtime.spawn(self.clone().watch(observer, since).boxed());
@@ -92,7 +93,8 @@ impl EventSource {
             after: observer.cursor(node),
             watching_ms: since.elapsed().as_millis() as u64,
         };
-        let (me, mut reports) = (self.feed.me, BTreeMap::new());
+        let me = self.feed.me;
+        let mut reports = BTreeMap::new();
         if let Some(cluster) = &self.cluster {
             let others = self.members().into_values().filter(|member| member.node != me);
             let replies = others.map(|member| {
@@ -123,7 +125,8 @@ impl EventSource {
     }
 
     fn report(&self, query: &GetReport) -> Report {
-        let (journal, run) = (&self.shared.journal, self.feed.run);
+        let journal = &self.shared.journal;
+        let run = self.feed.run;
         let is_open = self.shared.check_open().is_ok();
         let disk_full =
             journal.shortage(ShardId(0)).as_ref().is_some_and(Backpressure::is_disk_full);
@@ -154,7 +157,8 @@ impl EventSource {
 
     fn replica(&self, shard: ShardId, is_open: bool) -> Option<Replica> {
         let Some(cluster) = &self.cluster else {
-            let (me, term) = (self.feed.me, Term(0));
+            let me = self.feed.me;
+            let term = Term(0);
             return Some(Replica { shard, term, leader: is_open.then_some(me), voters: vec![me] });
         };
         let group = cluster.groups().group(shard);

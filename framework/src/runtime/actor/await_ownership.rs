@@ -128,7 +128,8 @@ fn confirm(shared: &Arc<NodeContext>, hold: &ShardOwnership, epoch: Term, round:
     let mut started = Some(round);
     while let Some(round) = started {
         let Poll::Ready(result) = confirmation.poll_unpin(&mut cx) else {
-            let (shared, shard) = (shared.clone(), hold.shard());
+            let shared = shared.clone();
+            let shard = hold.shard();
             tokio::spawn(async move {
                 let Some(shard) = shared.shard(shard) else { return };
                 rounds(&shared, &shard.hold, epoch, round, confirmation).await;

@@ -19,7 +19,8 @@ pub(super) fn begin(
     envelope: &dyn Envelope,
 ) -> Option<(Span, Metadata)> {
     let metadata = &envelope.options().metadata;
-    let (parent, command) = (metadata.trace()?, envelope.handler_name());
+    let parent = metadata.trace()?;
+    let command = envelope.handler_name();
     let span = tracing::info_span!(
         target: "duractor::trace",
         parent: None,

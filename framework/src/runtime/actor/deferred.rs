@@ -16,7 +16,8 @@ const CONCURRENCY: usize = 16;
 
 /// Deletes the events that the projections have read since their deletion was deferred.
 pub(crate) async fn delete_deferred(shared: &NodeContext) {
-    let (readers, now) = (&shared.observed.readers, shared.env.clock.now());
+    let readers = &shared.observed.readers;
+    let now = shared.env.clock.now();
     let mut due = Vec::new();
     readers.deferred().retain(|entity, Deferred { to, unread: (position, timestamp), since }| {
         let shard = shared.map.of(entity);

@@ -217,7 +217,8 @@ impl Incarnation {
                 if !self.ownership_epoch.permanent {
                     core.pipeline().confirm_reads();
                 }
-                let (entity, events) = (&self.mailbox.id, core.seq().0);
+                let entity = &self.mailbox.id;
+                let events = core.seq().0;
                 let took = started.elapsed();
                 self.mailbox.kind.shared.counters.recoveries.record(took);
                 tracing::debug!(%entity, events, ?took, generation = self.generation, "recovered");

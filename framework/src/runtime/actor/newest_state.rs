@@ -53,7 +53,8 @@ async fn newest(
 ) -> Result<Option<(Seq, bool)>, JournalError> {
     let mut back = 0_u64;
     loop {
-        let (from, mut found) = (Seq(to.0.saturating_sub(back)).max(deleted_to.next()), None);
+        let from = Seq(to.0.saturating_sub(back)).max(deleted_to.next());
+        let mut found = None;
         let mut chunks = mailbox.kind.shared.journal.replay(&mailbox.id, ReplayRange::from(from));
         while let Some(records) = chunks.try_next().await? {
             let last = records.iter().rfind(|it| is_deletion(it) || !is_reserved(&it.event.name));

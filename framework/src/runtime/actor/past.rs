@@ -116,7 +116,8 @@ async fn replay_to(
     if core.seq() == to {
         return Ok(Ok(core));
     }
-    let (rules, mut problem) = (&mailbox.kind.rules, None);
+    let rules = &mailbox.kind.rules;
+    let mut problem = None;
     let range = ReplayRange { to, ..ReplayRange::from(core.seq().next()) };
     let mut chunks = mailbox.kind.shared.journal.replay(&mailbox.id, range);
     while let Some(records) = chunks.try_next().await.map_err(AskError::journal)? {
@@ -124,7 +125,8 @@ async fn replay_to(
         for record in records {
             let seq = record.seq;
             if seq != core.seq().next() {
-                let (gone, state) = (Seq(seq.0 - 1), rules.entity.default_state());
+                let gone = Seq(seq.0 - 1);
+                let state = rules.entity.default_state();
                 *core = StateMachine::new(mailbox.id.clone(), state, gone, Default::default());
                 problem = Some(NoState::Deleted(gone));
             }

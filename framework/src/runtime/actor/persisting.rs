@@ -47,7 +47,8 @@ impl Incarnation {
     pub(super) fn write(&mut self, draft: PendingBatch) {
         // A permanent owner has no replicas to wait for.
         let early = draft.early && !self.ownership_epoch.permanent;
-        let (last, batch) = (draft.last, self.batch(draft));
+        let last = draft.last;
+        let batch = self.batch(draft);
         let shared = &self.mailbox.kind.shared;
         let (mailbox, generation) = (self.mailbox.clone(), self.generation);
         let done = move |result: Result<Appended, _>| {

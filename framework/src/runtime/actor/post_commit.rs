@@ -173,7 +173,8 @@ impl Incarnation {
             schema_version: settings.state_version,
             state,
         };
-        let (task_guard, generation) = (Task::begin(&self.mailbox), self.generation);
+        let task_guard = Task::begin(&self.mailbox);
+        let generation = self.generation;
         let epoch = self.ownership_epoch.epoch;
         spawn(Box::pin(async move {
             let mailbox = &task_guard.0;
@@ -228,7 +229,8 @@ impl Incarnation {
         // A node without background work only observes, and must not change the stores.
         let is_quiet = self.mailbox.kind.shared.wakeups.get().is_none();
         if let Some(core) = self.core.as_mut().filter(|_| !is_quiet) {
-            let (kind, watched) = (&self.mailbox.kind, self.mailbox.watched(Activity::Snapshot));
+            let kind = &self.mailbox.kind;
+            let watched = self.mailbox.watched(Activity::Snapshot);
             core.take_snapshot_after_replay(&kind.rules, kind.shared.env.clock.now());
             drop(watched);
             self.release();
@@ -248,7 +250,8 @@ async fn replicate_snapshot(
     cleanup: &Cleanup,
     epoch: Term,
 ) {
-    let (node, keep) = (&mailbox.kind.shared, keep(mailbox, cleanup));
+    let node = &mailbox.kind.shared;
+    let keep = keep(mailbox, cleanup);
     let mut attempts = if cleanup.replaces_others() { DELETED_SHARE_ATTEMPTS } else { 1 };
     let (covered, sharing) = loop {
         let Some(replicas) = &node.replicator else { break (saved.oldest, None) };

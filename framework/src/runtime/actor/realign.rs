@@ -49,13 +49,15 @@ impl SystemCommand for Realign {
 
     fn inspect(&mut self, meta: &SystemState) {
         let clock = &*self.shared.env.clock;
-        let (now, step) = (clock.now(), self.shared.clock_watch.check(clock));
+        let now = clock.now();
+        let step = self.shared.clock_watch.check(clock);
         self.event = meta.reminders().and_then(|reminders| reminders.realign(now, step));
     }
 
     fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, context: &Context) -> ErasedEffect {
         if let Some(Reserved::Remind { name, due, .. }) = &self.event {
-            let (entity, due) = (&context.entity, due.0);
+            let entity = &context.entity;
+            let due = due.0;
             tracing::info!(%entity, name, due, "moving a repeating reminder back, because it was \
                                                 set by a clock that was ahead");
         }

@@ -100,7 +100,8 @@ pub(super) fn take(
     record: EventRecord,
     rules: &Rules,
 ) -> Result<(), Halt> {
-    let (seq, settings) = (record.seq, &rules.settings);
+    let seq = record.seq;
+    let settings = &rules.settings;
     if seq != core.seq().next() {
         let reason = format!("event {} is missing: the next one is {seq}", core.seq().next());
         return Err(Halt::Quarantine(reason));
@@ -128,7 +129,9 @@ pub(super) fn take(
 /// Restores a record's request, if it has one, to the deduplication window.
 fn take_request(core: &mut StateMachine, record: EventRecord, settings: &EntitySettings) {
     let Some(request) = record.request else { return };
-    let (id, seq, at) = (request.id, record.seq, record.timestamp);
+    let id = request.id;
+    let seq = record.seq;
+    let at = record.timestamp;
     // Copy the reply, because it is a slice of the whole read buffer and would keep that buffer in
     // memory.
     let reply = Bytes::copy_from_slice(&request.reply);

@@ -15,7 +15,8 @@ use crate::{
 
 /// Updates an entity's cached state from the local replica.
 pub(super) async fn refresh(mailbox: &Mailbox) {
-    let (kind, now) = (&mailbox.kind, mailbox.kind.shared.millis(Instant::now()));
+    let kind = &mailbox.kind;
+    let now = mailbox.kind.shared.millis(Instant::now());
     let replica_state = kind.shadows.get(&mailbox.id, now);
     let mut held = replica_state.lock().await;
     match read(mailbox, held.take()).await {

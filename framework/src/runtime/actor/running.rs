@@ -28,7 +28,8 @@ impl Incarnation {
     /// Processes the mailbox. Returns true if more work may remain.
     pub(super) fn run(&mut self, myself: &ActorRef<Signal>) -> Result<bool, ActorProcessingErr> {
         let shared = self.mailbox.kind.shared.clone();
-        let (now, wall) = (Instant::now(), shared.env.clock.now());
+        let now = Instant::now();
+        let wall = shared.env.clock.now();
         self.enter_shard();
         for _ in 0..BURST {
             if self.core.is_none() {
@@ -82,7 +83,8 @@ impl Incarnation {
         if envelope.options().lease_read {
             core.set_lease(self.mailbox.kind.shared.journal.has_lease(self.mailbox.shard()));
         }
-        let (mut traced, has_metadata) = (None, !envelope.options().metadata.is_empty());
+        let mut traced = None;
+        let has_metadata = !envelope.options().metadata.is_empty();
         if has_metadata {
             let tracer = self.mailbox.kind.shared.tracer.get();
             let begun =

@@ -52,8 +52,8 @@ pub(super) fn decode(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<State
 fn decode_state(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
     let rules = &mailbox.kind.rules;
     let _watched = mailbox.watched(Activity::Recovery);
-    let (version, (generation, image)) =
-        (snapshot.schema_version, image::generation(&snapshot.state));
+    let version = snapshot.schema_version;
+    let (generation, image) = image::generation(&snapshot.state);
     if generation != rules.generations.get(&version).copied() {
         return Err("the state had another shape when the snapshot was taken".to_owned());
     }

@@ -102,7 +102,8 @@ impl Incarnation {
             if recovered {
                 undecided.timeout = Duration::ZERO;
             }
-            let (number, shared) = (undecided.number, &self.mailbox.kind.shared);
+            let number = undecided.number;
+            let shared = &self.mailbox.kind.shared;
             let prepared = (undecided.tx.clone(), shared.env.clock.now());
             let listed = shared.observed.prepared.add(self.mailbox.id.clone(), prepared);
             let task = spawn(Box::pin(ask(self.mailbox.clone(), undecided)));

@@ -11,7 +11,8 @@ const MAX_DEFERRED: usize = 100_000;
 
 /// Returns up to where an entity's events can be deleted, which is at most `to`. The rest is deferred.
 pub(crate) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>, JournalError> {
-    let (node, entity) = (&mailbox.kind.shared, &mailbox.id);
+    let node = &mailbox.kind.shared;
+    let entity = &mailbox.id;
     let readers = &node.observed.readers;
     let slowest = readers.slowest(entity.kind(), mailbox.shard());
     let Some((projection, needs_after)) = slowest.filter(|_| !planted!(DeletionIgnoresProjections))
@@ -19,14 +20,17 @@ pub(crate) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>,
         return Ok(Some(to));
     };
     readers.deferred().remove(entity);
-    let (now, max_delay) = (node.env.clock.now(), readers.max_deletion_delay());
+    let now = node.env.clock.now();
+    let max_delay = readers.max_deletion_delay();
     let mut records = node.journal.replay(entity, ReplayRange { to, ..ReplayRange::ALL });
-    let (mut deletable, mut unread) = (None, 0_u64);
+    let mut deletable = None;
+    let mut unread = 0_u64;
     'records: while let Some(chunk) = records.try_next().await? {
         for record in chunk {
             if record.position > needs_after {
                 if now.since(record.timestamp) < max_delay {
-                    let (unread, since) = ((record.position, record.timestamp), Instant::now());
+                    let unread = (record.position, record.timestamp);
+                    let since = Instant::now();
                     let mut deferred = readers.deferred();
                     if deferred.len() < MAX_DEFERRED {
                         deferred.insert(entity.clone(), Deferred { to, unread, since });

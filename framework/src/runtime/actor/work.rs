@@ -134,7 +134,9 @@ pub(super) async fn deliver(
         return WorkOutcome::Ended;
     }
     let settings = mailbox.kind.settings();
-    let (mut rejected, mut backoff, mut is_first) = (0, Backoff(RETRY_MIN), true);
+    let mut rejected = 0;
+    let mut backoff = Backoff(RETRY_MIN);
+    let mut is_first = true;
     let outcome = loop {
         let origin = Origin::Delivery {
             from: mailbox.id.clone(),
@@ -144,8 +146,8 @@ pub(super) async fn deliver(
         };
         // The semaphore is never closed. The permit is released before the backoff.
         let permit = if is_first { &turns.first } else { &turns.again }.acquire().await;
-        let (shared, within) =
-            (&mailbox.kind.shared, (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT))));
+        let shared = &mailbox.kind.shared;
+        let within = (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT)));
         let origin = Some(Box::new(origin));
         let options = Options { origin, metadata: metadata.clone(), ..Options::default() };
         let result = dispatch(shared, &pending.to, &pending.call, options, within).await;
@@ -169,7 +171,9 @@ pub(super) async fn deliver(
         // will.
         let waits = is_unreadable(&error) && mailbox.kind.shared.mixed_versions.load(Relaxed);
         rejected += u32::from(is_rejection(&error) && !waits);
-        let (entity, to, command) = (&mailbox.id, &pending.to, &pending.call.command);
+        let entity = &mailbox.id;
+        let to = &pending.to;
+        let command = &pending.call.command;
         if is_final || rejected >= settings.delivery_attempts {
             tracing::error!(%entity, %to, command, number, %error, "delivery abandoned; it will not be retried");
             shared.observed.abandoned.fetch_add(1, Relaxed);
@@ -237,12 +241,14 @@ async fn handle(
     if crashes >= limit {
         return abandon(mailbox, origin, "the handler fails on every attempt").await;
     }
-    let (mut rejected, mut backoff) = (0, Backoff(RETRY_MIN));
+    let mut rejected = 0;
+    let mut backoff = Backoff(RETRY_MIN);
     while let Err(error) = offer(mailbox, &origin, &call, &metadata).await {
         if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
-        let (entity, command) = (&mailbox.id, &call.command);
+        let entity = &mailbox.id;
+        let command = &call.command;
         if is_unreadable(&error) {
             tracing::error!(%entity, command, %error, "this release cannot decode a reminder or \
                                                        delivery outcome; leaving it for another \
@@ -272,7 +278,8 @@ async fn offer(
     let (kind, id) = (&mailbox.kind, &mailbox.id);
     let door = kind.decoder(&command)?;
     let (reply, result_rx) = RemoteReply::channel(id.clone());
-    let (origin, metadata) = (Some(Box::new(origin.clone())), metadata.clone());
+    let origin = Some(Box::new(origin.clone()));
+    let metadata = metadata.clone();
     let options = Options { origin, metadata, ..Options::default() };
     // If the command cannot be decoded, `result_rx` receives the error.
     if let Some(envelope) = door(RawCommand { version, payload, options, reply }) {

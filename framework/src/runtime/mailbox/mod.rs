@@ -368,7 +368,8 @@ impl Mailbox {
 
     /// Applies the mailbox limit and the node's limit to a command.
     fn admit(&self, inner: &mut Inner, envelope: &BoxEnvelope) -> Result<(), AskError> {
-        let (shared, limit) = (&self.kind.shared, self.kind.settings().mailbox);
+        let shared = &self.kind.shared;
+        let limit = self.kind.settings().mailbox;
         let accepted_work = self.accepted_work.load(Relaxed) as usize;
         if envelope.is_accepted_work() {
             // Deliveries do not expire and their senders retry, so the attempts would pile up while

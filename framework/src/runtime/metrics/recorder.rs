@@ -20,7 +20,8 @@ pub(super) fn publish(
     all: Vec<Series>,
     previous: &BTreeSet<Key>,
 ) -> BTreeSet<Key> {
-    let (mut gauges, mut described) = (BTreeSet::new(), "");
+    let mut gauges = BTreeSet::new();
+    let mut described = "";
     for Series { name, help, labels, value } in all {
         let labels: Vec<_> = labels.into_iter().map(|(key, text)| Label::new(key, text)).collect();
         let is_first = std::mem::replace(&mut described, name) != name;
@@ -54,8 +55,8 @@ pub(super) fn publish(
                     let key = buckets.with_extra_labels(vec![Label::new("le", le)]);
                     recorder.register_counter(&key, &METADATA).absolute(count);
                 }
-                let (count, sum) =
-                    (Key::from_parts(count, labels.clone()), Key::from_parts(sum, labels));
+                let count = Key::from_parts(count, labels.clone());
+                let sum = Key::from_parts(sum, labels);
                 recorder.register_counter(&count, &METADATA).absolute(histogram.count());
                 recorder.register_gauge(&sum, &METADATA).set(histogram.total().as_secs_f64());
             }

@@ -71,7 +71,8 @@ pub(crate) async fn change_wakeups(
     shard: ShardId,
     changes: Vec<(EntityId, WakeupChange)>,
 ) -> Result<(), AskError> {
-    let (index, mut asks) = (&wakeup_index_of(shard, &shared.map.get())?, Vec::new());
+    let index = &wakeup_index_of(shard, &shared.map.get())?;
+    let mut asks = Vec::new();
     for (entity, WakeupChange { entry: Entry { due, remembered }, replaces }) in changes {
         let change = async move {
             let tries = (true, deadline(TIMEOUT));

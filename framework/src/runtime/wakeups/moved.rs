@@ -42,7 +42,8 @@ async fn send(
     index: &EntityId,
     entries: &[(EntityId, Entry)],
 ) -> Result<(), AskError> {
-    let (map, tries) = (shared.map.get(), || (true, deadline(TIMEOUT)));
+    let map = shared.map.get();
+    let tries = || (true, deadline(TIMEOUT));
     let mut shards = std::collections::BTreeMap::<ShardId, Vec<_>>::new();
     entries.iter().for_each(|it| shards.entry(map.of(&it.0)).or_default().push(it.clone()));
     for (shard, entries) in shards.into_iter().filter(|_| !planted!(SplitLosesWakeups)) {

@@ -88,7 +88,8 @@ async fn run(shared: &Arc<NodeContext>, wakeups: &Wakeups, of: &ShardWakeups, is
     let shard = map.of(&of.wakeup_index);
     let moved = entries.extract_if(.., |id, _| map.of(id) != shard).collect();
     {
-        let (mut book, now) = (of.book(), shared.millis(Instant::now()));
+        let mut book = of.book();
+        let now = shared.millis(Instant::now());
         for (id, entry) in entries {
             if let Some(due) = entry.due.filter(|_| !planted!(ReminderLost)) {
                 book.enter(&id, due);
@@ -141,7 +142,8 @@ async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, mut st
     let mut waking = FuturesUnordered::new();
     loop {
         let step = steps.check(&*shared.env.clock).filter(ClockStep::is_backward);
-        let (wall, now) = (shared.env.clock.now(), shared.millis(Instant::now()));
+        let wall = shared.env.clock.now();
+        let now = shared.millis(Instant::now());
         let capacity = MAX_CONCURRENT_WAKEUPS - waking.len();
         let (due, wait) = {
             let mut book = of.book();

@@ -203,7 +203,8 @@ impl Handle<Arrive> for Barriers {
         }
         // A dead party breaks its generation, and this arrival starts the next one.
         let broken = self.has_dead(gathering, cx);
-        let (mut events, mut before) = (Vec::new(), gathering.arrived.len());
+        let mut events = Vec::new();
+        let mut before = gathering.arrived.len();
         if broken {
             events.push(Gathered::Broken {});
             before = 0;
@@ -283,7 +284,8 @@ impl Session {
     /// - [`CoordinationError::Ask`] if the name is invalid or the node has shut down.
     pub fn barrier(&self, name: &str, parties: u32) -> Result<Barrier, CoordinationError> {
         if !(1..=MAX_PARTIES).contains(&parties) {
-            let (name, reason) = (name.to_owned(), "a barrier must have 1 to 1000 parties");
+            let name = name.to_owned();
+            let reason = "a barrier must have 1 to 1000 parties";
             return Err(CoordinationError::Invalid { name, wanted: parties, reason });
         }
         let entity = self.inner.entity_in::<Barriers>(&self.tenant, name)?;
@@ -384,7 +386,8 @@ impl Barrier {
     ) -> Result<u64, CoordinationError> {
         let inner = &self.session.inner;
         let name = || self.name().to_owned();
-        let (mut since, mut may_have_arrived) = (None, false);
+        let mut since = None;
+        let mut may_have_arrived = false;
         loop {
             let leased = inner.leased(self.shard, wanted.ticket.era, since).await?;
             if !leased {

@@ -296,7 +296,8 @@ fn decide(
     acquire: &Acquire,
     cx: &Context,
 ) -> Decision {
-    let (entity, me) = (cx.id(), ticket(acquire.session, acquire.era, acquire.number));
+    let entity = cx.id();
+    let me = ticket(acquire.session, acquire.era, acquire.number);
     let rejection = match lease_table.ticket_status(now, me) {
         TicketStatus::Good => None,
         TicketStatus::Unknown => Some(Acquired::NoLease),

@@ -31,7 +31,8 @@ impl Session {
     /// - [`CoordinationError::Ask`] if the name is invalid or the node has shut down.
     pub fn semaphore(&self, name: &str, permits: u32) -> Result<Semaphore, CoordinationError> {
         if !(1..=MAX_PERMITS).contains(&permits) {
-            let (name, reason) = (name.to_owned(), "a semaphore must have 1 to 10000 permits");
+            let name = name.to_owned();
+            let reason = "a semaphore must have 1 to 10000 permits";
             return Err(CoordinationError::Invalid { name, wanted: permits, reason });
         }
         Ok(Semaphore { handle: PermitHandle::new(self, name, permits)?, permits })

@@ -392,7 +392,8 @@ impl Inner {
     }
 
     async fn renew(&self, shard: ShardId, renew: Renew) -> Result<(), CoordinationError> {
-        let (era, sent) = (renew.era, self.now());
+        let era = renew.era;
+        let sent = self.now();
         let timeout = ATTEMPT_TIMEOUT.min(self.ttl / 4);
         let ask =
             |leases: &EntityRef<Leases>| leases.ask(renew.clone()).timeout(timeout).into_future();

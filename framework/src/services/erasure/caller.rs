@@ -42,7 +42,8 @@ pub(super) async fn ask(
     timeout: Duration,
 ) -> Result<Response, AskError> {
     let index = shard_address(&duractor_journal::Tenant::DEFAULT, shard, &shared.map.get())?;
-    let (command, tries) = (AskErasure { request: Json(request) }, (true, deadline(timeout)));
+    let command = AskErasure { request: Json(request) };
+    let tries = (true, deadline(timeout));
     match dispatch::ask(shared, &index, &command, tries).await {
         Ok(Json(response)) => Ok(response),
         Err(AskError::UnknownCommand { .. }) => Ok(Response::Unsupported(format!(

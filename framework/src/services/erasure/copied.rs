@@ -57,7 +57,8 @@ impl Erasures {
 
     /// Searches a shard for the entity of an erasure, whose key the read models need.
     async fn find(&self, shard: ShardId, erasure: Erasure) -> Result<Option<EntityId>, AskError> {
-        let (mut after, hash) = (None, erasure.hash64());
+        let mut after = None;
+        let hash = erasure.hash64();
         loop {
             let page = self.shared.journal.entities(shard, after.as_ref(), PAGE).await;
             let mut page = page.map_err(AskError::journal)?;

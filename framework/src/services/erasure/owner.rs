@@ -45,7 +45,8 @@ impl Ready {
 
 /// Prepares the erasures that are ready. They share one scan of the coordinators.
 pub(super) async fn prepare(service: &Erasures) {
-    let (mut all, mut left) = (Vec::new(), MAX_PREPARED);
+    let mut all = Vec::new();
+    let mut left = MAX_PREPARED;
     for shard in service.shards().filter(|shard| service.epoch(*shard).is_ok()) {
         match ready(service, shard, left.min(MAX_PER_SHARD)).await {
             Ok(ready) if ready.erasures.is_empty() => {}
@@ -105,7 +106,8 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     if unprepared.is_empty() || kinds.iter().filter(|it| it.evict_erased(&evict)).count() > 0 {
         return Ok(ready);
     }
-    let (state, now) = (service.shared.state::<ErasureState>(), service.shared.env.clock.now());
+    let state = service.shared.state::<ErasureState>();
+    let now = service.shared.env.clock.now();
     let patience = Duration::from_millis(state.settings().deadline_ms / 2);
     for open in unprepared {
         let mut behind = service.shared.observed.readers.behind(&open.kind, shard, open.position);
@@ -149,7 +151,8 @@ async fn clean(
     ready: Ready,
     mut needs: Vec<(ShardId, Seq)>,
 ) -> Result<(), AskError> {
-    let (Ready { shard, erasures, missed }, shards) = (ready, &service.map());
+    let Ready { shard, erasures, missed } = ready;
+    let shards = &service.map();
     references::clean_wakeup_index(service, shard, &digests(&erasures)).await?;
     // The entities' former shards have named them too.
     let mut ancestor = shard;
@@ -183,7 +186,8 @@ async fn clean(
 
 /// Asks every member how far it has purged, and completes the erasures that all have.
 pub(super) async fn complete(service: &Erasures) {
-    let (mut rounds, mut needs) = (Vec::new(), BTreeMap::new());
+    let mut rounds = Vec::new();
+    let mut needs = BTreeMap::new();
     for shard in service.shards().filter(|shard| service.epoch(*shard).is_ok()) {
         let Ok(register) = service.register(shard).await else { continue };
         for (of, seq) in register.rounds.iter().flat_map(|round| &round.needs) {
@@ -195,7 +199,8 @@ pub(super) async fn complete(service: &Erasures) {
     if needs.is_empty() {
         return;
     }
-    let (members, query) = (service.members(), &Progress { needs: needs.into_iter().collect() });
+    let members = service.members();
+    let query = &Progress { needs: needs.into_iter().collect() };
     let report = |member: Member| async move {
         match &service.cluster {
             Some(cluster) => {

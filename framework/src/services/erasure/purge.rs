@@ -66,8 +66,8 @@ pub(super) async fn report(service: &Erasures, progress: &Progress) -> Vec<Purge
     let mut report = Vec::new();
     for &(shard, needed) in &progress.needs {
         let last = service.register(shard).await.map_or(Seq::ZERO, |register| register.seq);
-        let (mut purged, is_vacant) =
-            (purged(service, shard, last).await, is_vacant(service, shard).await);
+        let mut purged = purged(service, shard, last).await;
+        let is_vacant = is_vacant(service, shard).await;
         let has_replica = service.shared.journal.has_replica(shard);
         let mut state = service.state();
         if is_vacant && state.vacated.contains(&shard) {
@@ -88,10 +88,14 @@ pub(super) async fn report(service: &Erasures, progress: &Progress) -> Vec<Purge
 
 /// Purges everything that the registers on this node have erased and trimmed so far.
 pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
-    let (shared, map) = (&service.shared, service.shared.map.clone());
+    let shared = &service.shared;
+    let map = service.shared.map.clone();
     let purger = shared.journal.purger().ok_or("the journal does not implement erasure")?;
-    let (mut erased, mut trimmed, mut deleted) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
-    let (mut reached, mut vacant) = (Vec::new(), BTreeSet::new());
+    let mut erased = BTreeSet::new();
+    let mut trimmed = BTreeMap::new();
+    let mut deleted = Vec::new();
+    let mut reached = Vec::new();
+    let mut vacant = BTreeSet::new();
     for shard in service.shards() {
         let register = service.register(shard).await?;
         let purged = purged(service, shard, register.seq).await;
@@ -110,7 +114,8 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
 
     // The log takes a while, and a shard may have moved here meanwhile.
     vacant.retain(|shard| !shared.journal.has_replica(*shard));
-    let (erased, dropped) = (Digests(Arc::new(erased)), vacant.clone());
+    let erased = Digests(Arc::new(erased));
+    let dropped = vacant.clone();
     let keep = move |entity: &EntityId, seq: Seq| {
         !erased.contains(entity)
             && trimmed.get(entity).is_none_or(|to| seq >= *to)

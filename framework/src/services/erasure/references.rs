@@ -49,8 +49,8 @@ pub(super) async fn clean_wakeup_index(
     if journal.head(&index).await.map_err(AskError::journal)?.last_seq == Seq::ZERO {
         return Ok(());
     }
-    let (kind, erased) =
-        (service.shared.registry(index.kind()).ok_or(AskError::ShuttingDown)?, erased.clone());
+    let kind = service.shared.registry(index.kind()).ok_or(AskError::ShuttingDown)?;
+    let erased = erased.clone();
     forget_erased(&kind, &index, move |entity| erased.contains(entity)).await?;
     trim(service, &kind, &index).await
 }
@@ -116,7 +116,8 @@ async fn trim(
 ) -> Result<(), AskError> {
     let shared = &service.shared;
     let shard = shared.map.of(id);
-    let (epoch, trimmed) = (service.epoch(shard)?, service.register(shard).await?.trimmed_to(id));
+    let epoch = service.epoch(shard)?;
+    let trimmed = service.register(shard).await?.trimmed_to(id);
     if shared.journal.head(id).await.map_err(AskError::journal)?.last_seq <= trimmed {
         return Ok(());
     }
@@ -130,7 +131,8 @@ async fn trim(
         let image = image::encode(None, &state, &DedupWindow::default(), core.meta());
         (core.seq(), image.map_err(failed)?)
     };
-    let (timestamp, schema_version) = (shared.env.clock.now(), kind.settings().state_version);
+    let timestamp = shared.env.clock.now();
+    let schema_version = kind.settings().state_version;
     let snapshot = Snapshot { entity: id.clone(), seq: to, timestamp, schema_version, state };
     let saved = shared.snapshots.save(vec![snapshot.clone()], Retention::newest(1)).await;
     let saved = saved.map_err(|error| failed(error.to_string()))?.pop();

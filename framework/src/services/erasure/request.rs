@@ -76,7 +76,8 @@ async fn sweep(
     tenant: &Tenant,
     after: Option<EntityId>,
 ) -> Result<Response, AskError> {
-    let (shared, until) = (&service.shared, deadline(SWEEP_TIME));
+    let shared = &service.shared;
+    let until = deadline(SWEEP_TIME);
     let listed = shared.journal.entities(shard, after.as_ref(), SWEEP_ENTITIES).await;
     let listed = listed.map_err(AskError::journal)?;
     let next = listed.last().filter(|_| listed.len() == SWEEP_ENTITIES).cloned();
@@ -165,7 +166,8 @@ async fn commit_when_free(
     target: (ShardId, &EntityId),
     force: bool,
 ) -> Result<Option<Response>, AskError> {
-    let (entity, until) = (target.1, deadline(PATIENCE));
+    let entity = target.1;
+    let until = deadline(PATIENCE);
     let Some(kind) = service.shared.registry(entity.kind()) else {
         return commit(service, target, None, force).await;
     };
@@ -213,7 +215,8 @@ async fn commit(
         None => journal.append_all(unknown),
         Some(kind) => {
             let simple = batches(service, &register, (shard, entity), NO_TRANSACTIONS)?;
-            let ((sender, mut submitted), until) = (oneshot::channel(), deadline(PATIENCE / 2));
+            let (sender, mut submitted) = oneshot::channel();
+            let until = deadline(PATIENCE / 2);
             let submit = move |state: &SystemState| {
                 drop(sender.send(match deliveries(state) {
                     _ if Instant::now() >= until => Err(Response::Locked),

@@ -103,7 +103,8 @@ impl Erasures {
         &self,
         shard: ShardId,
     ) -> Result<tokio::sync::MutexGuard<'_, Register>, AskError> {
-        let (journal, shards) = (&self.shared.journal, &self.map());
+        let journal = &self.shared.journal;
+        let shards = &self.map();
         let lock = self.registers.get_or_grow(shard, || shards.count(), |_| Default::default());
         let mut register = lock.ok_or(AskError::ShuttingDown)?.lock().await;
         let Some(purger) = journal.purger() else { return Ok(register) };
@@ -224,7 +225,8 @@ pub(super) struct Digests(pub(super) Arc<BTreeSet<[u8; 32]>>);
 
 impl Digests {
     pub(super) fn contains(&self, entity: &EntityId) -> bool {
-        let (hash, mut least) = (entity.hash64().to_be_bytes(), [0; 32]);
+        let hash = entity.hash64().to_be_bytes();
+        let mut least = [0; 32];
         least[..8].copy_from_slice(&hash);
         // Most entities are ruled out without computing their digest.
         self.0.range(least..).next().is_some_and(|digest| digest.starts_with(&hash))

@@ -65,7 +65,8 @@ async fn run(service: Arc<Erasures>) {
 
 /// Wakes the parts that have work, and updates the metrics.
 async fn watch(service: &Erasures, [to_prepare, to_purge, to_complete]: [&Notify; 3]) {
-    let (mut interval, mut is_used) = (Some(IDLE_INTERVAL), false);
+    let mut interval = Some(IDLE_INTERVAL);
+    let mut is_used = false;
     loop {
         is_used |= match interval {
             Some(interval) => timeout(interval, service.changed.notified()).await.is_ok(),

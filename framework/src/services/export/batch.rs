@@ -46,7 +46,8 @@ pub(crate) async fn import_batch(
 ) -> Result<ImportReport, AskError> {
     shared.check_level(IMPORT_LEVEL)?;
     let preparer = Preparer::new(shared.clone(), StoredSchemas::read(&*shared.journal).await?);
-    let (step, shards) = (batch.step, shared.map.get());
+    let step = batch.step;
+    let shards = shared.map.get();
     let prepared = shared.env.offload(move || split(&batch, preparer, shards));
     let (parts, mut report) = prepared.await.ok_or(AskError::ShuttingDown)?;
     if step != ImportStep::Check && !report.bad_lines.is_empty() {
@@ -129,7 +130,8 @@ impl Splitter {
             Some((entity, seq, _)) if *entity == line.entity => *seq,
             Some(_) => 0,
         };
-        let (seq, is_snapshot) = (line.seq.unwrap_or(after.saturating_add(1)), line.name.is_none());
+        let seq = line.seq.unwrap_or(after.saturating_add(1));
+        let is_snapshot = line.name.is_none();
         let place = Some((line.entity.clone(), seq, is_snapshot));
         if place <= self.previous || seq < after {
             return Err("the lines of a batch must be sorted by entity and `seq`".to_owned());

@@ -114,11 +114,13 @@ impl Exporter {
     /// Makes at most one query, and returns the lines that are ready after it.
     async fn next(&mut self) -> Result<Option<Bytes>, AskError> {
         let Some(lines) = self.lines else { return Ok(None) };
-        let (filter, map) = (self.filter.clone(), self.shared.map.get());
+        let filter = self.filter.clone();
+        let map = self.shared.map.get();
         match (self.pieces.front_mut(), self.scan.clone()) {
             (Some(piece), _) => {
                 if let (true, Some(range)) = (piece.items.is_empty(), piece.rest) {
-                    let (entity, shard) = (piece.entity.clone(), map.of(&piece.entity));
+                    let entity = piece.entity.clone();
+                    let shard = map.of(&piece.entity);
                     let query = Query::Read { filter, entity, range };
                     *piece = decode(&ask(&self.shared, shard, query, TIMEOUT).await?)?;
                 }
@@ -181,7 +183,8 @@ pub(crate) async fn export_records(
     shared: &NodeContext,
     records: BoxStream<'static, Result<Vec<duractor_journal::EventRecord>, AskError>>,
 ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
-    let (schemas, mut lines) = (StoredSchemas::read(&*shared.journal).await?, 0);
+    let schemas = StoredSchemas::read(&*shared.journal).await?;
+    let mut lines = 0;
     let rest = records.map(Some).chain(stream::iter([None])).map(move |records| {
         let Some(records) = records else { return Ok(Marker::End { lines }.to_line().into()) };
         let mut text = Vec::new();
@@ -195,7 +198,8 @@ pub(crate) async fn export_records(
 }
 
 fn first_line(shared: &NodeContext) -> Bytes {
-    let (at_ms, shards) = (shared.env.clock.now().0, shared.map.initial());
+    let at_ms = shared.env.clock.now().0;
+    let shards = shared.map.initial();
     Marker::Start { format: FORMAT, at_ms, shards }.to_line().into()
 }
 
@@ -207,7 +211,9 @@ fn format(
     item: &Item,
     out: &mut Vec<u8>,
 ) -> Result<(), AskError> {
-    let (kind, key, version) = (entity.kind(), entity.local_key(), item.version);
+    let kind = entity.kind();
+    let key = entity.local_key();
+    let version = item.version;
     let mut line =
         Exported { kind, key, seq: item.seq.0, at_ms: item.at.0, version, ..Exported::default() };
     line.tenant = entity.tenant();

@@ -121,14 +121,17 @@ impl Import {
     }
 
     fn read_erased(input: &mut dyn Read, scratch: NewScratch<'_>) -> Result<Self, ImportError> {
-        let (mut sorter, mut report) = (Sorter::new(scratch), ImportReport::default());
+        let mut sorter = Sorter::new(scratch);
+        let mut report = ImportReport::default();
         let mut mixed_at = None;
         let shortfall = collect(input, &mut sorter, &mut report, &mut mixed_at)?;
         if !report.bad_lines.is_empty() {
             return Err(ImportError::BadLines(report.bad_lines));
         }
         let (runs, mut sorted) = sorter.finish()?;
-        let (mut numbering, mut total, mut duplicates) = (Numbering::default(), 0, 0);
+        let mut numbering = Numbering::default();
+        let mut total = 0;
+        let mut duplicates = 0;
         let mut has_system_lines = false;
         merge(runs, |place, text| {
             let line = place.line;
@@ -327,7 +330,8 @@ fn collect(
 }
 
 fn place(Line { entity, seq, ahead, name, .. }: Line<'_>, line: u64) -> Place {
-    let (is_snapshot, is_system) = (name.is_none(), name.as_deref().is_none_or(is_reserved));
+    let is_snapshot = name.is_none();
+    let is_system = name.as_deref().is_none_or(is_reserved);
     Place { entity, seq: seq.unwrap_or(UNNUMBERED), is_snapshot, line, ahead, is_system }
 }
 
@@ -364,7 +368,8 @@ impl Numbering {
         let previous = self.previous.as_ref();
         match previous {
             _ if place.seq == UNNUMBERED && place.line < self.last_numbered => {
-                let (entity, later) = (&place.entity, self.last_numbered);
+                let entity = &place.entity;
+                let later = self.last_numbered;
                 return Err(format!("`seq` is missing, but line {later} of {entity} has it"));
             }
             _ if place.seq == UNNUMBERED => place.seq = previous.map_or(0, |(it, _)| it.seq) + 1,

@@ -57,7 +57,8 @@ struct Planner<'a> {
 impl Planner<'_> {
     /// Plans one stream, up to its first bad line.
     async fn plan(&self, Stream { entity, after, mut entries }: Stream) -> Result<Plan, AskError> {
-        let (journal, mut plan) = (&*self.shared.journal, Plan::default());
+        let journal = &*self.shared.journal;
+        let mut plan = Plan::default();
         let head = journal.head(&entity).await.map_err(AskError::journal)?;
         if head == Head::ERASED {
             plan.report.erased = entries.len() as u64;
@@ -108,7 +109,8 @@ impl Planner<'_> {
     ) -> Result<(), AskError> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };
         let range = ReplayRange { to: last.item.seq, ..ReplayRange::from(first.item.seq) };
-        let (mut chunks, mut chunk) = (self.shared.journal.replay(entity, range), Vec::new());
+        let mut chunks = self.shared.journal.replay(entity, range);
+        let mut chunk = Vec::new();
         for entry in entries {
             let seq = entry.item.seq;
             let stored = if entry.item.event.is_none() {

@@ -85,7 +85,8 @@ impl Preparer {
             if is_reserved(name) { Reserved::schemas() } else { application.event_schemas() };
         let Some(newest) = known.iter().find(|schema| schema.name == name) else {
             let names: Vec<_> = application.event_schemas().iter().map(|it| it.name).collect();
-            let (name, kind) = (shorten(name), entity.kind());
+            let name = shorten(name);
+            let kind = entity.kind();
             return Err(format!("unknown event {name:?}; the kind {kind:?} has {names:?}"));
         };
         let version = fields.version()?.unwrap_or(newest.version);
@@ -107,7 +108,8 @@ impl Preparer {
                 return Err(format!("{error}, so `payload` cannot be encoded"));
             }
         });
-        let (mut tags, metadata) = (fields.tags()?, fields.metadata()?);
+        let mut tags = fields.tags()?;
+        let metadata = fields.metadata()?;
         (given.tags, given.metadata) = (tags.is_some(), metadata.is_some());
         if is_reserved(name) {
             Reserved::decode(name, version, &bytes).map_err(|error| error.to_string())?;

@@ -53,7 +53,8 @@ pub(super) async fn scan(
         }
     }
     let mut reads = stream::iter(reads).buffered(CONCURRENCY).boxed();
-    let (mut pieces, mut bytes) = (Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut bytes = 0;
     while let Some(piece) = reads.next().await {
         let piece = piece?;
         let entity = piece.entity.clone();

@@ -102,9 +102,11 @@ async fn append_deletion(
     }
     // Recovery still finds the pending deliveries if it can read them.
     let event = Reserved::Deleted { settled: true };
-    let (schema, payload) = (event.schema(), event.encode().map_err(AskError::Codec)?);
+    let schema = event.schema();
+    let payload = event.encode().map_err(AskError::Codec)?;
     let events = vec![NewEvent::new(schema.name, schema.version, payload)];
-    let (entity, timestamp) = (entity.clone(), shared.env.clock.now());
+    let entity = entity.clone();
+    let timestamp = shared.env.clock.now();
     let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
     shared.journal.append(batch).await.map_err(|error| shared.journal_error(error))?;
     shared.observed.deletions.fetch_add(1, Relaxed);

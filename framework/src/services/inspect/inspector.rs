@@ -161,7 +161,8 @@ impl Inspector {
         let Some(state) = reply.attachments.pop() else {
             return Ok(Some(StateInfo { revision, json: None, error }));
         };
-        let (entity, timestamp) = (entity.clone(), Timestamp(0));
+        let entity = entity.clone();
+        let timestamp = Timestamp(0);
         let image = Snapshot { entity, seq: revision, timestamp, schema_version: version, state };
         Ok(Some(match self.render(move |schemas| schemas.state_json(&image)).await? {
             Ok(json) => StateInfo { revision, json: Some(json), error },
@@ -273,7 +274,8 @@ impl Inspector {
         let info = |header: EventHeader| {
             let EventHeader { seq, timestamp, name, version, request_id, payload_bytes, metadata } =
                 header;
-            let (is_system, json) = (is_reserved(&name), Ok(serde_json::Value::Null));
+            let is_system = is_reserved(&name);
+            let json = Ok(serde_json::Value::Null);
             let contents = payloads.next().map(|payload| EventContents { metadata, payload, json });
             EventInfo {
                 seq,
@@ -303,7 +305,8 @@ impl Inspector {
 /// Sending queries.
 impl Inspector {
     pub(super) async fn read(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
-        let (shared, journal) = (&*self.shared, &self.shared.journal);
+        let shared = &*self.shared;
+        let journal = &self.shared.journal;
         let needs_owner = !matches!(query, Query::Events { .. } | Query::State { .. });
         let reply = match self.ask(shard, query.clone()).await {
             // The owner runs an earlier release.
@@ -330,8 +333,8 @@ impl Inspector {
         {
             self.shared.check_tenant(entity)?;
         }
-        let (index, query) =
-            (shard_address(&Tenant::DEFAULT, shard, &self.shared.map.get())?, Json(query));
+        let index = shard_address(&Tenant::DEFAULT, shard, &self.shared.map.get())?;
+        let query = Json(query);
         dispatch::ask(&self.shared, &index, &InspectShard { query }, (true, deadline(TIMEOUT)))
             .await
     }

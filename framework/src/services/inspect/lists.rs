@@ -95,7 +95,8 @@ impl Inspector {
             whole.participants.sort();
             whole.participants.dedup();
         }
-        let (total, mut items) = (attempts.len(), Vec::from_iter(attempts.into_values()));
+        let total = attempts.len();
+        let mut items = Vec::from_iter(attempts.into_values());
         items.sort_by_key(|transaction| transaction.since);
         items.truncate(limit);
         Listed { items, total, gaps }
@@ -106,7 +107,8 @@ impl Inspector {
         (from, limit): (Cursor, usize),
         query: fn(Cursor, usize) -> Query,
     ) -> Scanned<T> {
-        let (end, next) = (deadline(SCAN_TIME), (from.shard.0 < self.shards()).then_some(from));
+        let end = deadline(SCAN_TIME);
+        let next = (from.shard.0 < self.shards()).then_some(from);
         let mut all = Scanned { items: Vec::new(), next, gaps: Vec::new() };
         while all.items.len() < limit
             && all.gaps.len() < MAX_GAPS
@@ -131,7 +133,9 @@ impl Inspector {
     async fn ask_all<T: DeserializeOwned>(&self, query: Query) -> (Vec<T>, Vec<Gap>) {
         let shards = (0..self.shards()).map(ShardId);
         let reads: Vec<_> = shards.clone().map(|shard| self.read(shard, query.clone())).collect();
-        let (read, mut replies, mut gaps) = (join_all(reads).await, Vec::new(), Vec::new());
+        let read = join_all(reads).await;
+        let mut replies = Vec::new();
+        let mut gaps = Vec::new();
         for (shard, reply) in shards.zip(read) {
             match reply.and_then(|reply| reply.parse()) {
                 Ok(reply) => replies.push(reply),

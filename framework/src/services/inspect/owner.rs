@@ -195,7 +195,8 @@ async fn retry(
             all.into_iter().map(|(number, _)| number).collect()
         }
     };
-    let (mut results, mut failure) = (Vec::new(), None);
+    let mut results = Vec::new();
+    let mut failure = None;
     for numbers in numbers.chunks(RETRIES_AT_ONCE) {
         // The commands are queued here, in order.
         let retries = numbers.iter().map(|it| retry_delivery(&kind, entity, (*it, force), until));
@@ -277,7 +278,9 @@ async fn prepared(shared: &NodeContext, shard: ShardId) -> Result<Vec<Transactio
         // An earlier owner, or an earlier process, may have prepared the entity.
         let since = prepared_at(shared, &entity).await.map_or(seen, |at| at.min(seen));
         let coordinator = map.of(&coordinator(&tx.id)?);
-        let (id, attempt, participants) = (tx.id, tx.attempt, vec![entity]);
+        let id = tx.id;
+        let attempt = tx.attempt;
+        let participants = vec![entity];
         all.push(TransactionInfo { id, attempt, coordinator, participants, since });
     }
     Ok(all)

@@ -35,7 +35,8 @@ pub(super) async fn step<'a, T: Send + 'a>(
     wanted: fn(&EntityId) -> bool,
     visit: impl Fn(EntityId) -> Visit<'a, T> + Sync,
 ) -> Result<Scanned<T>, AskError> {
-    let (shard, end) = (from.shard, Instant::now() + STEP_TIME);
+    let shard = from.shard;
+    let end = Instant::now() + STEP_TIME;
     let at = |entity, item| Some(Cursor { shard, entity: Some(entity), item });
     let mut found = Scanned { items: Vec::new(), next: None, gaps: Vec::new() };
     let mut unfinished = from.item.and(from.entity.clone());

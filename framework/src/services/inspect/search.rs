@@ -95,7 +95,9 @@ impl Search {
 
     /// Reads a page that ends at the present. Also returns whether it ended earlier.
     async fn read(&self, merge: &mut Merge) -> Result<(Vec<EventRecord>, bool), QueryError> {
-        let (mut records, mut bytes, until) = (Vec::new(), 0, deadline(PAGE_TIMEOUT));
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let until = deadline(PAGE_TIMEOUT);
         while let Ok(next) = timeout_at(until, self.next(merge)).await {
             let Some(record) = next? else { return Ok((records, false)) };
             // The cursor stays before a record that is not finished.
@@ -119,7 +121,8 @@ impl Inspector {
     ///
     /// Fails if the cursor is not from this data, or a shard is unavailable for 3 seconds.
     pub async fn search(&self, search: &Search) -> Result<SearchPage, QueryError> {
-        let (until, mut filter) = (deadline(search.wait), search.filter.clone());
+        let until = deadline(search.wait);
+        let mut filter = search.filter.clone();
         if let Some(key) = &search.key {
             filter.key_prefix.clone_from(key);
         }
@@ -137,7 +140,8 @@ impl Inspector {
                 (records, has_more) = search.read(&mut merge).await?;
             }
         }
-        let (cursor, contents) = (merge.cursor(), search.contents);
+        let cursor = merge.cursor();
+        let contents = search.contents;
         drop(merge);
         let render = move |schemas: &StoredSchemas| {
             records.into_iter().map(|it| found(it, contents.then_some(schemas))).collect()
@@ -154,7 +158,9 @@ impl Inspector {
     pub async fn state_as_of(&self, id: &EntityId, point: AsOf) -> Result<StateInfo, QueryError> {
         let source = Source::Node(self.shared.clone());
         let found = entity::state(&source, id, point, PAGE_TIMEOUT).await?;
-        let (entity, revision, timestamp) = (id.clone(), found.revision, Timestamp(0));
+        let entity = id.clone();
+        let revision = found.revision;
+        let timestamp = Timestamp(0);
         let (schema_version, state) = (found.version, found.image);
         let image = Snapshot { entity, seq: revision, timestamp, schema_version, state };
         let json = self.render(move |schemas| schemas.state_json(&image)).await?;

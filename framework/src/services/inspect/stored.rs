@@ -48,7 +48,8 @@ pub(super) async fn events(
     contents: bool,
 ) -> Result<Reply, AskError> {
     let head = shared.journal.head(entity).await.map_err(AskError::journal)?;
-    let (max, is_forward) = (limit as u64, matches!(range, EventRange::From(_)));
+    let max = limit as u64;
+    let is_forward = matches!(range, EventRange::From(_));
     let (from, to) = match range {
         EventRange::From(from) => (from, head.last_seq),
         EventRange::Before(before) => {
@@ -57,7 +58,8 @@ pub(super) async fn events(
         }
     };
     let from = from.max(head.deleted_to.next());
-    let (mut page, mut bytes) = (VecDeque::new(), 0);
+    let mut page = VecDeque::new();
+    let mut bytes = 0;
     if from <= to {
         let mut chunks = shared.journal.replay(entity, ReplayRange { from, to, max });
         'read: while let Some(chunk) = chunks.next().await {
@@ -180,7 +182,8 @@ pub(crate) async fn system_state(
     shared: &NodeContext,
     entity: &EntityId,
 ) -> Result<SystemState, String> {
-    let (settings, mut least) = (EntitySettings::default(), Seq::ZERO);
+    let settings = EntitySettings::default();
+    let mut least = Seq::ZERO;
     'load: loop {
         let unpack = |snapshot: Snapshot| {
             let parts = image::split(image::generation(&snapshot.state).1).ok()?;
@@ -193,8 +196,8 @@ pub(crate) async fn system_state(
                 "the events up to {least} are deleted, and no snapshot covers them"
             ));
         }
-        let (mut chunks, mut seq) =
-            (shared.journal.replay(entity, ReplayRange::from(base.next())), base);
+        let mut chunks = shared.journal.replay(entity, ReplayRange::from(base.next()));
+        let mut seq = base;
         while let Some(chunk) = chunks.next().await {
             for record in chunk.map_err(|error| error.to_string())? {
                 if record.seq != seq.next() {

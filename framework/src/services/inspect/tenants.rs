@@ -17,7 +17,8 @@ impl Inspector {
     pub async fn tenants(&self) -> Listed<TenantInfo> {
         let shards = || (0..self.shards()).map(ShardId);
         let counted = join_all(shards().map(|shard| self.count_tenants(shard))).await;
-        let (mut all, mut gaps) = (BTreeMap::<Tenant, u64>::new(), Vec::new());
+        let mut all = BTreeMap::<Tenant, u64>::new();
+        let mut gaps = Vec::new();
         for (shard, counts) in shards().zip(counted) {
             match counts {
                 Ok(counts) => add(&mut all, counts),
@@ -29,7 +30,8 @@ impl Inspector {
     }
 
     async fn count_tenants(&self, shard: ShardId) -> Result<BTreeMap<Tenant, u64>, AskError> {
-        let (mut all, mut after) = (BTreeMap::new(), None);
+        let mut all = BTreeMap::new();
+        let mut after = None;
         loop {
             let TenantCounts { counts, next } =
                 self.read(shard, Query::Tenants { after }).await?.parse()?;

@@ -45,7 +45,9 @@ impl Session<'_> {
             self.scanned = self.scanned.max(before(first.record.position));
             self.redeliver().await?;
         }
-        let (mut rest, mut size, mut attempts) = (&items[..], items.len(), 0);
+        let mut rest = &items[..];
+        let mut size = items.len();
+        let mut attempts = 0;
         while !rest.is_empty() {
             let (part, later) = rest.split_at(self.batch_len(rest, size));
             let through = part.last().map_or(self.at, |last| last.record.position);
@@ -153,7 +155,8 @@ impl Session<'_> {
         let EventRecord { entity, seq, position, .. } = record;
         let mut text = mask_key(&error.to_string(), entity.local_key());
         text.truncate(text.floor_char_boundary(MAX_ERROR_BYTES));
-        let (after, since) = (before(*position), self.shared.env.clock.now());
+        let after = before(*position);
+        let since = self.shared.env.clock.now();
         let entry = Entry { after, replay_through, error: text, since, is_due: false };
         self.record(Step::Park { entity: digest(entity), entry }).await?;
         let (projection, version) = (self.worker.name(), self.worker.version());
@@ -193,8 +196,10 @@ impl Session<'_> {
     async fn redeliver_batch(&mut self) -> Result<(), BoxError> {
         let due = self.queue.entries.iter().find(|(_, entry)| entry.is_due);
         let Some((&entity, entry)) = due.filter(|_| self.scanned > self.at) else { return Ok(()) };
-        let (shard, filter) = (self.worker.shard(), &self.plan.reader.filter);
-        let (range, replay_through) = ((entry.after, self.scanned), entry.replay_through);
+        let shard = self.worker.shard();
+        let filter = &self.plan.reader.filter;
+        let range = (entry.after, self.scanned);
+        let replay_through = entry.replay_through;
         let (records, read) =
             read_parked(self.shared, ((shard, &self.map), filter), entity, range).await?;
         let items: Vec<_> =
@@ -234,7 +239,8 @@ fn before(position: Position) -> Position {
 
 /// Replaces the occurrences of a key that are not part of a longer word.
 fn mask_key(text: &str, key: &str) -> String {
-    let (mut masked, mut copied) = (String::new(), 0);
+    let mut masked = String::new();
+    let mut copied = 0;
     for (at, _) in text.match_indices(key) {
         let around = [text[..at].chars().next_back(), text[at + key.len()..].chars().next()];
         if !around.into_iter().flatten().any(char::is_alphanumeric) {
@@ -255,7 +261,8 @@ pub(super) async fn read_parked(
 ) -> Result<(Vec<EventRecord>, Position), AskError> {
     let mut filter = filter.clone();
     let mut known: Option<EntityId> = None;
-    let (mut stream, mut read) = (pages(shared, shard, filter.clone(), after), after);
+    let mut stream = pages(shared, shard, filter.clone(), after);
+    let mut read = after;
     let mut found = Vec::new();
     while read < through && found.len() < MAX_REDELIVERED && bytes(&found) < MAX_REDELIVERED_BYTES {
         let page = stream.try_next().await?.ok_or(AskError::ShuttingDown)?;

@@ -105,7 +105,8 @@ impl Projections {
     /// and the texts have no keys or payloads.
     #[must_use]
     pub fn local_problems(&self) -> Vec<String> {
-        let (readers, workers) = (&self.shared.observed.readers, self.shared.projection_workers());
+        let readers = &self.shared.observed.readers;
+        let workers = self.shared.projection_workers();
         let mut problems = Vec::new();
         for own in workers.chunk_by(|a, b| std::ptr::eq(a.0, b.0)) {
             let sum = |figure: fn(&Report) -> u64| -> u64 {
@@ -257,7 +258,8 @@ impl Projections {
         entity: &EntityId,
         seq: Option<Seq>,
     ) -> Result<(), ProjectionError> {
-        let (parked, mut is_discarded) = (digest(entity), false);
+        let parked = digest(entity);
+        let mut is_discarded = false;
         for queue in self.queues(projection, Some(entity)).await? {
             let list = List { entity: Some(parked), only_due: false, max: 1 };
             for (_, entry) in ask_queue(&self.shared, &queue.id, &list).await? {
@@ -271,7 +273,8 @@ impl Projections {
             }
         }
         self.announce().await;
-        let (name, entity) = (projection.name.to_owned(), entity.clone());
+        let name = projection.name.to_owned();
+        let entity = entity.clone();
         if is_discarded { Ok(()) } else { Err(ProjectionError::NotParked { name, entity }) }
     }
 
@@ -302,7 +305,8 @@ impl Projections {
         let (controls, readers) = self.find(projection).await?;
         let orders = readers.iter().map(|it| order(it.name.to_owned(), it.version, &controls));
         let controls = control(&self.shared, orders.collect()).await?;
-        let (revision, until) = (controls.revision, Instant::now() + OBEY_TIMEOUT);
+        let revision = controls.revision;
+        let until = Instant::now() + OBEY_TIMEOUT;
         let mut controls = Some(controls);
         loop {
             let query = Gather { controls: controls.take(), ..Gather::default() };

@@ -20,7 +20,8 @@ impl<P: Projection> Sink<EventOf<P>> for Chunked<P> {
     }
 
     async fn apply(&self, batch: Batch<EventOf<P>>, worker: &Worker) -> Result<(), SinkError> {
-        let (Batch { shard, after, through, changes }, worker) = (batch, &worker.singleton);
+        let Batch { shard, after, through, changes } = batch;
+        let worker = &worker.singleton;
         let described = changes.iter().filter(|change| !change.metadata.is_empty());
         worker.set_event_metadata(described.map(|it| (it.position, it.metadata.clone())).collect());
         let mut events = Vec::with_capacity(changes.len());

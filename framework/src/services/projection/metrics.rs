@@ -9,8 +9,10 @@ use crate::runtime::{
 };
 
 pub(super) fn collect(out: &mut Collected, shared: &NodeContext) {
-    let (readers, workers) = (&shared.observed.readers, shared.projection_workers());
-    let (controls, now) = (readers.controls().unwrap_or_default(), shared.env.clock.now());
+    let readers = &shared.observed.readers;
+    let workers = shared.projection_workers();
+    let controls = readers.controls().unwrap_or_default();
+    let now = shared.env.clock.now();
     for reader in readers.all() {
         let own = || workers.iter().filter(|it| std::ptr::eq(it.0, reader)).map(|it| it.1);
         let current = |figure: &dyn Fn(&Report) -> u64| -> Vec<u64> {

@@ -31,8 +31,8 @@ pub(super) async fn ask(
     request: Request,
 ) -> Result<Response, AskError> {
     let index = shard_address(&Tenant::DEFAULT, shard, map)?;
-    let (command, tries) =
-        (AskProjection { request: Json(request) }, (true, deadline(REQUEST_TIMEOUT)));
+    let command = AskProjection { request: Json(request) };
+    let tries = (true, deadline(REQUEST_TIMEOUT));
     Ok(dispatch::ask(shared, &index, &command, tries).await?.0)
 }
 

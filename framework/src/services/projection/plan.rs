@@ -37,7 +37,9 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn new<V: Send + 'static, S: Sink<V>>(spec: ProjectionSpec<V, S>) -> Self {
-        let (name, version, is_local) = (spec.name, spec.version, spec.sink.is_local());
+        let name = spec.name;
+        let version = spec.version;
+        let is_local = spec.sink.is_local();
         let kinds = spec.query.kinds.iter().map(|kind| kind.name).collect();
         let mut filter = spec.query.filter();
         filter.always.push(notice::EVENT.to_owned());

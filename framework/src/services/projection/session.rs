@@ -211,7 +211,8 @@ impl<'a> Session<'a> {
         through: Position,
         replay_through: Option<Position>,
     ) -> Result<(), SinkError> {
-        let (count, erases) = (items.len() as u64, items.iter().any(|it| it.erased.is_some()));
+        let count = items.len() as u64;
+        let erases = items.iter().any(|it| it.erased.is_some());
         let guard = self.handled.lock().await;
         let replay_through = replay_through.unwrap_or(*guard);
         let guard = (through > *guard).then_some(guard);
@@ -301,7 +302,8 @@ async fn resume(
     let read = || reach(shared, cursor, shard, Position::ZERO);
     let is_new = (lineage.number() > 0 || resets > 0) && read().await? == Position::ZERO;
     if is_new {
-        let (shard, lineage) = (shard.0, lineage.number());
+        let shard = shard.0;
+        let lineage = lineage.number();
         match resets {
             0 => tracing::info!(projection, shard, lineage, "rebuilding in a new lineage"),
             _ => tracing::info!(projection, shard, lineage, "rebuilding after a reset"),

@@ -57,7 +57,9 @@ impl Session<'_> {
 
     /// Lets the workers of the shards that were split off this one start.
     pub(super) async fn hand_over(&mut self) -> Result<(), BoxError> {
-        let (shared, map, shard) = (self.shared, self.map.clone(), self.worker.shard());
+        let shared = self.shared;
+        let map = self.map.clone();
+        let shard = self.worker.shard();
         let start = start_cursor(&self.names);
         let hash = |entity: &Digest| entity.first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
         for (child, _) in map.children(shard) {

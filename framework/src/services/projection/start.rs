@@ -45,7 +45,8 @@ impl Plan {
         all: &[Plan],
         kinds: &BTreeMap<&str, Retention>,
     ) -> Result<(), NodeError> {
-        let (reader, name) = (&self.reader, self.reader.name);
+        let reader = &self.reader;
+        let name = self.reader.name;
         // Reject a name that is too long for a cursor key here, instead of in every worker.
         cursor_of(name, ShardId(255), &256.into())?;
         if let Some(kind) = reader.kinds.iter().find(|kind| !kinds.contains_key(**kind)) {
@@ -82,10 +83,14 @@ pub(crate) fn start(
     if plans.is_empty() {
         return Ok(Vec::new());
     }
-    let (map, keyring) = (shared.map.clone(), shared.keyring.get().cloned());
-    let (env, storage_id) = (shared.env.clone(), shared.journal.storage_id());
+    let map = shared.map.clone();
+    let keyring = shared.keyring.get().cloned();
+    let env = shared.env.clone();
+    let storage_id = shared.journal.storage_id();
     let site = Arc::new(Site { env, map, data_dir: data_dir.into(), keyring, storage_id });
-    let (mut tasks, mut teams, mut handled) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut tasks = Vec::new();
+    let mut teams = Vec::new();
+    let mut handled = BTreeMap::new();
     let mut holds_deletions = false;
     for plan in plans {
         let having = |wanted: &[Retention]| -> Vec<_> {
@@ -100,7 +105,8 @@ pub(crate) fn start(
             plan.reader.is_local && complete_kinds[0].len() < plan.reader.kinds.len();
         let handled =
             handled.entry(plan.reader.name).or_insert_with(Arc::<PerShard<_>>::default).clone();
-        let (site, cluster) = (site.clone(), cluster.cloned());
+        let site = site.clone();
+        let cluster = cluster.cloned();
         let team = Arc::new(Team {
             plan,
             site,

@@ -37,9 +37,11 @@ pub(super) async fn due(
     plan: &Plan,
     in_sink: Option<u32>,
 ) {
-    let (readers, reader) = (&shared.observed.readers, &plan.reader);
+    let readers = &shared.observed.readers;
+    let reader = &plan.reader;
     let versions = readers.versions(reader.name);
-    let (active, version) = (readers.active(reader.name), reader.version);
+    let active = readers.active(reader.name);
+    let version = reader.version;
     let is_oldest = versions.first().is_some_and(|it| it.version == version);
     let is_newest = versions.last().is_some_and(|it| it.version == version);
     let shown = in_sink.unwrap_or(active);
@@ -145,8 +147,8 @@ pub(super) async fn activate(
     plan: &Plan,
     worker: &Worker,
 ) -> Result<(), BoxError> {
-    let (readers, Reader { name, version, is_local, .. }) =
-        (&shared.observed.readers, &plan.reader);
+    let readers = &shared.observed.readers;
+    let Reader { name, version, is_local, .. } = &plan.reader;
     let has_successor = readers.versions(name).iter().any(|it| it.version > *version);
     if readers.is_retired(&plan.reader)
         || (has_successor && plan.sink.active_version(worker).await? > Some(*version))

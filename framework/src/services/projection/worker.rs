@@ -76,12 +76,15 @@ struct Orders {
 
 /// Runs a worker until it must finish or something fails.
 pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), BoxError> {
-    let (shared, reader) = (singleton.node()?, &team.plan.reader);
+    let shared = singleton.node()?;
+    let reader = &team.plan.reader;
     let _running = team.running.read().await;
     shared.check_open()?;
     let mut guard =
         ReportGuard { shared: &shared, team: &team, shard: singleton.shard(), error: None };
-    let (name, version, site) = (reader.name, reader.version, team.site.clone());
+    let name = reader.name;
+    let version = reader.version;
+    let site = team.site.clone();
     let worker = Worker { singleton, name, version, site, caught_up_at: Arc::default() };
     let ran =
         AssertUnwindSafe(Run { shared: &shared, team: &team, worker }.sessions()).catch_unwind();
@@ -122,9 +125,12 @@ struct Run<'a> {
 impl Run<'_> {
     /// Runs one session after another, whenever the orders or the read model's position change.
     async fn sessions(mut self) -> Result<(), BoxError> {
-        let (shared, plan, shard) = (self.shared, &self.team.plan, self.worker.shard());
+        let shared = self.shared;
+        let plan = &self.team.plan;
+        let shard = self.worker.shard();
         loop {
-            let (map, mut in_sink) = (shared.map.get(), None);
+            let map = shared.map.get();
+            let mut in_sink = None;
             self.team.handled.grow(map.count(), |_| Mutex::default());
             if plan.reader.is_local {
                 let (_, mut lineage) = owner::end(shared, shard).await?;
@@ -162,7 +168,8 @@ impl Run<'_> {
                 () = self.older_versions_started() => {}
                 () = self.ending() => return Ok(()),
             }
-            let (handled, resets) = (&self.team.handled[shard], orders.switches.resets);
+            let handled = &self.team.handled[shard];
+            let resets = orders.switches.resets;
             let names = Names::new(&plan.reader, self.worker.lineage(), resets, own_node(shared));
             let inherited = tokio::select! {
                 biased;
@@ -226,7 +233,8 @@ impl Run<'_> {
 
     /// Returns the orders and the revision of the controls.
     fn orders(&self) -> (Orders, u64) {
-        let (readers, reader) = (&self.shared.observed.readers, &self.team.plan.reader);
+        let readers = &self.shared.observed.readers;
+        let reader = &self.team.plan.reader;
         let controls = readers.controls().unwrap_or_default();
         let switches = controls.switches(reader.name, reader.version);
         (Orders { switches, is_retired: readers.is_retired(reader) }, controls.revision)
@@ -267,7 +275,8 @@ impl Run<'_> {
 
     /// Waits until the older versions have read their positions, which tell what is a replay.
     async fn older_versions_started(&self) {
-        let (readers, reader) = (&self.shared.observed.readers, &self.team.plan.reader);
+        let readers = &self.shared.observed.readers;
+        let reader = &self.team.plan.reader;
         let mut older = readers.versions(reader.name);
         older.retain(|it| it.version < reader.version);
         let has_started =
@@ -285,8 +294,9 @@ impl Run<'_> {
 
     /// Flushes a local sink in a task of its own, so that batches do not wait for the disk.
     fn flush(&self, at: Position) -> BoxFuture<'static, Result<Position, BoxError>> {
-        let (team, worker, (send, done)) =
-            (self.team.clone(), self.worker.clone(), oneshot::channel());
+        let team = self.team.clone();
+        let worker = self.worker.clone();
+        let (send, done) = oneshot::channel();
         let flush = async move { drop(send.send(team.plan.sink.flush(&worker).await)) };
         let task = AbortOnDrop::new(&spawn(flush.boxed()));
         Box::pin(async move {
@@ -304,8 +314,10 @@ impl Run<'_> {
         (orders, changes): (Orders, &mut Changes<'_>),
         (end, in_sink): (Option<Position>, Option<u32>),
     ) -> Result<bool, BoxError> {
-        let (shared, Team { plan, cluster, complete_kinds, .. }) = (self.shared, &**self.team);
-        let (shard, cluster) = (self.worker.shard(), cluster.as_ref());
+        let shared = self.shared;
+        let Team { plan, cluster, complete_kinds, .. } = &**self.team;
+        let shard = self.worker.shard();
+        let cluster = cluster.as_ref();
         let stream = pages(shared, (shard, &session.map), plan.reader.filter.clone(), session.at);
         let mut feed = Feed { stream, ahead: VecDeque::new() };
         // The check reads the index of the whole shard, so the events do not wait for it.
@@ -319,7 +331,8 @@ impl Run<'_> {
         });
         let mut flushing = Fuse::terminated();
         let mut goal = Some((end, Instant::now()));
-        let (mut recheck_at, mut checked) = (Instant::now() + RECHECK_INTERVAL, session.at);
+        let mut recheck_at = Instant::now() + RECHECK_INTERVAL;
+        let mut checked = session.at;
         loop {
             if let Some((end, since)) =
                 goal.filter(|(end, _)| end.is_none_or(|it| session.scanned >= it))

@@ -51,7 +51,8 @@ impl<E: EventSourced> EntityRef<E> {
         point: impl Into<AsOf>,
     ) -> Result<PastState<E::State>, QueryError> {
         self.admit().map_err(QueryError::Failed)?;
-        let (source, settings) = (Source::Node(self.kind.shared.clone()), self.kind.settings());
+        let source = Source::Node(self.kind.shared.clone());
+        let settings = self.kind.settings();
         let found = state(&source, &self.id, point.into(), settings.ask_timeout).await?;
         if found.version != settings.state_version {
             let reason = format!("its owner has version {} of the state", found.version);
@@ -68,7 +69,9 @@ pub(crate) async fn state(
     point: AsOf,
     timeout: Duration,
 ) -> Result<StateImage, QueryError> {
-    let (shard, id, entity) = (source.map().of(entity), entity, entity.clone());
+    let shard = source.map().of(entity);
+    let id = entity;
+    let entity = entity.clone();
     let reply =
         source.ask_about(id, Request::State { entity: entity.clone(), point }, timeout).await;
     match reply.map_err(|error| QueryError::of_read(shard, error))?.body {
@@ -102,8 +105,8 @@ pub(crate) fn records(source: Source, entity: EntityId, from: Seq, timeout: Dura
     let next = move |from| {
         let (source, entity) = (source.clone(), entity.clone());
         async move {
-            let (shard, request) =
-                (source.map().of(&entity), Request::History { entity: entity.clone(), from });
+            let shard = source.map().of(&entity);
+            let request = Request::History { entity: entity.clone(), from };
             let reply = source.ask_about(&entity, request, timeout).await?;
             let records = reply.body.into_page().ok_or_else(|| unexpected(shard))?.records;
             let next = records.last().map(|last| last.seq.next());

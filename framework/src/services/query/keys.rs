@@ -79,11 +79,13 @@ impl Search {
         ask: &'a Ask<'a>,
     ) -> BoxFuture<'a, Result<Vec<String>, AskError>> {
         Box::pin(async move {
-            let (mut map, mut keys) = (self.map.get(), Vec::new());
+            let mut map = self.map.get();
+            let mut keys = Vec::new();
             let mut next = Some(self.after.as_ref().map_or(ShardId(0), |after| map.of(after)));
             while let Some(shard) = next.filter(|_| keys.len() < self.max) {
-                let (kind, after, max) =
-                    (self.kind.clone(), self.after.clone(), (self.max - keys.len()) as u64);
+                let kind = self.kind.clone();
+                let after = self.after.clone();
+                let max = (self.max - keys.len()) as u64;
                 let asked =
                     ask(shard_address(&self.tenant, shard, &map)?, Keys { kind, after, max });
                 let Some(found) = self.map.unless_split(shard, &map, asked).await.transpose()?

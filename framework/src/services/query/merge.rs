@@ -362,7 +362,8 @@ impl Merge {
                 let _ = sender.send(Err(error)).await;
             }
         }));
-        let (records, _task) = (VecDeque::new(), AbortOnDrop::new(&task));
+        let records = VecDeque::new();
+        let _task = AbortOnDrop::new(&task);
         Lane { mark, end: None, records, through: mark.complete(), pages, _task }
     }
 }

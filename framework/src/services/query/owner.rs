@@ -46,7 +46,8 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
     let answer = async move {
         // Both commands have the same fields.
         let request = NodeRead::decode(version, &payload).map_err(AskError::Codec)?.request.0;
-        let (shard, is_client) = (shared.map.of(&entity), command != NodeRead::NAME);
+        let shard = shared.map.of(&entity);
+        let is_client = command != NodeRead::NAME;
         let until = options.deadline.unwrap_or_else(|| deadline(2 * LONG_POLL));
         let answer = tokio::select! {
             biased;
@@ -134,7 +135,8 @@ async fn page(
     };
     let end = shared.journal.end(shard).await.map_err(AskError::journal)?;
     let mut pages = shared.journal.follow(shard, filter, after);
-    let (mut page, mut bytes) = (Page { records: Vec::new(), through: after }, 0);
+    let mut page = Page { records: Vec::new(), through: after };
+    let mut bytes = 0;
     let mut until = deadline(if after < end { Duration::MAX } else { LONG_POLL });
     while let Ok(next) = timeout_at(until, pages.try_next()).await {
         let mut next = next.map_err(AskError::journal)?.ok_or(AskError::ShuttingDown)?;

@@ -83,7 +83,8 @@ impl Reader {
         timeout: Option<Duration>,
     ) -> Self {
         let has_states = source.node().is_none_or(|shared| states::may_select(shared, &filter));
-        let (local, remote_until) = (None, Instant::now());
+        let local = None;
+        let remote_until = Instant::now();
         Self {
             source,
             shard,
@@ -123,7 +124,9 @@ impl Reader {
         loop {
             // Only the owner is sure to know all deletions.
             let wants_states = self.has_states && self.after < states::end();
-            let (current, known, shard) = (self.source.map().clone(), self.map.clone(), self.shard);
+            let current = self.source.map().clone();
+            let known = self.map.clone();
+            let shard = self.shard;
             let local = match wants_states {
                 true => None,
                 false => current
@@ -153,7 +156,8 @@ impl Reader {
     /// Waits for the next page of this node's replica. Returns `None` if the owner must be asked.
     async fn next_local(&mut self) -> Result<Option<Page>, AskError> {
         let Source::Node(shared) = &self.source else { return Ok(None) };
-        let (journal, shard) = (&shared.journal, self.shard);
+        let journal = &shared.journal;
+        let shard = self.shard;
         let is_alone = shared.router.is_none();
         if !is_alone && (Instant::now() < self.remote_until || !journal.has_replica(shard)) {
             self.local = None;
@@ -180,7 +184,8 @@ impl Reader {
 
     /// Sends a request to the owner, and repeats it after transient failures.
     async fn ask(&mut self, request: Request, limit: Duration) -> Result<Body, AskError> {
-        let (began, mut has_warned) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut has_warned = false;
         let left = |timeout: Option<Duration>| timeout.map(|it| it.saturating_sub(began.elapsed()));
         loop {
             // A long poll that ends without a commit has not failed.

@@ -85,7 +85,8 @@ impl Source {
     ) -> BoxFuture<'_, Result<Reply, AskError>> {
         let address = shard_address(&Tenant::DEFAULT, shard, map);
         Box::pin(async move {
-            let (index, until) = (address?, deadline(timeout));
+            let index = address?;
+            let until = deadline(timeout);
             let reply = match self {
                 Self::Node(shared) => {
                     let read = NodeRead { request: Json(request) };

@@ -127,7 +127,9 @@ async fn stored_state(
         snapshot.as_ref().map_or_else(|| kind.shared.env.clock.now(), |it| it.timestamp);
     let event = snapshot.and_then(|snapshot| state_event(kind, &snapshot));
     let event = event.unwrap_or_else(|| NewEvent::new(LOST, 1, Bytes::new()));
-    let (seq, position, epoch) = (head.deleted_to, position_of(&entity), Term(0));
+    let seq = head.deleted_to;
+    let position = position_of(&entity);
+    let epoch = Term(0);
     Ok(Some(EventRecord { entity, seq, position, epoch, timestamp, request: None, event }))
 }
 
@@ -138,7 +140,8 @@ async fn snapshot(
     entity: &EntityId,
     head: Head,
 ) -> Result<Option<Snapshot>, AskError> {
-    let (shared, least) = (&kind.shared, head.deleted_to);
+    let shared = &kind.shared;
+    let least = head.deleted_to;
     let retry =
         |cause: &str| AskError::unavailable(shard, format!("cannot read a stored state: {cause}"));
     let local = shared.snapshots.load(entity, Criteria::between(least, Seq::MAX)).await;
@@ -160,7 +163,8 @@ async fn snapshot(
 
 /// Converts a snapshot into the event that wrote its state.
 fn state_event(kind: &EntityRegistry, snapshot: &Snapshot) -> Option<NewEvent> {
-    let (entity, version) = (&kind.rules.entity, snapshot.schema_version);
+    let entity = &kind.rules.entity;
+    let version = snapshot.schema_version;
     let name = entity.event_schemas().first()?.name;
     let state = image::split(image::generation(&snapshot.state).1).ok()?.state;
     let decoded = entity.decode_event(name, version, state).unwrap_or_default();
@@ -182,8 +186,10 @@ pub(super) async fn superseded(
     }
     let journal = &shared.journal;
     let current = journal.end(shard).await.map_err(AskError::journal)?;
-    let (mut pages, mut at) = (journal.follow(shard, filter, end), end);
-    let (mut seen, mut checked) = (BTreeSet::new(), 0);
+    let mut pages = journal.follow(shard, filter, end);
+    let mut at = end;
+    let mut seen = BTreeSet::new();
+    let mut checked = 0;
     while at < current {
         let page = pages.try_next().await.map_err(AskError::journal)?;
         let page = page.ok_or(AskError::ShuttingDown)?;

@@ -114,7 +114,8 @@ impl From<Page> for Body {
         let record = |record: EventRecord| {
             let EventRecord { entity, seq, position, timestamp, request, event, .. } = record;
             let NewEvent { name, schema_version: version, tags, metadata, payload } = event;
-            let (request_id, name) = (request.map(|request| request.id), name.to_string());
+            let request_id = request.map(|request| request.id);
+            let name = name.to_string();
             Record {
                 entity,
                 seq,

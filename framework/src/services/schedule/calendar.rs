@@ -121,14 +121,16 @@ impl Calendar {
             reason,
         };
         let look_up = |zone: &str| {
-            let (name, zone) = (name.to_owned(), zone.to_owned());
+            let name = name.to_owned();
+            let zone = zone.to_owned();
             Zone::named(&zone).ok_or(NodeError::UnknownTimeZone { name, zone })
         };
         let (prefix, fields) = split_zone(&schedule.expression);
         let prefix = prefix.map(look_up).transpose()?;
         let zone = match (prefix, schedule.zone.as_deref().map(look_up).transpose()?) {
             (Some(prefix), Some(set)) if prefix != set => {
-                let (prefix, set) = (prefix.name(), set.name());
+                let prefix = prefix.name();
+                let set = set.name();
                 return Err(invalid(format!("it names the time zone {prefix}, but {set} is set")));
             }
             (prefix, set) => prefix.or(set).unwrap_or_else(Zone::utc),

@@ -165,7 +165,8 @@ impl ScheduleRunner {
     fn is_blocked(&mut self, record: &Record, now: Timestamp) -> bool {
         let blocked = record.is_ahead(now);
         if blocked && !self.blocked {
-            let (name, until) = (self.singleton.name(), record.settled.0);
+            let name = self.singleton.name();
+            let until = record.settled.0;
             tracing::warn!(
                 name,
                 until,

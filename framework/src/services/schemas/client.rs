@@ -106,7 +106,8 @@ impl ClientShapes {
 
     /// Fetches the shapes from any node.
     pub(crate) async fn fetch(&self, until: Instant) -> Result<(), AskError> {
-        let (sessions, at) = (self.router.sessions(), Instant::now());
+        let sessions = self.router.sessions();
+        let at = Instant::now();
         let catalog = match self.read(&store::entity(self.shards)?, until).await {
             // The node runs a release from before shapes were recorded.
             Err(AskError::UnknownCommand { .. }) => Catalog::default(),
@@ -118,7 +119,8 @@ impl ClientShapes {
     }
 
     async fn read(&self, entity: &EntityId, until: Instant) -> Result<Vec<Bytes>, AskError> {
-        let (payload, options) = (&Bytes::new(), &Options::default());
+        let payload = &Bytes::new();
+        let options = &Options::default();
         let read = Outgoing { entity, command: Read::NAME, version: 1, payload, options };
         let mut way = Route::new(Some(self.router.clone()), SHARD, true, until);
         loop {

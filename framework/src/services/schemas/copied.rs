@@ -19,7 +19,9 @@ pub(crate) async fn adopt(
     theirs: &[Bytes],
 ) -> Result<Option<String>, AskError> {
     let events = store::read(&*shared.journal).await?;
-    let (ours, theirs, mut missing) = (store::catalog(&events), store::catalog(theirs), Vec::new());
+    let ours = store::catalog(&events);
+    let theirs = store::catalog(theirs);
+    let mut missing = Vec::new();
     for entry in theirs.entries().filter(|entry| theirs.newest(&entry.key) == Some(entry)) {
         let Entry { key, shape, generation } = entry;
         let deletes = shared.registry(&key.kind).is_some_and(|it| it.settings().delete_events);

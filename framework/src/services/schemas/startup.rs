@@ -88,7 +88,8 @@ impl Recorder {
         if !is_recorded(&catalog) && catch_up(shared, SHARD, patience).await {
             catalog = read().await;
         }
-        let (is_recorded, is_first) = (is_recorded(&catalog), catalog.entries().count() == 0);
+        let is_recorded = is_recorded(&catalog);
+        let is_first = catalog.entries().count() == 0;
         let mut recorder = Self {
             shared: shared.clone(),
             is_recorded,
@@ -143,7 +144,8 @@ impl Recorder {
 
     /// Returns the entries that the catalog lacks.
     fn missing(&self, catalog: &Catalog) -> Result<Vec<Entry>, NodeError> {
-        let (mut entries, mut conflicts) = (Vec::new(), Vec::<SchemaConflict>::new());
+        let mut entries = Vec::new();
+        let mut conflicts = Vec::<SchemaConflict>::new();
         for shape in &self.release.shapes {
             let current = catalog.generation(&shape.key);
             match catalog.judge(shape) {

@@ -77,7 +77,8 @@ impl Append {
         after: usize,
         limits: Limits,
     ) -> Result<Self, AskError> {
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         for entry in entries.iter().take(limits.max_batch_events) {
             let event =
                 Recorded { entry: Json(entry.clone()) }.encode().map_err(AskError::Codec)?;

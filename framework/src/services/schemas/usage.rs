@@ -42,7 +42,8 @@ pub(super) async fn kinds(
     journal: &dyn Journal,
     is_enough: impl Fn(&BTreeSet<String>) -> bool,
 ) -> Result<BTreeSet<String>, JournalError> {
-    let (mut kinds, mut pages) = (BTreeSet::new(), pages(journal).boxed());
+    let mut kinds = BTreeSet::new();
+    let mut pages = pages(journal).boxed();
     while let Some(page) = pages.try_next().await? {
         for entity in page {
             if !kinds.contains(entity.kind()) {

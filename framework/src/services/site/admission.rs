@@ -34,7 +34,8 @@ impl Admission for SiteWatch {
             }
             _ => {}
         }
-        let (settings, term) = (self.settings(), record.as_ref().and_then(|it| it.history.last()));
+        let settings = self.settings();
+        let term = record.as_ref().and_then(|it| it.history.last());
         let primary = term.map_or(&settings.follow, |term| &term.site);
         let address = term.map(|term| term.address.as_str()).filter(|it| !it.is_empty());
         let address = address.or_else(|| settings.urls(primary).next()).map(str::to_owned);

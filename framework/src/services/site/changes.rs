@@ -121,8 +121,10 @@ impl SiteRuntime {
         source: &ShardMap,
         compacted: bool,
     ) -> Result<BTreeMap<ShardId, ShardChanges>, String> {
-        let (map, mut shards) = (self.shared.map.get(), BTreeMap::<_, ShardChanges>::new());
-        let (mut wakeups, mut notices) = (WakeupChanges::default(), BTreeMap::new());
+        let map = self.shared.map.get();
+        let mut shards = BTreeMap::<_, ShardChanges>::new();
+        let mut wakeups = WakeupChanges::default();
+        let mut notices = BTreeMap::new();
         for record in events.into_iter().filter(Self::is_needed) {
             if self.is_copied(&record.entity) {
                 shards.entry(map.of(&record.entity)).or_default().events.push(record);
@@ -168,7 +170,8 @@ impl SiteRuntime {
         compacted: bool,
     ) -> Pending<'_, Vec<Deletion>> {
         Box::pin(async move {
-            let (shared, map) = (&self.shared, self.shared.map.get());
+            let shared = &self.shared;
+            let map = self.shared.map.get();
             let entities = events.iter().map(|it| &it.entity);
             let entities = entities.chain(deletions.iter().map(|it| &it.entity));
             let entities = entities.chain(system.wakeups.iter().map(|it| &it.0));
@@ -193,7 +196,8 @@ impl SiteRuntime {
         deletions: Vec<Deletion>,
         compacted: bool,
     ) -> Result<Vec<Deletion>, AskError> {
-        let (mut early, mut due) = (Vec::new(), BTreeMap::<EntityId, (Snapshot, Seq)>::new());
+        let mut early = Vec::new();
+        let mut due = BTreeMap::<EntityId, (Snapshot, Seq)>::new();
         for Deletion { entity, mut to, snapshot } in deletions {
             let head = self.shared.journal.head(&entity).await.map_err(AskError::journal)?;
             let Some(mut snapshot) = snapshot.filter(|it| it.seq >= head.deleted_to) else {

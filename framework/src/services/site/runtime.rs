@@ -169,7 +169,8 @@ impl SiteRuntime {
 
     fn send(&self, to: ShardId, body: Option<Bytes>, limit: Duration) -> Pending<'_, (u64, Bytes)> {
         Box::pin(async move {
-            let (map, known) = (&self.shared.map, self.shared.map.get());
+            let map = &self.shared.map;
+            let known = self.shared.map.get();
             let split = || AskError::unavailable(to, "it is being split");
             if to.0 >= known.count() {
                 return Err(split());
@@ -182,7 +183,8 @@ impl SiteRuntime {
                     count += 1;
                 }
             };
-            let (address, ask) = (shard_address(&Tenant::DEFAULT, to, &known)?, AskSite { body });
+            let address = shard_address(&Tenant::DEFAULT, to, &known)?;
+            let ask = AskSite { body };
             tokio::select! {
                 biased;
                 reply = dispatch::ask(&self.shared, &address, &ask, (true, deadline(limit))) => reply,
@@ -195,9 +197,11 @@ impl SiteRuntime {
     #[must_use]
     pub fn trim(&self, stream: SiteStream, to: Seq, purge: bool) -> Pending<'_, ()> {
         Box::pin(async move {
-            let (entity, timestamp) = (self.stream(stream)?, self.shared.env.clock.now());
+            let entity = self.stream(stream)?;
+            let timestamp = self.shared.env.clock.now();
             // Membership changes and offline checks expect a snapshot for all deleted events.
-            let (state, schema_version) = (Bytes::new(), 0);
+            let state = Bytes::new();
+            let schema_version = 0;
             let empty =
                 Snapshot { entity: entity.clone(), seq: to, timestamp, schema_version, state };
             let owner = (ShardId(0), self.confirm(ShardId(0)).await?);

@@ -90,9 +90,11 @@ pub(super) async fn download(
     target: &Target<'_>,
     LargeValue { manifest, span }: LargeValue,
 ) -> Result<Option<Vec<Bytes>>, AskError> {
-    let (source, entity) = (target.backend.source(), target.entity.clone());
+    let source = target.backend.source();
+    let entity = target.entity.clone();
     let mut records = entity::records(source, entity, Seq(span.first), target.timeout);
-    let (mut chunks, mut next) = (BTreeMap::new(), span.first);
+    let mut chunks = BTreeMap::new();
+    let mut next = span.first;
     while next <= span.last {
         let Some(records) = records.try_next().await? else { return Ok(None) };
         for record in records {

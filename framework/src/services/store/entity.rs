@@ -84,7 +84,8 @@ impl<T: Storable> EventSourced for StoreEntity<T> {
 
     fn settings(&self) -> EntitySettings {
         let own = T::settings();
-        let (every, requests) = (own.snapshot_every.unwrap_or(SNAPSHOT_EVERY), own.dedup_count);
+        let every = own.snapshot_every.unwrap_or(SNAPSHOT_EVERY);
+        let requests = own.dedup_count;
         let own = own.state_version(T::VERSION).delete_events(true).keep_snapshots(1);
         own.snapshot_every(every).dedup_count(requests.max(1))
     }
@@ -158,13 +159,15 @@ impl<T: Storable> Handle<Write<T>> for StoreEntity<T> {
 
 impl<T: Storable> Handle<PutChunk> for StoreEntity<T> {
     fn handle(&self, state: &KeyState<T>, chunk: PutChunk, cx: &Context) -> Effect<Self, ()> {
-        let (meta, PutChunk { upload, index, data }) = (&state.meta, chunk);
+        let meta = &state.meta;
+        let PutChunk { upload, index, data } = chunk;
         let known = meta.upload(upload);
         let is_committed = meta.large.is_some_and(|large| large.manifest.upload == upload);
         if is_committed || known.is_some_and(|known| known.received.contains(&index)) {
             return Effect::reply(());
         }
-        let (seq, at) = (cx.revision().next().0, cx.now());
+        let seq = cx.revision().next().0;
+        let at = cx.now();
         let mut events = vec![ChunkEvent::Chunk { upload, index, seq, at, data }.into()];
         if known.is_some() {
             return Self::persist_all(events).no_reply();

@@ -119,7 +119,8 @@ impl<T: Storable> Event for StoreEvent<T> {
             Field::of::<Option<LargeValue>>("large", 0),
             Field::of::<Option<T>>("value", 0),
         ];
-        let (versions, fields) = (T::VERSION..=T::VERSION, Some(Fields(Style::Named, fields)));
+        let versions = T::VERSION..=T::VERSION;
+        let fields = Some(Fields(Style::Named, fields));
         let saved = Layout { name: SAVED, versions, fields };
         ChunkEvent::layouts().into_iter().chain([saved]).collect()
     }

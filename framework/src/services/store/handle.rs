@@ -76,7 +76,8 @@ impl<T> fmt::Debug for Store<T> {
 
 impl<T: Storable> Store<T> {
     pub(crate) fn new(backend: Arc<dyn Backend>, tenant: Tenant) -> Self {
-        let (write, timeout) = (CommandLayout::of::<Write<T>>(), T::settings().ask_timeout);
+        let write = CommandLayout::of::<Write<T>>();
+        let timeout = T::settings().ask_timeout;
         Self::of(Scope { backend, kind: T::KIND, tenant, write, timeout, cache: None })
     }
 
@@ -158,7 +159,8 @@ impl<T: Storable> Store<T> {
         key: &str,
         mut change: impl FnMut(Option<T>) -> T,
     ) -> Result<Versioned<T>, StoreError> {
-        let (entity, until) = (self.scope.entity(key)?, deadline(self.scope.timeout));
+        let entity = self.scope.entity(key)?;
+        let until = deadline(self.scope.timeout);
         let mut backoff_us = 1000;
         loop {
             let old = read::newest::<T>(&self.scope, &entity).await?.value;
@@ -180,7 +182,8 @@ impl<T: Storable> Store<T> {
         keys: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> AskBatch<Option<Versioned<T>>, StoreError> {
         let requests = keys.into_iter().map(|key| {
-            let (scope, entity) = (self.scope.clone(), self.scope.entity(key.as_ref()));
+            let scope = self.scope.clone();
+            let entity = self.scope.entity(key.as_ref());
             (None, async move { read::get::<T>(&scope, &entity?).await }.boxed())
         });
         AskBatch::new(requests, |_| CommitStatus::None)

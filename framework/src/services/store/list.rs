@@ -36,8 +36,10 @@ pub(super) async fn candidates(
     after: Option<&str>,
     limit: usize,
 ) -> Result<StorePage<EntityId>, StoreError> {
-    let (limit, mut after) = (limit.clamp(1, MAX_LIMIT), after.map(str::to_owned));
-    let (step, mut entries) = (if prefix.is_empty() { limit + 1 } else { SCAN_KEYS }, Vec::new());
+    let limit = limit.clamp(1, MAX_LIMIT);
+    let mut after = after.map(str::to_owned);
+    let step = if prefix.is_empty() { limit + 1 } else { SCAN_KEYS };
+    let mut entries = Vec::new();
     loop {
         let keys = scope.backend.keys((&scope.tenant, scope.kind), after.as_deref(), step).await?;
         let is_last = keys.len() < step;
@@ -78,7 +80,8 @@ pub(super) async fn versions(
     scope: &Scope,
     keys: StorePage<EntityId>,
 ) -> Result<StorePage<Version>, StoreError> {
-    let (mut found, mut entries) = (find_all(scope, keys.entries, false), Vec::new());
+    let mut found = find_all(scope, keys.entries, false);
+    let mut entries = Vec::new();
     while let Some((key, _, found)) = found.try_next().await? {
         entries.extend(found.value.map(|(version, _)| (key, version)));
     }
@@ -90,7 +93,9 @@ pub(super) async fn values<T: Storable>(
     scope: &Scope,
     keys: StorePage<EntityId>,
 ) -> Result<StorePage<Versioned<T>>, StoreError> {
-    let (mut left, mut entries, mut bytes) = (keys.entries, Vec::new(), 0);
+    let mut left = keys.entries;
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     while !left.is_empty() {
         // A read in flight would time out while a large value is fetched.
         let group = left.drain(..left.len().min(CONCURRENCY)).collect();

@@ -103,7 +103,9 @@ impl StoreTransaction {
                 plan.parts.push(Part { entity, command, version, payload });
                 plan.layouts.push((of.kind, of.write));
             }
-            let (backend, timeout, mut transfers) = (&*scope.backend, plan.timeout, Vec::new());
+            let backend = &*scope.backend;
+            let timeout = plan.timeout;
+            let mut transfers = Vec::new();
             for (entity, (id, data)) in uploads {
                 let transfer = async move {
                     let target = Target { backend, entity: &entity, timeout, shape: None };

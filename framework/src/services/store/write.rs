@@ -112,11 +112,13 @@ impl<R: 'static> IntoFuture for StoreWrite<R> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let (written, output) = (self.write.run(), self.output);
+        let written = self.write.run();
+        let output = self.output;
         Box::pin(async move {
             let written = written.await?;
             output(written).ok_or_else(|| {
-                let (expected, found) = ("this write".to_owned(), format!("{written:?}"));
+                let expected = "this write".to_owned();
+                let found = format!("{written:?}");
                 AskError::RequestIdReused(CodecError::OtherReply { expected, found }).into()
             })
         })
@@ -135,16 +137,18 @@ impl Change {
             Self::Save(encode) => match encode.await? {
                 value if value.len() <= CHUNK_BYTES => (Action::Save, Some(value), None),
                 value => {
-                    let (upload, data) =
-                        (scope.backend.env().entropy.next_u64(), chunks::split(&value));
-                    let (bytes, chunks) = (value.len() as u64, data.len() as u32);
+                    let upload = scope.backend.env().entropy.next_u64();
+                    let data = chunks::split(&value);
+                    let bytes = value.len() as u64;
+                    let chunks = data.len() as u32;
                     let manifest = Manifest { upload, schema: scope.write.version, bytes, chunks };
                     (Action::SaveLarge(manifest), None, Some((upload, data)))
                 }
             },
         };
         let payload = WriteHead { action, expected }.payload(value.as_deref())?;
-        let (command, version) = (WriteHead::NAME.to_owned(), scope.write.version);
+        let command = WriteHead::NAME.to_owned();
+        let version = scope.write.version;
         Ok(Prepared { call: Call { command, version, payload }, upload })
     }
 }

@@ -204,7 +204,8 @@ impl Transaction {
             Bytes::new()
         });
         self.all_deduplicate &= entity.kind.settings().dedup_count > 0;
-        let (command, version) = (C::NAME.to_owned(), C::VERSION);
+        let command = C::NAME.to_owned();
+        let version = C::VERSION;
         self.plan.parts.push(Part { entity: entity.id().clone(), command, version, payload });
         ReplyKey { entity: entity.id().clone(), command: PhantomData }
     }
@@ -294,7 +295,8 @@ impl Transaction {
         admit(&self.shared, &self.plan.parts)?;
         self.plan.metadata.join_current_trace(self.shared.tracer.get());
         let deadline = deadline(self.plan.timeout);
-        let (shared, parts) = (self.shared, Arc::<[Part]>::from(self.plan.parts));
+        let shared = self.shared;
+        let parts = Arc::<[Part]>::from(self.plan.parts);
         let id = self.plan.request_id.map(|id| transaction_key(&id, &parts));
         let mut wait = BACKOFF_MIN;
         let mut unknown = false;

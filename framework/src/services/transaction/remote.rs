@@ -45,7 +45,9 @@ pub(crate) struct Plan {
 
 impl Default for Plan {
     fn default() -> Self {
-        let (parts, layouts, metadata) = (Vec::new(), Vec::new(), Metadata::new());
+        let parts = Vec::new();
+        let layouts = Vec::new();
+        let metadata = Metadata::new();
         Self { parts, layouts, request_id: None, timeout: TIMEOUT, once: false, metadata }
     }
 }
@@ -109,8 +111,9 @@ impl Plan {
             CommitStatus::None => TransactionError::Failed { entity: entity.clone(), error },
             CommitStatus::Unknown => TransactionError::OutcomeUnknown { error },
         };
-        let (shard, until, has_id) =
-            (router.map().of(entity), deadline(timeout), request_id.is_some());
+        let shard = router.map().of(entity);
+        let until = deadline(timeout);
+        let has_id = request_id.is_some();
         let mut way = Route::new(Some(router.clone()), shard, has_id && !once, until + GRACE);
         let options = &Options { metadata, ..Options::default() };
         let mut request = Transact { parts, request_id, timeout_ms: 0, once };
@@ -169,7 +172,8 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
     let drive = async move {
         let Transact { parts, request_id, timeout_ms, once } =
             Transact::decode(version, &payload).map_err(AskError::Codec)?;
-        let (timeout, metadata) = (Duration::from_millis(timeout_ms), options.metadata);
+        let timeout = Duration::from_millis(timeout_ms);
+        let metadata = options.metadata;
         let plan = Plan { parts, layouts: Vec::new(), request_id, timeout, once, metadata };
         let verdict = match plan.run(shared).await {
             Ok(done) => Verdict::Committed(done.replies),

@@ -41,7 +41,8 @@ pub(super) async fn committed_before_split(
     id: &str,
     deadline: Instant,
 ) -> Result<Option<Vec<Bytes>>, TransactionError> {
-    let (map, mut found) = (shared.map.get(), None::<Vec<Bytes>>);
+    let map = shared.map.get();
+    let mut found = None::<Vec<Bytes>>;
     let shards: BTreeMap<_, _> = parts.iter().map(|part| (map.of(&part.entity), part)).collect();
     for (shard, part) in shards {
         let id = Some(id.to_owned());
@@ -138,7 +139,8 @@ async fn recall(
     (shard, parts): (ShardId, &[Part]),
     (options, until): (&Options, Instant),
 ) -> Result<Together, AskError> {
-    let (mut replies, mut has_committed) = (vec![Bytes::new(); parts.len()], false);
+    let mut replies = vec![Bytes::new(); parts.len()];
+    let mut has_committed = false;
     for (part, reply) in parts.iter().zip(&mut replies).filter(|_| options.request_id.is_some()) {
         if shared.map.of(&part.entity) != shard {
             continue;

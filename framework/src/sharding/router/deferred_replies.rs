@@ -109,7 +109,8 @@ impl DeferredReplies {
     /// Sends as many replies as the link accepts, and returns whether none is left.
     fn send_some(&self, lane: Lane) -> bool {
         let (to, class) = lane;
-        let (mut all, mut expired) = (true, 0_u64);
+        let mut all = true;
+        let mut expired = 0_u64;
         while let Some((frame, until)) = self.next(lane) {
             if Instant::now() >= until {
                 expired += 1;

@@ -298,8 +298,11 @@ impl Router {
         let unavailable = |reason: String| AskError::Unavailable { shard, reason };
         let frame = match options.origin.as_deref() {
             Some(Origin::Delivery { from, number, since, wants_reply }) => {
-                let (kind, key) = (from.kind().to_owned(), from.key().to_owned());
-                let (number, since, wants_reply) = (*number, since.0, *wants_reply);
+                let kind = from.kind().to_owned();
+                let key = from.key().to_owned();
+                let number = *number;
+                let since = since.0;
+                let wants_reply = *wants_reply;
                 Frame::Deliver { ask, sender: Sender { kind, key, number, since, wants_reply } }
             }
             _ => Frame::Ask(ask),
@@ -311,7 +314,9 @@ impl Router {
             Ok(()) => {}
             // A retry would fail too.
             Err(error @ SendError::TooLarge { .. }) => {
-                let (error, effect, is_transient) = (error.to_string(), CommitStatus::None, false);
+                let error = error.to_string();
+                let effect = CommitStatus::None;
+                let is_transient = false;
                 return Err(AskError::Remote { node: to, error, effect, may_pass: is_transient });
             }
             Err(error) => return Err(unavailable(format!("node {to}: {error}"))),
@@ -375,7 +380,8 @@ impl Router {
         let Some(host) = self.host.get() else {
             return self.reply(back, Err(AskError::NotOwner { shard, leader: None }));
         };
-        let (router, is_delivery) = (Arc::downgrade(self), origin.is_some());
+        let router = Arc::downgrade(self);
+        let is_delivery = origin.is_some();
         let options = Options {
             request_id,
             expected_revision: ask.expected_revision.map(Seq),
@@ -428,7 +434,8 @@ impl Router {
         let ids =
             entities.iter().take(MAX_PRELOAD).map(|(kind, key)| EntityId::from_stored(kind, key));
         let ids: Vec<_> = ids.flatten().collect();
-        let (router, host) = (Arc::downgrade(self), self.host.get().cloned());
+        let router = Arc::downgrade(self);
+        let host = self.host.get().cloned();
         tokio::spawn(async move {
             if let Some(host) = host {
                 // The remaining entities recover on their first command.

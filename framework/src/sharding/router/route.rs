@@ -39,7 +39,8 @@ impl Route {
         repeatable: bool,
         deadline: Instant,
     ) -> Self {
-        let (retry_state, tried) = (RetryState::new(shard, repeatable), TriedNodes::default());
+        let retry_state = RetryState::new(shard, repeatable);
+        let tried = TriedNodes::default();
         let attempt_deadline = deadline;
         Self {
             router,

@@ -170,7 +170,8 @@ impl Rejection {
             return AskError::Remote { node, error: self.text, effect, may_pass: is_transient };
         };
         let shard = map.of(entity);
-        let (entity, with_node) = (entity.clone(), |text: String| format!("node {node}: {text}"));
+        let entity = entity.clone();
+        let with_node = |text: String| format!("node {node}: {text}");
         match reason {
             ErrorDetail::UnknownCommand => AskError::unknown_command(entity.kind(), command),
             ErrorDetail::Busy(waiting) => AskError::Busy { entity, waiting: waiting as usize },

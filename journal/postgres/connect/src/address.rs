@@ -33,7 +33,8 @@ pub(crate) fn parse(
     };
     let mut mode = variable("PGSSLMODE");
     let mut root = variable("PGSSLROOTCERT");
-    let (mut certificate, mut key) = (variable("PGSSLCERT"), variable("PGSSLKEY"));
+    let mut certificate = variable("PGSSLCERT");
+    let mut key = variable("PGSSLKEY");
     for (number, (name, value)) in (1..).zip(parameters) {
         match name.as_str() {
             "sslmode" => mode = Some(value),
@@ -115,15 +116,18 @@ fn encode(value: &str) -> String {
 
 /// Splits `name=value name='quoted value'`, in which a backslash escapes the next character.
 fn split_pairs(text: &str) -> Option<Vec<(String, String)>> {
-    let (mut pairs, mut rest) = (Vec::new(), text.trim());
+    let mut pairs = Vec::new();
+    let mut rest = text.trim();
     while !rest.is_empty() {
         let (name, after) = rest.split_once('=')?;
-        let (name, after) = (name.trim_end(), after.trim_start());
+        let name = name.trim_end();
+        let after = after.trim_start();
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
             return None;
         }
         let is_quoted = after.starts_with('\'');
-        let (mut chars, mut value) = (after[usize::from(is_quoted)..].chars(), String::new());
+        let mut chars = after[usize::from(is_quoted)..].chars();
+        let mut value = String::new();
         loop {
             match chars.next() {
                 None if is_quoted => return None,

@@ -147,7 +147,8 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
-        let (parsed, all) = (ParsedCertificate::try_from(server)?, self.algorithms.all);
+        let parsed = ParsedCertificate::try_from(server)?;
+        let all = self.algorithms.all;
         let is_root = roots.certificates.iter().any(|root| root.as_ref() == server.as_ref());
         let store = &roots.store;
         match verify_server_cert_signed_by_trust_anchor(&parsed, store, intermediates, now, all) {

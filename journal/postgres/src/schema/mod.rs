@@ -84,7 +84,8 @@ async fn identify(
     const CREATE: &str = "WITH created AS (
             INSERT INTO $s.cluster VALUES (true, $1, $2, $3) ON CONFLICT DO NOTHING RETURNING shards
         ) INSERT INTO $s.shards (shard) SELECT generate_series(0, shards - 1) FROM created";
-    let (wanted, configured) = (&*settings.cluster, i32::from(settings.shards));
+    let wanted = &*settings.cluster;
+    let configured = i32::from(settings.shards);
     database.query(Use::Read, CREATE, &[&(new_id as i64), &wanted, &configured]).await?;
     let row = database.one(Use::Read, "SELECT id, name, shards FROM $s.cluster", &[]).await?;
     let (id, name, shards): (i64, &str, i32) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);

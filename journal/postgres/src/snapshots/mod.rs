@@ -49,8 +49,8 @@ pub(crate) struct PostgresSnapshots {
 impl PostgresSnapshots {
     pub(crate) fn start(database: Arc<Database>, shards: u16) -> Self {
         let table = Arc::new(Table { database, shards, damaged: 0.into() });
-        let ((jobs, queue), queued_bytes) =
-            (mpsc::unbounded_channel(), Arc::<AtomicUsize>::default());
+        let (jobs, queue) = mpsc::unbounded_channel();
+        let queued_bytes = Arc::<AtomicUsize>::default();
         let task = tokio::spawn(run(table.clone(), queue, queued_bytes.clone()));
         let finished = task.map(drop).boxed().shared();
         Self { table, jobs: Mutex::new(Some(jobs)), queued_bytes, finished }
@@ -90,7 +90,9 @@ async fn run(table: Arc<Table>, mut queue: mpsc::UnboundedReceiver<Job>, queued:
             }
             Job::Purge(keep, reply) => drop(reply.send(table.purge(keep).await)),
             Job::Save(..) => {
-                let (mut all, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
+                let mut all = Vec::new();
+                let mut replies = Vec::new();
+                let mut bytes = 0;
                 next = Some(job);
                 while let Some(Job::Save(snapshots, retention, reply)) =
                     next.take_if(|job| matches!(job, Job::Save(..)) && bytes < GROUP_BYTES)
@@ -119,7 +121,8 @@ impl SnapshotStore for PostgresSnapshots {
     fn save(&self, snapshots: Vec<Snapshot>, retention: Retention) -> Pending<Vec<Saved>> {
         let limit = MAX_STATE_BYTES;
         if let Some(large) = snapshots.iter().find(|it| it.state.len() > limit) {
-            let (entity, bytes) = (large.entity.clone(), large.state.len());
+            let entity = large.entity.clone();
+            let bytes = large.state.len();
             return future::err(SnapshotError::TooLarge { entity, bytes, limit }).boxed();
         }
         if let queued_bytes @ MAX_QUEUED_BYTES.. = self.queued_bytes.load(Relaxed) {

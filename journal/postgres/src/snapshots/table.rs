@@ -109,13 +109,16 @@ impl Table {
     pub(super) async fn purge(&self, keep: Keep) -> Result<(), Failure> {
         const LIST: &str = "SELECT kind, key, seq::text FROM $s.snapshots s
             WHERE (key, kind, seq) > ($1, $2, $3::numeric) ORDER BY key, kind, s.seq LIMIT 10000";
-        let (mut kind, mut key, mut seq) = (String::new(), String::new(), "0".to_owned());
+        let mut kind = String::new();
+        let mut key = String::new();
+        let mut seq = "0".to_owned();
         loop {
             let rows = self.database.query(Use::Read, LIST, &[&key, &kind, &seq]).await?;
             let Some(last) = rows.last() else { return Ok(()) };
             (kind, key, seq) = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
             for row in &rows {
-                let (entity, seq) = (entity(row)?, Seq(parse(row.try_get(2)?)?));
+                let entity = entity(row)?;
+                let seq = Seq(parse(row.try_get(2)?)?);
                 if !keep(&entity, seq) {
                     self.delete(&entity, Criteria::at(seq)).await?;
                 }

@@ -13,8 +13,8 @@ pub(super) async fn commit(session: &Session, plans: &[Plan]) -> Result<Vec<i32>
         $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23, $24, $25)";
     let (mut events, mut changed, mut erased) = (Vec::new(), Vec::new(), Vec::new());
     for plan in plans {
-        let (shard, end) =
-            (i32::from(plan.after.shard.0), end_of(plan.after.index).to_u64() as i64);
+        let shard = i32::from(plan.after.shard.0);
+        let end = end_of(plan.after.index).to_u64() as i64;
         for record in &plan.records {
             events.push((shard, record, encode(record)?));
         }

@@ -88,8 +88,8 @@ impl Writer {
             Ok(held) => held.term,
             Err(error) => return done(Err(error)),
         };
-        let (bytes, mut queue) =
-            (change.batches().iter().map(batch_bytes).sum(), lock(&self.queue));
+        let bytes = change.batches().iter().map(batch_bytes).sum();
+        let mut queue = lock(&self.queue);
         if queue.is_closed {
             drop(queue);
             return done(Err(JournalError::Closed));
@@ -188,7 +188,8 @@ impl Writer {
         self.commits.record(began.elapsed());
         self.session.committed.notify_one();
         for (plan, decisions) in plans.into_iter().zip(decisions) {
-            let (shard, owned) = (plan.after.shard, self.settle(plan, &accepted));
+            let shard = plan.after.shard;
+            let owned = self.settle(plan, &accepted);
             for (decision, done) in decisions {
                 done(owned.as_ref().map_err(Clone::clone).and(decision));
             }

@@ -109,7 +109,8 @@ impl Plan {
 
     fn check(&self, batch: &AppendBatch) -> Result<(), JournalError> {
         self.check_epoch(batch.epoch)?;
-        let (head, expected) = (self.after.heads[&batch.entity], batch.expected_seq);
+        let head = self.after.heads[&batch.entity];
+        let expected = batch.expected_seq;
         if head.last_seq == expected && head != Head::ERASED {
             return Ok(());
         }
@@ -119,11 +120,13 @@ impl Plan {
 
     fn append(&mut self, batch: AppendBatch) -> Appended {
         let AppendBatch { entity, epoch, expected_seq, timestamp, mut request, events } = batch;
-        let (index, last_seq) = (self.advance(), expected_seq.plus(events.len() as u64));
+        let index = self.advance();
+        let last_seq = expected_seq.plus(events.len() as u64);
         let mut position = Position::ZERO;
         for (seq, event) in (expected_seq.0 + 1..).map(Seq).zip(events) {
             position = Position::new(index, self.records.len() as u16);
-            let (entity, request) = (entity.clone(), request.take_if(|_| seq == last_seq));
+            let entity = entity.clone();
+            let request = request.take_if(|_| seq == last_seq);
             let record = EventRecord { entity, seq, position, epoch, timestamp, request, event };
             self.erased.extend(Erasure::recorded_by(&record, 1));
             self.records.push(record);

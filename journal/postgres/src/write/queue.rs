@@ -63,10 +63,13 @@ impl Queue {
     /// Takes the next group, ordered by shard. Each part must [finish](Self::finish) before the
     /// next call.
     pub(super) fn take(&mut self) -> Vec<Part> {
-        let (mut parts, mut events, mut bytes) = (Vec::new(), 0, 0);
+        let mut parts = Vec::new();
+        let mut events = 0;
+        let mut bytes = 0;
         let mut served = Vec::new();
         self.waiting.retain(|&shard| {
-            let (queue, mut writes) = (&mut self.shards[usize::from(shard.0)], Vec::new());
+            let queue = &mut self.shards[usize::from(shard.0)];
+            let mut writes = Vec::new();
             while let Some(next) = queue.writes.front() {
                 let count: usize = next.change.batches().iter().map(|it| it.events.len()).sum();
                 let fits = events + count <= GROUP_EVENTS && bytes + next.bytes <= GROUP_BYTES;

@@ -25,7 +25,8 @@ fn bits(hash: u64) -> impl Iterator<Item = usize> {
     // Rehash, because hashes on one page share their high bits, and hashes in a checkpoint of one
     // shard share their low bits.
     let mixed = xxh3_64(&hash.to_le_bytes());
-    let (first, step) = (mixed as u32, (mixed >> 32) as u32);
+    let first = mixed as u32;
+    let step = (mixed >> 32) as u32;
     (0..PER_ENTITY).map(move |n| {
         let at = first.wrapping_add(n.wrapping_mul(step));
         ((u64::from(at) * BITS) >> 32) as usize

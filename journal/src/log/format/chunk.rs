@@ -181,7 +181,8 @@ impl<'a> Chunk<'a> {
 
     fn head(mut reader: Reader<'a>) -> Option<Self> {
         let shard = ShardId(u16::try_from(reader.varint()?).ok()?);
-        let (index, term) = (reader.index()?, reader.varint()?);
+        let index = reader.index()?;
+        let term = reader.varint()?;
         let cut = Cut { shard, at: LogId { term, index }, epoch: Term(reader.varint()?) };
         Some(Self { cut, from: ImageCursor::decode(reader.bytes()?)?, records: reader })
     }

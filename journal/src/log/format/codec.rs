@@ -344,7 +344,8 @@ impl Decoder {
             self.name = name.into();
         }
         let schema_version = u16::try_from(reader.varint()?).ok()?;
-        let (mut tags, mut metadata) = (Vec::new(), BTreeMap::new());
+        let mut tags = Vec::new();
+        let mut metadata = BTreeMap::new();
         match reader.byte()? {
             0 => {}
             1 => {

@@ -109,7 +109,9 @@ impl Ops {
 
     /// Validates untrusted bytes. Returns `None` unless they are well-formed write frames.
     pub(crate) fn parse(shard: ShardId, bytes: Bytes) -> Option<Self> {
-        let (mut at, mut count, mut records) = (0, 0, 0u32);
+        let mut at = 0;
+        let mut count = 0;
+        let mut records = 0u32;
         // Number of batches still expected in the current atomic append.
         let mut linked = 0;
         while at < bytes.len() {

@@ -53,7 +53,8 @@ impl<'a> Outline<'a> {
         let mut reader = Reader::new(payload);
         let (kind, key) = (reader.bytes()?, reader.bytes()?);
         reader.varint()?;
-        let (count, timestamp) = (u32::try_from(reader.varint()?).ok()?, reader.varint()?);
+        let count = u32::try_from(reader.varint()?).ok()?;
+        let timestamp = reader.varint()?;
         if reader.byte()? == 1 {
             reader.bytes()?;
             reader.bytes()?;
@@ -71,7 +72,8 @@ impl<'a> Outline<'a> {
     pub(crate) fn labels(mut self, out: &mut Vec<(Label, u32)>) -> Option<()> {
         out.clear();
         // The previous event's name, and the number of consecutive events that have it.
-        let (mut name, mut run) = (&[][..], 0);
+        let mut name = &[][..];
+        let mut run = 0;
         for _ in 0..self.count {
             let start = out.len();
             let next = self.next_event(|tag| out.push((Label::tag(tag), 1)))?;

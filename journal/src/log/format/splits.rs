@@ -39,7 +39,8 @@ pub(crate) fn read_map(reader: &mut Reader<'_>) -> Option<ShardMap> {
     let mut map = ShardMap::try_from((reader.varint()?.try_into().ok()?, Vec::new())).ok()?;
     for _ in 0..reader.varint()? {
         let parent = ShardId(reader.varint()?.try_into().ok()?);
-        let (term, index) = (Term(reader.varint()?), reader.index()?);
+        let term = Term(reader.varint()?);
+        let index = reader.index()?;
         let pinned = (0..reader.varint()?).map(|_| reader.varint()).collect::<Option<_>>()?;
         map = map.with(Split { parent, term, index, pinned }).ok()?;
     }

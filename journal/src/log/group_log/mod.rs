@@ -418,7 +418,8 @@ impl GroupLog {
     ///
     /// Returns any read error.
     pub(crate) async fn image(&self, at: LogId, epoch: Term) -> Result<Image, JournalError> {
-        let (files, shard) = (self.shared.files.now(), self.group.shard);
+        let files = self.shared.files.now();
+        let shard = self.group.shard;
         let job = move || Image::open(&files, shard, at, epoch);
         self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
@@ -436,7 +437,8 @@ impl GroupLog {
         index: u64,
         from: Bytes,
     ) -> Result<(Digest, Duration), JournalError> {
-        let (files, shard) = (self.shared.files.now(), self.group.shard);
+        let files = self.shared.files.now();
+        let shard = self.group.shard;
         let read = self.shared.env.offload(move || digest(&files, shard, index, &from)).await;
         let (digest, bytes) = read.unwrap_or(Err(JournalError::Closed))?;
         Ok((digest, self.shared.scrubbing.turn(bytes)))
@@ -507,7 +509,8 @@ impl GroupLog {
     ) -> Result<CheckpointReceiver, JournalError> {
         let shared = &self.shared;
         let (env, dir) = (shared.env.clone(), shared.dir().clone());
-        let (map, packing) = (shared.map.get(), shared.config.packing());
+        let map = shared.map.get();
+        let packing = shared.config.packing();
         let site = Destination { env, dir, log_id: shared.log_id, map, packing };
         CheckpointReceiver::begin(site, self.group.shard, at, epoch)
     }

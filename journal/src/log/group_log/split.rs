@@ -78,7 +78,8 @@ impl GroupLog {
         let _turn = shared.adopting.lock().await;
         let known = shared.map.get();
         let parents = |map: &ShardMap| map.splits().iter().map(|it| it.parent).collect::<Vec<_>>();
-        let (ours, theirs) = (parents(&known), parents(map));
+        let ours = parents(&known);
+        let theirs = parents(map);
         if known.initial() != map.initial()
             || !(ours.starts_with(&theirs) || theirs.starts_with(&ours))
         {
@@ -166,7 +167,8 @@ impl GroupLog {
 
     /// Returns the index of the last split among the entries that are not applied.
     pub(crate) async fn unapplied_split(&self) -> Result<Option<u64>, JournalError> {
-        let (mut next, mut found) = (self.state().applied.map_or(0, |id| id.index + 1), None);
+        let mut next = self.state().applied.map_or(0, |id| id.index + 1);
+        let mut found = None;
         loop {
             let entries = self.read(next, u64::MAX, APPLY_BYTES).await?;
             let Some(last) = entries.last() else { return Ok(found) };

@@ -23,7 +23,9 @@ pub(crate) fn changes(
     max_bytes: usize,
 ) -> Result<Changes, JournalError> {
     let mut changes = Changes { through, ..Changes::default() };
-    let (mut at, mut bytes, mut decoder) = (after, 0, Decoder::new(None));
+    let mut at = after;
+    let mut bytes = 0;
+    let mut decoder = Decoder::new(None);
     'files: for source in set.of(shard) {
         loop {
             let mut places = places_after(set, source, shard, at)?;

@@ -105,7 +105,8 @@ impl Image {
         epoch: Term,
     ) -> Result<Image, JournalError> {
         let cut = Cut { shard, at, epoch };
-        let (mut parts, map) = (Vec::new(), files.map().clone());
+        let mut parts = Vec::new();
+        let map = files.map().clone();
         if map.children(shard).any(|(_, split)| split.index > at.index) {
             let reason = format!("it was split after entry {}", at.index);
             return Err(JournalError::Unavailable { shard, reason });
@@ -383,7 +384,8 @@ impl Part {
                 let source = Source::Sealed(cursor.sealed().clone());
                 let whole = *whole;
                 Ok(cursor.take(entity)?.map(|index| {
-                    let (runs, last_seq) = (index.runs.into(), index.last_seq);
+                    let runs = index.runs.into();
+                    let last_seq = index.last_seq;
                     (FileBatches { source, runs, last_seq, whole }, index.deleted_to)
                 }))
             }
@@ -471,7 +473,8 @@ impl Current {
                 let head = decode_batch_head(payload).filter(|_| header.kind == Kind::Batch)?;
                 let fits = head.entity == *entity && map.of(entity) == cut.shard;
                 let last = Seq(head.first_seq.0.checked_add(head.count - 1)?);
-                let (header, payload) = (*header, payload.clone());
+                let header = *header;
+                let payload = payload.clone();
                 fits.then(|| {
                     batches.push_back(Batch { header, payload, first: head.first_seq, last })
                 })

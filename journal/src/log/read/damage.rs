@@ -54,7 +54,8 @@ impl DamagedFiles {
         let (Some(damaged), Some(input)) = (damaged, input) else { return false };
         let shards = damaged_shards(set, damaged);
         tracing::error!(%error, ?shards, "cannot rewrite a damaged log file");
-        let (error, last) = (error.clone(), damaged.last_segment());
+        let error = error.clone();
+        let last = damaged.last_segment();
         let damage = Damage { error, last, shards, reported: None };
         self.lock().insert((*input).clone(), damage);
         true

@@ -50,7 +50,8 @@ pub(crate) fn digest(
     let image = Image::open(files, shard, LogId { term: 0, index }, Term(0))?;
     let mut image = if planted!(IgnoresCut) { image } else { image.exact()? };
     image.seek(from)?;
-    let (mut hasher, mut cost) = (Xxh3::new(), 0);
+    let mut hasher = Xxh3::new();
+    let mut cost = 0;
     while cost < RANGE_BYTES
         && let Some(chunk) = image.next_chunk(1)?
     {

@@ -54,7 +54,8 @@ pub(crate) fn list(
         let unsealed = fresh.first().map(|(hash, entity)| (*hash, entity));
         let next = unsealed.into_iter().chain(cursors.iter().filter_map(Cursor::front)).min();
         let Some(next) = next.map(|(hash, entity)| (hash, entity.clone())) else { break };
-        let (is_fresh, mut newest) = (fresh.remove(&next), Newest::default());
+        let is_fresh = fresh.remove(&next);
+        let mut newest = Newest::default();
         for cursor in &mut cursors {
             if let Some(index) = cursor.take(&next.1)? {
                 newest.note(Source::Sealed(cursor.sealed().clone()), &index);
@@ -115,7 +116,8 @@ impl Newest {
             read => read?,
         }
         Ok(last.and_then(|(header, frame)| {
-            let (mut decoder, mut records) = (Decoder::new(Some(entity.clone())), Vec::new());
+            let mut decoder = Decoder::new(Some(entity.clone()));
+            let mut records = Vec::new();
             decoder.batch(&header, &frame, |seq| seq == self.last_seq, &mut records)?;
             Some(records.pop()?.event.name)
         }))

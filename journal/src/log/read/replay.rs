@@ -116,7 +116,8 @@ fn coalesce(extents: &[Extent]) -> (usize, u64) {
 
 /// Takes items from the front until they add up to one chunk.
 pub(crate) fn take_chunk(items: &mut VecDeque<impl Into<Extent>>) -> Vec<Extent> {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut bytes = 0;
     while bytes < CHUNK_BYTES
         && let Some(item) = items.pop_front()
     {
@@ -178,7 +179,8 @@ impl Replay {
     }
 
     fn next_by(&mut self, access: ReadMode) -> Result<Vec<EventRecord>, ReadMiss> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         // A short history is one chunk, even if it is spread over several files.
         while (records.is_empty() || bytes < CHUNK_BYTES / 4) && !self.is_done() {
             let Some(source) = self.source() else {
@@ -288,7 +290,8 @@ pub(crate) struct Tail {
 
 impl Tail {
     pub(crate) fn new(files: Arc<Files>, shard: ShardId, after: Position) -> Self {
-        let (decoder, deleted) = (Decoder::new(None), DeletedFilter::new(shard));
+        let decoder = Decoder::new(None);
+        let deleted = DeletedFilter::new(shard);
         Self { files, shard, after, source: None, places: VecDeque::new(), decoder, deleted }
     }
 

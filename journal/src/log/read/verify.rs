@@ -126,7 +126,8 @@ pub(crate) fn damaged_shards(set: &FileSet, source: &Source) -> BTreeSet<ShardId
 }
 
 fn order(sealed: &Sealed, row: &ShardRow) -> Result<u64, JournalError> {
-    let (mut after, mut parts) = (Position::ZERO, 0);
+    let mut after = Position::ZERO;
+    let mut parts = 0;
     while let Some(last) = sealed.order(row.shard, after)?.last() {
         (after, parts) = (last.last(), parts + 1);
     }

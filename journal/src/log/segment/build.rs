@@ -347,7 +347,8 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
     /// all be in memory.
     fn filter(&mut self, directory: u64, pages: u64) -> io::Result<u64> {
         self.flush()?;
-        let (start, mut complete) = (self.at(), 0);
+        let start = self.at();
+        let mut complete = 0;
         let mut page = [0_u8; FILTER_BYTES];
         for n in 0..pages {
             let frame = self.read_back(directory + n * PAGE_BYTES as u64)?;
@@ -377,7 +378,8 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
 
     /// Appends a frame, stamped for its new offset.
     fn push(&mut self, header: Header, frame: &[u8]) -> io::Result<()> {
-        let (offset, start) = (self.at(), self.buffer.len());
+        let offset = self.at();
+        let start = self.buffer.len();
         self.buffer.extend_from_slice(frame);
         stamp(&mut self.buffer[start..], self.salt, offset, header);
         if self.buffer.len() >= BUFFER_BYTES {

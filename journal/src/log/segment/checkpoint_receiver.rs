@@ -286,7 +286,8 @@ impl CheckpointReceiver {
             term: Term(self.cut.at.term),
             checkpoint: Some(Checkpoint { membership: membership.clone(), base }),
         };
-        let (encoding, keyring) = (builder.encoding(), self.destination.packing.keyring);
+        let encoding = builder.encoding();
+        let keyring = self.destination.packing.keyring;
         let written = builder
             .finish(&BTreeMap::from([(self.cut.shard, mark)]))
             .and_then(|()| self.temporary.file.sync_data());

@@ -47,7 +47,8 @@ impl Cursor {
 
     /// Creates a cursor after the last entity, without reading the file.
     pub(crate) fn at_end(sealed: Arc<Sealed>) -> Self {
-        let (page, filter) = (sealed.trailer.pages, Box::new(|_| false));
+        let page = sealed.trailer.pages;
+        let filter = Box::new(|_| false);
         Self { sealed, filter, page, rows: VecDeque::new(), front: None }
     }
 

@@ -135,7 +135,9 @@ impl Entries {
         if !self.rewritten.is_empty() {
             self.settle();
         }
-        let (segment, offset, len) = (spot.segment, spot.offset as u32, spot.len);
+        let segment = spot.segment;
+        let offset = spot.offset as u32;
+        let len = spot.len;
         self.slots.push_back(EntrySlot { term: id.term, segment, offset, len });
         self.durable = self.slots.len();
         true

@@ -92,7 +92,8 @@ impl Erased {
         last: Seq,
         access: ReadMode,
     ) -> Result<(), ReadMiss> {
-        let (mut decoder, mut records) = (Decoder::new(None), Vec::new());
+        let mut decoder = Decoder::new(None);
+        let mut records = Vec::new();
         for RegisterRuns { path, file, framing, runs } in files {
             if access == ReadMode::Cached && runs.len() > MAX_CACHED_RUNS {
                 return Err(ReadMiss::WouldBlock);
@@ -139,7 +140,8 @@ impl Erased {
 
     /// Returns whether an erased entity has this hash.
     pub(crate) fn has_hash(&self, hash: u64) -> bool {
-        let (hash, mut least) = (hash.to_be_bytes(), [0; 32]);
+        let hash = hash.to_be_bytes();
+        let mut least = [0; 32];
         least[..8].copy_from_slice(&hash);
         self.entries().range(least..).next().is_some_and(|(digest, _)| digest.starts_with(&hash))
     }

@@ -153,7 +153,8 @@ pub(crate) fn encode_shards(rows: &[ShardRow]) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
     put_varint(&mut out, rows.len() as u64);
     for row in rows {
-        let (first, last_batch) = (row.first.to_u64(), row.last_batch.to_u64());
+        let first = row.first.to_u64();
+        let last_batch = row.last_batch.to_u64();
         for n in
             [u64::from(row.shard.0), first, last_batch, row.last.to_u64(), row.epoch.0, row.top]
         {

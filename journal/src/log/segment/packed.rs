@@ -101,12 +101,14 @@ impl Codec {
     /// Reads the footer of a file of `len` bytes. Returns the unpacked length and the table's
     /// offset, or `None` if it is damaged.
     fn footer(&self, file: &dyn DiskFile, len: u64) -> io::Result<Option<(u64, u64)>> {
-        let (mut stored, mut body) = (vec![0; 16 + self.check_bytes()], [0; 16]);
+        let mut stored = vec![0; 16 + self.check_bytes()];
+        let mut body = [0; 16];
         let at = len.saturating_sub(stored.len() as u64);
         file.read_at(at, &mut stored)?;
         let decoded = self.decode(FOOTER, &mut stored, &mut body);
         let both = u128::from_le_bytes(body);
-        let (unpacked, table) = (both as u64, (both >> 64) as u64);
+        let unpacked = both as u64;
+        let table = (both >> 64) as u64;
         let fits = table.checked_add(8 * (unpacked.div_ceil(BLOCK) + 1)) == Some(at);
         Ok(decoded.filter(|()| fits).map(|()| (unpacked, table)))
     }
@@ -134,7 +136,8 @@ impl Packer {
             None if packing.compress => (None, header.to_bytes_as(Encoding::Packed).to_vec()),
             None => return Ok(None),
         };
-        let (codec, compress) = (Codec { salt: header.salt, key }, packing.compress);
+        let codec = Codec { salt: header.salt, key };
+        let compress = packing.compress;
         let (tail, sizes, strides) = (Vec::new(), Vec::new(), Vec::new());
         Ok(Some(Self { codec, compress, tail, out, end: 0, sizes, strides }))
     }
@@ -148,7 +151,8 @@ impl Packer {
         let (first, rest) = bytes.split_at(bytes.len().min(BLOCK_BYTES - self.tail.len()));
         self.tail.extend_from_slice(first);
         if self.tail.len() == BLOCK_BYTES {
-            let (full, blocks) = (std::mem::take(&mut self.tail), rest.chunks_exact(BLOCK_BYTES));
+            let full = std::mem::take(&mut self.tail);
+            let blocks = rest.chunks_exact(BLOCK_BYTES);
             self.tail = blocks.remainder().to_vec();
             self.encode([&full[..]].into_iter().chain(blocks));
         }
@@ -160,7 +164,8 @@ impl Packer {
         for block in blocks {
             let compressed = self.compress.then(|| compress_into(block, &mut scratch).ok());
             let shorter = compressed.flatten().filter(|len| *len < block.len());
-            let (number, start) = (self.sizes.len(), self.out.len());
+            let number = self.sizes.len();
+            let start = self.out.len();
             if number.is_multiple_of(STRIDE) {
                 self.strides.push(self.end + start as u64);
             }
@@ -188,7 +193,8 @@ impl Packer {
                 break;
             };
             let before = self.sizes[at - at % STRIDE..at].iter().map(|size| u64::from(*size));
-            let (mut stored, mut block) = (vec![0; usize::from(*size)], [0; BLOCK_BYTES]);
+            let mut stored = vec![0; usize::from(*size)];
+            let mut block = [0; BLOCK_BYTES];
             file.read_exact_at(self.strides[at / STRIDE] + before.sum::<u64>(), &mut stored)?;
             self.codec.decode(number, &mut stored, &mut block).ok_or(io::ErrorKind::InvalidData)?;
             copy_overlap(number, &block, offset, buf);
@@ -234,7 +240,8 @@ impl Unpacked {
         salt: u64,
         key: Option<DataKey>,
     ) -> Result<Self, JournalError> {
-        let (codec, failed) = (Codec { salt, key }, |error| JournalError::read(path, &error));
+        let codec = Codec { salt, key };
+        let failed = |error| JournalError::read(path, &error);
         let stored_len = file.len().map_err(failed)?;
         let Some((len, table)) = codec.footer(&*file, stored_len).map_err(failed)? else {
             let at = stored_len.saturating_sub(16 + codec.check_bytes() as u64);
@@ -250,7 +257,8 @@ impl Unpacked {
     /// Fills `buf`, which must end within the file. Returns `false` if that would block but may
     /// not.
     fn read(&self, offset: u64, buf: &mut [u8], may_block: bool) -> io::Result<bool> {
-        let (mut blocks, is_short) = (blocks_of(offset, buf.len()), buf.len() <= MAX_CACHED_READ);
+        let mut blocks = blocks_of(offset, buf.len());
+        let is_short = buf.len() <= MAX_CACHED_READ;
         while is_short && !blocks.is_empty() {
             let cache = self.cache();
             let Some((_, block)) = cache.iter().find(|it| it.0 == blocks.start) else { break };

@@ -54,7 +54,8 @@ pub(crate) fn verify_frames(
 ) -> Result<(u64, u64), JournalError> {
     let len = file.len().map_err(|e| JournalError::read(path, &e))?;
     let mut window = Window { path, file, len, start: 0, bytes: Vec::new() };
-    let (mut at, mut frames) = (range.start, 0);
+    let mut at = range.start;
+    let mut frames = 0;
     while at < range.end {
         let (header, _) = verify(window.frame_at(at)?, salt, at)
             .ok_or_else(|| JournalError::corrupt(path, at, "frame failed verification"))?;
@@ -206,7 +207,8 @@ fn record_frame(
     header: &Header,
     payload: &[u8],
 ) -> Option<()> {
-    let (shard, offset) = (header.shard, scanned.end);
+    let shard = header.shard;
+    let offset = scanned.end;
     let item = match (header.kind, &mut *open) {
         (kind, Some(_)) if kind.is_write() => return record_write(scanned, open, header),
         (_, Some(_)) => return None,

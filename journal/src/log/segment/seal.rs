@@ -136,7 +136,8 @@ impl Sealing<'_> {
     /// Gives each shard that was split off a row, if the new file would otherwise appear to list
     /// that shard's records under an ancestor. The file holds the segments `first` to `last`.
     fn mark_children(&self, (first, last): (u64, u64), marks: &mut BTreeMap<ShardId, ShardMark>) {
-        let (set, map) = (self.set, self.set.map());
+        let set = self.set;
+        let map = self.set.map();
         let inputs =
             || set.sources().iter().filter(|it| (first..=last).contains(&it.first_segment()));
         for child in map.shards().skip(map.initial().into()) {
@@ -163,7 +164,8 @@ impl Sealing<'_> {
         let kept: Vec<_> = runs.iter().filter(|run| run.last_seq > deleted).collect();
         let mut runs = &kept[..];
         while let Some(first) = runs.first() {
-            let (mut count, mut len) = (1, u64::from(first.len));
+            let mut count = 1;
+            let mut len = u64::from(first.len);
             while let Some(next) = runs.get(count)
                 && next.offset == first.offset + len
                 && len < READ_BYTES

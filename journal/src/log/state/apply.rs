@@ -374,7 +374,8 @@ impl Machine {
         if head.last_seq == expected {
             return Ok(Ok(*head));
         }
-        let (entity, actual) = (entity.clone(), head.last_seq);
+        let entity = entity.clone();
+        let actual = head.last_seq;
         Ok(Err(JournalError::WrongExpectedSeq { entity, expected, actual }))
     }
 
@@ -390,7 +391,9 @@ impl Machine {
         match op.header.kind {
             // The caller has already created the new shard. The new epoch fences the old map's writers.
             Kind::Split if op.header.term != self.epoch => {
-                let (shard, stale, current) = (self.shard, op.header.term, self.epoch);
+                let shard = self.shard;
+                let stale = op.header.term;
+                let current = self.epoch;
                 Ok(self.reject(position, JournalError::StaleEpoch { shard, stale, current }))
             }
             Kind::Claim | Kind::Split => {
@@ -485,7 +488,8 @@ impl Machine {
         else {
             return Err(need_head(name, true, position.index()));
         };
-        let (before, to) = (*deleted_to, wanted.min(*last_seq));
+        let before = *deleted_to;
+        let to = wanted.min(*last_seq);
         if to <= before {
             self.amended.push(Amended { position, deleted_to: None });
             return Ok(Outcome::Deleted);
@@ -564,7 +568,8 @@ pub(crate) fn reindex(
         let mut offset = first_write(spot, ops, overhead);
         for op in ops.iter() {
             let position = Position::new(entry.id.index, op.header.position.offset());
-            let (epoch, len) = (op.header.term, op.header.frame_bytes() + overhead);
+            let epoch = op.header.term;
+            let len = op.header.frame_bytes() + overhead;
             match (op.header.kind, amended(position)) {
                 (Kind::Batch, None) => {
                     let head = decode_batch_head(&op.payload)?;

@@ -151,7 +151,9 @@ impl Replica {
 
     /// Records that the group's data and log were durably dropped.
     pub(crate) fn dropped(&mut self) {
-        let (vote, recovering, vote_floor) = (self.vote.take(), self.recovering, self.vote_floor);
+        let vote = self.vote.take();
+        let recovering = self.recovering;
+        let vote_floor = self.vote_floor;
         *self = Self { vote, recovering, vote_floor, ..Self::default() };
     }
 

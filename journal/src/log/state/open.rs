@@ -59,7 +59,8 @@ pub(crate) struct Opened {
 /// Opens the files of a log, creating the log if it does not exist.
 pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError> {
     check(config)?;
-    let (disk, dir) = (&*env.disk, config.dir.as_path());
+    let disk = &*env.disk;
+    let dir = config.dir.as_path();
     // Every file of the log is kept open.
     disk.allow_open_files();
     create_dir_durably(disk, dir).map_err(|e| JournalError::io("creating", dir, &e))?;
@@ -208,9 +209,11 @@ fn open_file(
     let (header, _, key) = read_start(&path, &*file, keyring)?;
     check_header(&path, &header, meta, range)?;
     let capacity = file.len().map_err(|e| JournalError::read(&path, &e))?;
-    let (id, salt) = (range.0, header.salt);
+    let id = range.0;
+    let salt = header.salt;
     let start = Framing { salt, key: key.as_ref() }.start();
-    let (written, index) = (AtomicU64::new(start), Mutex::default());
+    let written = AtomicU64::new(start);
+    let index = Mutex::default();
     Ok(FoundFile::Segment(Live { id, path, file, salt, key, capacity, written, index }))
 }
 
@@ -414,7 +417,8 @@ impl Opened {
             return Ok(active);
         }
         let key = (env.entropy.next_u64(), self.meta.log_id);
-        let (bytes, keyring) = (config.segment_bytes, config.keyring.as_ref());
+        let bytes = config.segment_bytes;
+        let keyring = config.keyring.as_ref();
         let made = Live::create(&*env.disk, &config.dir, self.next_segment, key, bytes, keyring);
         let live = made.map_err(|error| match error.kind() {
             io::ErrorKind::StorageFull => JournalError::DiskFull { message: error.to_string() },

@@ -38,7 +38,8 @@ impl Recovered {
     /// Processes a sealed file's row for the group. Everything up to that row is applied and purged
     /// from Raft's log.
     pub(crate) fn sealed(&mut self, row: &ShardRow) {
-        let (upto, replica) = (row.entry(), &mut self.replica);
+        let upto = row.entry();
+        let replica = &mut self.replica;
         if let Some(checkpoint) = row.checkpoint.as_ref().filter(|_| row.drops()) {
             replica.dropped();
             self.amended.clear();

@@ -225,7 +225,8 @@ impl LogContext {
     /// The shard's own replica must wait, because the parent still decides writes to its entities.
     pub(crate) fn awaits_split(&self, shard: ShardId) -> bool {
         let set = self.files.now();
-        let (holder, mut shard) = (set.holder(shard), shard);
+        let holder = set.holder(shard);
+        let mut shard = shard;
         while let Some(split) = set.map().origin(shard).filter(|_| shard != holder) {
             let parent = self.group(split.parent).replica().state();
             if parent.last.is_some() && parent.applied.unwrap_or_default().index < split.index {

@@ -43,7 +43,8 @@ impl PreallocatedSegments {
         if self.spare.is_none() {
             let key = (shared.env.entropy.next_u64(), shared.log_id);
             let bytes = shared.config.segment_bytes / if self.short { 4 } else { 1 };
-            let (disk, keyring) = (&*shared.env.disk, shared.config.keyring.as_ref());
+            let disk = &*shared.env.disk;
+            let keyring = shared.config.keyring.as_ref();
             let made = Live::create(disk, shared.dir(), self.next_id, key, bytes, keyring);
             self.spare = Some(made.map_err(|error| self.failed(shared, &error))?);
             self.next_id += 1;

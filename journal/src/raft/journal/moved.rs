@@ -35,7 +35,8 @@ impl LogJournal {
             let may_be_removed = self.registry.replica(shard).is_none_or(|replica| {
                 replica.membership_check.is_silent() && replica.status().role == Role::Outside
             });
-            let (log, peers) = (self.log.group(shard), &self.repair_worker.peers);
+            let log = self.log.group(shard);
+            let peers = &self.repair_worker.peers;
             if !may_be_removed || removed_at(&log, peers).await.is_none() {
                 return Ok(false);
             }

@@ -339,7 +339,8 @@ impl Journal for LogJournal {
         through: Position,
         max_bytes: usize,
     ) -> BoxFuture<'static, Result<Changes, JournalError>> {
-        let (replica, damage_reporter) = (self.replica(shard), self.damage_reporter.clone());
+        let replica = self.replica(shard);
+        let damage_reporter = self.damage_reporter.clone();
         Box::pin(async move {
             let read = replica?.log.changes((after, through), max_bytes).await;
             read.inspect_err(|error| damage_reporter.report(shard, error))

@@ -168,7 +168,8 @@ impl LogJournal {
         });
         for n in 0..shards {
             let log = journal.log.group(ShardId(n));
-            let (state, was_dropped) = (log.state(), log.vote_floor().is_some());
+            let state = log.state();
+            let was_dropped = log.vote_floor().is_some();
             let has_entries = state.last.is_some() || state.purged.is_some();
             if has_entries || (state.vote.is_some() && !was_dropped) {
                 journal.start(ShardId(n));

@@ -50,7 +50,8 @@ async fn entity_state(
     Path(path): Path<EntityPath>,
     Query(params): Query<StateParams>,
 ) -> ApiResult<EntityState> {
-    let (point, id) = (params.point()?, path.id(&scope, params.key)?);
+    let point = params.point()?;
+    let id = path.id(&scope, params.key)?;
     let inspector = context.node()?.inspect();
     let found = match point {
         None => inspector.state(&id).await?.ok_or_else(|| not_stored(&id))?,
@@ -60,8 +61,10 @@ async fn entity_state(
             inspector.state_as_of(&id, point).await?
         }
     };
-    let (EntityName { kind, key, tenant }, state) = (name(&id), found.json.unwrap_or_default());
-    let (revision, error) = (found.revision.0, found.error);
+    let EntityName { kind, key, tenant } = name(&id);
+    let state = found.json.unwrap_or_default();
+    let revision = found.revision.0;
+    let error = found.error;
     Ok(Json(EntityState { kind, key, revision, state, error, tenant }))
 }
 
@@ -104,7 +107,8 @@ async fn entity_events(
     Path(path): Path<EntityPath>,
     Query(params): Query<EventParams>,
 ) -> ApiResult<EntityEvents> {
-    let (range, limit) = (params.range()?, context.page_size(params.limit)?);
+    let range = params.range()?;
+    let limit = context.page_size(params.limit)?;
     let id = path.id(&scope, params.key)?;
     respond(&id, context.node()?.inspect().events(&id, range, limit).await?)
 }
@@ -119,7 +123,8 @@ async fn entity_timeline(
     Path(path): Path<EntityPath>,
     Query(params): Query<EventParams>,
 ) -> ApiResult<EntityEvents> {
-    let (range, limit) = (params.range()?, context.page_size(params.limit)?);
+    let range = params.range()?;
+    let limit = context.page_size(params.limit)?;
     let id = path.id(&scope, params.key)?;
     respond(&id, context.node()?.inspect().timeline(&id, range, limit).await?)
 }

@@ -28,7 +28,8 @@ async fn locks(
     State(context): State<Shared>,
     Query(page): Query<PageParams>,
 ) -> ApiResult<LockPage> {
-    let (from, limit) = (page.cursor()?, context.page_size(page.limit)?);
+    let from = page.cursor()?;
+    let limit = context.page_size(page.limit)?;
     let found = context.node()?.inspect().locks(from, limit).await;
     let holder = |holder: HolderInfo| LockHolder {
         session: holder.session.to_string(),

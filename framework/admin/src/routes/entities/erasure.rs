@@ -25,7 +25,8 @@ async fn erase_entity(
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(EraseRequest { force, .. }): JsonBody<EraseRequest>,
 ) -> ApiResult<ErasureInfo> {
-    let (id, node) = (path.id(&scope, key)?, context.node()?);
+    let id = path.id(&scope, key)?;
+    let node = context.node()?;
     match if force { node.force_erase(&id).await } else { node.erase(&id).await } {
         Ok(status) => Ok(Json(info(status))),
         Err(EraseError::Ask(error)) => Err(error.into()),

@@ -93,13 +93,15 @@ fn shape(StoredShape { of, version, shape, .. }: StoredShape) -> Option<KindShap
         ShapeOf::Reply(name) => (ShapeSubject::Reply, Some(name)),
         _ => return None,
     };
-    let (text, shape) = (shape.to_string(), serde_json::to_value(&shape).ok()?);
+    let text = shape.to_string();
+    let shape = serde_json::to_value(&shape).ok()?;
     Some(KindShape { subject, name, version, text, shape })
 }
 
 /// Returns the stored schemas, provided that the kind is stored or registered.
 pub(super) async fn schemas_with(node: &Node, kind: &str) -> Result<StoredSchemas, ApiError> {
-    let (stored, registered) = (node.stored_schemas().await?, node.inspect().local_kinds());
+    let stored = node.stored_schemas().await?;
+    let registered = node.inspect().local_kinds();
     if stored.kinds().contains(&kind) || registered.iter().any(|it| it.kind == kind) {
         return Ok(stored);
     }
@@ -117,7 +119,8 @@ async fn keys(
     Extension(scope): Extension<Scope>,
     Query(page): Query<PageParams>,
 ) -> ApiResult<KeyPage> {
-    let (limit, node) = (context.page_size(page.limit)?, context.node()?);
+    let limit = context.page_size(page.limit)?;
+    let node = context.node()?;
     schemas_with(node, &kind).await?;
     let tenant = scope.or_default();
     let mut keys = node.inspect().keys_in(&tenant, &kind, page.after(), limit + 1).await?;

@@ -125,7 +125,8 @@ async fn entity(
     Path(path): Path<EntityPath>,
     Query(KeyParams { key }): Query<KeyParams>,
 ) -> ApiResult<EntitySummary> {
-    let (id, node) = (path.id(&scope, key)?, context.node()?);
+    let id = path.id(&scope, key)?;
+    let node = context.node()?;
     let info = node.inspect().entity(&id).await?.ok_or_else(|| not_stored(&id))?;
     let error = info.work.as_ref().err().cloned();
     let work: WorkInfo = info.work.unwrap_or_default();
@@ -161,7 +162,8 @@ async fn entity(
 }
 
 fn name(entity: &EntityId) -> EntityName {
-    let (kind, key) = (entity.kind().to_owned(), entity.local_key().to_owned());
+    let kind = entity.kind().to_owned();
+    let key = entity.local_key().to_owned();
     EntityName { kind, key, tenant: named(Tenant::of(entity)) }
 }
 
@@ -187,10 +189,11 @@ fn visible(reason: &str, user: &User) -> (String, bool) {
 }
 
 fn quarantined(found: inspect::Quarantine, node: &Node, user: &User) -> Quarantined {
-    let (EntityName { kind, key, tenant }, (reason, redacted)) =
-        (name(&found.entity), visible(&found.reason, user));
+    let EntityName { kind, key, tenant } = name(&found.entity);
+    let (reason, redacted) = visible(&found.reason, user);
     let shard = node.journal().shard_map().of(&found.entity).0;
-    let (node, since_ms) = (number_of(found.owner), found.since.0);
+    let node = number_of(found.owner);
+    let since_ms = found.since.0;
     Quarantined { kind, key, shard, node, since_ms, reason, redacted, tenant }
 }
 

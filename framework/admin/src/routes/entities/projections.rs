@@ -116,7 +116,8 @@ async fn dead_letters(
     Path(path): Path<NamePath>,
     Query(ListParams { version, limit }): Query<ListParams>,
 ) -> ApiResult<DeadLetters> {
-    let (limit, projections) = (context.page_size(limit)?, context.node()?.projections());
+    let limit = context.page_size(limit)?;
+    let projections = context.node()?.projections();
     let found = projections.dead_letters(target(&path.name, version), limit + 1).await?;
     let more = found.len() > limit;
     let dead_letters = found.into_iter().take(limit).map(|it| letter(it, &user)).collect();
@@ -149,7 +150,8 @@ async fn retry_dead_letter(
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(DeadLetterRequest { projection, version, .. }): JsonBody<DeadLetterRequest>,
 ) -> ApiResult<Done> {
-    let (entity, projections) = (path.id(&scope, key)?, context.node()?.projections());
+    let entity = path.id(&scope, key)?;
+    let projections = context.node()?.projections();
     match projections.retry(target(&projection, version), Some(&entity)).await? {
         0 => Err(ProjectionError::NotParked { name: projection, entity }.into()),
         _ => done(format!("the parked events of {entity} will be retried")),
@@ -167,7 +169,8 @@ async fn discard_dead_letter(
     Query(KeyParams { key }): Query<KeyParams>,
     JsonBody(DeadLetterRequest { projection, version, seq, .. }): JsonBody<DeadLetterRequest>,
 ) -> ApiResult<Done> {
-    let (entity, projections) = (path.id(&scope, key)?, context.node()?.projections());
+    let entity = path.id(&scope, key)?;
+    let projections = context.node()?.projections();
     let seq = seq.ok_or_else(|| ErrorCode::InvalidRequest.because("the field `seq` is missing"))?;
     projections.discard_event(target(&projection, version), &entity, Seq(seq)).await?;
     done(format!("the projection {projection} skips event {seq} of {entity}"))

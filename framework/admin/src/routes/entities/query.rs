@@ -137,7 +137,8 @@ async fn respond(
     if parameters.tag.is_some() {
         Access::Payloads.check(user)?;
     }
-    let (mut search, node) = (parameters.search(context, scope)?, context.node()?);
+    let mut search = parameters.search(context, scope)?;
+    let node = context.node()?;
     search.contents = contents;
     search.filter.kinds.sort_unstable();
     search.filter.kinds.dedup();

@@ -26,7 +26,8 @@ async fn quarantine(
     Extension(user): Extension<User>,
     Query(page): Query<PageParams>,
 ) -> ApiResult<QuarantinePage> {
-    let (limit, node) = (context.page_size(page.limit)?, context.node()?);
+    let limit = context.page_size(page.limit)?;
+    let node = context.node()?;
     let after = page.after().map(str::parse::<EntityId>).transpose().map_err(invalid_after)?;
     let mut listed = node.inspect().quarantined(after.as_ref(), limit + 1).await;
     let has_more = listed.items.len() > limit;
@@ -73,7 +74,8 @@ async fn abandoned_deliveries(
     Extension(user): Extension<User>,
     Query(page): Query<PageParams>,
 ) -> ApiResult<AbandonedPage> {
-    let (from, limit) = (page.cursor()?, context.page_size(page.limit)?);
+    let from = page.cursor()?;
+    let limit = context.page_size(page.limit)?;
     let found = context.node()?.inspect().abandoned(from, limit).await;
     Ok(Json(AbandonedPage {
         deliveries: found.items.into_iter().map(|it| abandoned(it, &user)).collect(),

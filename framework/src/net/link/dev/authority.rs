@@ -107,7 +107,8 @@ impl Authority {
         now: Timestamp,
         lifetime: Duration,
     ) -> Result<TlsFiles, AuthorityError> {
-        let (mut params, key) = (ca_params(), KeyPair::generate()?);
+        let mut params = ca_params();
+        let key = KeyPair::generate()?;
         params.distinguished_name.push(DnType::CommonName, "Duractor CA");
         params.distinguished_name.push(DnType::OrganizationalUnitName, name(cluster)?);
         set_validity(&mut params, now, lifetime, MAX_TIME);
@@ -124,7 +125,8 @@ impl Authority {
     ///
     /// Returns [`AuthorityError::NoCa`] if the files cannot be read or do not belong together.
     pub fn open(dir: &Path, cluster: Option<&str>) -> Result<Self, AuthorityError> {
-        let (path, key_path) = (dir.join("ca.pem"), dir.join("ca.key"));
+        let path = dir.join("ca.pem");
+        let key_path = dir.join("ca.key");
         let read = |path: &Path| fs::read_to_string(path).map_err(|error| no_ca(path, error));
         let key = KeyPair::from_pem(&read(&key_path)?)
             .map_err(|_| no_ca(&key_path, "the file has no unencrypted private key"))?;
@@ -164,7 +166,8 @@ impl Authority {
         }
         let mut issued = Vec::new();
         for holder in holders {
-            let ((stem, mut params), key) = (self.params(holder)?, KeyPair::generate()?);
+            let (stem, mut params) = self.params(holder)?;
+            let key = KeyPair::generate()?;
             set_validity(&mut params, now, lifetime, self.expires);
             // OpenSSL needs this to choose between two CAs of the same name.
             params.use_authority_key_identifier_extension = true;
@@ -182,8 +185,8 @@ impl Authority {
         let uri = |it: Certified| it.uri().try_into().map(|uri| vec![SanType::URI(uri)]);
         Ok(match holder {
             Holder::Node(node) if (1..FIRST_CLIENT).contains(&node.0) => {
-                let (names, usages) =
-                    (Certified::node(cluster()?, *node), [ServerAuth, ClientAuth]);
+                let names = Certified::node(cluster()?, *node);
+                let usages = [ServerAuth, ClientAuth];
                 (format!("node-{node}"), leaf_params(&format!("node {node}"), uri(names)?, &usages))
             }
             Holder::Node(node) => return Err(invalid(&node.to_string(), "1 to 2147483647")),
@@ -223,7 +226,8 @@ fn issuer_params(ca: &X509Certificate<'_>, key: &KeyPair) -> Option<CertificateP
 }
 
 fn set_validity(params: &mut CertificateParams, now: Timestamp, lifetime: Duration, end: Duration) {
-    let (epoch, now) = (date_time_ymd(1970, 1, 1), Duration::from_millis(now.0).min(MAX_TIME));
+    let epoch = date_time_ymd(1970, 1, 1);
+    let now = Duration::from_millis(now.0).min(MAX_TIME);
     params.not_before = epoch + now.saturating_sub(MAX_BACKDATING.min(lifetime / 10));
     params.not_after = epoch + now.saturating_add(lifetime).min(end);
 }

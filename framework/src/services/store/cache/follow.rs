@@ -78,7 +78,8 @@ impl Follower {
     async fn run(&mut self) -> Result<Infallible, QueryError> {
         let interval = (self.table.options.max_staleness / 3).clamp(MIN_INTERVAL, MAX_INTERVAL);
         loop {
-            let (asked, next) = (self.table.now(), deadline(interval));
+            let asked = self.table.now();
+            let next = deadline(interval);
             if let Ok(end) = self.while_following(self.stream.end()).await? {
                 self.follow_to(&end).await?;
                 self.table.confirm(asked);

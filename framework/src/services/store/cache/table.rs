@@ -68,7 +68,9 @@ impl Table {
         clock: Arc<dyn Clock>,
         totals: Arc<Stores>,
     ) -> Arc<Self> {
-        let (options, start, inner) = (options.clone(), Instant::now(), Mutex::default());
+        let options = options.clone();
+        let start = Instant::now();
+        let inner = Mutex::default();
         Arc::new(Self { options, clock, start, totals, inner })
     }
 
@@ -89,8 +91,10 @@ impl Table {
 
     /// Returns a key's entry if it may be served. Otherwise the caller must read the key.
     pub(crate) fn get(self: &Arc<Self>, entity: &EntityId) -> Result<Cached, Fill> {
-        let (hash, mut guard) = (entity.hash64(), lock(&self.inner));
-        let (inner, now) = (&mut *guard, self.now());
+        let hash = entity.hash64();
+        let mut guard = lock(&self.inner);
+        let inner = &mut *guard;
+        let now = self.now();
         inner.number += 1;
         if let Some(entry) = inner.entries.get_mut(&hash)
             && entry.entity == *entity
@@ -152,7 +156,8 @@ impl Table {
 
     /// Frees the memory of the entries that have not been used within the TTL.
     pub(super) fn remove_expired(&self) {
-        let (mut inner, now) = (lock(&self.inner), self.now());
+        let mut inner = lock(&self.inner);
+        let now = self.now();
         while let Some(hash) = self.expired(&inner, now) {
             self.remove(&mut inner, hash);
         }
@@ -171,10 +176,11 @@ impl Table {
 impl Fill {
     /// Caches the result of the read, unless the key has changed since that revision.
     pub(crate) fn complete(self, value: Cached, revision: u64, bytes: u64) {
-        let (table, hash) = (&*self.table, self.entity.hash64());
+        let table = &*self.table;
+        let hash = self.entity.hash64();
         let bytes = bytes + self.entity.key().len() as u64;
-        let (max_entries, max_bytes) =
-            (table.options.max_entries as u64, table.options.max_bytes as u64);
+        let max_entries = table.options.max_entries as u64;
+        let max_bytes = table.options.max_bytes as u64;
         let mut inner = lock(&table.inner);
         let is_current = inner.fills.get(&(hash, self.number)).is_some_and(|it| *it <= revision)
             && inner.entries.get(&hash).is_none_or(|entry| entry.read_at <= self.read_at);

@@ -178,7 +178,8 @@ impl SnapshotReplicator {
         members: &BTreeSet<Member>,
     ) -> BTreeMap<Member, Option<String>> {
         let mut request = self.wait_for(id);
-        let (me, frame) = (self.transport.me(), Frame::Complete { id, shard });
+        let me = self.transport.me();
+        let frame = Frame::Complete { id, shard };
         if members.contains(&me) {
             self.backfill((me, id), shard);
         }

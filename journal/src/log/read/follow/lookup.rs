@@ -156,7 +156,8 @@ impl Lookup {
         set: &FileSet,
         (after, end): (Position, Position),
     ) -> Result<u64, JournalError> {
-        let (mut events, mut budget) = (0_u64, EXACT_BLOCKS);
+        let mut events = 0_u64;
+        let mut budget = EXACT_BLOCKS;
         for source in self.sources(set, after) {
             let Some(label) = set.label(self.shard, source).filter(|it| after < it.through) else {
                 continue;

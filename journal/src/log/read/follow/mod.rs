@@ -61,7 +61,8 @@ pub(crate) struct Follow {
 
 impl Follow {
     pub(crate) fn new(files: Arc<Files>, shard: ShardId, filter: Filter, after: Position) -> Self {
-        let (lookup, deleted) = (Lookup::new(shard, &filter), DeletedFilter::new(shard));
+        let lookup = Lookup::new(shard, &filter);
+        let deleted = DeletedFilter::new(shard);
         let decoder = Decoder::new(None);
         Self { files, shard, filter, lookup, after, window: None, decoder, deleted }
     }
@@ -153,7 +154,8 @@ impl Follow {
         access: ReadMode,
     ) -> Result<Vec<EventRecord>, ReadMiss> {
         let extents: Vec<_> = places.iter().copied().map(Extent::from).collect();
-        let (mut records, mut expected) = (Vec::new(), places.iter());
+        let mut records = Vec::new();
+        let mut expected = places.iter();
         read_frames(source, &extents, access, |header, frame| {
             expected
                 .next()
@@ -192,7 +194,8 @@ impl Follow {
 
     /// Returns the timestamp of the next batch that the index selects, whether or not it matches.
     fn next_timestamp(&mut self, end: Position) -> Result<Option<Timestamp>, ReadMiss> {
-        let (set, mut time) = (self.files.now(), None);
+        let set = self.files.now();
+        let mut time = None;
         while let Some(window) = self.lookup.window(&set, (self.after, end), ReadMode::Blocking)? {
             if let Some(&place) = window.places.front() {
                 read_frames(&window.source, &[place.into()], ReadMode::Blocking, |_, frame| {

@@ -43,7 +43,8 @@ impl LiveIndex {
     /// Adds the shard's next batch.
     pub(crate) fn add(&mut self, payload: &[u8]) {
         let added = Outline::read(payload).and_then(|outline| {
-            let (time, events) = (time_key(outline.timestamp), outline.count);
+            let time = time_key(outline.timestamp);
+            let events = outline.count;
             outline.labels(&mut self.labels)?;
             self.push(time, events);
             Some(())

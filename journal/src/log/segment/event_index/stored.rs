@@ -94,7 +94,8 @@ pub(super) fn rows<T>(
     payload: &[u8],
     mut row: impl FnMut(&mut Reader<'_>) -> Option<T>,
 ) -> Option<Vec<T>> {
-    let (mut reader, mut rows) = (Reader::new(payload), Vec::new());
+    let mut reader = Reader::new(payload);
+    let mut rows = Vec::new();
     while reader.remaining() > 0 {
         rows.push(row(&mut reader)?);
     }
@@ -107,7 +108,8 @@ pub(crate) fn encode_root(blocks: &[Block]) -> Vec<u8> {
     for block in blocks {
         let Block { shard, first_batch, batches, events, last, times, table } = block.clone();
         let (least, greatest) = times.into_inner();
-        let (shard, batches) = (shard.0.into(), batches.into());
+        let shard = shard.0.into();
+        let batches = batches.into();
         for n in [shard, first_batch, batches, events, last.to_u64(), least, greatest, table] {
             put_varint(&mut out, n);
         }
@@ -148,10 +150,12 @@ pub(crate) fn decode_table(payload: &[u8]) -> Option<Vec<PageRow>> {
 
 /// Encodes postings that are sorted by key.
 pub(crate) fn encode_postings(postings: &[Posting]) -> Vec<u8> {
-    let (mut out, mut before) = (vec![0; HEADER_BYTES], Posting::default());
+    let mut out = vec![0; HEADER_BYTES];
+    let mut before = Posting::default();
     for &posting in postings {
         let delta = zigzag(i64::from(posting.batch) - i64::from(before.batch));
-        let (has_key, has_events) = (posting.key != before.key, posting.events != 1);
+        let has_key = posting.key != before.key;
+        let has_events = posting.events != 1;
         put_varint(&mut out, delta << 2 | u64::from(has_key) << 1 | u64::from(has_events));
         if has_key {
             put_varint(&mut out, posting.key - before.key);
@@ -166,8 +170,10 @@ pub(crate) fn encode_postings(postings: &[Posting]) -> Vec<u8> {
 
 /// Decodes the postings of a page that have these keys.
 pub(crate) fn decode_postings(payload: &[u8], keys: &Keys) -> Option<Vec<Posting>> {
-    let (mut reader, mut found) = (Reader::new(payload), Vec::new());
-    let (mut key, mut batch) = (0_u64, 0_u32);
+    let mut reader = Reader::new(payload);
+    let mut found = Vec::new();
+    let mut key = 0_u64;
+    let mut batch = 0_u32;
     while reader.remaining() > 0 && key <= *keys.end() {
         let head = reader.varint()?;
         batch = (i64::from(batch) + unzigzag(head >> 2)).try_into().ok()?;

@@ -76,10 +76,13 @@ impl Run {
     /// the previous summary in its frame.
     fn spill(mut self, out: &mut dyn Output) -> io::Result<Run> {
         self.summaries.sort_unstable_by_key(|summary| summary.last);
-        let (mut summaries, mut spilled) = (self.summaries.iter().peekable(), None::<Range<u64>>);
+        let mut summaries = self.summaries.iter().peekable();
+        let mut spilled = None::<Range<u64>>;
         while summaries.peek().is_some() {
             let mut frame = vec![0; HEADER_BYTES];
-            let (mut last, mut time, mut before) = (0, 0_u64, &[][..]);
+            let mut last = 0;
+            let mut time = 0_u64;
+            let mut before = &[][..];
             while frame.len() < SPILL_FRAME_BYTES
                 && let Some(summary) = summaries.next()
             {
@@ -104,7 +107,8 @@ impl Run {
 
     /// Replaces the summaries with those of a spilled frame.
     fn load(&mut self, payload: &[u8]) -> Option<()> {
-        let (labels, mut before) = (&mut self.labels, 0..0);
+        let labels = &mut self.labels;
+        let mut before = 0..0;
         let (mut last, mut time) = (0_u64, 0_u64);
         labels.clear();
         self.summaries = rows(payload, |reader| {
@@ -153,7 +157,8 @@ impl IndexWriter {
     /// Adds a batch whose last record is at `last`.
     pub(crate) fn add(&mut self, shard: ShardId, last: Position, payload: &[u8]) {
         let read = Outline::read(payload).and_then(|outline| {
-            let (time, events) = (time_key(outline.timestamp), outline.count);
+            let time = time_key(outline.timestamp);
+            let events = outline.count;
             outline.labels(&mut self.labels).map(|()| (time, events))
         });
         let Some((time, events)) = read else {
@@ -211,9 +216,12 @@ fn merge(
     for (n, run) in runs.iter_mut().enumerate() {
         fronts.extend(run.front(out)?.map(|front| Reverse((front, n))));
     }
-    let (mut labels, mut times, mut first_batch) = (Vec::new(), Vec::<Posting>::new(), 0);
+    let mut labels = Vec::new();
+    let mut times = Vec::<Posting>::new();
+    let mut first_batch = 0;
     while let Some(Reverse((last, n))) = fronts.pop() {
-        let (run, batch) = (&mut runs[n], times.len() as u32);
+        let run = &mut runs[n];
+        let batch = times.len() as u32;
         let summary = &run.summaries[run.next];
         let own = run.labels_of(summary);
         let posting =
@@ -225,7 +233,8 @@ fn merge(
         let is_full = times.len() == BLOCK_BATCHES || labels.len() >= BLOCK_LABELS;
         if is_full || fronts.is_empty() || buggify("short_index_block") {
             let table = write_pages([&mut labels[..], &mut times[..]], out)?;
-            let (batches, events) = (batch + 1, events_in(&times));
+            let batches = batch + 1;
+            let events = events_in(&times);
             let keys = times[0].key..=times[batch as usize].key;
             blocks.push(Block { shard, first_batch, batches, events, last, times: keys, table });
             first_batch += u64::from(batches);
@@ -243,7 +252,8 @@ fn write_pages(lists: [&mut [Posting]; 2], out: &mut dyn Output) -> io::Result<u
         // A stable sort keeps batches in order, and is fast for timestamps that are nearly sorted.
         postings.sort_by_key(|posting| posting.key);
         for page in postings.chunks(PAGE_POSTINGS) {
-            let (keys, events) = (page[0].key..=page[page.len() - 1].key, events_in(page));
+            let keys = page[0].key..=page[page.len() - 1].key;
+            let events = events_in(page);
             table.push(PageRow { keys, events, offset: out.append(&encode_postings(page))? });
         }
     }

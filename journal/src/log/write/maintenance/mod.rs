@@ -215,11 +215,13 @@ impl Maintenance {
             waits = waits.or(Some(shard));
             match obstacle {
                 Obstacle::Entries(id) => {
-                    let (upto, must) = (id.index, must(shard).unwrap_or(0));
+                    let upto = id.index;
+                    let must = must(shard).unwrap_or(0);
                     self.log_request(LogRequest::Release { shard, upto, must });
                 }
                 Obstacle::Mark => {
-                    let (shared, segment) = (self.shared.clone(), newest.id);
+                    let shared = self.shared.clone();
+                    let segment = newest.id;
                     let done = Box::new(move |written: Result<(), JournalError>| {
                         // If the marker did not help, leave the retry to the next round.
                         let obstacle = shared.group(shard).replica().sealing_obstacle(segment);

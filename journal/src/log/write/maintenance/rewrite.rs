@@ -212,7 +212,8 @@ impl Maintenance {
         let marked = self.shared.marked();
         // A merge can take minutes, so keep sealing: unsealed segments use memory and delay
         // appends.
-        let (checks, seals) = (Cell::new(0_u64), Cell::new(true));
+        let checks = Cell::new(0_u64);
+        let seals = Cell::new(true);
         let stopped = || {
             if seals.get() && checks.get().is_multiple_of(SEAL_EVERY) {
                 // A failed seal is retried after the merge.

@@ -138,7 +138,8 @@ impl Writer {
         free_space: u64,
     ) -> Result<(Arc<Sealed>, Live), JournalError> {
         let shared = self.shared.clone();
-        let (disk, dir) = (&*shared.env.disk, shared.dir());
+        let disk = &*shared.env.disk;
+        let dir = shared.dir();
         let failed = |error: io::Error| JournalError::io("installing a checkpoint in", dir, &error);
         self.control_frame(Kind::End);
         self.write_buffer().map_err(failed)?;
