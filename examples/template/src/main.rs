@@ -11,7 +11,7 @@ use axum::{
     routing::post,
 };
 use duractor::{AskError, Node, RequestId, config::Loader};
-use duractor_admin::Admin;
+use duractor_admin::WithAdmin;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
@@ -34,15 +34,7 @@ async fn main() -> ExitCode {
 async fn serve() -> Result<(), Box<dyn Error>> {
     let config = Loader::new().file("config.toml").environment().load()?;
     let listener = TcpListener::bind(env::var("LISTEN").unwrap_or("127.0.0.1:8080".into())).await?;
-    // The admin server starts first, so that it answers probes while the node recovers.
-    let admin = Admin::new(config.clone())?;
-    admin.listen().await?;
-    let builder = match config.is_clustered() {
-        true => Node::clustered(config),
-        false => Node::builder(&config.node.data_dir).storage(&config),
-    };
-    let node = admin.prepare(builder)?.register(Counter).start().await?;
-    admin.attach(&node);
+    let node = Node::clustered(config).register(Counter).start_with_admin().await?;
 
     let mut terminate = signal(SignalKind::terminate())?;
     let stop = async move {

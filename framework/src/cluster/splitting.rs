@@ -50,9 +50,10 @@ impl Cluster {
     ///
     /// Nothing has been done after these errors:
     ///
-    /// - [`RejectReason::UnknownShard`] if the shard does not exist.
-    /// - [`RejectReason::CannotSplit`] if a limit on the number or size of shards is reached.
-    /// - [`RejectReason::OlderRelease`] if a member cannot split shards.
+    /// - [`UnknownShard`](super::RejectReason::UnknownShard) if the shard does not exist.
+    /// - [`CannotSplit`](super::RejectReason::CannotSplit) if a limit on the number or size of
+    ///   shards is reached.
+    /// - [`OlderRelease`](super::RejectReason::OlderRelease) if a member cannot split shards.
     ///
     /// After [`ClusterError::TimedOut`], the split may continue. Check
     /// [`shard_map`](Self::shard_map) before you repeat the call, which would split the shard again

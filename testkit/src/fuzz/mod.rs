@@ -1,4 +1,4 @@
-//! Fuzz targets for every decoder of external or on-disk bytes.
+//! Fuzz targets for the core decoders of external or on-disk bytes.
 //!
 //! Each target accepts arbitrary bytes. It must not panic, hang, or allocate much more than the
 //! size of its input; in particular, it must not trust a length declared in the input. Any value

@@ -739,7 +739,7 @@ fn hash_map_order_is_derived_from_seed() {
 /// log.
 #[test]
 fn seed_replays_with_selected_faults() {
-    let test = "sim::accounts_under_everything";
+    let test = "sim::slow::accounts_under_everything";
     let variables = [("SIM_SEED", "3"), ("SIM_FAULTS", "none"), ("RUST_LOG", "duractor=info")];
     let printed = run_with_env(test, variables);
     assert_mentions(&printed, &[&format!("{test}: 1 seeds, "), ", faults {}, ", "INFO"]);

@@ -213,20 +213,6 @@ fn sim_runs_for_given_duration() {
     assert!(!failures.exists(), "nothing failed");
 }
 
-/// A seed produces the same run in any process and when run twice, and several processes together
-/// report the same as one.
-#[test]
-fn sim_results_are_independent_of_process_count() {
-    let [one, several] = ["--twice", "--per-process 2"].map(|how| {
-        let (mut rows, good) = sim(&format!("--seed 5 --seeds 3 --hashes --json {how}"));
-        assert!(good && rows.len() == 10, "{rows:?}");
-        rows.iter_mut().for_each(|row| drop(row["seeds_per_s"].take()));
-        rows
-    });
-    assert!(one.iter().all(|row| row["seeds"] == 3), "{one:?}");
-    assert_eq!(one, several);
-}
-
 #[test]
 fn sim_reports_the_planted_bugs_it_found() {
     let (rows, good) = sim("--scenario log --planted ack-before-fsync --seeds 200 --json");
@@ -327,6 +313,21 @@ fn charts_match_recorded_results() {
 
 mod slow {
     use super::*;
+
+    /// A seed produces the same run in any process and when run twice, and several processes together
+    /// report the same as one.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn sim_results_are_independent_of_process_count() {
+        let [one, several] = ["--twice", "--per-process 2"].map(|how| {
+            let (mut rows, good) = sim(&format!("--seed 5 --seeds 3 --hashes --json {how}"));
+            assert!(good && rows.len() == 10, "{rows:?}");
+            rows.iter_mut().for_each(|row| drop(row["seeds_per_s"].take()));
+            rows
+        });
+        assert!(one.iter().all(|row| row["seeds"] == 3), "{one:?}");
+        assert_eq!(one, several);
+    }
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
