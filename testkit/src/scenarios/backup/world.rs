@@ -58,7 +58,7 @@ impl World {
         nodes.filter(|(_, node)| node.leader().is_leader()).map(|(process, _)| process).next()
     }
 
-    /// Stops all nodes for good, and completes the trace.
+    /// Stops all nodes permanently, and completes the trace.
     pub(super) async fn finish(&self) {
         self.is_finished.store(true, Ordering::Relaxed);
         Deployment::finish(self).await;
