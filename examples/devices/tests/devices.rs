@@ -37,12 +37,6 @@ fn killed_node_serves_all_devices_with_few_in_memory() {
     assert!(outcome["served_ms"].as_f64() > outcome["up_ms"].as_f64(), "{outcome}");
 }
 
-#[test]
-fn killed_cluster_serves_all_devices() {
-    let outcome = run(&["--nodes", "3"]);
-    assert_eq!(outcome["wrong"], 0, "{outcome}");
-}
-
 /// Cause: the check expected devices not to be silent. Consequence: with a short `--silent-after`,
 /// correct data was reported as wrong. Fix: only the readings are compared.
 #[test]
@@ -91,4 +85,15 @@ fn stored_encoding_is_stable() {
     ]);
     // This command is stored with its reminder.
     golden_command(&[(&Overdue, 1, "")]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn killed_cluster_serves_all_devices() {
+        let outcome = run(&["--nodes", "3"]);
+        assert_eq!(outcome["wrong"], 0, "{outcome}");
+    }
 }

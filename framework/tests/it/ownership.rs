@@ -384,16 +384,6 @@ struct Known {
     unknown: i64,
 }
 
-/// Runs many callers through random elections, partitions and held commits. No acknowledged write
-/// may be lost, no read may miss a write acknowledged before it, and every command must be
-/// accounted for.
-#[tokio::test(start_paused = true)]
-async fn random_elections() {
-    for seed in 0..300 {
-        elections(seed).await;
-    }
-}
-
 async fn elections(seed: u64) {
     let pair = Pair::led().await;
     let rng = &mut TestRng(seed);
@@ -448,4 +438,19 @@ async fn elections(seed: u64) {
         assert!((known.acknowledged..=most).contains(&total), "seed {seed}: {total}");
     }
     pair.finish().await;
+}
+
+mod slow {
+    use super::*;
+
+    /// Runs many callers through random elections, partitions and held commits. No acknowledged write
+    /// may be lost, no read may miss a write acknowledged before it, and every command must be
+    /// accounted for.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn random_elections() {
+        for seed in 0..300 {
+            elections(seed).await;
+        }
+    }
 }

@@ -1,8 +1,6 @@
 //! Mutation tests for the journal contract suite: each injected bug is caught by the case meant for
 //! it, and the correct journal passes all cases, including those with restarts.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use super::*;
 
 /// State that survives reopening.

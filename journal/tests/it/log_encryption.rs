@@ -1,7 +1,5 @@
 //! Tests of encrypted and compressed logs.
 
-#![allow(clippy::unwrap_used, reason = "test helpers")]
-
 use super::*;
 
 const MARKER: &str = "MARKER";

@@ -1,8 +1,6 @@
 //! Splitting the shards of a log: entities keep their events and positions, whichever files hold
 //! them.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use super::*;
 
 struct Log {

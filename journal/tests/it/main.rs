@@ -1,6 +1,8 @@
 //! All integration tests in one binary, so that it is built once and tests from all files run in
 //! parallel.
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
 mod contract_catches;
 mod log_contract;
 mod log_encryption;

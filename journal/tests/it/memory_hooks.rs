@@ -1,7 +1,5 @@
 //! Tests of the in-memory journal's hooks: held commits, failed appends and lost acknowledgements.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use super::*;
 
 fn entity(key: &str) -> EntityId {

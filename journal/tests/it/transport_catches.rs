@@ -1,6 +1,5 @@
 //! Mutation tests for the transport contract suite: injects one bug at a time into the in-memory
 //! transport.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{
     collections::HashMap,

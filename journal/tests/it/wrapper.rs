@@ -1,8 +1,6 @@
 //! Tests that a wrapper which implements `Journal::inner` has every capability of the journal that
 //! it wraps.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{
     collections::BTreeSet,
     panic::{catch_unwind, resume_unwind},

@@ -5,8 +5,6 @@
 //! Imports between a module and its own submodules, and imports in `tests` modules, are not
 //! checked.
 
-#![allow(clippy::unwrap_used, reason = "test code")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

@@ -1,8 +1,6 @@
 //! Checks that the documentation is accurate: links resolve, examples are compiled, and reference
 //! lists match the code exactly.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::{
     collections::BTreeSet,
     fmt::Write as _,

@@ -250,17 +250,6 @@ fn cluster() -> Sim {
     })
 }
 
-#[sim_test(sim = cluster(), seeds = 20)]
-async fn projections_survive_all_faults(world: World) {
-    world.clients(2, |world, _| async move {
-        let (key, cents) = (KEYS[world.rng().index(KEYS.len())], world.rng().below(50) + 1);
-        let _ = world.ask::<Account, _>(key, Deposit { cents }).await;
-        world.advance(millis(50)).await;
-    });
-    world.nemesis(Nemesis::default().every(millis(300)));
-    world.advance(secs(3)).await;
-}
-
 /// A read model of the amounts that it has received.
 struct Amounts(Arc<Mutex<Vec<u64>>>);
 
@@ -316,4 +305,20 @@ fn projection_skips_deleted_events_and_warns() {
             assert!(warnings[0].contains("amounts") && warnings[0].contains("account/ann"));
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[sim_test(sim = cluster(), seeds = 20)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn projections_survive_all_faults(world: World) {
+        world.clients(2, |world, _| async move {
+            let (key, cents) = (KEYS[world.rng().index(KEYS.len())], world.rng().below(50) + 1);
+            let _ = world.ask::<Account, _>(key, Deposit { cents }).await;
+            world.advance(millis(50)).await;
+        });
+        world.nemesis(Nemesis::default().every(millis(300)));
+        world.advance(secs(3)).await;
+    }
 }

@@ -4,8 +4,6 @@
 //! seeds in `planted-bug-medians.txt` that no longer find their bug. The `sim` binary runs any
 //! number of seeds.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
 use std::{env, fs, io::Write, ops::Range, sync::Mutex};
 
 use duractor_testkit::consistency::{Report, Scenario};

@@ -227,28 +227,6 @@ async fn full_disk_does_not_block_shards_for_long(world: World) {
     }
 }
 
-/// Each of these faults is injected in some seed, and the cluster loses no acknowledged data.
-#[test]
-fn disk_failures_lose_nothing() {
-    let kinds = [
-        (vec![Fault::FailedSync, Fault::LostDisk], vec!["sync_failed", "disk_replaced"]),
-        (vec![Fault::FullDisk], vec!["disk_full"]),
-    ];
-    for (kinds, names) in kinds {
-        let mut injected = BTreeSet::new();
-        for seed in 0..5 {
-            let outcome = with(Mistake::None).run(seed, async |world: World| {
-                load(&world);
-                world.nemesis(Nemesis::of(kinds.clone()));
-                world.advance(secs(3)).await;
-            });
-            outcome.passed();
-            injected.extend(outcome.faults.into_keys());
-        }
-        assert!(names.iter().all(|name| injected.contains(name)), "{injected:?}");
-    }
-}
-
 /// A node whose log fails counts as down: others own its shards, and it is part of no quorum.
 #[sim_test(app, seeds = 10)]
 async fn node_with_failed_disk_counts_as_down(world: World) {
@@ -745,19 +723,6 @@ fn seed_replays_with_selected_faults() {
     assert_mentions(&printed, &[&format!("{test}: 1 seeds, "), ", faults {}, ", "INFO"]);
 }
 
-/// Runs the same test as `sim --scenario app`.
-#[test]
-fn app_scenario_passes() {
-    let mut rejected = 0;
-    for seed in 0..10 {
-        let report = purses::run(seed, false);
-        assert_eq!(report.violation, None, "seed {seed}");
-        assert!(report.checked > 50, "seed {seed}: {report:?}");
-        rejected += report.counts["a purse had not enough"];
-    }
-    assert!(rejected > 0, "the report includes the test's marks");
-}
-
 /// A cluster that cannot form is reported like any other violation.
 #[test]
 fn cluster_that_cannot_form_is_reported() {
@@ -1073,6 +1038,43 @@ fn command_is_not_resent_without_deduplication() {
 
 mod slow {
     use super::*;
+
+    /// Each of these faults is injected in some seed, and the cluster loses no acknowledged data.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn disk_failures_lose_nothing() {
+        let kinds = [
+            (vec![Fault::FailedSync, Fault::LostDisk], vec!["sync_failed", "disk_replaced"]),
+            (vec![Fault::FullDisk], vec!["disk_full"]),
+        ];
+        for (kinds, names) in kinds {
+            let mut injected = BTreeSet::new();
+            for seed in 0..5 {
+                let outcome = with(Mistake::None).run(seed, async |world: World| {
+                    load(&world);
+                    world.nemesis(Nemesis::of(kinds.clone()));
+                    world.advance(secs(3)).await;
+                });
+                outcome.passed();
+                injected.extend(outcome.faults.into_keys());
+            }
+            assert!(names.iter().all(|name| injected.contains(name)), "{injected:?}");
+        }
+    }
+
+    /// Runs the same test as `sim --scenario app`.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn app_scenario_passes() {
+        let mut rejected = 0;
+        for seed in 0..10 {
+            let report = purses::run(seed, false);
+            assert_eq!(report.violation, None, "seed {seed}");
+            assert!(report.checked > 50, "seed {seed}: {report:?}");
+            rejected += report.counts["a purse had not enough"];
+        }
+        assert!(rejected > 0, "the report includes the test's marks");
+    }
 
     #[sim_test(app, nodes = 3, seeds = 60)]
     #[ignore = "slow; .ci/full runs it"]

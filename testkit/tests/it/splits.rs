@@ -14,28 +14,6 @@ async fn split(world: &World, node: u32, shard: u16) -> ShardId {
 }
 
 #[test]
-fn no_command_fails_while_shards_are_split() {
-    for nodes in [3, 5] {
-        passes(sim(nodes).shards(2), 1, async move |world: World| {
-            // These callers neither retry nor send request ids.
-            world.clients(12, move |world, n| async move {
-                let node = world.node(1 + n as u32 % nodes).unwrap();
-                let key = world.rng().below(KEYS).to_string();
-                node.entity::<Counter>(&key).unwrap().ask(Count).await.unwrap();
-            });
-            for (expected, (node, shard)) in (2..).zip([(1, 1), (2, 0), (3, 2), (nodes, 1)]) {
-                world.advance(millis(700)).await;
-                assert_eq!(split(&world, node, shard).await, ShardId(expected));
-            }
-            world.advance(secs(5)).await;
-            let map = world.cluster(1).unwrap().shard_map();
-            let id = |key: u64| EntityId::new("counter", &key.to_string()).unwrap();
-            assert_eq!((0..KEYS).map(|key| map.of(&id(key))).collect::<BTreeSet<_>>().len(), 6);
-        });
-    }
-}
-
-#[test]
 fn listing_locks_and_erasures_carry_over() {
     passes(sim(4).shards(1), 1, async |world: World| {
         let node = world.node(4).unwrap();
@@ -94,4 +72,31 @@ fn node_that_missed_splits_catches_up_and_serves_them() {
         let unknown = world.cluster(3).unwrap().split(ShardId(5), "a test").await;
         assert!(matches!(unknown, Err(ClusterError::Refused(RejectReason::UnknownShard { .. }))));
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn no_command_fails_while_shards_are_split() {
+        for nodes in [3, 5] {
+            passes(sim(nodes).shards(2), 1, async move |world: World| {
+                // These callers neither retry nor send request ids.
+                world.clients(12, move |world, n| async move {
+                    let node = world.node(1 + n as u32 % nodes).unwrap();
+                    let key = world.rng().below(KEYS).to_string();
+                    node.entity::<Counter>(&key).unwrap().ask(Count).await.unwrap();
+                });
+                for (expected, (node, shard)) in (2..).zip([(1, 1), (2, 0), (3, 2), (nodes, 1)]) {
+                    world.advance(millis(700)).await;
+                    assert_eq!(split(&world, node, shard).await, ShardId(expected));
+                }
+                world.advance(secs(5)).await;
+                let map = world.cluster(1).unwrap().shard_map();
+                let id = |key: u64| EntityId::new("counter", &key.to_string()).unwrap();
+                assert_eq!((0..KEYS).map(|key| map.of(&id(key))).collect::<BTreeSet<_>>().len(), 6);
+            });
+        }
+    }
 }

@@ -155,14 +155,6 @@ fn crash_passes_on_three_nodes() {
 }
 
 #[test]
-fn crash_detects_planted_bugs_on_three_nodes() {
-    for (plant, field) in [("lose", "lost"), ("duplicate", "duplicated"), ("differ", "other")] {
-        let (result, _) = crash_fails(&format!("--nodes 3 --trials 2 --plant {plant}"), field);
-        assert_eq!(result["replicas_equal"], plant != "differ", "{plant}: {result}");
-    }
-}
-
-#[test]
 fn crash_passes_on_one_node() {
     for target in ["journal", "entity"] {
         let result = crash_passes(&format!("--rounds 2 --target {target}"));
@@ -313,6 +305,15 @@ fn charts_match_recorded_results() {
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn crash_detects_planted_bugs_on_three_nodes() {
+        for (plant, field) in [("lose", "lost"), ("duplicate", "duplicated"), ("differ", "other")] {
+            let (result, _) = crash_fails(&format!("--nodes 3 --trials 2 --plant {plant}"), field);
+            assert_eq!(result["replicas_equal"], plant != "differ", "{plant}: {result}");
+        }
+    }
 
     /// A seed produces the same run in any process and when run twice, and several processes together
     /// report the same as one.

@@ -169,26 +169,27 @@ fn cluster_survives_leader_kill_without_loss() {
     assert!(row(&text, "orders checked").starts_with("120, with 870 events"), "{text}");
 }
 
-/// Cause: the servers' log filter hid the warning that a node could not hand off all its shards.
-/// Consequence: the demo passed without the handoff that it is meant to show. Fix: the warning is
-/// logged and fails the demo.
-#[test]
-fn incomplete_handoff_fails_the_demo() {
-    let data_dir = tempfile::tempdir().unwrap();
-    let run = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["demo", "--orders", "40", "--clients", "2", "--nodes", "3", "--rolling"])
-        // This timeout is always too short. The nodes inherit it from the demo.
-        .env("DURACTOR_CLUSTER_HAND_OVER_MS", "1")
-        .env("TMPDIR", data_dir.path())
-        .output()
-        .unwrap();
-    let log = String::from_utf8(run.stderr).unwrap();
-    assert_eq!(run.status.code(), Some(1), "{log}");
-    assert!(log.contains("without handing off all its shards"), "{log}");
-}
-
 mod slow {
     use super::*;
+
+    /// Cause: the servers' log filter hid the warning that a node could not hand off all its shards.
+    /// Consequence: the demo passed without the handoff that it is meant to show. Fix: the warning is
+    /// logged and fails the demo.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn incomplete_handoff_fails_the_demo() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let run = Command::new(env!("CARGO_BIN_EXE_orders"))
+            .args(["demo", "--orders", "40", "--clients", "2", "--nodes", "3", "--rolling"])
+            // This timeout is always too short. The nodes inherit it from the demo.
+            .env("DURACTOR_CLUSTER_HAND_OVER_MS", "1")
+            .env("TMPDIR", data_dir.path())
+            .output()
+            .unwrap();
+        let log = String::from_utf8(run.stderr).unwrap();
+        assert_eq!(run.status.code(), Some(1), "{log}");
+        assert!(log.contains("without handing off all its shards"), "{log}");
+    }
 
     /// Follows the operator's procedure: each node is drained before it is stopped.
     #[test]

@@ -143,54 +143,64 @@ async fn starting_node_serves_metrics_and_needs_a_token_unless_they_are_open() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopped_follower_lags_in_entries_and_time() {
-    let mut nodes = cluster(3, TIMING, |it| it).await;
-    write(&nodes[0], 20).await;
-    let stats = nodes[1].get("/api/v1/cluster/stats").await;
-    let counts = stats["nodes"].as_array().unwrap().iter().map(|it| total(&it["command_latency"]));
-    // A command that is retried after a change of leader counts again.
-    assert!((20..30).contains(&counts.sum::<u64>()), "only the owner counts a command: {stats}");
-    let lags = |shards: &Value, node: u32, field: &str| -> Vec<Option<u64>> {
-        let all =
-            shards.as_array().unwrap().iter().flat_map(|it| it["replicas"].as_array().unwrap());
-        all.filter(|it| it["node"] == node).map(|it| it[field].as_u64()).collect()
-    };
-    let path = "/api/v1/cluster/shards";
-    nodes[0].until(path, |shards| lags(shards, 3, "lag_ms") == [Some(0); 4]).await;
+mod slow {
+    use super::*;
 
-    let stopped = nodes.remove(2);
-    stopped.node.shutdown().await;
-    write(&nodes[0], 20).await;
-    let is_behind = |shards: &Value| {
-        lags(shards, 3, "lag_ms").iter().all(|lag| *lag >= Some(200))
-            && lags(shards, 2, "lag_ms") == [Some(0); 4]
-    };
-    nodes[0].until(path, is_behind).await;
-    let down = "duractor_peer_down{node=\"1.1\",peer=\"3.1\"}";
-    let mut samples = scrape_until(&nodes[0], |samples| samples[down] == 1.0).await;
-    assert_eq!(select(&samples, &["duractor_raft_voters_down"]), [1.0; 4]);
-    samples.extend(scrape(&nodes[1]).await);
-    let ages = select(&samples, &["duractor_replication_lag_seconds", "peer=\"3.1\""]);
-    assert!(ages.len() == 4 && ages.iter().all(|age| *age >= 0.2), "{ages:?}");
-    let entries = select(&samples, &["duractor_replication_lag_entries", "peer=\"3.1\""]);
-    assert!(entries.iter().any(|entries| *entries > 0.0), "{entries:?}");
-    assert!(select(&samples, &["duractor_raft_elections_total"]).iter().sum::<f64>() >= 4.0);
-    shut_down(nodes).await;
-}
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn stopped_follower_lags_in_entries_and_time() {
+        let mut nodes = cluster(3, TIMING, |it| it).await;
+        write(&nodes[0], 20).await;
+        let stats = nodes[1].get("/api/v1/cluster/stats").await;
+        let counts =
+            stats["nodes"].as_array().unwrap().iter().map(|it| total(&it["command_latency"]));
+        // A command that is retried after a change of leader counts again.
+        assert!(
+            (20..30).contains(&counts.sum::<u64>()),
+            "only the owner counts a command: {stats}"
+        );
+        let lags = |shards: &Value, node: u32, field: &str| -> Vec<Option<u64>> {
+            let all =
+                shards.as_array().unwrap().iter().flat_map(|it| it["replicas"].as_array().unwrap());
+            all.filter(|it| it["node"] == node).map(|it| it[field].as_u64()).collect()
+        };
+        let path = "/api/v1/cluster/shards";
+        nodes[0].until(path, |shards| lags(shards, 3, "lag_ms") == [Some(0); 4]).await;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn series_of_departed_shards_and_peers_are_removed() {
-    let nodes = cluster(4, TIMING, |it| it).await;
-    let has_others = |samples: &Samples| {
-        select(samples, &["shard=\""]).len() > select(samples, &["shard=\"0\""]).len()
-    };
-    scrape_until(&nodes[3], has_others).await;
-    assert!(!select(&scrape(&nodes[0]).await, &["peer=\"4.1\""]).is_empty());
-    nodes[3].post("/api/v1/cluster/nodes/4/decommission", json!({})).await;
-    // Every member follows shard 0.
-    scrape_until(&nodes[3], |samples| !has_others(samples)).await;
-    nodes[3].node.cluster().unwrap().leave().await.unwrap();
-    scrape_until(&nodes[0], |samples| select(samples, &["peer=\"4"]).is_empty()).await;
-    shut_down(nodes).await;
+        let stopped = nodes.remove(2);
+        stopped.node.shutdown().await;
+        write(&nodes[0], 20).await;
+        let is_behind = |shards: &Value| {
+            lags(shards, 3, "lag_ms").iter().all(|lag| *lag >= Some(200))
+                && lags(shards, 2, "lag_ms") == [Some(0); 4]
+        };
+        nodes[0].until(path, is_behind).await;
+        let down = "duractor_peer_down{node=\"1.1\",peer=\"3.1\"}";
+        let mut samples = scrape_until(&nodes[0], |samples| samples[down] == 1.0).await;
+        assert_eq!(select(&samples, &["duractor_raft_voters_down"]), [1.0; 4]);
+        samples.extend(scrape(&nodes[1]).await);
+        let ages = select(&samples, &["duractor_replication_lag_seconds", "peer=\"3.1\""]);
+        assert!(ages.len() == 4 && ages.iter().all(|age| *age >= 0.2), "{ages:?}");
+        let entries = select(&samples, &["duractor_replication_lag_entries", "peer=\"3.1\""]);
+        assert!(entries.iter().any(|entries| *entries > 0.0), "{entries:?}");
+        assert!(select(&samples, &["duractor_raft_elections_total"]).iter().sum::<f64>() >= 4.0);
+        shut_down(nodes).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn series_of_departed_shards_and_peers_are_removed() {
+        let nodes = cluster(4, TIMING, |it| it).await;
+        let has_others = |samples: &Samples| {
+            select(samples, &["shard=\""]).len() > select(samples, &["shard=\"0\""]).len()
+        };
+        scrape_until(&nodes[3], has_others).await;
+        assert!(!select(&scrape(&nodes[0]).await, &["peer=\"4.1\""]).is_empty());
+        nodes[3].post("/api/v1/cluster/nodes/4/decommission", json!({})).await;
+        // Every member follows shard 0.
+        scrape_until(&nodes[3], |samples| !has_others(samples)).await;
+        nodes[3].node.cluster().unwrap().leave().await.unwrap();
+        scrape_until(&nodes[0], |samples| select(samples, &["peer=\"4"]).is_empty()).await;
+        shut_down(nodes).await;
+    }
 }

@@ -117,37 +117,44 @@ async fn dump_after_a_crash_has_every_acknowledged_event() {
     served.kill().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn forced_cluster_continues_with_one_nodes_data() {
-    let certs = tempfile::tempdir().unwrap();
-    let nodes = cluster(certs.path(), &[]).await;
-    nodes[0].note("a", "before").await;
-    let has_no_lag = |status: &Value| {
-        let shards = status["shards"].as_array().unwrap().iter();
-        shards.flat_map(|it| it["replicas"].as_array().unwrap()).all(|it| it["lag_entries"] == 0)
-    };
-    nodes[0].until(has_no_lag).await;
-    join_all(nodes.iter().map(Served::kill)).await;
+mod slow {
+    use super::*;
 
-    // A killed node's snapshot store stays locked by this process, so continue with a copy.
-    let dir = tempfile::tempdir().unwrap();
-    let (original, data) = (nodes[0].data(), dir.path().join("data"));
-    fs::create_dir_all(data.join("log")).unwrap();
-    for (path, bytes) in contents(&original) {
-        fs::write(data.join(path.strip_prefix(&original).unwrap()), bytes).unwrap();
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn forced_cluster_continues_with_one_nodes_data() {
+        let certs = tempfile::tempdir().unwrap();
+        let nodes = cluster(certs.path(), &[]).await;
+        nodes[0].note("a", "before").await;
+        let has_no_lag = |status: &Value| {
+            let shards = status["shards"].as_array().unwrap().iter();
+            shards
+                .flat_map(|it| it["replicas"].as_array().unwrap())
+                .all(|it| it["lag_entries"] == 0)
+        };
+        nodes[0].until(has_no_lag).await;
+        join_all(nodes.iter().map(Served::kill)).await;
+
+        // A killed node's snapshot store stays locked by this process, so continue with a copy.
+        let dir = tempfile::tempdir().unwrap();
+        let (original, data) = (nodes[0].data(), dir.path().join("data"));
+        fs::create_dir_all(data.join("log")).unwrap();
+        for (path, bytes) in contents(&original) {
+            fs::write(data.join(path.strip_prefix(&original).unwrap()), bytes).unwrap();
+        }
+        run(dir.path(), "dump data").await.exits(0).says("before");
+        let before = contents(&data);
+        run(dir.path(), "force-new-cluster data").await.exits(2).says("--yes");
+        assert!(before == contents(&data));
+        run(dir.path(), "force-new-cluster data --yes").await.exits(0).says("only member of shop");
+
+        let mut config = nodes[0].config.clone();
+        config.node.data_dir = data;
+        let alone = Served::start(dir, config.clone(), Node::clustered(config)).await;
+        alone
+            .until(|status| status["shards"].as_array().unwrap().iter().all(|it| it["leader"] == 1))
+            .await;
+        assert_eq!(alone.note("a", "after").await, 2);
+        alone.kill().await;
     }
-    run(dir.path(), "dump data").await.exits(0).says("before");
-    let before = contents(&data);
-    run(dir.path(), "force-new-cluster data").await.exits(2).says("--yes");
-    assert!(before == contents(&data));
-    run(dir.path(), "force-new-cluster data --yes").await.exits(0).says("only member of shop");
-
-    let mut config = nodes[0].config.clone();
-    config.node.data_dir = data;
-    let alone = Served::start(dir, config.clone(), Node::clustered(config)).await;
-    alone
-        .until(|status| status["shards"].as_array().unwrap().iter().all(|it| it["leader"] == 1))
-        .await;
-    assert_eq!(alone.note("a", "after").await, 2);
-    alone.kill().await;
 }

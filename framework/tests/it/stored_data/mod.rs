@@ -1,7 +1,6 @@
 //! Tests that data directories written by a released version still open with everything in them.
 //!
 //! `README.md` in this directory describes the fixture.
-#![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod app;
 mod archive;

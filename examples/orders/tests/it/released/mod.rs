@@ -3,8 +3,6 @@
 //! `write.py` made the archive with the `orders` binary of that commit. Never regenerate it: add an
 //! archive for a later release.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{collections::BTreeMap, fs, path::Path, process::Stdio};
 
 use axum::http::{Method, Request, StatusCode};

@@ -153,52 +153,66 @@ async fn stored_entities_are_read_without_starting_them_or_knowing_their_kind() 
     served.node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_node_answers_and_unavailable_shards_are_reported() {
-    let mut nodes =
-        cluster(4, &[], |node| node.singleton("idle", |_| std::future::pending())).await;
-    let has_all = |at: usize| (0..4).all(|it| nodes[at].node.journal().has_replica(ShardId(it)));
-    assert!(!(0..4).all(has_all), "some node must lack a replica");
-    let key_in = |shard, prefix: &str| {
-        let in_shard = |key: &String| EntityId::new("notes", key).unwrap().shard(4).0 == shard;
-        (0..).map(|n: u32| format!("{prefix}{n}")).find(in_shard).unwrap()
-    };
-    let keys = [0, 1, 2, 3].map(|shard| key_in(shard, ""));
-    for key in &keys {
-        note(&nodes[0].node, key, key).await;
-    }
-    for served in &nodes {
-        assert_eq!(served.get("/api/v1/entities/notes").await["keys"], json!(keys));
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn any_node_answers_and_unavailable_shards_are_reported() {
+        let mut nodes =
+            cluster(4, &[], |node| node.singleton("idle", |_| std::future::pending())).await;
+        let has_all =
+            |at: usize| (0..4).all(|it| nodes[at].node.journal().has_replica(ShardId(it)));
+        assert!(!(0..4).all(has_all), "some node must lack a replica");
+        let key_in = |shard, prefix: &str| {
+            let in_shard = |key: &String| EntityId::new("notes", key).unwrap().shard(4).0 == shard;
+            (0..).map(|n: u32| format!("{prefix}{n}")).find(in_shard).unwrap()
+        };
+        let keys = [0, 1, 2, 3].map(|shard| key_in(shard, ""));
         for key in &keys {
-            let events = served.get(&format!("/api/v1/entities/notes/{key}/events")).await;
-            assert_eq!(events["events"][0]["payload"]["text"], json!(key));
-            let state = served.get(&format!("/api/v1/entities/notes/{key}/state")).await;
-            assert_eq!(state["state"], json!([key]));
+            note(&nodes[0].node, key, key).await;
         }
+        for served in &nodes {
+            assert_eq!(served.get("/api/v1/entities/notes").await["keys"], json!(keys));
+            for key in &keys {
+                let events = served.get(&format!("/api/v1/entities/notes/{key}/events")).await;
+                assert_eq!(events["events"][0]["payload"]["text"], json!(key));
+                let state = served.get(&format!("/api/v1/entities/notes/{key}/state")).await;
+                assert_eq!(state["state"], json!([key]));
+            }
+        }
+        let kinds = nodes[3].get("/api/v1/entities").await;
+        assert_eq!(kinds["kinds"][0]["registered_on"], json!([1, 2, 3, 4]));
+
+        let owner =
+            nodes[0].get(&format!("/api/v1/entities/notes/{}", keys[1])).await["owner"].take();
+        let owner = owner.as_u64().unwrap() as usize - 1;
+        let bad = key_in(1, "bad");
+        append(&nodes[owner].node, ("notes", &bad), vec![NewEvent::new("Gone", 1, Vec::new())])
+            .await;
+        let other = &nodes[(owner + 1) % 4];
+        other.node.entity::<Notes>(&bad).unwrap().ask(Note(String::new())).await.unwrap_err();
+        let quarantined = other.get("/api/v1/quarantine").await["entities"].take();
+        assert_eq!(column(&quarantined, "node"), json!([owner + 1]));
+        let released =
+            other.post(&format!("/api/v1/entities/notes/{bad}/release"), json!({})).await;
+        assert_eq!(released.body["released"], true);
+
+        shut_down(nodes.split_off(1)).await;
+        // A leader may serve reads until its lease expires.
+        let lost =
+            nodes[0].until("/api/v1/singletons", |it| it["unreachable"][3].is_object()).await;
+        assert_eq!(fields(&lost["singletons"][0], &["running", "node"]), json!([false, null]));
+        let paths =
+            ["entities/notes/0/events", "entities/notes", "quarantine", "deliveries/abandoned"];
+        let paths = paths.map(|path| format!("/api/v1/{path}"));
+        let replies = join_all(paths.iter().map(|path| nodes[0].get_as(Some(ROOT), path))).await;
+        assert_eq!(
+            Vec::from_iter(replies.iter().map(|it| it.status.as_u16())),
+            [503, 503, 200, 200]
+        );
+        assert_eq!(column(&replies[2].body["unreachable"], "shard"), json!([0, 1, 2, 3]));
+        assert_eq!(replies[3].body["unreachable"][0]["shard"], 0);
+        shut_down(nodes).await;
     }
-    let kinds = nodes[3].get("/api/v1/entities").await;
-    assert_eq!(kinds["kinds"][0]["registered_on"], json!([1, 2, 3, 4]));
-
-    let owner = nodes[0].get(&format!("/api/v1/entities/notes/{}", keys[1])).await["owner"].take();
-    let owner = owner.as_u64().unwrap() as usize - 1;
-    let bad = key_in(1, "bad");
-    append(&nodes[owner].node, ("notes", &bad), vec![NewEvent::new("Gone", 1, Vec::new())]).await;
-    let other = &nodes[(owner + 1) % 4];
-    other.node.entity::<Notes>(&bad).unwrap().ask(Note(String::new())).await.unwrap_err();
-    let quarantined = other.get("/api/v1/quarantine").await["entities"].take();
-    assert_eq!(column(&quarantined, "node"), json!([owner + 1]));
-    let released = other.post(&format!("/api/v1/entities/notes/{bad}/release"), json!({})).await;
-    assert_eq!(released.body["released"], true);
-
-    shut_down(nodes.split_off(1)).await;
-    // A leader may serve reads until its lease expires.
-    let lost = nodes[0].until("/api/v1/singletons", |it| it["unreachable"][3].is_object()).await;
-    assert_eq!(fields(&lost["singletons"][0], &["running", "node"]), json!([false, null]));
-    let paths = ["entities/notes/0/events", "entities/notes", "quarantine", "deliveries/abandoned"];
-    let paths = paths.map(|path| format!("/api/v1/{path}"));
-    let replies = join_all(paths.iter().map(|path| nodes[0].get_as(Some(ROOT), path))).await;
-    assert_eq!(Vec::from_iter(replies.iter().map(|it| it.status.as_u16())), [503, 503, 200, 200]);
-    assert_eq!(column(&replies[2].body["unreachable"], "shard"), json!([0, 1, 2, 3]));
-    assert_eq!(replies[3].body["unreachable"][0]["shard"], 0);
-    shut_down(nodes).await;
 }

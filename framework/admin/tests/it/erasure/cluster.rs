@@ -46,28 +46,34 @@ async fn erasure_waits_for_a_node_that_is_down() {
     shut_down(nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn erasure_includes_a_node_that_no_longer_hosts_the_shard() {
-    let settings = [SETTINGS, &[("cluster.replication", "1"), ("cluster.shards", "5")]].concat();
-    let nodes = cluster(2, &settings, |node| node.register(People)).await;
-    let (control, shard) = (nodes[0].node.cluster().unwrap(), id(KEY).shard(5));
-    assert_ne!(shard.0, 0, "every node follows that shard");
-    let move_to = async |at: usize| {
-        let affinity = Affinity::Nodes(vec![NodeId(at as u32 + 1)]);
-        control.bind_shard(shard, Some(affinity), "a test").await.unwrap();
-        let hosts = |at: usize| nodes[at].node.cluster().unwrap().groups().has_replica(shard);
-        until(async || hosts(at) && !hosts(1 - at)).await;
-    };
-    move_to(0).await;
-    plant(&nodes[0].node).await;
-    move_to(1).await;
-    assert_eq!(nodes[0].post(&format!("{ROUTE}/erase"), json!({})).await.status, 200);
-    nodes[0].until(&format!("{ROUTE}/erasure"), |it| it["stage"] == "complete").await;
-    for served in &nodes {
-        assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn erasure_includes_a_node_that_no_longer_hosts_the_shard() {
+        let settings =
+            [SETTINGS, &[("cluster.replication", "1"), ("cluster.shards", "5")]].concat();
+        let nodes = cluster(2, &settings, |node| node.register(People)).await;
+        let (control, shard) = (nodes[0].node.cluster().unwrap(), id(KEY).shard(5));
+        assert_ne!(shard.0, 0, "every node follows that shard");
+        let move_to = async |at: usize| {
+            let affinity = Affinity::Nodes(vec![NodeId(at as u32 + 1)]);
+            control.bind_shard(shard, Some(affinity), "a test").await.unwrap();
+            let hosts = |at: usize| nodes[at].node.cluster().unwrap().groups().has_replica(shard);
+            until(async || hosts(at) && !hosts(1 - at)).await;
+        };
+        move_to(0).await;
+        plant(&nodes[0].node).await;
+        move_to(1).await;
+        assert_eq!(nodes[0].post(&format!("{ROUTE}/erase"), json!({})).await.status, 200);
+        nodes[0].until(&format!("{ROUTE}/erasure"), |it| it["stage"] == "complete").await;
+        for served in &nodes {
+            assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+        }
+        move_to(0).await;
+        check(&nodes[0].node).await;
+        assert_eq!(traces(nodes[0].dir.path()), [] as [PathBuf; 0]);
+        shut_down(nodes).await;
     }
-    move_to(0).await;
-    check(&nodes[0].node).await;
-    assert_eq!(traces(nodes[0].dir.path()), [] as [PathBuf; 0]);
-    shut_down(nodes).await;
 }
