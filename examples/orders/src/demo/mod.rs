@@ -44,14 +44,17 @@ use crate::{
     serve::stop,
 };
 
+/// The scale of the default load. With the full load, unoptimized nodes would miss their timeouts.
+const LOAD: u32 = if cfg!(debug_assertions) { 1 } else { 8 };
+
 /// Options of the demo.
 #[derive(Args, Debug, Clone)]
 pub struct Options {
     /// Number of orders. Each takes about five requests.
-    #[arg(long, value_name = "N", default_value_t = 8000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, value_name = "N", default_value_t = 1000 * LOAD, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     orders: u32,
     /// Number of concurrent clients.
-    #[arg(long, value_name = "C", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, value_name = "C", default_value_t = 8 * LOAD, value_parser = clap::value_parser!(u32).range(1..=1000))]
     clients: u32,
     /// Number of times the server is killed under load.
     #[arg(long, value_name = "K", default_value_t = 3, value_parser = clap::value_parser!(u32).range(0..=100))]
