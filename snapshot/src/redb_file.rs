@@ -27,6 +27,15 @@ pub enum OpenError {
     Unusable(String),
 }
 
+impl OpenError {
+    fn of(paged: &PagedFile, reason: String) -> Self {
+        match paged.read_errors() {
+            0 => Self::Unusable(reason),
+            _ => Self::Unreadable(reason),
+        }
+    }
+}
+
 /// An open database. Dropping it writes nothing, and its transactions must be dropped first.
 pub struct RedbFile {
     /// `None` only while the file is being closed.
@@ -73,12 +82,15 @@ impl RedbFile {
             builder.set_cache_size(cache_bytes).set_check_integrity_on_open(verify);
             Ok(builder.create_with_backend(SharedPagedFile(paged.clone()))?)
         });
-        let db = opened.map_err(|fault| match paged.read_errors() {
-            0 => OpenError::Unusable(fault.to_string()),
-            _ => OpenError::Unreadable(fault.to_string()),
-        })?;
+        let db = opened.map_err(|fault| OpenError::of(&paged, fault.to_string()))?;
         paged.release();
         Ok(Self { db: Some(db), paged, master })
+    }
+
+    /// Classifies a failure to load the file's contents. Only a failed read can be temporary.
+    #[must_use]
+    pub fn open_error(&self, reason: String) -> OpenError {
+        OpenError::of(&self.paged, reason)
     }
 
     /// Runs `work` on the database.

@@ -116,10 +116,10 @@ impl Writer {
             Err(error) => return Err(OpenError::Unreadable(error.to_string())),
         };
         let file = File::new(RedbFile::open(file, keyring.as_ref(), *cache_bytes)?);
-        let unreadable = |error: ReadError| OpenError::Unreadable(error.to_string());
+        let failed = |error: ReadError| file.redb.open_error(error.to_string());
         let unusable = |reason: &str| Err(OpenError::Unusable(reason.into()));
-        let base = Base::of(file).map_err(unreadable)?;
-        let header = base.get(HEADER_KEY).map_err(unreadable)?;
+        let base = Base::of(file.clone()).map_err(failed)?;
+        let header = base.get(HEADER_KEY).map_err(failed)?;
         let Some(header) = header.and_then(|bytes| Header::decode(&bytes)) else {
             return unusable("it has an unknown format");
         };
@@ -130,7 +130,7 @@ impl Writer {
             return unusable("a row type, an index or a total changed without a new version");
         }
         let snapshot = Snapshot::new(origin, base, &header.shards);
-        if !matches_rows(schema, &snapshot).map_err(unreadable)? {
+        if !matches_rows(schema, &snapshot).map_err(failed)? {
             return unusable("the function of an index or a total changed without a new version");
         }
         Ok(Some(snapshot))

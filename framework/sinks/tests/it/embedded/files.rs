@@ -10,6 +10,7 @@ use std::{
 };
 
 use duractor::encryption::{FileKeys, Keyring, MasterKey};
+use duractor_snapshot::redb_file::RedbFile;
 
 use super::*;
 
@@ -56,7 +57,12 @@ async fn damaged_and_foreign_files_are_rebuilt() {
     }
     assert_ne!(renamed, intact);
     let (foreign, truncated) = (fs::read(file(other)).unwrap(), intact[..5000].to_vec());
-    for bytes in [renamed, foreign, truncated, Vec::new(), vec![0xa5; 1 << 16]] {
+    // redb falls back to the commit before a damaged one, which may not have the table yet.
+    let tableless = other.join("tableless.redb");
+    let created = RedbFile::create(Env::production().disk.create(&tableless).unwrap(), None, 0);
+    created.unwrap().sync().unwrap();
+    let tableless = fs::read(tableless).unwrap();
+    for bytes in [renamed, foreign, truncated, tableless, Vec::new(), vec![0xa5; 1 << 16]] {
         fs::write(file(dir), bytes).unwrap();
         assert_eq!(run(dir, BY_SUM, &[]).await, ("yx".into(), 2));
     }
@@ -125,6 +131,6 @@ async fn file_follows_the_nodes_keys() {
     node.shutdown().await;
     assert!(!contains(&dir, "-secret"));
     let stored = Env::production().disk.open(&file(&dir)).unwrap();
-    let stored = duractor_snapshot::redb_file::RedbFile::open(stored, Some(&keyring), 1 << 20);
+    let stored = RedbFile::open(stored, Some(&keyring), 1 << 20);
     assert_eq!(stored.unwrap().master(), Some(keyring.current()));
 }
