@@ -68,6 +68,8 @@ pub use changes::ClusterChange;
 pub use client_connection::ClientComponents;
 pub(crate) use client_connection::ClientConnection;
 pub(crate) use controller::handoff_hooks::HandoffHooks;
+#[doc(hidden)]
+pub use controller::lineage_store::first_event_of_lineage;
 pub use data_dir::audit::ADMIN_AUDIT_FILE;
 pub use data_dir::owner::DataDirOwner;
 pub use duractor_journal::{Member, NodeId};

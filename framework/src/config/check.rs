@@ -64,9 +64,9 @@ impl Config {
             reject(second, "<set>".into(), what);
         }
         if !self.journal.url.is_empty() {
-            if self.encryption.is_enabled() {
-                let what = "encryption keys do not apply to a database; remove them, and encrypt \
-                            the database's storage";
+            if self.encryption.is_enabled() && !self.journal.allow_plaintext {
+                let what = "encryption keys do not apply to a database; encrypt its storage, and \
+                            set journal.allow_plaintext to use the keys for backups and local files";
                 reject("journal.url", "<set>".into(), what.into());
             }
             if self.backup.restore_if_empty {

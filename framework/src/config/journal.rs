@@ -23,6 +23,8 @@ section_with_defaults! {
         pub connections: usize = 6,
         /// The time limit of one request to the database.
         pub timeout_ms: u64 = 10_000,
+        /// Whether encryption keys are accepted, although they do not apply to the database.
+        pub allow_plaintext: bool,
         #[serde(skip)]
         pub(super) backend: Registered,
     }
@@ -66,5 +68,8 @@ pub(super) fn url(text: &str) -> Result<(), String> {
     if text.contains("${") {
         return Err("a variable is expanded only if it is the whole value".into());
     }
-    if text.contains("://") { Ok(()) } else { Err("it has no scheme".into()) }
+    // libpq also takes pairs such as `host=db`.
+    let name = text.split_once('=').map(|(name, _)| name.trim());
+    let has_pairs = name.is_some_and(|it| it.chars().all(|c| c.is_ascii_lowercase() || c == '_'));
+    if text.contains("://") || has_pairs { Ok(()) } else { Err("it has no scheme".into()) }
 }

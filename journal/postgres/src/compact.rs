@@ -1,14 +1,11 @@
 //! Removing the rows of deleted and erased events.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::take, sync::Arc, time::Duration};
 
 use duractor_journal::{EntityId, Seq, ShardId};
 use tokio::time::sleep;
 
-use crate::{
-    database::{Failure, Use, column},
-    session::Session,
-};
+use crate::{database::Failure, session::Session};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -25,18 +22,8 @@ pub(crate) async fn run(session: Arc<Session>) {
 }
 
 /// Removes the events whose deletion is due, and all deleted events of the `urgent` entities.
-pub(crate) async fn compact(
-    session: &Session,
-    mut urgent: &[(EntityId, Seq)],
-) -> Result<(), Failure> {
-    loop {
-        let kinds = column(urgent, |it| it.0.kind());
-        let keys = column(urgent, |it| it.0.key());
-        let row =
-            session.database.one(Use::Read, "SELECT $s.compact($1, $2)", &[&kinds, &keys]).await?;
-        if !row.try_get::<_, bool>(0)? {
-            return Ok(());
-        }
-        urgent = &[];
-    }
+pub(crate) async fn compact(session: &Session, urgent: &[(EntityId, Seq)]) -> Result<(), Failure> {
+    let mut urgent: Vec<_> = urgent.iter().map(|(entity, _)| entity.clone()).collect();
+    while session.database.compact(take(&mut urgent)).await? {}
+    Ok(())
 }

@@ -1,20 +1,23 @@
-//! Connection pools, and statements with a time limit.
+//! The operations that the journal needs from a database. Each is one transaction.
 //!
-//! Each statement is unnamed and is its own transaction, so it takes one round trip and works
-//! behind PgBouncer.
+//! A write succeeds only once the synchronous standby has it, and with it every earlier commit. A
+//! read can also see commits that the standby lacks, because their wait was cancelled or the primary
+//! restarted. [`replicated`](crate::replicated) keeps those from readers.
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
-use deadpool_postgres::{Object, Pool, PoolError};
-use duractor::config::backend::BackendSettings;
-use duractor_journal::{JournalError, ShardId};
-use duractor_postgres_connect::{Endpoint, describe};
-use tokio::time::timeout;
-use tokio_postgres::{
-    Row,
-    error::{Severity, SqlState},
-    types::{ToSql, Type},
+use bytes::Bytes;
+use duractor::config::backend::LiveNode;
+use duractor_journal::{
+    EntityId, Head, JournalError, Member, Position, Seq, ShardId, Term, Timestamp, follow::Filter,
 };
+use duractor_snapshot::{Criteria, Retention, Snapshot};
+use futures_util::{future::BoxFuture, stream::BoxStream};
+
+pub(crate) type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+
+/// The shard that errors name if they concern all shards.
+pub(crate) const FIRST: ShardId = ShardId(0);
 
 /// The purpose of a statement. Each has its own pool, so that reads cannot delay commits or leases.
 #[derive(Clone, Copy)]
@@ -24,175 +27,285 @@ pub(crate) enum Use {
     Read,
 }
 
-/// The reason that a statement failed.
+/// The reason that an operation failed.
 #[derive(Debug, Clone)]
 pub(crate) enum Failure {
     /// Nothing was written, for example because there was no connection.
     Unavailable(String),
-    /// The server rolled the statement back.
-    Rejected(SqlState, String),
+    /// Nothing was written, because the server's disk is full.
+    DiskFull(String),
+    /// The session's node number has been taken over.
+    Replaced,
     /// The statement may have committed, or may still commit.
     Unknown(String),
+    /// The wait for the standby was cancelled, so a failover may undo the statement.
+    Unreplicated,
     /// The stored data is not what this release expects.
     Invalid(String),
 }
 
 impl Failure {
+    pub(crate) fn other_timeline() -> Self {
+        Self::Unavailable("the database has failed over or was restored".into())
+    }
+
+    pub(crate) fn is_unknown(&self) -> bool {
+        matches!(self, Self::Unknown(_) | Self::Unreplicated)
+    }
+
     /// Returns the error of a read, or of a write that had no effect.
     pub(crate) fn in_shard(self, shard: ShardId) -> JournalError {
         match self {
-            Self::Rejected(SqlState::DISK_FULL, message) => JournalError::DiskFull { message },
+            Self::DiskFull(message) => JournalError::DiskFull { message },
             Self::Invalid(what) => JournalError::corrupt("the database of journal.url", 0, what),
             other => JournalError::Unavailable { shard, reason: other.to_string() },
         }
     }
 }
 
-impl From<tokio_postgres::Error> for Failure {
-    fn from(error: tokio_postgres::Error) -> Self {
-        // A pooler reports a lost server in class 08, and a fatal error can follow a commit.
-        let rolled_back = error.as_db_error().filter(|it| {
-            it.parsed_severity() == Some(Severity::Error) && !it.code().code().starts_with("08")
-        });
-        match rolled_back {
-            Some(cause) => Self::Rejected(cause.code().clone(), describe(&error)),
-            None => Self::Unknown(describe(&error)),
-        }
-    }
-}
-
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Unavailable(text)
-        | Self::Rejected(_, text)
-        | Self::Unknown(text)
-        | Self::Invalid(text)) = self;
-        f.write_str(text)
+        f.write_str(match self {
+            Self::Unavailable(text)
+            | Self::DiskFull(text)
+            | Self::Unknown(text)
+            | Self::Invalid(text) => text,
+            Self::Replaced => "another process has taken over this node's number",
+            Self::Unreplicated => "PostgreSQL: the wait for the synchronous standby was cancelled",
+        })
     }
 }
 
-/// A statement's parameter, whose SQL type follows from its Rust type.
-pub(crate) trait Parameter: Sync {
-    fn typed(&self) -> (&(dyn ToSql + Sync), Type);
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    pub(crate) id: u64,
+    pub(crate) name: String,
+    pub(crate) shards: u16,
 }
 
-macro_rules! parameters {
-    ($($rust:ty => $sql:ident),*) => {$(
-        impl Parameter for $rust {
-            fn typed(&self) -> (&(dyn ToSql + Sync), Type) {
-                (self, Type::$sql)
-            }
-        }
-    )*};
+/// A hash that changes when the database fails over or is restored.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Timeline(pub(crate) i64);
+
+/// A session, and the timeline outside of which its writes are rejected.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller {
+    pub(crate) session: i64,
+    pub(crate) timeline: Timeline,
 }
 
-parameters! {
-    bool => BOOL, i32 => INT4, i64 => INT8, &str => TEXT, String => TEXT, &[u8] => BYTEA,
-    Vec<i32> => INT4_ARRAY, Vec<i64> => INT8_ARRAY, Vec<Option<i64>> => INT8_ARRAY,
-    Vec<&str> => TEXT_ARRAY, Vec<String> => TEXT_ARRAY,
-    Vec<&[u8]> => BYTEA_ARRAY, Vec<Vec<u8>> => BYTEA_ARRAY
+/// The stored record of where the data has been.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct History {
+    /// The last timeline that is known to continue the lineage.
+    pub(crate) timeline: Timeline,
+    pub(crate) lineage: u64,
+    /// Whether a node has found that commits are missing.
+    pub(crate) has_loss: bool,
 }
 
-/// Returns one column of some rows, to pass as an array.
-pub(crate) fn column<'a, R, T>(rows: &'a [R], field: impl Fn(&'a R) -> T) -> Vec<T> {
-    rows.iter().map(field).collect()
+/// The end of a shard.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Progress {
+    /// The index of the last commit.
+    pub(crate) index: u64,
+    /// The length of the erasure register.
+    pub(crate) registered: Seq,
 }
 
-/// Converts the bound of a range to a `bigint`. No stored value is beyond that type.
-pub(crate) fn bound(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
+pub(crate) struct PolledShard {
+    /// The holder of a lease that has not expired.
+    pub(crate) owner: Option<Member>,
+    pub(crate) is_mine: bool,
+    pub(crate) term: Term,
+    pub(crate) progress: Progress,
+    /// The index that the shard had when the timeline was accepted.
+    pub(crate) inherited: u64,
 }
 
-pub(crate) struct Database {
-    pub(crate) address: Endpoint,
-    /// The quoted name of the schema.
-    pub(crate) schema: String,
-    /// The pool and the statement timeout for each [`Use`].
-    pools: [(Pool, Duration); 3],
-    connect_timeout: Duration,
+#[derive(Default)]
+pub(crate) struct Polled {
+    pub(crate) timeline: Timeline,
+    pub(crate) history: History,
+    /// Whether the standby has all of this, or there is no synchronous standby.
+    pub(crate) is_replicated: bool,
+    /// Whether any node is registered, even if its registration has expired.
+    pub(crate) has_registrations: bool,
+    /// All shards, in order.
+    pub(crate) shards: Vec<PolledShard>,
+    pub(crate) nodes: Vec<LiveNode>,
 }
 
-/// A connection that is closed when dropped, because its statement may still be running.
-struct InUse(Option<Object>);
-
-impl Drop for InUse {
-    fn drop(&mut self) {
-        drop(self.0.take().map(Object::take));
-    }
+/// The subject of a notification.
+#[derive(Clone, Copy)]
+pub(crate) enum Notice {
+    Leases,
+    Commit,
 }
 
-impl Database {
-    pub(crate) fn new(settings: &BackendSettings) -> Result<Self, String> {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        if !(1..=63).contains(&settings.schema.len()) || !settings.schema.chars().all(is_plain) {
-            return Err("journal.schema must be 1 to 63 letters, digits, '-', '_' or '.'".into());
-        }
-        let address =
-            Endpoint::parse(settings.url.expose()).map_err(|it| it.to_string())?.primary();
-        let pool = |size| {
-            Pool::builder(address.manager()).max_size(size).build().map_err(|it| it.to_string())
-        };
-        let pools = [
-            (pool(1)?, settings.timeout.min(settings.lease)),
-            (pool(1)?, settings.timeout),
-            (pool(settings.connections.max(1))?, settings.timeout),
-        ];
-        let schema = format!("\"{}\"", settings.schema);
-        Ok(Self { address, schema, pools, connect_timeout: settings.timeout })
-    }
+/// The cluster, its nodes and their leases.
+pub(crate) trait Leasing {
+    /// Brings the tables up to date, and returns their cluster. `new` is stored if there is none.
+    fn prepare(&self, new: Option<Cluster>) -> Reply<'_, Option<Cluster>>;
 
-    /// Runs a statement, in which `$s` stands for the schema.
-    pub(crate) async fn query(
+    /// Registers a node, unless its number has a registration that has not expired.
+    fn register(&self, caller: Caller, me: Member, address: String) -> Reply<'_, bool>;
+
+    /// Renews a registration, takes a share of the expired leases, and returns the node's shards.
+    /// A lease that is not among the `held` ones gets a new term.
+    fn renew(
         &self,
-        purpose: Use,
-        sql: &str,
-        parameters: &[&dyn Parameter],
-    ) -> Result<Vec<Row>, Failure> {
-        let (pool, limit) = &self.pools[purpose as usize];
-        let mut in_use = InUse(None);
-        let client = in_use.0.insert(match timeout(self.connect_timeout, pool.get()).await {
-            Ok(Ok(client)) => client,
-            Ok(Err(PoolError::Backend(error))) => {
-                return Err(Failure::Unavailable(describe(&error)));
-            }
-            Ok(Err(error)) => return Err(Failure::Unavailable(describe(&error))),
-            Err(_) => return Err(Failure::Unavailable(late("connection", self.connect_timeout))),
-        });
-        let sql = sql.replace("$s", &self.schema);
-        let typed = column(parameters, |it| it.typed());
-        let failure = match timeout(*limit, client.query_typed(&sql, &typed)).await {
-            Ok(Ok(rows)) => {
-                drop(in_use.0.take());
-                return Ok(rows);
-            }
-            Ok(Err(error)) => error.into(),
-            Err(_) => Failure::Unknown(late("response", *limit)),
-        };
-        // After a failover, the other connections also lead to the former primary.
-        if let Failure::Unknown(_) | Failure::Rejected(SqlState::READ_ONLY_SQL_TRANSACTION, _) =
-            failure
-        {
-            self.close_idle();
-        }
-        Err(failure)
-    }
+        caller: Caller,
+        is_preferred: bool,
+        held: Vec<(ShardId, Term)>,
+    ) -> Reply<'_, Vec<(ShardId, Term, Progress)>>;
 
-    /// Runs a statement that returns one row.
-    pub(crate) async fn one(
-        &self,
-        purpose: Use,
-        sql: &str,
-        parameters: &[&dyn Parameter],
-    ) -> Result<Row, Failure> {
-        let row = self.query(purpose, sql, parameters).await?.pop();
-        row.ok_or_else(|| Failure::Invalid(format!("{sql:?} returned no row")))
-    }
+    /// Reads the shards and the live nodes. With `replicate`, this waits like a write.
+    fn poll(&self, purpose: Use, session: i64, replicate: bool) -> Reply<'_, Polled>;
 
-    pub(crate) fn close_idle(&self) {
-        self.pools.iter().for_each(|(pool, _)| drop(pool.retain(|_, _| false)));
+    /// Gives a lease to a live node, and returns whether that was possible.
+    fn transfer(&self, caller: Caller, lease: (ShardId, Term), to: Member) -> Reply<'_, bool>;
+
+    /// Frees a session's node number and shards.
+    fn release(&self, session: i64) -> Reply<'_, ()>;
+
+    /// Returns a shard's epoch, if the session has its lease and the shard has reached `index`.
+    fn confirm(&self, session: i64, shard: ShardId, index: u64) -> Reply<'_, Option<Term>>;
+
+    /// Records that the caller's timeline continues the lineage, and returns whether it did. This
+    /// requires that the caller was still registered at the time of the last renewal by any node.
+    fn accept_timeline(&self, caller: Caller) -> Reply<'_, bool>;
+
+    /// Records that a lineage has lost commits, unless it has already ended.
+    fn report_loss(&self, lineage: u64) -> Reply<'_, ()>;
+
+    /// Unless the history differs from `old`, ends all registrations and leases, raises all terms
+    /// to `number` and all indexes to that of `event`, and stores that event in shard 0.
+    fn begin_lineage(&self, old: History, number: u64, event: EventRow) -> Reply<'_, ()>;
+
+    /// Sends notifications and receives those of other sessions, until the connection fails. The
+    /// first one received stands for those that were missed.
+    fn exchange<'a>(
+        &'a self,
+        session: i64,
+        outgoing: BoxStream<'a, Notice>,
+        incoming: &'a (dyn Fn(Notice) + Sync),
+    ) -> Reply<'a, ()>;
+}
+
+/// A stored event. See [`row`](crate::row).
+#[derive(Clone)]
+pub(crate) struct EventRow {
+    pub(crate) entity: EntityId,
+    pub(crate) position: Position,
+    pub(crate) seq: Seq,
+    pub(crate) timestamp: Timestamp,
+    pub(crate) checksum: i64,
+    pub(crate) header: Vec<u8>,
+    pub(crate) payload: Bytes,
+}
+
+impl EventRow {
+    /// Returns the bytes that the event counts against the budget of a read.
+    pub(crate) fn size(&self) -> i64 {
+        (1024 + self.header.len() + self.payload.len()) as i64
     }
 }
 
-fn late(what: &str, limit: Duration) -> String {
-    format!("PostgreSQL: no {what} within {} ms", limit.as_millis())
+/// One shard's part of a group commit.
+pub(crate) struct Commit {
+    pub(crate) shard: ShardId,
+    pub(crate) term: Term,
+    pub(crate) index_before: u64,
+    pub(crate) after: Progress,
+    pub(crate) epoch: Term,
+    pub(crate) events: Vec<EventRow>,
+    /// The entities that are new or have events deleted, with their deletion points.
+    pub(crate) changed: Vec<(EntityId, Seq)>,
+    /// The digests of the erased entities.
+    pub(crate) erased: Vec<[u8; 32]>,
+}
+
+/// The result of a read, and the index of the newest commit of its shard that it can depend on.
+pub(crate) type Seen<T> = (T, u64);
+
+/// The positions after the first, up to and including the second.
+pub(crate) type Span = (Position, Position);
+
+/// Entities with their deletion points.
+pub(crate) type Listed = Vec<(EntityId, Seq)>;
+
+/// The events, and the entities that they belong to.
+pub(crate) trait Events {
+    /// Applies the commits, which are ordered by shard, and returns the shards whose lease and
+    /// index were as expected. The others are ignored.
+    fn commit(&self, caller: Caller, commits: Vec<Commit>) -> Reply<'_, Vec<ShardId>>;
+
+    /// Removes some of the events whose deletion is due, and returns whether more may remain. The
+    /// deletions of the `urgent` entities become due.
+    fn compact(&self, urgent: Vec<EntityId>) -> Reply<'_, bool>;
+
+    /// Returns the index of a shard's last commit.
+    fn end(&self, shard: ShardId) -> Reply<'_, u64>;
+
+    /// Returns the head of each entity.
+    fn heads(&self, purpose: Use, of: Vec<(ShardId, EntityId)>) -> Reply<'_, Vec<Seen<Head>>>;
+
+    /// Returns an entity's events, even if they are deleted, until the budget is spent.
+    fn events(&self, of: EntityId, after: Seq, to: Seq, budget: i64) -> Reply<'_, Vec<EventRow>>;
+
+    /// Returns a shard's events until the budget is spent, and may skip those that do not match.
+    /// Erased events are omitted, and so are deleted ones unless `with_deleted` is set.
+    fn page<'a>(
+        &'a self,
+        shard: ShardId,
+        span: Span,
+        filter: &'a Filter,
+        with_deleted: bool,
+        budget: i64,
+    ) -> Reply<'a, Seen<Vec<EventRow>>>;
+
+    /// Returns the position of a shard's next stored event.
+    fn next_event(&self, shard: ShardId, after: Position) -> Reply<'_, Seen<Option<Position>>>;
+
+    /// Returns the deletions in a span whose events are still stored, except of erased entities.
+    fn deletions(&self, shard: ShardId, span: Span) -> Reply<'_, Seen<Listed>>;
+
+    /// Returns whether the events of a deletion after a position have been removed.
+    fn is_compacted(&self, shard: ShardId, after: Position) -> Reply<'_, bool>;
+
+    /// Lists entities in the order of their digests: all, or those with a later deletion.
+    fn entities(
+        &self,
+        shard: ShardId,
+        deleted_since: Option<Position>,
+        after: Option<EntityId>,
+        max: usize,
+    ) -> Reply<'_, Seen<Listed>>;
+}
+
+#[derive(Clone)]
+pub(crate) struct SnapshotRow {
+    pub(crate) snapshot: Snapshot,
+    pub(crate) checksum: i64,
+}
+
+/// The snapshots.
+pub(crate) trait Snapshots {
+    /// Saves snapshots in order, except of erased entities, and returns each entity's oldest one.
+    fn save(&self, all: Vec<(ShardId, SnapshotRow, Retention)>) -> Reply<'_, Vec<Seq>>;
+
+    /// Returns the newest matching snapshot.
+    fn load(&self, of: EntityId, criteria: Criteria) -> Reply<'_, Option<SnapshotRow>>;
+
+    /// Deletes the matching snapshots and counts them. This waits for the standby even if there
+    /// are none, because an unreplicated attempt may have deleted them.
+    fn delete(&self, of: EntityId, criteria: Criteria) -> Reply<'_, u64>;
+
+    /// Lists the next snapshots, in any fixed order.
+    fn list(&self, after: Option<(EntityId, Seq)>) -> Reply<'_, Listed>;
+}
+
+pub(crate) trait Database: Leasing + Events + Snapshots + Send + Sync {
+    fn close_idle(&self);
 }

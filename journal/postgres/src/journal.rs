@@ -17,8 +17,8 @@ use futures_util::{
 
 use crate::{
     compact::compact,
-    database::{Failure, Use},
-    leases, read,
+    database::Failure,
+    history, leases, read,
     row::end_of,
     session::Session,
     write::{Change, Done, Writer},
@@ -133,10 +133,12 @@ impl Journal for PostgresJournal {
     }
 
     fn head(&self, entity: &EntityId) -> Pending<Head> {
-        let entities = [entity.clone()];
-        reading(&self.session, self.shard_of(entity), |it| async move {
-            Ok(read::heads(&it, Use::Read, &entities).await?[0])
-        })
+        let id = entity.clone();
+        reading(
+            &self.session,
+            self.shard_of(entity),
+            |it| async move { read::head(&it, &id).await },
+        )
     }
 
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
@@ -216,9 +218,9 @@ impl Journal for PostgresJournal {
         let session = self.session.clone();
         Box::pin(async move {
             let before = session.shard(shard)?.index;
-            let stored =
+            let index =
                 read::end(&session, shard).await.map_err(|failure| failure.in_shard(shard))?;
-            session.observe(shard, before, stored).map(|()| end_of(stored.0))
+            session.check_index(shard, before, index).map(|()| end_of(index))
         })
     }
 
@@ -246,7 +248,11 @@ impl Journal for PostgresJournal {
 
     fn stopped(&self) -> BoxFuture<'static, JournalError> {
         let session = self.session.clone();
-        Box::pin(async move { session.stopped().await })
+        Box::pin(async move {
+            let reason = session.stopped().await;
+            history::report_loss(&session).await;
+            reason
+        })
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
@@ -256,6 +262,7 @@ impl Journal for PostgresJournal {
             writer.done().await;
             let is_registered = session.view().valid.is_some();
             session.stop(JournalError::Closed);
+            history::report_loss(&session).await;
             if is_registered {
                 leases::release(&session).await;
             }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor::config::backend::{Candidacy, Lease, Leases, LiveNode};
-use duractor_journal::{JournalError, Member, Seq, ShardId, Term, wait::until};
+use duractor_journal::{JournalError, Member, ShardId, Term, wait::until};
 use futures_util::{
     FutureExt, StreamExt,
     future::BoxFuture,
@@ -15,9 +15,10 @@ use tokio::{
 };
 
 use crate::{
-    database::{Failure, Parameter, Use, column},
-    row::{end_of, number},
-    session::Session,
+    database::{FIRST, Failure, PolledShard, Use},
+    history,
+    row::end_of,
+    session::{Session, ShardView},
 };
 
 /// The number of renewals within the length of a lease.
@@ -25,10 +26,6 @@ const RENEWALS: u32 = 6;
 /// The shortest time between two polls, for every 64 shards that a poll reads.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The SQLSTATE with which `renew` rejects a replaced process.
-const REPLACED: &str = "DU001";
-/// The shard that errors name if they concern all shards.
-const FIRST: ShardId = ShardId(0);
 
 #[derive(Clone)]
 pub(crate) struct LeaseManager {
@@ -43,24 +40,14 @@ impl LeaseManager {
     }
 
     async fn register(self, me: Member, address: String) -> Result<(), JournalError> {
-        const REGISTER: &str = "INSERT INTO $s.nodes AS n
-            VALUES ($1, $2, $3, $4, false, clock_timestamp() + $5 * interval '1 ms')
-            ON CONFLICT (node) DO UPDATE SET member = $2, session = $3, address = $4,
-                is_preferred = false, expires_at = excluded.expires_at
-            WHERE n.expires_at <= clock_timestamp() RETURNING node";
-        let Session { id, database, settings, .. } = &*self.session;
-        let node = i64::from(me.node.0);
-        let member = me.to_u64() as i64;
-        let lease = self.lease_ms();
-        let deadline = Instant::now() + 2 * settings.lease;
-        loop {
-            let rows =
-                database.query(Use::Lease, REGISTER, &[&node, &member, id, &address, &lease]).await;
-            if !rows.map_err(|it| it.in_shard(FIRST))?.is_empty() {
-                break;
-            }
+        let session = &*self.session;
+        let deadline = Instant::now() + 2 * session.settings.lease;
+        let register = || session.database.register(session.caller(), me, address.clone());
+        while !register().await.map_err(|it| it.in_shard(FIRST))? {
             if Instant::now() > deadline {
-                return Err(JournalError::Locked { path: format!("node.number {node}").into() });
+                return Err(JournalError::Locked {
+                    path: format!("node.number {}", me.node.0).into(),
+                });
             }
             sleep(RETRY_DELAY).await;
         }
@@ -70,10 +57,6 @@ impl LeaseManager {
         self.session.spawn(self.clone().run(me));
         self.session.spawn(expire(self.session.clone()));
         Ok(())
-    }
-
-    fn lease_ms(&self) -> i64 {
-        self.session.settings.lease.as_millis() as i64
     }
 
     async fn run(self, me: Member) {
@@ -95,9 +78,7 @@ impl LeaseManager {
                 Ok(()) => {
                     sleep(MIN_POLL_INTERVAL * session.settings.shards.div_ceil(64).into()).await
                 }
-                Err(Failure::Rejected(code, cause)) if code.code() == REPLACED => {
-                    drop(session.fail(cause))
-                }
+                Err(error @ Failure::Replaced) => drop(session.fail(error.to_string())),
                 Err(error) => {
                     if session.view().failure.replace(error.to_string()).is_none() {
                         tracing::warn!(%error, "cannot renew this node's leases; will retry");
@@ -110,27 +91,23 @@ impl LeaseManager {
 
     /// Renews this node's leases, and takes its share of the expired ones.
     async fn renew(&self, me: Member) -> Result<(), Failure> {
-        const RENEW: &str =
-            "SELECT shard, term, last_index, registered FROM $s.renew($1, $2, $3, $4, $5)";
         let session = &*self.session;
         let before = session.view().shards.clone();
         let is_preferred = session.view().candidacy == Candidacy::Preferred;
-        let held: Vec<_> = (0_i32..).zip(&before).filter(|(_, it)| it.is_held).collect();
-        let shards = column(&held, |it| it.0);
-        let terms = column(&held, |it| it.1.term.0 as i64);
+        let held = (0..).map(ShardId).zip(&before).filter(|(_, it)| it.is_held);
+        let held: Vec<_> = held.map(|(shard, it)| (shard, it.term)).collect();
         // The lease ends here first, even if the database's clock runs 10% faster.
         let valid =
             (Instant::now() + session.settings.lease * 9 / 10, session.env.clock.suspended());
-        let values: [&dyn Parameter; 5] =
-            [&session.id, &is_preferred, &self.lease_ms(), &shards, &terms];
-        let rows = session.database.query(Use::Lease, RENEW, &values).await?;
         let mut granted = vec![None; before.len()];
-        for row in rows {
-            let n = row.try_get::<_, i32>(0)? as usize;
-            let stored = (number(&row, 2)?, Seq(number(&row, 3)?));
+        for (shard, term, end) in
+            session.database.renew(session.caller(), is_preferred, held).await?
+        {
+            let n = usize::from(shard.0);
             let Some(known) = before.get(n) else { continue };
-            if session.observe(ShardId(n as u16), known.index, stored).is_ok() {
-                granted[n] = Some(Term(number(&row, 1)?));
+            if session.check_index(shard, known.index, end.index).is_ok() {
+                session.advance(shard, end);
+                granted[n] = Some(term);
             }
         }
         let mut view = session.view();
@@ -154,36 +131,30 @@ impl LeaseManager {
 
     /// Reads the shards and the nodes. Returns whether a renewal may give this node a shard.
     async fn poll(&self, me: Member) -> Result<bool, Failure> {
-        const POLL: &str = "SELECT * FROM (
-                SELECT shard, CASE WHEN lease_until > now() THEN owner END, term, last_index,
-                    registered, NULL, session IS NOT DISTINCT FROM $1 FROM $s.shards
-                UNION ALL SELECT NULL, member, 0, 0, 0, address, is_preferred FROM $s.nodes
-                    WHERE expires_at > now()
-            ) both_tables ORDER BY 2";
         let session = &*self.session;
         let before = session.view().shards.clone();
-        let mut nodes = Vec::new();
+        let mut polled = session.database.poll(Use::Lease, session.id, false).await?;
+        // The writer learns of this node's own commits.
+        let is_news = |(found, known): (&PolledShard, &ShardView)| {
+            found.term > known.term || (found.progress.index > known.index && !known.is_held)
+        };
+        polled.is_replicated |= planted!(UnreplicatedRead);
+        if !polled.is_replicated && polled.shards.iter().zip(&before).any(is_news) {
+            polled = session.database.poll(Use::Lease, session.id, true).await?;
+        }
+        history::check(session, &before, &polled).await?;
         let mut may_gain = false;
-        for row in session.database.query(Use::Lease, POLL, &[&session.id]).await? {
-            let member = row.try_get::<_, Option<i64>>(1)?.map(|it| Member::from_u64(it as u64));
-            let Some(n) = row.try_get::<_, Option<i32>>(0)?.map(|n| n as usize) else {
-                let address = row.try_get(5)?;
-                let is_preferred = row.try_get(6)?;
-                nodes.extend(member.map(|member| LiveNode { member, address, is_preferred }));
-                continue;
-            };
-            let (term, is_mine): (_, bool) = (Term(number(&row, 2)?), row.try_get(6)?);
-            let stored = (number(&row, 3)?, Seq(number(&row, 4)?));
-            let Some(earlier) = before.get(n) else { continue };
-            if session.observe(ShardId(n as u16), earlier.index, stored).is_err() {
-                continue;
+        for (n, found) in polled.shards.into_iter().enumerate() {
+            let PolledShard { owner, is_mine, term, progress, .. } = found;
+            if polled.is_replicated {
+                session.advance(ShardId(n as u16), progress);
             }
             let mut view = session.view();
             let known = &mut view.shards[n];
             if known.is_held && is_mine && known.term == term {
                 continue;
             }
-            let owner = member.filter(|owner| *owner != me);
+            let owner = owner.filter(|owner| *owner != me);
             may_gain |= owner.is_none();
             if (known.owner, known.term) != (owner, term) {
                 (known.owner, known.term, known.is_held) = (owner, term, false);
@@ -191,33 +162,24 @@ impl LeaseManager {
             }
         }
         let mut view = session.view();
-        if view.nodes != nodes {
-            view.nodes = nodes;
+        if view.nodes != polled.nodes {
+            view.nodes = polled.nodes;
             session.publish(&mut view);
         }
         Ok(may_gain)
     }
 
     async fn hand_over(self, shard: ShardId, to: Member) -> Result<(), JournalError> {
-        const TRANSFER: &str = "UPDATE $s.shards s SET owner = n.member, session = n.session,
-                lease_until = n.expires_at, term = epoch + 1, epoch = epoch + 1
-            FROM $s.nodes n, $s.be_durable()
-            WHERE shard = $1 AND s.session = $2 AND term = $3 AND n.member = $4 AND n.expires_at > now()
-            RETURNING term";
         let (_turn, session) = (self.turn.lock().await, &*self.session);
         let held = session.held(shard)?;
         if held.owner == Some(to) {
             return Ok(());
         }
         session.abandon(shard, held.term);
-        let n = i32::from(shard.0);
-        let term = held.term.0 as i64;
-        let member = to.to_u64() as i64;
-        let rows =
-            session.database.query(Use::Lease, TRANSFER, &[&n, &session.id, &term, &member]).await;
+        let transferred = session.database.transfer(session.caller(), (shard, held.term), to).await;
         session.announce.notify_one();
         let failed = |reason| JournalError::Membership { shard, reason };
-        if rows.map_err(|it| failed(it.to_string()))?.is_empty() {
+        if !transferred.map_err(|it| failed(it.to_string()))? {
             return Err(failed(format!(
                 "the lease has ended, or node {to} does not reach the database"
             )));
@@ -239,26 +201,16 @@ async fn expire(session: Arc<Session>) {
 
 /// Frees a stopped session's shards and node number, so that no node has to wait for them.
 pub(crate) async fn release(session: &Session) {
-    // The node's row goes first, so that a renewal that is still on its way fails.
-    for sql in [
-        "DELETE FROM $s.nodes WHERE session = $1",
-        "UPDATE $s.shards SET session = NULL, lease_until = '-infinity' WHERE session = $1",
-    ] {
-        if let Err(error) = session.database.query(Use::Lease, sql, &[&session.id]).await {
-            return tracing::warn!(%error, "cannot release this node's leases; they will expire");
-        }
+    if let Err(error) = session.database.release(session.id).await {
+        tracing::warn!(%error, "cannot release this node's leases; they will expire");
     }
 }
 
 /// Asks the database whether this node owns a shard under an epoch, so no clock can make a read stale.
 async fn confirm(session: Arc<Session>, shard: ShardId, epoch: Term) -> Result<(), JournalError> {
-    const CONFIRM: &str =
-        "SELECT epoch FROM $s.shards WHERE shard = $1 AND session = $2 AND last_index >= $3";
-    let n = i32::from(shard.0);
-    let index = session.held(shard)?.index as i64;
-    let rows = session.database.query(Use::Read, CONFIRM, &[&n, &session.id, &index]).await;
-    let current = rows.and_then(|rows| rows.first().map(|row| number(row, 0)).transpose());
-    match current.map_err(|it| it.in_shard(shard))?.map(Term) {
+    let index = session.held(shard)?.index;
+    let current = session.database.confirm(session.id, shard, index).await;
+    match current.map_err(|it| it.in_shard(shard))? {
         Some(current) if current == epoch => Ok(()),
         Some(current) => Err(JournalError::StaleEpoch { shard, stale: epoch, current }),
         None => Err(JournalError::NotLeader { shard, leader: None }),

@@ -13,16 +13,31 @@
 //! # Ok(()) }
 //! ```
 
+#[macro_use(planted)]
+extern crate duractor_journal;
+
 mod compact;
 mod database;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
+mod history;
 mod journal;
 mod leases;
 mod notify;
+mod open;
+#[cfg(feature = "planted")]
+#[doc(hidden)]
+pub mod planted;
 mod read;
+mod replicated;
 mod row;
-mod schema;
 mod session;
+#[cfg(feature = "simulated")]
+#[doc(hidden)]
+pub mod simulated;
 mod snapshots;
+mod sql;
 mod write;
 
 use std::sync::Arc;
@@ -31,11 +46,6 @@ use duractor::config::backend::{Backend, BackendSettings, SharedStorage};
 use duractor_journal::{Env, JournalError};
 use futures_util::future::BoxFuture;
 
-use self::{
-    database::Database, journal::PostgresJournal, leases::LeaseManager, session::Session,
-    snapshots::PostgresSnapshots,
-};
-
 /// The backend for `postgres://` and `postgresql://` URLs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Postgres;
@@ -43,27 +53,14 @@ pub struct Postgres;
 impl Backend for Postgres {
     fn open(
         &self,
-        mut settings: BackendSettings,
+        settings: BackendSettings,
         env: Env,
     ) -> BoxFuture<'static, Result<SharedStorage, JournalError>> {
         Box::pin(async move {
             let invalid =
                 |reason| JournalError::Incompatible { path: "journal.url".into(), reason };
-            let database = Arc::new(Database::new(&settings).map_err(invalid)?);
-            let (cluster_id, shards) =
-                schema::prepare(&database, &settings, env.entropy.next_u64()).await?;
-            settings.shards = shards;
-            let session = Session::new(database.clone(), settings, env);
-            session.spawn(compact::run(session.clone()));
-            if session.settings.notify {
-                session.spawn(notify::run(session.clone()));
-            }
-            Ok(SharedStorage {
-                cluster_id,
-                journal: Arc::new(PostgresJournal::new(session.clone())),
-                snapshots: Arc::new(PostgresSnapshots::start(database, shards)),
-                leases: Arc::new(LeaseManager::new(session)),
-            })
+            let database = Arc::new(sql::Sql::new(&settings).map_err(invalid)?);
+            open::open(database, settings, env).await
         })
     }
 }

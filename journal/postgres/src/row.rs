@@ -3,67 +3,50 @@
 use std::collections::BTreeMap;
 
 use duractor_journal::{
-    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, Term, Timestamp,
-    erasure::Erasure,
+    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Term, erasure::Erasure,
 };
-use tokio_postgres::Row;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::database::Failure;
+use crate::database::{EventRow, Failure};
 
-/// The columns that [`record`] reads.
-pub(crate) const COLUMNS: &str =
-    "kind, key, position, seq, timestamp_ms, checksum, header, payload";
+/// The size limit of a header, which exceeds the highest value of `log.max_batch_bytes`.
+const MAX_HEADER_BYTES: usize = 64 << 20;
 
 /// An event's name, schema version, epoch, tags, metadata and request, encoded with postcard. They
 /// are not `text` columns, which could not hold U+0000.
 type Header<'a> =
     (&'a str, u16, Term, Vec<String>, BTreeMap<String, String>, Option<(RequestId, &'a [u8])>);
 
-/// Returns a record's header and checksum.
-pub(crate) fn encode(record: &EventRecord) -> Result<(Vec<u8>, i64), Failure> {
+pub(crate) fn encode(record: EventRecord) -> Result<EventRow, Failure> {
     let EventRecord { entity, position, seq, timestamp, epoch, request, event } = record;
     let request = request.as_ref().map(|it| (&it.id, &it.reply));
     let header = (&event.name, event.schema_version, epoch, &event.tags, &event.metadata, request);
     let header = postcard::to_stdvec(&header).map_err(|it| Failure::Unavailable(it.to_string()))?;
-    let sum = checksum(entity, [position.to_u64(), seq.0, timestamp.0], &[&header, &event.payload]);
-    Ok((header, sum))
+    let payload = event.payload;
+    let row = EventRow { entity, position, seq, timestamp, checksum: 0, header, payload };
+    Ok(EventRow { checksum: checksum_of(&row), ..row })
 }
 
-/// Verifies and decodes a row that starts with [`COLUMNS`].
-pub(crate) fn record(row: &Row) -> Result<EventRecord, Failure> {
-    let entity = entity(row)?;
-    let numbers @ [position, seq, timestamp] = [number(row, 2)?, number(row, 3)?, number(row, 4)?];
-    let (sum, header, payload): (i64, &[u8], Vec<u8>) =
-        (row.try_get(5)?, row.try_get(6)?, row.try_get(7)?);
-    let verified = (sum == checksum(&entity, numbers, &[header, &payload])).then_some(header);
-    let Some((name, version, epoch, tags, metadata, request)) =
-        verified.and_then(|header| postcard::from_bytes::<Header<'_>>(header).ok())
-    else {
-        return Err(Failure::Invalid(format!(
-            "event {seq} of {entity} does not match its checksum"
-        )));
-    };
+/// Verifies and decodes a row.
+pub(crate) fn decode(row: EventRow) -> Result<EventRecord, Failure> {
+    let invalid = |what| Failure::Invalid(format!("event {} of {} {what}", row.seq, row.entity));
+    if row.header.len() > MAX_HEADER_BYTES {
+        return Err(invalid("has an oversized header"));
+    }
+    if row.checksum != checksum_of(&row) {
+        return Err(invalid("does not match its checksum"));
+    }
+    let (name, version, epoch, tags, metadata, request) =
+        postcard::from_bytes::<Header<'_>>(&row.header).map_err(|_| invalid("is malformed"))?;
     Ok(EventRecord {
-        entity,
-        seq: Seq(seq),
-        position: Position::from_u64(position),
-        epoch,
-        timestamp: Timestamp(timestamp),
         request: request.map(|(id, reply)| Request { id, reply: reply.to_vec().into() }),
-        event: NewEvent { tags, metadata, ..NewEvent::new(name, version, payload) },
+        event: NewEvent { tags, metadata, ..NewEvent::new(name, version, row.payload) },
+        entity: row.entity,
+        seq: row.seq,
+        position: row.position,
+        epoch,
+        timestamp: row.timestamp,
     })
-}
-
-/// Decodes a row that starts with a kind and a key.
-pub(crate) fn entity(row: &Row) -> Result<EntityId, Failure> {
-    EntityId::from_stored(row.try_get(0)?, row.try_get(1)?)
-        .map_err(|it| Failure::Invalid(it.to_string()))
-}
-
-/// Reads a `bigint` column.
-pub(crate) fn number(row: &Row, column: usize) -> Result<u64, Failure> {
-    Ok(row.try_get::<_, i64>(column)? as u64)
 }
 
 /// Returns an entity's key in the table `entities`. Digests are ordered like entity hashes.
@@ -78,6 +61,11 @@ pub(crate) fn end_of(index: u64) -> Position {
     } else {
         Position::new(index.min(Position::MAX_INDEX), u16::MAX)
     }
+}
+
+pub(crate) fn checksum_of(row: &EventRow) -> i64 {
+    let numbers = [row.position.to_u64(), row.seq.0, row.timestamp.0];
+    checksum(&row.entity, numbers, &[&row.header, &row.payload])
 }
 
 pub(crate) fn checksum(entity: &EntityId, numbers: [u64; 3], parts: &[&[u8]]) -> i64 {

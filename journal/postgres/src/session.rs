@@ -12,12 +12,15 @@ use duractor::config::backend::{BackendSettings, Candidacy, LiveNode};
 use duractor_journal::{Env, JournalError, Member, Position, Seq, ShardId, Term, wait::until};
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{database::Database, row::end_of};
+use crate::{
+    database::{Caller, Database, Progress, Timeline},
+    row::end_of,
+};
 
 /// One run of one node.
 pub(crate) struct Session {
     pub(crate) id: i64,
-    pub(crate) database: Arc<Database>,
+    pub(crate) database: Arc<dyn Database>,
     pub(crate) settings: BackendSettings,
     pub(crate) env: Env,
     view: Mutex<View>,
@@ -31,6 +34,8 @@ pub(crate) struct Session {
     /// Makes this node notify the others of changed leases, and of its commits.
     pub(crate) announce: Notify,
     pub(crate) committed: Notify,
+    /// Held by the reader that is waiting for the standby.
+    pub(crate) catching_up: tokio::sync::Mutex<()>,
     /// Cloned by each reader that waits for another node's commit.
     waiting_readers: Arc<()>,
     /// Whether another node has committed while no reader was waiting.
@@ -47,6 +52,13 @@ pub(crate) struct View {
     pub(crate) candidacy: Candidacy,
     /// Rises when the nodes or the owners change.
     pub(crate) revision: u64,
+    /// The timeline and the lineage to which the shards' indexes belong.
+    pub(crate) timeline: Timeline,
+    pub(crate) lineage: u64,
+    /// Since when the database has been on a timeline that this node cannot accept.
+    pub(crate) unaccepted_since: Option<Instant>,
+    /// Whether the session has stopped because the database has lost writes.
+    pub(crate) has_loss: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -55,6 +67,7 @@ pub(crate) struct ShardView {
     pub(crate) owner: Option<Member>,
     pub(crate) term: Term,
     pub(crate) is_held: bool,
+    /// The last commit that is known to be replicated.
     pub(crate) index: u64,
     pub(crate) registered: Seq,
 }
@@ -64,7 +77,11 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Session {
-    pub(crate) fn new(database: Arc<Database>, settings: BackendSettings, env: Env) -> Arc<Self> {
+    pub(crate) fn new(
+        database: Arc<dyn Database>,
+        settings: BackendSettings,
+        env: Env,
+    ) -> Arc<Self> {
         let view = View {
             shards: vec![ShardView::default(); settings.shards.into()],
             nodes: Vec::new(),
@@ -72,6 +89,10 @@ impl Session {
             failure: None,
             candidacy: Candidacy::LastResort,
             revision: 0,
+            timeline: Timeline::default(),
+            lineage: 0,
+            unaccepted_since: None,
+            has_loss: false,
         };
         Arc::new(Self {
             id: env.entropy.next_u64() as i64,
@@ -85,6 +106,7 @@ impl Session {
             poll: Notify::new(),
             announce: Notify::new(),
             committed: Notify::new(),
+            catching_up: tokio::sync::Mutex::default(),
             waiting_readers: Arc::default(),
             has_missed_commit: AtomicBool::new(false),
         })
@@ -140,26 +162,52 @@ impl Session {
         self.poll.notify_one();
     }
 
-    /// Records a shard's position in the database. `before` is the index that this node knew when
-    /// it sent the statement; the session stops if the database has less.
-    pub(crate) fn observe(
+    pub(crate) fn caller(&self) -> Caller {
+        Caller { session: self.id, timeline: self.view().timeline }
+    }
+
+    /// Starts afresh on a timeline. The node must not have joined.
+    pub(crate) fn enter(&self, timeline: Timeline, lineage: u64) {
+        let mut view = self.view();
+        view.shards.fill(ShardView::default());
+        view.timeline = timeline;
+        view.lineage = lineage;
+    }
+
+    pub(crate) fn index(&self, shard: ShardId) -> u64 {
+        self.view().shards.get(usize::from(shard.0)).map_or(0, |known| known.index)
+    }
+
+    /// Stops the session if the database has less than `before`, which is the index that this node
+    /// knew when it sent the statement.
+    pub(crate) fn check_index(
         &self,
         shard: ShardId,
         before: u64,
-        (index, registered): (u64, Seq),
+        index: u64,
     ) -> Result<(), JournalError> {
         if index < before {
-            return Err(self.fail(format!(
-                "the database has lost acknowledged writes: {shard} had {before} commits and now \
-                 has {index}; it was restored, or failed over to an asynchronous standby"
-            )));
+            return Err(self.lose(&format!("{shard} had {before} commits and now has {index}")));
         }
+        Ok(())
+    }
+
+    /// Records the end of a shard, which must be replicated.
+    pub(crate) fn advance(&self, shard: ShardId, Progress { index, registered }: Progress) {
         let known = &mut self.view().shards[usize::from(shard.0)];
         if index > known.index {
             (known.index, known.registered) = (index, registered);
             self.advanced[usize::from(shard.0)].notify_waiters();
         }
-        Ok(())
+    }
+
+    /// Stops the session because the database has lost writes.
+    pub(crate) fn lose(&self, evidence: &str) -> JournalError {
+        self.view().has_loss = true;
+        self.fail(format!(
+            "the database has lost acknowledged writes: {evidence}; it was restored, or failed \
+             over to an asynchronous standby; start the node again, which begins a new lineage"
+        ))
     }
 
     /// Polls for another node's commit, now or as soon as a reader waits for one.

@@ -21,8 +21,8 @@ impl Postgres {
     /// Parses a libpq URL or connection string, and reads the certificates that it names. It does
     /// not connect, so a node can start while the database is down.
     ///
-    /// `PGPASSWORD`, `PGSSLMODE`, `PGSSLROOTCERT`, `PGSSLCERT` and `PGSSLKEY` supply parameters
-    /// that the string omits.
+    /// `PGPASSWORD`, `PGPASSFILE`, `PGSSLMODE`, `PGSSLROOTCERT`, `PGSSLCERT` and `PGSSLKEY` supply
+    /// parameters that the string omits. Each new connection reads the password file again.
     ///
     /// # Errors
     ///
@@ -56,8 +56,7 @@ impl Postgres {
     ///
     /// Fails if the server is unreachable or refuses the connection.
     pub async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
-        let (config, tls) = self.endpoint.parts();
-        let (client, connection) = config.connect(tls).await?;
+        let (client, connection) = self.endpoint.connect().await?;
         // The client's calls report a failure of the connection.
         tokio::spawn(connection);
         Ok(client)

@@ -5,7 +5,7 @@ use std::{error::Error, io, iter::successors};
 use duractor::{BoxError, SinkError};
 
 /// The prefixes of the SQLSTATE codes that no event can cause.
-const UNAVAILABLE: [&str; 16] = [
+const UNAVAILABLE: [&str; 17] = [
     "08",    // connection
     "25006", // read-only server
     "25P03", // idle transaction timed out
@@ -17,6 +17,7 @@ const UNAVAILABLE: [&str; 16] = [
     "40",    // deadlock or serialization failure
     "42501", // missing privilege
     "42P01", // missing table
+    "42P05", // prepared statement left behind by another client of a connection pooler
     "53",    // out of disk, memory or connections
     "55",    // lock timeout
     "57",    // statement timeout or shutdown

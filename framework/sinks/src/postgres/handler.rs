@@ -42,7 +42,7 @@ pub trait Handler<V>: Send + Sync + 'static {
 /// The transaction of one batch. Unqualified names refer to the tables of the handler's version.
 ///
 /// Statements are constant strings, so values can only be passed as parameters. Each is prepared
-/// once per connection. If one fails, so does the batch, even if the handler ignores the error.
+/// once per batch. If one fails, so does the batch, even if the handler ignores the error.
 pub struct Transaction<'a> {
     client: &'a ClientWrapper,
     failure: Mutex<Option<SinkError>>,
@@ -97,8 +97,10 @@ impl<'a> Transaction<'a> {
         result
     }
 
-    /// Returns the first error of a statement.
-    pub(super) fn into_failure(self) -> Option<SinkError> {
+    /// Closes the prepared statements, and returns the first error of a statement.
+    pub(super) fn finish(self) -> Option<SinkError> {
+        // Behind a pooler, the next transaction may get another session, and another client this one.
+        self.client.statement_cache.clear();
         self.failure.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -32,7 +32,8 @@ impl Drop for Lease {
 
 impl Connections {
     pub(super) fn new(database: &Postgres) -> Self {
-        let pool = Pool::builder(database.manager()).max_size(database.connections).build();
+        let manager = database.clone().primary().manager();
+        let pool = Pool::builder(manager).max_size(database.connections).build();
         Self { pool: pool.expect("only a pool with timeouts can fail to build") }
     }
 
@@ -92,13 +93,18 @@ pub(super) struct Scope<'a> {
 
 impl Scope<'_> {
     /// Begins the transaction. Both statements are sent when the future is first polled.
+    ///
+    /// The commit waits for any synchronous standby, and warns if that wait is cancelled.
     pub(super) async fn begin(self, client: &Client) -> Result<(), Error> {
         const SETTINGS: &str = "SELECT set_config('duractor.shard', $1, true),
             set_config('search_path',
                 concat_ws(', ', $2, nullif(current_setting('search_path'), '')), true),
             set_config('statement_timeout', $3, true),
             set_config('idle_in_transaction_session_timeout', $3, true),
-            set_config('lock_timeout', $4, true)";
+            set_config('lock_timeout', $4, true),
+            set_config('client_min_messages', 'warning', true),
+            CASE WHEN current_setting('synchronous_commit') <> 'remote_apply'
+                THEN set_config('synchronous_commit', 'on', true) END";
         let shard = self.shard.0.to_string();
         let [timeout, lock] = [self.timeout, self.lock_timeout].map(|t| t.as_millis().to_string());
         let values: [&(dyn ToSql + Sync); 4] = [&shard, &self.schema, &timeout, &lock];

@@ -129,7 +129,7 @@ impl<V: Send + Sync + 'static, H: Handler<V>> Sink<V> for PostgresSink<H> {
             if !batch.changes.is_empty() {
                 let tx = Transaction::new(&client);
                 let handled = self.handler.apply(&tx, &batch.changes).await;
-                tx.into_failure().map_or(handled.map_err(from_handler), Err)?;
+                tx.finish().map_or(handled.map_err(from_handler), Err)?;
             }
             commit(&client).await
         });

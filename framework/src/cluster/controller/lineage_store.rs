@@ -1,12 +1,15 @@
 //! Reading and appending the record of the lineage without the entity runtime.
 
 use duractor_journal::{
-    AppendBatch, EntityId, Journal, JournalError, NewEvent, ReplayRange, Term, Timestamp,
+    AppendBatch, EntityId, EventRecord, Journal, JournalError, NewEvent, Position, ReplayRange,
+    Term, Timestamp,
 };
 use futures_util::TryStreamExt;
 
 use crate::{
-    cluster::model::lineage::{LINEAGE_KIND, LineageEvent, LineageState, lineage_entity},
+    cluster::model::lineage::{
+        LINEAGE_KIND, LineageEvent, LineageState, lineage_entity, next_number,
+    },
     codec::event::Event,
 };
 
@@ -29,9 +32,7 @@ pub(crate) async fn append(
     timestamp: Timestamp,
 ) -> Result<(), JournalError> {
     let entity = entity(journal)?;
-    let schema = event.schema();
-    let events =
-        vec![NewEvent::new(schema.name, schema.version, event.encode().map_err(unreadable)?)];
+    let events = vec![encode(event)?];
     let expected_seq = journal.head(&entity).await?.last_seq;
     let mut batch =
         AppendBatch { entity, epoch: Term(0), expected_seq, timestamp, request: None, events };
@@ -52,6 +53,39 @@ pub(crate) async fn record_forced(
 ) -> Result<(), JournalError> {
     let paused = read(journal).await?.paused;
     append(journal, &LineageEvent::Began { number, at, restore_point: None, paused }, at).await
+}
+
+/// Returns the event with which a backend begins a lineage in its restored storage, while no node
+/// runs. The event's epoch is the lineage's number, and exceeds `highest`. The backend must raise
+/// the terms of all shards to that epoch, and their positions to that of the event.
+///
+/// # Errors
+///
+/// Fails if the journal cannot be read, or if `now` is decades in the future.
+pub async fn first_event_of_lineage(
+    journal: &dyn Journal,
+    highest: Term,
+    now: Timestamp,
+) -> Result<EventRecord, JournalError> {
+    let entity = entity(journal)?;
+    let LineageState { lineage, paused } = read(journal).await?;
+    let number = next_number(now, highest.0.max(lineage.number()), now);
+    let number = number.ok_or_else(|| unreadable("the clock is decades ahead; correct it"))?;
+    Ok(EventRecord {
+        seq: journal.head(&entity).await?.last_seq.next(),
+        entity,
+        position: Position::new(number << 16, 0),
+        epoch: Term(number),
+        timestamp: now,
+        request: None,
+        // Without a restore point, the positions of the older events remain valid.
+        event: encode(&LineageEvent::Began { number, at: now, restore_point: None, paused })?,
+    })
+}
+
+fn encode(event: &LineageEvent) -> Result<NewEvent, JournalError> {
+    let schema = event.schema();
+    Ok(NewEvent::new(schema.name, schema.version, event.encode().map_err(unreadable)?))
 }
 
 fn entity(journal: &dyn Journal) -> Result<EntityId, JournalError> {

@@ -5,6 +5,11 @@
 mod address;
 mod endpoint;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
+mod passfile;
+mod syntax;
 mod tls;
 
 pub use endpoint::Endpoint;

@@ -3,7 +3,8 @@
 use std::{fmt::Display, path::Path, sync::Arc};
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DEFAULT_VERSIONS, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -11,6 +12,7 @@ use rustls::{
     crypto::{self, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     server::ParsedCertificate,
+    version::TLS13,
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -50,6 +52,8 @@ pub(crate) struct TlsOptions {
     pub(crate) key: Option<String>,
     /// The user's home directory, which may have default root certificates.
     pub(crate) home: Option<String>,
+    pub(crate) needs_tls13: bool,
+    pub(crate) sends_name: bool,
 }
 
 impl TlsOptions {
@@ -61,8 +65,9 @@ impl TlsOptions {
             checks_name: self.mode == Mode::VerifyFull,
             algorithms: provider.signature_verification_algorithms,
         };
+        let versions: &[_] = if self.needs_tls13 { &[&TLS13] } else { DEFAULT_VERSIONS };
         let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(versions)
             .map_err(ConfigError::tls)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
@@ -77,6 +82,7 @@ impl TlsOptions {
         };
         // `sslnegotiation=direct` requires this.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
+        config.enable_sni = self.sends_name;
         Ok(MakeRustlsConnect::new(config))
     }
 

@@ -47,7 +47,7 @@ pub(crate) struct PostgresSnapshots {
 }
 
 impl PostgresSnapshots {
-    pub(crate) fn start(database: Arc<Database>, shards: u16) -> Self {
+    pub(crate) fn start(database: Arc<dyn Database>, shards: u16) -> Self {
         let table = Arc::new(Table { database, shards, damaged: 0.into() });
         let (jobs, queue) = mpsc::unbounded_channel();
         let queued_bytes = Arc::<AtomicUsize>::default();
@@ -64,7 +64,9 @@ impl PostgresSnapshots {
         }
         Box::pin(async move {
             result.await.map_err(|_| SnapshotError::Closed)?.map_err(|failure| match failure {
-                Failure::Unknown(cause) => SnapshotError::FailedUnderWay { cause },
+                unknown if unknown.is_unknown() => {
+                    SnapshotError::FailedUnderWay { cause: unknown.to_string() }
+                }
                 other => error("writing snapshots to", &other),
             })
         })
@@ -86,7 +88,7 @@ async fn run(table: Arc<Table>, mut queue: mpsc::UnboundedReceiver<Job>, queued:
     while let Some(job) = next.take() {
         match job {
             Job::Delete(entity, criteria, reply) => {
-                drop(reply.send(table.delete(&entity, criteria).await))
+                drop(reply.send(table.database.delete(entity, criteria).await))
             }
             Job::Purge(keep, reply) => drop(reply.send(table.purge(keep).await)),
             Job::Save(..) => {
@@ -102,7 +104,7 @@ async fn run(table: Arc<Table>, mut queue: mpsc::UnboundedReceiver<Job>, queued:
                     all.extend(snapshots.into_iter().map(|snapshot| (snapshot, retention)));
                     next = queue.try_recv().ok();
                 }
-                let saved = table.save(&all).await;
+                let saved = table.save(all).await;
                 queued.fetch_sub(bytes, Relaxed);
                 for (range, reply) in replies {
                     let _ = reply

@@ -1,7 +1,6 @@
 //! Group commit: one task takes the waiting writes of all shards, and commits them in one
 //! statement. The next group accumulates meanwhile.
 
-mod commit;
 mod plan;
 mod queue;
 
@@ -28,8 +27,7 @@ use self::{
     queue::{Part, Queue, Write},
 };
 use crate::{
-    database::{Failure, Use},
-    read,
+    database::{Failure, Progress, Use},
     session::{Session, lock},
 };
 
@@ -184,7 +182,10 @@ impl Writer {
             decisions.push(decided.collect::<Vec<_>>());
             plans.push(plan);
         }
-        let accepted = commit::commit(&self.session, &plans).await;
+        let accepted = match plans.iter_mut().map(Plan::take_commit).collect() {
+            Ok(commits) => self.session.database.commit(self.session.caller(), commits).await,
+            Err(failure) => Err(failure),
+        };
         self.commits.record(began.elapsed());
         self.session.committed.notify_one();
         for (plan, decisions) in plans.into_iter().zip(decisions) {
@@ -218,12 +219,15 @@ impl Writer {
         let (mut entities, mut owners) = (Vec::new(), Vec::new());
         for (n, (owned, writes)) in parts.iter().enumerate() {
             let needed = writes.iter().flat_map(|write| write.change.entities());
-            entities.extend(needed.filter(|it| !owned.heads.contains_key(it)).cloned());
+            let missing = needed.filter(|it| !owned.heads.contains_key(it));
+            entities.extend(missing.map(|it| (owned.shard, it.clone())));
             owners.resize(entities.len(), n);
         }
         if !entities.is_empty() {
-            let heads = read::heads(&self.session, Use::Commit, &entities).await?;
-            for ((n, entity), head) in owners.into_iter().zip(entities).zip(heads) {
+            // All commits of a held shard are replicated: a failed one ends the term, and the
+            // renewal that begins the next is acknowledged after it.
+            let heads = self.session.database.heads(Use::Commit, entities.clone()).await?;
+            for ((n, (_, entity)), (head, _)) in owners.into_iter().zip(entities).zip(heads) {
                 parts[n].0.heads.insert(entity, head);
             }
         }
@@ -234,22 +238,28 @@ impl Writer {
     fn settle(
         &self,
         plan: Plan,
-        accepted: &Result<Vec<i32>, Failure>,
+        accepted: &Result<Vec<ShardId>, Failure>,
     ) -> Result<Owned, JournalError> {
         let mut owned = plan.after;
         let shard = owned.shard;
-        let error = match accepted {
-            Ok(shards) if shards.contains(&shard.0.into()) => {
-                let limit = CACHED_HEADS / usize::from(self.session.settings.shards);
-                if !plan.erased.is_empty() || owned.heads.len() > limit {
-                    owned.heads.clear();
-                }
-                self.session.observe(shard, plan.index_before, (owned.index, owned.registered))?;
-                return Ok(owned);
+        let is_accepted = match accepted {
+            Ok(shards) => shards.contains(&shard),
+            Err(Failure::Unreplicated) => planted!(CancelledWaitAcknowledged),
+            Err(_) => false,
+        };
+        if is_accepted {
+            let limit = CACHED_HEADS / usize::from(self.session.settings.shards);
+            if !plan.erased.is_empty() || owned.heads.len() > limit {
+                owned.heads.clear();
             }
+            self.session
+                .advance(shard, Progress { index: owned.index, registered: owned.registered });
+            return Ok(owned);
+        }
+        let error = match accepted {
             Ok(_) => JournalError::NotLeader { shard, leader: None },
-            Err(Failure::Unknown(reason)) => {
-                JournalError::OutcomeUnknown { shard, reason: reason.clone() }
+            Err(failure) if failure.is_unknown() => {
+                JournalError::OutcomeUnknown { shard, reason: failure.to_string() }
             }
             Err(failure) => failure.clone().in_shard(shard),
         };

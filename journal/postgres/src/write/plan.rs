@@ -3,14 +3,20 @@
 //! Only the lease holder writes to a shard, so it can check epochs and sequence numbers in memory.
 //! The database then checks that the lease and the shard's position are unchanged.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    mem::take,
+};
 
 use duractor_journal::{
     AppendBatch, Appended, EntityId, EventRecord, Head, JournalError, Position, Seq, ShardId, Term,
     erasure::{Erasure, REGISTER},
 };
 
-use crate::row::end_of;
+use crate::{
+    database::{Commit, Failure, Progress},
+    row::{encode, end_of},
+};
 
 /// The highest sequence number to which an entity can skip. It leaves room in a `bigint`.
 const MAX_SKIP: Seq = Seq(1 << 62);
@@ -60,10 +66,10 @@ pub(super) struct Owned {
 pub(super) struct Plan {
     /// The shard after the commit.
     pub(super) after: Owned,
-    pub(super) index_before: u64,
-    pub(super) records: Vec<EventRecord>,
+    index_before: u64,
+    records: Vec<EventRecord>,
     /// The entities that are new or have events deleted, with their deletion points.
-    pub(super) changed: BTreeMap<EntityId, Seq>,
+    changed: BTreeMap<EntityId, Seq>,
     pub(super) erased: Vec<Erasure>,
 }
 
@@ -90,6 +96,21 @@ impl Plan {
             }
         }
         Ok(Outcome { appended, epoch: self.after.epoch, end: end_of(self.after.index) })
+    }
+
+    /// Takes the rows that the decided changes add.
+    pub(super) fn take_commit(&mut self) -> Result<Commit, Failure> {
+        let Owned { shard, term, epoch, index, registered, .. } = self.after;
+        Ok(Commit {
+            shard,
+            term,
+            index_before: self.index_before,
+            after: Progress { index, registered },
+            epoch,
+            events: take(&mut self.records).into_iter().map(encode).collect::<Result<_, _>>()?,
+            changed: take(&mut self.changed).into_iter().collect(),
+            erased: self.erased.iter().map(|erasure| erasure.digest).collect(),
+        })
     }
 
     /// Gives this commit the shard's next index. A commit that changes nothing takes none.

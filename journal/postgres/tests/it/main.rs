@@ -2,5 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod common;
+mod rows;
 mod servers;
 mod settings;
+mod simulated;
+
+use duractor::prelude::*;
+
+include!("../../../../docs/code/counter.rs");

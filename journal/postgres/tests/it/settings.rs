@@ -14,7 +14,7 @@ use duractor_snapshot::MemorySnapshots;
 
 fn loader(dir: &Path) -> Loader {
     let unused = free_addresses(1).unwrap()[0];
-    crate::servers::loader(&format!("postgres://ann:hunter2@{unused}/shop"))
+    crate::common::loader(&format!("postgres://ann:hunter2@{unused}/shop"))
         .set("node.data_dir", dir.display().to_string())
 }
 

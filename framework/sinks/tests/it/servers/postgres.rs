@@ -3,7 +3,8 @@
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use duractor::{
-    Action, BoxError, Change, EntityId, EventQuery, Node, NodeBuilder, ProjectionSpec, Sink,
+    Action, Batch, BoxError, Change, EntityId, EventQuery, Node, NodeBuilder, ProjectionSpec,
+    Resume, Sink, SinkError, Worker,
 };
 use duractor_sinks::postgres::{
     Handler, Postgres, PostgresSink, Transaction, tokio_postgres::Client,
@@ -188,6 +189,61 @@ async fn failed_statements_are_rejected_even_if_ignored() {
     rig.add_to_all(1).await;
     rig.verify().await;
     rig.node.shutdown().await;
+}
+
+/// Returns the last batch, changed so that the sink applies it once more.
+async fn again(rig: &Rig<'_, Database>) -> (Batch<Added>, Worker) {
+    let (mut batch, worker) = rig.last_batch();
+    let Ok(Resume::After(position)) = rig.sink.resume(&worker).await else { panic!("no position") };
+    batch.after = position;
+    (batch, worker)
+}
+
+/// Cause: statements were prepared once per connection, but a pooler changes the session between
+/// transactions. Consequence: every second batch failed. Fix: they are prepared for each batch.
+#[tokio::test]
+#[ignore = "needs PgBouncer; .ci/servers installs it"]
+async fn no_batch_fails_behind_transaction_pooling() {
+    let server = PostgresServer::start().await;
+    let (_pooler, url) = server.pooler().await;
+    let mut database = Database::new(server).await;
+    database.sinks = Postgres::new(&url).unwrap().max_connections(1);
+    let mut rig = Rig::start(&database, "pooled").await;
+    rig.add("a1", 1).await;
+    rig.verify().await;
+    rig.node.shutdown().await;
+    // Without the node, no retry hides a failure.
+    for events in 2..6 {
+        let (batch, worker) = again(&rig).await;
+        rig.sink.apply(batch, &worker).await.unwrap();
+        assert_eq!(rig.read("a1").await.unwrap().events, events);
+    }
+}
+
+/// Cause: the warning of a cancelled wait was ignored. Consequence: a batch that a failover could
+/// undo counted as applied. Fix: the connection closes, and the batch fails.
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn a_batch_whose_wait_for_the_standby_is_cancelled_fails() {
+    let mut server = PostgresServer::create();
+    server.configure("client_min_messages = error\nsynchronous_commit = local");
+    server.run().await;
+    let mut standby = server.synchronous_standby().await;
+    let database = Database::new(server).await;
+    let mut rig = Rig::start(&database, "cancelled").await;
+    rig.add("a1", 1).await;
+    rig.verify().await;
+    rig.node.shutdown().await;
+    let (batch, worker) = again(&rig).await;
+    standby.kill();
+    let server = database.server.take().unwrap();
+    let applied = tokio::select! {
+        biased;
+        applied = rig.sink.apply(batch, &worker) => applied,
+        never = server.interrupt_waits("pg_cancel_backend") => never,
+    };
+    assert!(matches!(applied, Err(SinkError::Unavailable(_))), "{applied:?}");
+    assert_eq!(database.read("cancelled", &id("a1")).await.unwrap().events, 2, "it has committed");
 }
 
 /// Defines a handler that has tables and writes nothing.

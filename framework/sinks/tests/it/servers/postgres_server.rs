@@ -121,6 +121,44 @@ impl PostgresServer {
         standby
     }
 
+    /// Starts PgBouncer in transaction mode, and returns it with its URL. Each transaction gets a
+    /// session without the state of the previous one.
+    pub(crate) async fn pooler(&self) -> (tokio::process::Child, String) {
+        let pooler = free_addresses(1).unwrap()[0];
+        self.write("users", &format!("\"tester\" \"{PASSWORD}\""));
+        let settings = format!(
+            "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\n\
+             unix_socket_dir =\nauth_type = plain\nauth_file = users\npool_mode = transaction\n\
+             default_pool_size = 2\nserver_reset_query_always = 1\n",
+            self.address.ip(),
+            self.address.port(),
+            pooler.ip(),
+            pooler.port()
+        );
+        let mut command = tokio::process::Command::from(self.command("pgbouncer"));
+        command.arg(self.write("pgbouncer.ini", &settings)).stderr(Stdio::null());
+        let process = command.kill_on_drop(true).spawn().expect("pgbouncer must be on PATH");
+        let url = self.url_at(pooler);
+        let deadline = Instant::now() + TIMEOUT;
+        while let Err(error) = Postgres::new(&url).unwrap().connect().await {
+            assert!(Instant::now() < deadline, "{error:?}");
+            sleep(Duration::from_millis(50)).await;
+        }
+        (process, url)
+    }
+
+    /// Cancels the commits that wait for a standby, or terminates their sessions, for as long as
+    /// the future is polled. `function` is `pg_cancel_backend` or `pg_terminate_backend`.
+    pub(crate) async fn interrupt_waits(&self, function: &str) -> ! {
+        let client = self.client().await;
+        let sql =
+            format!("SELECT {function}(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
+        loop {
+            client.batch_execute(&sql).await.unwrap();
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
     pub(crate) async fn client(&self) -> Client {
         Postgres::new(&self.url()).unwrap().connect().await.unwrap()
     }

@@ -1,127 +1,20 @@
 //! Complete nodes on one database, linked by an in-memory network.
 
-use std::sync::Arc;
-
 use duractor::{
-    EntityId, EntitySettings, Env, EventQuery, RequestId,
-    cluster::{
-        Cluster, ClusterComponents, ClusterError, DrainMode, RejectReason, connect::Connect,
-    },
+    EntityId, Env, EventQuery, RequestId,
+    cluster::{ClusterError, DrainMode, RejectReason},
     config::BackupSection,
     prelude::*,
 };
 use duractor_backup::{Backup, Location, Target};
-use duractor_journal::{Member, NodeId, ShardId, Transport, transport::memory::MemoryNetwork};
-use duractor_postgres::Postgres;
-use futures_util::{
-    FutureExt, TryStreamExt,
-    future::{self, BoxFuture, join_all},
-};
-use tempfile::TempDir;
+use duractor_journal::{Member, NodeId};
+use futures_util::{TryStreamExt, future::join_all};
 
 use super::{
-    PostgresServer, SHARD, count, eventually, loader,
+    PostgresServer, SHARD, count, eventually,
     proxy::{Fault, Proxy},
 };
-
-include!("../../../../../docs/code/counter.rs");
-
-const SHARDS: u16 = 6;
-const KEYS: u32 = 24;
-
-/// A counter that can recover only from its snapshot.
-struct Compact;
-
-impl EventSourced for Compact {
-    const KIND: &'static str = "compact";
-    type State = i64;
-    type Event = Added;
-    type Commands = (Add,);
-
-    fn apply(total: &mut i64, added: &Added) {
-        Counter::apply(total, added);
-    }
-
-    fn settings(&self) -> EntitySettings {
-        EntitySettings::default().snapshot_every(1).keep_snapshots(1).delete_events(true)
-    }
-}
-
-impl Handle<Add> for Compact {
-    fn handle(&self, _: &i64, Add(by): Add, _: &Context) -> Effect<Self, i64> {
-        Self::persist(Added(by)).reply(|total| *total)
-    }
-}
-
-struct Link(MemoryNetwork, String);
-
-impl Connect for Link {
-    fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
-        future::ok(self.0.start(me, &self.1) as Arc<dyn Transport>).boxed()
-    }
-
-    fn disconnect(&self) -> BoxFuture<'_, ()> {
-        async { self.0.stop(&self.1) }.boxed()
-    }
-
-    fn address(&self) -> Option<String> {
-        Some(self.1.clone())
-    }
-}
-
-struct Site {
-    url: String,
-    network: MemoryNetwork,
-    dir: TempDir,
-}
-
-impl Site {
-    fn new(url: String) -> Self {
-        Self { url, network: MemoryNetwork::new(), dir: tempfile::tempdir().unwrap() }
-    }
-
-    async fn start(&self, number: u32) -> Node {
-        let mut config = loader(&self.url).load().unwrap();
-        (config.node.number, config.node.data_dir) = (number, self.dir.path().into());
-        (config.cluster.shards, config.journal.lease_ms, config.timing.settle_ms) =
-            (SHARDS, 3000, 100);
-        config.journal.set_backend(Postgres);
-        let link = Arc::new(Link(self.network.clone(), format!("node{number}:1")));
-        let cluster = Cluster::start_with(ClusterComponents::new(config, Env::production(), link))
-            .await
-            .unwrap();
-        let builder = Node::builder(self.dir.path()).cluster(&cluster);
-        let node = builder.register(Counter).register(Compact).start().await.unwrap();
-        eventually("the node is ready", async || node.readiness().ok()).await;
-        node
-    }
-
-    async fn start_three(&self) -> Vec<Node> {
-        let nodes = join_all((1..=3).map(|number| self.start(number))).await;
-        wait_owned(&nodes, &[2, 2, 2]).await;
-        nodes
-    }
-}
-
-async fn stop(node: &Node) {
-    node.shutdown().await;
-    node.cluster().unwrap().shutdown().await;
-}
-
-/// Waits until the nodes own these numbers of shards.
-async fn wait_owned(nodes: &[Node], shares: &[usize]) {
-    let owned = |node: &Node| (0..SHARDS).filter(|n| node.journal().has_lease(ShardId(*n))).count();
-    let has_shares = async || nodes.iter().map(owned).eq(shares.iter().copied()).then_some(());
-    eventually(&format!("the nodes own {shares:?} shards"), has_shares).await;
-}
-
-/// Adds 1 to counters in all shards, each of which must reach `total`.
-async fn count_to(node: &Node, total: i64) {
-    for key in (0..KEYS).map(|key| key.to_string()) {
-        let counter = node.entity::<Compact>(&key).unwrap();
-        assert_eq!(counter.ask(Add(1)).with_generated_request_id().await.unwrap(), total);
-    }
-}
+use crate::{Add, Added, Counter, Get, common::nodes::*};
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
@@ -238,14 +131,16 @@ async fn request_ids_resolve_lost_commits_and_the_node_survives_an_outage() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
-async fn a_backup_restores_to_the_embedded_journal_without_erased_entities() {
+async fn an_encrypted_backup_restores_to_the_embedded_journal_without_erased_entities() {
     let (server, dir) = (PostgresServer::start().await, tempfile::tempdir().unwrap());
-    let site = Site::new(server.url());
+    let mut site = Site::new(server.url());
+    site.config.encryption.key_file = server.write("keys", &"ab".repeat(32));
+    site.config.journal.allow_plaintext = true;
     let nodes = site.start_three().await;
     count_to(&nodes[0], 1).await;
     nodes[0].entity::<Compact>("ann").unwrap().ask(Add(1)).await.unwrap();
     let url = format!("file://{}/backups", dir.path().display());
-    let location = Location::open(&url, None, Env::production()).unwrap();
+    let location = Location::open(&url, nodes[0].keyring(), Env::production()).unwrap();
     let start = |node| Backup::start(node, location.clone(), &BackupSection::default());
     let backups: Vec<_> = nodes.iter().map(start).collect();
     backups[0].flush().await.unwrap();
@@ -260,8 +155,13 @@ async fn a_backup_restores_to_the_embedded_journal_without_erased_entities() {
     join_all(nodes.iter().map(stop)).await;
 
     let restored = dir.path().join("restored");
+    let keyless = Location::open(&url, None, Env::production()).unwrap();
+    let error =
+        keyless.restore(Target::Time(time)).run(dir.path().join("keyless")).await.unwrap_err();
+    assert!(error.to_string().contains("key"), "{error}");
     location.restore(Target::Time(time)).run(&restored).await.unwrap();
-    let node = Node::builder(restored).register(Counter).register(Compact).start().await.unwrap();
+    let builder = Node::builder(restored).encryption(nodes[0].keyring().unwrap());
+    let node = builder.register(Counter).register(Compact).start().await.unwrap();
     count_to(&node, 3).await;
     node.entity::<Compact>("ann").unwrap().ask(Add(1)).await.unwrap_err();
     node.shutdown().await;

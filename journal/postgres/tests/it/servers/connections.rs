@@ -1,9 +1,6 @@
-//! Notifications, polling, PgBouncer, TLS and privileges.
+//! Notifications, polling, PgBouncer, TLS, passwords, locks and privileges.
 
-use std::process::Stdio;
-
-use duractor::link::dev::free_addresses;
-use tokio::{process::Command, time::timeout};
+use tokio::time::timeout;
 
 use super::{postgres_server::PASSWORD, *};
 
@@ -29,22 +26,8 @@ async fn notifications_wake_a_tail_before_its_poll() {
 #[tokio::test]
 #[ignore = "needs PgBouncer; .ci/servers installs it"]
 async fn works_behind_transaction_pooling() {
-    let (server, pooler) = (PostgresServer::start().await, free_addresses(1).unwrap()[0]);
-    server.write("users", &format!("\"tester\" \"{PASSWORD}\""));
-    let (host, port) = (server.address.ip(), server.address.port());
-    // Each transaction gets a session without the state of the previous one.
-    let settings = format!(
-        "[databases]\n* = host={host} port={port}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\n\
-         unix_socket_dir =\nauth_type = plain\nauth_file = users\npool_mode = transaction\n\
-         default_pool_size = 2\nserver_reset_query_always = 1\n",
-        pooler.ip(),
-        pooler.port()
-    );
-    let mut command = Command::from(server.command("pgbouncer"));
-    command.arg(server.write("pgbouncer.ini", &settings)).stderr(Stdio::null());
-    let _process = command.kill_on_drop(true).spawn().expect("pgbouncer must be on PATH");
-    let url = server.url_at(pooler);
-    eventually("PgBouncer listens", async || open(loader(&url)).await.ok()).await;
+    let server = PostgresServer::start().await;
+    let (_pooler, url) = server.pooler().await;
     for notify in ["true", "false"] {
         check_tail(|| loader(&url).set("journal.notify", notify).set("journal.schema", notify))
             .await;
@@ -66,4 +49,49 @@ async fn a_role_that_owns_only_the_schema_connects_over_tls() {
     let url = format!("postgres://shop:a@{}/postgres?sslmode=verify-full", server.address);
     assert!(open(loader(&url)).await.is_err(), "the certificate is not trusted");
     check_tail(|| loader(&format!("{url}&sslrootcert={}", root.display()))).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn a_rotated_password_is_read_again() {
+    let server = PostgresServer::start().await;
+    let admin = server.client().await;
+    let file = server.write("pgpass", &format!("*:*:*:tester:{PASSWORD}"));
+    let url = format!(
+        "host={} port={} user=tester dbname=postgres application_name=node passfile={} \
+         target_session_attrs=primary client_encoding=LATIN1",
+        server.address.ip(),
+        server.address.port(),
+        file.display()
+    );
+    let storage = join(loader(&url), 1).await;
+    let rotate = "ALTER ROLE tester PASSWORD 'new:one';";
+    admin.batch_execute(rotate).await.unwrap();
+    let end =
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'node'";
+    admin.batch_execute(end).await.unwrap();
+    let is_refused =
+        async || seqs(&storage).await.err().filter(|it| it.to_string().contains("28P01"));
+    eventually("the old password is refused", is_refused).await;
+    server.write("pgpass", r"*:*:*:tester:new\:one");
+    storage.journal.append(batch(claim(&storage).await, 0)).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn no_session_is_left_waiting_for_a_lock() {
+    let (server, storage) = one_node(|url| unaware(url).set("journal.timeout_ms", "60000")).await;
+    let second = open(unaware(&server.url()).set("journal.timeout_ms", "60000")).await.unwrap();
+    let other = server.client().await;
+    let lock = "BEGIN; LOCK duractor.events; SELECT FROM duractor.nodes FOR UPDATE;
+        SELECT pg_advisory_xact_lock(x'6475726163746f72'::bigint)";
+    other.batch_execute(lock).await.unwrap();
+    let (read, joined, opened) = tokio::join!(
+        seqs(&storage),
+        second.leases.join(Member::new(1, 1), String::new()),
+        open(loader(&server.url()).set("journal.timeout_ms", "60000")),
+    );
+    for error in [read.err(), joined.err(), opened.err()].map(Option::unwrap) {
+        assert!(error.to_string().contains("lock timeout"), "{error}");
+    }
 }

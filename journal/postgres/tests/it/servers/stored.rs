@@ -27,7 +27,9 @@ fn rich(epoch: Term) -> AppendBatch {
 async fn version_1_opens() {
     let server = PostgresServer::start().await;
     execute(&server, include_str!("../../golden/schema-1.sql")).await;
-    let storage = join(loader(&server.url()), 1).await;
+    // An existing cluster may have the default name.
+    let storage = join(loader(&server.url()).set("cluster.name", "duractor"), 1).await;
+    assert_eq!(count(&server, "duractor.migrations").await, 1, "its release can still open it");
     assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
     let mut tail = storage.journal.tail(SHARD, Position::ZERO);
     let (last, written) = (tail.try_next().await.unwrap().unwrap().remove(1), rich(Term(2)));
@@ -41,6 +43,8 @@ async fn version_1_opens() {
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn nodes_that_start_together_create_one_cluster() {
     let server = PostgresServer::start().await;
+    let error = open(loader(&server.url()).set("cluster.name", "duractor")).await.err().unwrap();
+    assert!(error.to_string().contains("set cluster.name"), "{error}");
     let with_shards =
         |shards: u16| open(loader(&server.url()).set("cluster.shards", shards.to_string()));
     let all = try_join_all((1..=8).map(with_shards)).await.unwrap();
@@ -49,7 +53,7 @@ async fn nodes_that_start_together_create_one_cluster() {
     assert_eq!(count(&server, "duractor.shards").await, i64::from(first.1));
 
     let error = open(loader(&server.url()).set("cluster.name", "other")).await.err().unwrap();
-    assert!(error.to_string().contains("belongs to cluster \"duractor\""), "{error}");
+    assert!(error.to_string().contains("belongs to cluster \"shop\""), "{error}");
     execute(&server, "INSERT INTO duractor.migrations VALUES (99)").await;
     let error = with_shards(1).await.err().unwrap();
     assert!(error.to_string().contains("it has version 99"), "{error}");

@@ -90,6 +90,7 @@ async fn on_backend(
     for config in &mut configs {
         (config.journal.url, config.journal.schema) =
             (args.postgres.as_str().into(), schema.into());
+        config.cluster.name = "bench".into();
         config.journal.set_backend(duractor_postgres::Postgres);
         (config.cluster.shards, config.cluster.load_margin_percent) = (args.groups.shards, 0);
     }

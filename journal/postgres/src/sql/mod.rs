@@ -1,0 +1,16 @@
+//! The implementation of [`Database`] on PostgreSQL.
+
+mod events;
+mod leasing;
+mod pool;
+mod schema;
+mod snapshots;
+
+pub(crate) use self::pool::Sql;
+use crate::database::Database;
+
+impl Database for Sql {
+    fn close_idle(&self) {
+        self.close_pools();
+    }
+}

@@ -1,0 +1,82 @@
+//! Creating and upgrading the tables.
+
+use super::pool::Sql;
+use crate::database::{Cluster, Failure, Use};
+
+/// Version 1 of the schema. A released script never changes.
+const VERSION_1: &str = include_str!("1.sql");
+const HISTORY: &str = include_str!("history.sql");
+/// The version of a schema in which a lineage has begun. It has the same tables.
+const NEWEST_VERSION: i32 = 2;
+/// The key of the advisory lock under which nodes migrate.
+const LOCK: i64 = i64::from_be_bytes(*b"duractor");
+
+impl Sql {
+    pub(super) async fn check_server(&self) -> Result<(), Failure> {
+        let settings = [("server_encoding", "UTF8"), ("transaction_isolation", "read committed")];
+        for (name, needed) in settings {
+            let row = self.one(Use::Read, "SELECT current_setting($1)", &[&name]).await?;
+            let found: &str = row.try_get(0)?;
+            if found != needed {
+                return Err(Failure::Invalid(format!(
+                    "{name} is {found:?}, but must be {needed:?}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the missing scripts in one transaction. A current schema needs no privilege to create
+    /// objects.
+    pub(super) async fn migrate(&self) -> Result<(), Failure> {
+        let schema = self.schema.trim_matches('"');
+        let lacks = |table| {
+            format!(
+                "NOT EXISTS (
+                    SELECT FROM pg_tables WHERE schemaname = '{schema}' AND tablename = '{table}')"
+            )
+        };
+        let [lacks_migrations, lacks_history] = ["migrations", "history"].map(lacks);
+        let all = format!(
+            "DO $all$ BEGIN
+                SET LOCAL lock_timeout = '5s';
+                PERFORM pg_advisory_xact_lock({LOCK});
+                IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = '{schema}') THEN
+                    CREATE SCHEMA $s;
+                END IF;
+                IF {lacks_migrations} THEN
+                    CREATE TABLE $s.migrations (version integer PRIMARY KEY, applied_at timestamptz);
+                END IF;
+                IF NOT EXISTS (SELECT FROM $s.migrations WHERE version = 1) THEN
+                    EXECUTE $migration${VERSION_1}$migration$;
+                    INSERT INTO $s.migrations VALUES (1, now());
+                END IF;
+                IF {lacks_history} THEN
+                    EXECUTE $migration${HISTORY}$migration$;
+                END IF;
+            END $all$"
+        );
+        self.query(Use::Read, &all, &[]).await?;
+        let row = self.one(Use::Read, "SELECT max(version) FROM $s.migrations", &[]).await?;
+        match row.try_get::<_, i32>(0)? {
+            ..=NEWEST_VERSION => Ok(()),
+            found => Err(Failure::Invalid(format!(
+                "it has version {found}, but this release supports versions up to {NEWEST_VERSION}"
+            ))),
+        }
+    }
+
+    pub(super) async fn identify(&self, new: Option<Cluster>) -> Result<Option<Cluster>, Failure> {
+        const CREATE: &str = "WITH created AS (
+                INSERT INTO $s.cluster SELECT true, $1, $2, $3 FROM $s.be_durable()
+                WHERE NOT EXISTS (SELECT FROM $s.cluster) ON CONFLICT DO NOTHING RETURNING shards
+            ) INSERT INTO $s.shards (shard) SELECT generate_series(0, shards - 1) FROM created";
+        if let Some(Cluster { id, name, shards }) = new {
+            self.query(Use::Read, CREATE, &[&(id as i64), &name, &i32::from(shards)]).await?;
+        }
+        let rows = self.query(Use::Read, "SELECT id, name, shards FROM $s.cluster", &[]).await?;
+        let Some(row) = rows.first() else { return Ok(None) };
+        let id = row.try_get::<_, i64>(0)? as u64;
+        Ok(Some(Cluster { id, name: row.try_get(1)?, shards: row.try_get::<_, i32>(2)? as u16 }))
+    }
+}
