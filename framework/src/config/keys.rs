@@ -283,6 +283,12 @@ pub const KEYS: &[Key] = &[
         Number(100, 600_000),
         "Time limit of one request to the database",
     ),
+    key(
+        "journal.allow_plaintext",
+        "false",
+        Switch,
+        "Accept encryption keys for backups and local files, although the database is not encrypted",
+    ),
     key("backup.url", "", Path, "Where backups are written; enables continuous backup"),
     key("backup.interval_ms", "1000", Number(50, 3_600_000), "Time between two restore points"),
     key(

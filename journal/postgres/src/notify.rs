@@ -18,7 +18,7 @@ pub(crate) async fn run(session: Arc<Session>) {
         Notice::Commit => session.on_remote_commit(),
     };
     loop {
-        let outgoing = stream::unfold((), |()| async {
+        let outgoing = stream::unfold((), move |()| async move {
             sleep(MIN_INTERVAL).await;
             tokio::select! {
                 biased;

@@ -130,7 +130,7 @@ impl Values {
         let is_list = all("host").len() > 1 || all("hostaddr").len() > 1;
         let joined = ["host", "hostaddr", "port"].into_iter().filter(|it| !all(it).is_empty());
         let joined = joined.filter(|_| is_list).map(|it| (it.to_owned(), all(it).join(&b',')));
-        let mut values = BTreeMap::new();
+        let mut values = BTreeMap::<String, Vec<u8>>::new();
         values.extend(base.into_iter().chain(rest.clone()).chain(joined));
         values.retain(|_, value| !value.is_empty());
         Ok(Self(values))
@@ -369,8 +369,8 @@ mod tests {
             ("host=a,b,c port=1,2", "differ in length"),
             ("host=db sslpassword=secret", "sslpassword is not supported"),
             ("host=db gssencmode=require", "gssencmode is supported only"),
-            (&format!("host={}", "a,".repeat(MAX_HOSTS)), "more than 64 hosts"),
-            (&format!("password={}", "secret".repeat(3000)), "longer than"),
+            (&*format!("host={}", "a,".repeat(MAX_HOSTS)), "more than 64 hosts"),
+            (&*format!("password={}", "secret".repeat(3000)), "longer than"),
         ] {
             let error = parse(text, |_| None).err().unwrap();
             let shown = format!("{error} {error:?}");

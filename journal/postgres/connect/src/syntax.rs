@@ -43,8 +43,8 @@ fn split_url(url: &str, is_known: impl Fn(&str) -> bool) -> Option<(Parameters, 
     let base = [
         ("user", user),
         ("password", password),
-        ("host", &hosts),
-        ("port", &ports),
+        ("host", &*hosts),
+        ("port", &*ports),
         ("dbname", database),
     ];
     let parameter = |pair: &str| {

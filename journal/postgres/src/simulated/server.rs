@@ -187,7 +187,7 @@ impl Connection {
         }
     }
 
-    fn arrive<T>(
+    fn arrive<T: 'static>(
         &self,
         statement: impl FnOnce(&mut Server) -> Executed<T> + Send + 'static,
     ) -> Executed<T> {
@@ -203,7 +203,8 @@ impl Connection {
             0 => drop(statement(server)),
             1 => {
                 let at = Instant::now() + server.between((Duration::ZERO, MAX_DELAY));
-                server.late.push((at, Box::new(|server| drop(statement(server)))));
+                let late: Late = Box::new(|server| drop(statement(server)));
+                server.late.push((at, late));
             }
             _ => {}
         }

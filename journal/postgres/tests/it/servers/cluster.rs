@@ -157,7 +157,7 @@ async fn an_encrypted_backup_restores_to_the_embedded_journal_without_erased_ent
     let restored = dir.path().join("restored");
     let keyless = Location::open(&url, None, Env::production()).unwrap();
     let error =
-        keyless.restore(Target::Time(time)).run(dir.path().join("keyless")).await.unwrap_err();
+        keyless.restore(Target::Time(time)).run(dir.path().join("keyless")).await.err().unwrap();
     assert!(error.to_string().contains("key"), "{error}");
     location.restore(Target::Time(time)).run(&restored).await.unwrap();
     let builder = Node::builder(restored).encryption(nodes[0].keyring().unwrap());
