@@ -47,7 +47,7 @@ extern crate self as duractor_testkit;
 
 #[cfg(feature = "tools")]
 #[doc(hidden)]
-pub use scenarios::{backup, backup::sites, projections};
+pub use scenarios::{backup, backup::sites, everything, projections};
 #[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 #[doc(hidden)]
 pub use scenarios::{

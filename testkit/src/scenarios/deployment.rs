@@ -1,4 +1,4 @@
-//! What the `backup` and `projections` scenarios share: calls, waits and faults on a standalone
+//! What the `everything` and `projections` scenarios share: calls, waits and faults on a standalone
 //! node or a cluster.
 
 use std::fmt::Display;

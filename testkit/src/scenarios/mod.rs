@@ -10,6 +10,8 @@ pub mod bootstrap;
 pub mod cluster;
 #[cfg(feature = "tools")]
 mod deployment;
+#[cfg(feature = "tools")]
+pub mod everything;
 pub mod journal;
 mod macros;
 mod outside;

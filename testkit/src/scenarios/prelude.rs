@@ -1,7 +1,7 @@
 //! The library and simulator items that several scenarios use. Items of the scenarios themselves
 //! are imported by name, so that the import cycle test sees them.
 
-pub(super) use std::{
+pub(crate) use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{
@@ -11,31 +11,31 @@ pub(super) use std::{
     time::Duration,
 };
 
-pub(super) use duractor::{
+pub(crate) use duractor::{
     AskError, BoxError, Command, Context, CoordinationError, Effect, EntitySettings, Event,
     EventSourced, Handle, Node, NodeBuilder, Persist, sometimes,
 };
-pub(super) use duractor_journal::{
+pub(crate) use duractor_journal::{
     Ack, AppendBatch, Appended, CommitStatus, EntityId, Env, EventRecord, Journal, JournalError,
     LogConfig, LogJournal, Member, NewEvent, NodeId, Position, RecordChunks, ReplayRange,
     RequestId, Role, Seq, ShardId, Term, Timestamp,
     encryption::{Keyring, MasterKey},
 };
-pub(super) use duractor_snapshot::{
+pub(crate) use duractor_snapshot::{
     Criteria, RedbSnapshots, Retention, SnapshotError, SnapshotOptions, SnapshotStore,
 };
-pub(super) use futures_util::{
+pub(crate) use futures_util::{
     FutureExt, StreamExt, TryStreamExt,
     future::{BoxFuture, join_all},
 };
-pub(super) use serde::{Deserialize, Serialize};
-pub(super) use tokio::{
+pub(crate) use serde::{Deserialize, Serialize};
+pub(crate) use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
-pub(super) use super::macros::{commands, handler};
-pub(super) use crate::simulator::{
+pub(crate) use super::macros::{commands, handler};
+pub(crate) use crate::simulator::{
     disk::{DiskFaults, SimDisk},
     env::{SIM_START, SimEnv, paused_runtime, run_sim},
     faults::{LOG, downtime_ms},

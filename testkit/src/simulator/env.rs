@@ -68,6 +68,12 @@ impl SimEnv {
         Self::from_parts(seed, self.clock.clone(), |seed| self.disk.empty_replacement(seed))
     }
 
+    /// Returns the same node's environment with a copy of another disk.
+    #[cfg(feature = "tools")]
+    pub(crate) fn with_copy_of(&self, disk: &SimDisk, seed: u64) -> Self {
+        Self::from_parts(seed, self.clock.clone(), |seed| disk.fork(seed))
+    }
+
     fn from_parts(seed: u64, clock: Arc<SimClock>, disk: impl FnOnce(u64) -> Arc<SimDisk>) -> Self {
         let mut rng = Rng::new(seed);
         let disk = disk(rng.next_u64());

@@ -2,6 +2,7 @@
 
 mod hours;
 mod marks;
+mod pairs;
 mod prelude;
 mod report;
 mod run;
@@ -33,7 +34,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// was acknowledged. The application is tested with `sim_test`, as users test theirs. The same seed
 /// gives the same run.
 ///
-/// Exits with status 1 if a violation was found, if a planted bug was not found, or if
+/// Exits with status 1 if a violation was found, if a planted bug was not found, if 300 or more
+/// seeds of `everything` left a supported pair of features untested, or if
 /// `--planted all` skipped bugs that this build cannot plant. Exits with status 2 for invalid
 /// flags, such as naming a bug that this build cannot plant.
 #[derive(Debug, Parser)]
@@ -53,7 +55,7 @@ struct Args {
     /// several nodes), cluster (complete nodes), app (an application on complete nodes),
     /// bootstrap (nodes that form a cluster), backup (backups and restores),
     /// sites (standbys and multi-site entities), projections (read
-    /// models and event queries) or all.
+    /// models and event queries), everything (random features and operators' mistakes) or all.
     #[arg(long, default_value = "all", value_parser = scenarios)]
     scenario: Scenarios,
     /// Number of seeds per scenario.
@@ -184,6 +186,9 @@ fn main() -> ExitCode {
         }
         if is_clean {
             run.print_violations();
+            for pair in run.untested_pairs() {
+                eprintln!("untested: {pair} never acted on the same entity");
+            }
         }
         if let Some(Err(error)) = args.failures.as_deref().map(|file| run.note(file)) {
             eprintln!("sim: {error}");

@@ -7,6 +7,7 @@ use duractor_testkit::consistency::Violation;
 use crate::{
     Args,
     marks::Marks,
+    pairs,
     prelude::*,
     what::{Bug, What},
     worker::{self, Worker},
@@ -215,9 +216,18 @@ impl Run {
         note_failures(file, self.what, &self.violations)
     }
 
-    /// Returns whether the run passed: no violation, or at least one if a bug was planted.
+    /// Returns whether the run passed: no violation and no untested pair, or a violation if a bug was
+    /// planted.
     pub(crate) fn passed(&self) -> bool {
-        self.violations.is_empty() != self.bug.is_some()
+        self.violations.is_empty() != self.bug.is_some() && self.untested_pairs().is_empty()
+    }
+
+    fn has_pairs(&self) -> bool {
+        self.what == What::Everything && self.bug.is_none()
+    }
+
+    pub(crate) fn untested_pairs(&self) -> Vec<&'static str> {
+        if self.has_pairs() { pairs::untested(self.seeds, &self.sum.counts) } else { Vec::new() }
     }
 
     fn seeds_per_s(&self) -> f64 {
@@ -249,9 +259,12 @@ impl Run {
         let mut row = format!(
             "{name:<12}{planted:<20}{seeds:>8}{rate:>10.0}{violations:>12}{acked:>10}{checked:>12}"
         );
-        let counts: Vec<String> =
-            sum.faults.iter().chain(&sum.counts).map(|(kind, n)| format!("{kind} {n}")).collect();
+        let counts = sum.faults.iter().chain(&sum.counts).filter(|(kind, _)| !pairs::is_pair(kind));
+        let counts: Vec<String> = counts.map(|(kind, n)| format!("{kind} {n}")).collect();
         row.push_str(&format!("\n  lives {}, {}", sum.lives, counts.join(", ")));
+        if self.has_pairs() {
+            row.push_str(&pairs::table(&sum.counts));
+        }
         if self.bug.is_some() {
             row.push_str(&match (self.violations.first(), self.median()) {
                 (Some((seed, what)), Some(median)) => {
@@ -289,6 +302,9 @@ impl Run {
             json["median_seeds"] = json!(self.median());
         } else {
             json["marks"] = json!(self.marks);
+        }
+        if self.has_pairs() {
+            json["pairs"] = pairs::json(&self.sum.counts);
         }
         if !self.hashes.is_empty() {
             let hashes = self.hashes.iter().map(|(seed, hash)| (seed.to_string(), hex(*hash)));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use duractor_testkit::{
     backup, bootstrap, cluster,
     consistency::{self, Report, Scenario, flips::scrub},
-    nodes, projections, sim, sites,
+    everything, nodes, projections, sim, sites,
 };
 
 /// A scenario that is run over many seeds.
@@ -28,12 +28,14 @@ pub(crate) enum What {
     Projections,
     /// Several clusters that replicate to each other.
     Sites,
+    /// A random choice of all features, faults and operators' mistakes.
+    Everything,
 }
 
 impl What {
     pub(crate) fn all() -> impl Iterator<Item = What> {
         use What::*;
-        let others = [Journal, Cluster, App, Bootstrap, Backup, Projections, Sites];
+        let others = [Journal, Cluster, App, Bootstrap, Backup, Projections, Sites, Everything];
         Scenario::ALL.into_iter().map(Store).chain(others)
     }
 
@@ -48,6 +50,7 @@ impl What {
             What::Backup => "backup",
             What::Sites => "sites",
             What::Projections => "projections",
+            What::Everything => "everything",
         }
     }
 
@@ -65,6 +68,7 @@ impl What {
             What::Backup => backup::run(seed, None, trace),
             What::Sites => sites::run(seed, None, trace),
             What::Projections => projections::run(seed, None, trace),
+            What::Everything => everything::run(seed, None, trace),
         }
     }
 
@@ -105,6 +109,7 @@ impl What {
             What::Backup => add!(backup::Defect::ALL, backup::run),
             What::Sites => add!(sites::Defect::ALL, sites::run),
             What::Projections => add!(projections::Defect::ALL, projections::run),
+            What::Everything => add!(everything::Defect::ALL, everything::run),
         }
         bugs
     }

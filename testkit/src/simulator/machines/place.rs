@@ -1,15 +1,18 @@
 //! A simulated machine: a disk and an optional process.
 
-use std::sync::{
-    Arc, MutexGuard,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use duractor::{Node, cluster::Cluster};
 use duractor_journal::NodeId;
 use tokio::{sync::Notify, task::AbortHandle, time::Instant};
 
-use super::{Boot, wires::SimLinks};
+use super::{Boot, call::call_process, wires::SimLinks};
 use crate::simulator::{env::SimEnv, lock::Lock};
 
 /// A simulated machine: a disk and an optional process.
@@ -76,6 +79,26 @@ impl Machine {
 
     pub(crate) fn is_frozen(&self) -> bool {
         self.lock().frozen.is_some()
+    }
+
+    /// Makes a call on a process of this machine. See [`call_process`].
+    pub(crate) fn call<T>(
+        &self,
+        process: &Process,
+        time_limit: Duration,
+        call: impl Future<Output = T>,
+    ) -> impl Future<Output = Option<T>> {
+        call_process(&self.changed, || self.is_frozen(), || process.is_dead(), time_limit, call)
+    }
+
+    /// Replaces the disk with a copy of an earlier one. The process must have ended.
+    #[cfg(feature = "tools")]
+    pub(crate) fn put_back(&self, disk: &crate::simulator::disk::SimDisk) {
+        let mut state = self.lock();
+        state.disks += 1;
+        state.sim.disk().scrap();
+        let seed = state.sim.seed().wrapping_add(state.disks);
+        state.sim = Arc::new(state.sim.with_copy_of(disk, seed));
     }
 
     /// Freezes the process until `until`. Returns `false` if there is no process, or it is already

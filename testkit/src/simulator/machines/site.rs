@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{Boot, Machine, Machines, Process, call_process, wires::SimLinks};
+use super::{Boot, Machine, Machines, Process, wires::SimLinks};
 use crate::simulator::{env::SimEnv, lock::Lock, network::Stop, recorder::Recorder, rng::Rng};
 
 /// A timeout longer than any run, for callers that have their own bound.
@@ -65,7 +65,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)>;
 
     /// Makes the changes to a configuration that have no key.
-    fn adjust(&self, _: &mut Config, _: &Env) {}
+    fn adjust(&self, _: &Process, _: &mut Config, _: &Env) {}
 
     /// Returns whether the nodes run without a cluster.
     fn is_standalone(&self) -> bool {
@@ -309,8 +309,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         time_limit: Duration,
         call: impl Future<Output = T> + Send,
     ) -> impl Future<Output = Option<T>> + Send {
-        let place = self.place(process.node);
-        call_process(&place.changed, || place.is_frozen(), || process.is_dead(), time_limit, call)
+        self.place(process.node).call(process, time_limit, call)
     }
 }
 
@@ -371,7 +370,7 @@ async fn try_start<S: Site>(
     let values = site.config(process.node).into_iter();
     let mut config =
         values.fold(Loader::new(), |loader, (key, value)| loader.set(key, value)).load()?;
-    site.adjust(&mut config, env);
+    site.adjust(process, &mut config, env);
     let builder = Node::builder("/data").env(env.clone());
     if site.is_standalone() {
         let builder = builder.storage(&config).shards(config.cluster.shards);

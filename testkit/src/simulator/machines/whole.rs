@@ -19,7 +19,11 @@ pub(crate) fn is_fully_replicated<S: Site>(site: &S, shards: u16) -> bool {
         status.ready && members.len() == clusters.len() && members.iter().all(settled)
     };
     let present: BTreeSet<Member> = clusters.iter().map(Cluster::me).collect();
-    let copies = |cluster: &Cluster| clusters.len().min(cluster.status().replication.into());
+    let copies = |cluster: &Cluster| match cluster.status().replication {
+        // With a database, every node counts as a voter.
+        0 => clusters.len(),
+        replication => clusters.len().min(replication.into()),
+    };
     let led = |shard| {
         let leads = |cluster: &&Cluster| cluster.groups().group(shard).role == Role::Leader;
         clusters.iter().filter(leads).max_by_key(|cluster| cluster.groups().group(shard).term)

@@ -17,7 +17,7 @@ use crate::scenarios::prelude::*;
 /// The longest delay of a write that takes effect after it has failed.
 const LATEST_MS: u64 = 1_500;
 
-pub(super) struct Bucket {
+pub(crate) struct Bucket {
     run: Arc<Run>,
     objects: MemoryStore,
     state: Lock<State>,
@@ -28,39 +28,62 @@ struct State {
     latency_ms: u64,
     failure_rate: f64,
     down_until: Instant,
+    /// Whether this is a shared directory, which looks empty while it is not mounted.
+    is_share: bool,
 }
 
 impl Bucket {
     /// Creates an empty bucket that answers quickly.
-    pub(super) fn new(run: &Arc<Run>, rng: &mut Rng) -> Arc<Self> {
+    pub(crate) fn new(run: &Arc<Run>, rng: &mut Rng) -> Arc<Self> {
         let down_until = Instant::now();
-        let state = State { rng: rng.fork(), latency_ms: 2, failure_rate: 0.0, down_until };
+        let state = State {
+            rng: rng.fork(),
+            latency_ms: 2,
+            failure_rate: 0.0,
+            down_until,
+            is_share: false,
+        };
         let objects = MemoryStore::default();
         Arc::new(Self { run: run.clone(), objects, state: Lock::new(state) })
     }
 
     /// Returns a new bucket with the objects that this one has now.
-    pub(super) fn copy(&self, rng: &mut Rng) -> Arc<Self> {
+    pub(crate) fn copy(&self, rng: &mut Rng) -> Arc<Self> {
         let copy = Self::new(&self.run, rng);
         copy.objects.objects().clone_from(&self.objects.objects());
         copy
     }
 
     /// Sets the longest time that a request takes, and the fraction that fails. Ends an outage.
-    pub(super) fn behave(&self, latency_ms: u64, failure_rate: f64) {
+    pub(crate) fn behave(&self, latency_ms: u64, failure_rate: f64) {
         let mut state = self.state.lock();
         (state.latency_ms, state.failure_rate) = (latency_ms, failure_rate);
         state.down_until = Instant::now();
     }
 
-    pub(super) fn fail_for(&self, time: Duration) {
+    pub(crate) fn fail_for(&self, time: Duration) {
         self.state.lock().down_until = Instant::now() + time;
     }
 
-    /// Returns a location in this bucket. It sends no more requests once `process` has ended.
-    pub(super) fn location(self: &Arc<Self>, env: Env, process: Option<Arc<Process>>) -> Location {
-        let client = Arc::new(Client { bucket: self.clone(), process });
+    pub(crate) fn make_share(&self) {
+        self.state.lock().is_share = true;
+    }
+
+    /// Returns the objects, which an operator can read and change behind the nodes' backs.
+    pub(crate) fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
+        self.objects.objects()
+    }
+
+    /// Returns a location for a tool, which has the operator's keys.
+    pub(crate) fn for_tool(self: &Arc<Self>, env: Env) -> Location {
+        let client = Arc::new(Client { bucket: self.clone(), process: None });
         Location::new("simulated", client, self.run.keyring(&env), env)
+    }
+
+    /// Returns a location for a node. It sends no more requests once the process has ended.
+    pub(crate) fn for_node(self: &Arc<Self>, process: &Arc<Process>, node: &Node) -> Location {
+        let client = Arc::new(Client { bucket: self.clone(), process: Some(process.clone()) });
+        Location::new("simulated", client, node.keyring(), node.env().clone())
     }
 }
 
@@ -118,6 +141,8 @@ impl Client {
 const WRITES: [&str; 3] = ["put", "create", "delete"];
 
 impl Store for Client {
+    //NEW fn may_be_unmounted(&self) -> bool { self.bucket.state.lock().is_share }
+
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
         self.send(("get", name), |store, name| async move { store.get(&name).await }.boxed())
     }

@@ -6,14 +6,14 @@ use duractor::{
     store::Storable,
 };
 
-use super::super::entities::ASK_TIMEOUT;
-use crate::scenarios::prelude::*;
+use crate::scenarios::{everything::entities::ASK_TIMEOUT, prelude::*};
 
 /// The keys of each multi-site kind.
 const KEYS: [&str; 3] = ["x", "y", "z"];
 
-pub(super) fn register(builder: NodeBuilder) -> NodeBuilder {
-    builder.register(Board).register(Sign).store::<Note>().register(Alarm)
+/// Registers the kinds. An operator may have turned the boards into ordinary entities by mistake.
+pub(crate) fn register(builder: NodeBuilder, is_multi_site: bool) -> NodeBuilder {
+    builder.register(Board { is_multi_site }).register(Sign).store::<Note>().register(Alarm)
 }
 
 fn settings() -> EntitySettings {
@@ -21,10 +21,10 @@ fn settings() -> EntitySettings {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BoardState {
-    pub(super) writes: BTreeSet<u64>,
+pub(crate) struct BoardState {
+    pub(crate) writes: BTreeSet<u64>,
     /// Differs from the number of writes if one is applied twice.
-    pub(super) count: Counter,
+    pub(crate) count: Counter,
     tags: OrSet<u64>,
     last: Register<u64>,
 }
@@ -41,7 +41,9 @@ commands! {
     struct ReadSign -> u64;
 }
 
-struct Board;
+struct Board {
+    is_multi_site: bool,
+}
 
 impl EventSourced for Board {
     const KIND: &'static str = "board";
@@ -63,7 +65,7 @@ impl EventSourced for Board {
     }
 
     fn settings(&self) -> EntitySettings {
-        settings()
+        settings().multi_site(self.is_multi_site)
     }
 }
 
@@ -101,7 +103,7 @@ impl Storable for Note {
 }
 
 /// Writes to one entity of each multi-site kind.
-pub(super) async fn write(node: Arc<Node>, write: u64) -> Result<(), BoxError> {
+pub(crate) async fn write(node: &Node, write: u64) -> Result<(), BoxError> {
     let (key, notes) = (KEYS[write as usize % KEYS.len()], node.store::<Note>()?);
     node.entity::<Board>(key)?.ask(Mark(write)).await?;
     node.entity::<Sign>(key)?.ask(Mark(write)).await?;
@@ -112,7 +114,7 @@ pub(super) async fn write(node: Arc<Node>, write: u64) -> Result<(), BoxError> {
 }
 
 /// Returns the board, the sign and the note of each key.
-pub(super) async fn read(node: Arc<Node>) -> Result<Vec<(BoardState, u64, Option<u64>)>, BoxError> {
+pub(crate) async fn read(node: &Node) -> Result<Vec<(BoardState, u64, Option<u64>)>, BoxError> {
     let mut all = Vec::new();
     for key in KEYS {
         let board = node.entity::<Board>(key)?.ask(ReadBoard).await?;
@@ -139,12 +141,12 @@ handler!(Alarm, Mark, |(), Mark(ms), _| {
     if ms == 0 { effect } else { effect.remind_after("ring", Duration::from_millis(ms), Mark(0)) }
 });
 
-pub(super) async fn set_alarm(node: Arc<Node>, number: u64, ms: u64) -> Result<(), AskError> {
+pub(crate) async fn set_alarm(node: &Node, number: u64, ms: u64) -> Result<(), AskError> {
     node.entity::<Alarm>(&number.to_string())?.ask(Mark(ms)).timeout(ASK_TIMEOUT).await
 }
 
 /// Checks, without starting them, that the alarms up to `last` that were set have rung once.
-pub(super) async fn check_alarms(node: Arc<Node>, last: u64) -> Result<(), BoxError> {
+pub(crate) async fn check_alarms(node: &Node, last: u64) -> Result<(), BoxError> {
     for number in 0..=last {
         let events = node.entity::<Alarm>(&number.to_string())?.history(Seq(1), 9).await?.len();
         if events != 0 && events != 2 {

@@ -1,0 +1,194 @@
+//! The machines, which every seed has: the basic clients, the nodes' faults, and mistakes with
+//! disks and data directories.
+//!
+//! A cluster survives as many failures as its status claims.
+
+use futures_util::future::try_join3;
+
+use super::super::prelude::*;
+use crate::scenarios::deployment::NodeFault;
+
+/// How long the status may take to notice a fault.
+const STATUS_DELAY_MS: u64 = 5_000;
+
+pub(crate) struct Nodes;
+
+impl Feature for Nodes {
+    fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
+        let diaries = Client::new(swarm, rng.fork()).write_diaries();
+        let draft = Client::new(swarm, rng.fork()).write_draft();
+        Box::pin(
+            async move { try_join3(diaries, draft, inject_faults(swarm, rng)).await.map(drop) },
+        )
+    }
+
+    fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
+        let world = swarm.primary();
+        let has_replicas = world.ids().len() == 3 && !world.has(Name::Postgres);
+        vec![
+            mistake("disk_full", has_replicas, fill_disk(swarm, rng.clone())),
+            mistake("old_replica", has_replicas, put_back_replica(swarm, rng.clone())),
+            mistake("old_directory", world.is_standalone(), put_back_directory(swarm, rng.clone())),
+            mistake("snapshots_removed", world.is_standalone(), remove_snapshots(swarm, rng)),
+        ]
+    }
+
+    fn check<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
+        Box::pin(async move {
+            let world = swarm.primary();
+            if world.ids().len() < 3
+                || swarm.run.plan.preset != Preset::Everything
+                || rng.chance(0.8)
+            {
+                return Ok(());
+            }
+            let victim = world.any_node(&mut rng);
+            check_claim(swarm, victim, &mut rng).await
+        })
+    }
+}
+
+async fn inject_faults(swarm: &Swarm, mut rng: Rng) -> Checked {
+    let (run, world) = (&swarm.run, swarm.primary());
+    if world.ids().len() > 1 && run.injects(Fault::SlowLink, 0.5, &mut rng) {
+        // The leader's requests then reach the shards' owners at different moments.
+        let leader = world.leader().map_or(FIRST, |process| process.node);
+        let delay = Duration::from_millis(20 + rng.below(40));
+        world.machines().net.slow(leader, world.other_than(leader, &mut rng), delay, 0);
+    }
+    let rate = run.plan.fault_rate / if swarm.has(Name::Sites) { 2.0 } else { 1.0 };
+    while swarm.step().await {
+        if swarm.has_faults() && rng.chance(rate) {
+            inject(&swarm.any_world(&mut rng), &mut rng);
+        }
+    }
+    if run.injects(Fault::AllCrash, 0.15, &mut rng) {
+        let world = swarm.primary();
+        world.ids().into_iter().for_each(|id| world.stop(id, Stop::Crashed));
+    }
+    Ok(())
+}
+
+/// Injects one random fault, if the seed has that kind.
+fn inject(world: &Arc<World>, rng: &mut Rng) {
+    // The leader runs the archiver and the sites' tasks, so it gets more of the faults.
+    let leader = world.leader().filter(|_| rng.chance(0.4));
+    let node = leader.map_or_else(|| world.any_node(rng), |process| process.node);
+    let other = world.other_than(node, rng);
+    let (run, away_ms) = (&world.run, downtime_ms(rng));
+    let (kind, fault) = match rng.below(if other == node { 5 } else { 12 }) {
+        0 | 1 => (Fault::Crash, NodeFault::Crash),
+        2 => (Fault::Restart, NodeFault::Restart),
+        3 => (Fault::SlowDisk, NodeFault::SlowDisk),
+        4 if run.plan.skew_ms > 0 && run.injects(Fault::Skew, 1.0, rng) => {
+            let ms = rng.below(2 * run.plan.skew_ms + 1) as i64 - run.plan.skew_ms as i64;
+            return world.place(node).sim().set_skew_ms(ms);
+        }
+        5 | 6 => (Fault::Partition, NodeFault::Partition(rng.chance(0.6).then_some(other))),
+        7 => (Fault::Freeze, NodeFault::Freeze),
+        8..=10 => (Fault::HandOver, NodeFault::HandOver),
+        11 if world.is_whole() && rng.chance(0.5) => (Fault::LostDisk, NodeFault::LostDisk),
+        _ => return,
+    };
+    if run.plan.faults.contains(&kind) {
+        world.inject(fault, node, away_ms, rng);
+    }
+}
+
+/// Kills a node if any node's status says that the cluster survives that, and expects writes to
+/// every shard.
+async fn check_claim(swarm: &Swarm, victim: NodeId, rng: &mut Rng) -> Checked {
+    let world = swarm.primary();
+    if world.clusters().all(|cluster| cluster.status().failures_survived == 0) {
+        world.count("claims_of_no_failure");
+        return Ok(());
+    }
+    world.stop(victim, Stop::Crashed);
+    for number in 0..32 {
+        let fill = async |node: &Node| entities::fill(node, number).await;
+        world.retry("writes after a failure that the status claimed to survive", fill).await?;
+    }
+    world.count("claims_confirmed");
+    world.heal();
+    world.until_whole().await?;
+    swarm.write(&[0], rng).await
+}
+
+async fn fill_disk(swarm: &Swarm, mut rng: Rng) -> Checked {
+    let world = swarm.primary();
+    let full = world.any_node(&mut rng);
+    let other = world.other_than(full, &mut rng);
+    let disk = world.place(full).sim().disk().clone();
+    disk.set_capacity(Some(disk.used_bytes()));
+    let is_full =
+        |node: &Node| node.journal().shortage(ShardId(0)).is_some_and(|it| it.is_disk_full());
+    for number in 0..200 {
+        if world.process(full).is_some_and(|(_, node)| is_full(&node)) {
+            world.count("disks_filled");
+            break;
+        }
+        // Writes to the full node's own shards fail until it has given them up.
+        let _ = world.ask_on(other, async |node| entities::fill(node, number).await).await;
+    }
+    wait(STATUS_DELAY_MS).await;
+    check_claim(swarm, other, &mut rng).await?;
+    world.heal();
+    world.until_whole().await
+}
+
+/// Takes back one of the two replicas that have some writes, and leaves it with the third.
+async fn put_back_replica(swarm: &Swarm, mut rng: Rng) -> Checked {
+    let world = swarm.primary();
+    let [witness, copied, behind] = [0, 1, 2].map(|n| NodeId(1 + n));
+    let copy = world.place(copied).sim().disk().fork(0);
+    // A copy can be recognized only once it is a few seconds old.
+    for _ in 0..8 {
+        swarm.write(&[0], &mut rng).await?;
+        wait(500).await;
+    }
+    world.stop(behind, Stop::Crashed);
+    swarm.write(&[0, 1, 2, 3, 4, 5], &mut rng).await?;
+    world.halt();
+    world.place(copied).put_back(&copy);
+    let steps = async {
+        world.start(copied, false);
+        world.start(behind, false);
+        wait(2_000).await;
+        world.start(witness, false);
+        world.resume().await?;
+        swarm.check_present().await
+    };
+    world.supervised(steps).await
+}
+
+/// Takes a standalone node back to a copy that was made while it ran. The node cannot know, but
+/// its backups, standbys and read models must not mix the two histories.
+async fn put_back_directory(swarm: &Swarm, mut rng: Rng) -> Checked {
+    let world = swarm.primary();
+    let copy = world.place(FIRST).sim().disk().fork(0);
+    let copied = swarm.run.now();
+    wait(1).await;
+    swarm.write(&[0, 3, 6], &mut rng).await?;
+    // The outside systems receive the writes.
+    wait(1_500).await;
+    world.halt();
+    world.place(FIRST).put_back(&copy);
+    world.resume().await?;
+    swarm.fork(&world, Bounds { acked_before: copied, begun_by: copied }).await?;
+    swarm.recover(&mut rng).await
+}
+
+/// A node whose snapshots replace deleted events must not start without them.
+async fn remove_snapshots(swarm: &Swarm, _: Rng) -> Checked {
+    let world = swarm.primary();
+    world.halt();
+    let sim = world.place(FIRST).sim();
+    let intact = sim.disk().fork(0);
+    sim.env().disk.remove(Path::new("/data/snapshots.redb"))?;
+    if world.try_start().await?.is_some() {
+        world.halt();
+        world.place(FIRST).put_back(&intact);
+    }
+    world.resume().await?;
+    swarm.check_present().await
+}

@@ -1,0 +1,63 @@
+//! Planted bugs that the simulation of all features must detect.
+
+use super::{
+    names::Name,
+    plan::{Plan, STANDALONE},
+};
+use crate::scenarios::planting::bugs;
+
+bugs! {
+    /// A bug that can be planted where features or mistakes meet. All need the `planted` feature.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    #[non_exhaustive]
+    pub enum Defect {
+        /// A commit is acknowledged although its wait for PostgreSQL's standby was cancelled.
+        CancelledWaitAcknowledged = "cancelled-wait-acked"/*NEW, plants postgres::CancelledWaitAcknowledged*/;
+        /// A restore of the database begins no lineage.
+        RestoreUnnoticed = "restore-unnoticed"/*NEW, plants postgres::RestoreUnnoticed*/;
+        /// A node continues a backup without proof that its log continues it.
+        UnprovenHistory = "unproven-history"/*NEW, plants backup::UnprovenHistory*/;
+        /// A primary serves before it has asked the other sites.
+        ServesUnasked = "serves-unasked"/*NEW, plants backup::ServesUnasked*/;
+        /// A standby follows a source that has gone back to an earlier state.
+        FollowsRollback = "follows-rollback"/*NEW, plants backup::FollowsRollback*/;
+        /// A cluster accepts a node that started from an old copy of its directory.
+        OldCopyAccepted = "old-copy-accepted"/*NEW, plants node_defect::OldCopyAccepted*/;
+        /// The archiver reports its health without reading anything back.
+        UnreadHealth = "unread-health"/*NEW, plants backup::UnreadHealth*/;
+        /// An erasure completes without the other sites.
+        ErasureIgnoresSites = "erasure-ignores-sites"/*NEW, plants backup::ErasureIgnoresSites*/;
+        /// The status counts a full disk as a working replica.
+        FullDiskCounts = "full-disk-counts"/*NEW, plants node_defect::FullDiskCounts*/;
+        /// A reset marks parked events as replays.
+        ParkedEventsReplayed = "parked-replayed"/*NEW, plants node_defect::ParkedEventsReplayed*/;
+        /// Events are deleted without a record for the projections and queries that lack them.
+        DeletionUnrecorded = "deletion-unrecorded"/*NEW, plants node_defect::DeletionUnrecorded*/;
+    }
+    const ALL: &[Self];
+}
+
+impl Defect {
+    /// Adds the features and the mistake that expose the bug to those that the seed has drawn.
+    pub(crate) fn expose(self, plan: &mut Plan) {
+        use Name::{Backups, Erasure, Postgres, ReadModels, Sites};
+        let (features, mistake): (&[Name], _) = match self {
+            Self::CancelledWaitAcknowledged => (&[Postgres], "commits_cancelled"),
+            Self::RestoreUnnoticed => (&[Postgres], "database_restored"),
+            Self::UnprovenHistory => (&[Backups], "old_directory"),
+            Self::ServesUnasked => (&[Sites], "former_primary_restarted"),
+            Self::FollowsRollback => (&[Sites], "old_directory"),
+            Self::OldCopyAccepted => (&[], "old_replica"),
+            Self::UnreadHealth => (&[Backups], "backup_object_damaged"),
+            Self::ErasureIgnoresSites => (&[Sites, Erasure], "former_primary_restarted"),
+            Self::FullDiskCounts => (&[], "disk_full"),
+            Self::ParkedEventsReplayed => (&[ReadModels], "reset_while_parked"),
+            Self::DeletionUnrecorded => (&[ReadModels], "release_without_projection"),
+        };
+        // These two would turn the standalone node into a cluster, or the replicas into a database.
+        plan.features.retain(|name| !matches!(name, Name::Splits | Postgres));
+        features.iter().for_each(|name| plan.enable(*name));
+        plan.sizes = if features.is_empty() { &[3] } else { &[STANDALONE] };
+        (plan.mistakes, plan.first_mistake) = (1, Some(mistake));
+    }
+}

@@ -1,0 +1,21 @@
+//! What most features use.
+
+pub(crate) use duractor::{config::Config, erasure::ErasureStatus};
+
+#[allow(unused_imports)]
+pub(crate) use super::shim::*;
+pub(crate) use super::{
+    entities::{self, Entry},
+    history::{Bounds, Contents, Write},
+    names::Name,
+    plan::{Fault, Preset, STANDALONE},
+    run::Run,
+    store::Bucket,
+    swarm::{Client, FIRST, Feature, Layout, Mistake, Step, Swarm, World, mistake},
+};
+pub(crate) use crate::scenarios::{deployment::Deployment, prelude::*}; //TEMP
+
+/// Sleeps for a number of milliseconds.
+pub(crate) async fn wait(ms: u64) {
+    sleep(Duration::from_millis(ms)).await;
+}
