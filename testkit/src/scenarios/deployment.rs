@@ -16,7 +16,7 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A fault that both scenarios inject into one node.
 #[derive(Clone, Copy)]
-pub(super) enum NodeFault {
+pub(crate) enum NodeFault {
     Crash,
     Restart,
     SlowDisk,
@@ -59,7 +59,7 @@ pub(super) fn simulate_with_marks(
 }
 
 /// A set of machines that run complete nodes.
-pub(super) trait Deployment: Site {
+pub(crate) trait Deployment: Site {
     fn shards(&self) -> u16;
 
     /// Returns the configuration that does not depend on the scenario.

@@ -192,7 +192,8 @@ impl History {
             if self.writes.get(&write).is_none_or(|request| request.diary != Some(diary)) {
                 return violated(format!("A: diary {diary} has {entry:?} of another history"));
             }
-            if let Entry::Joined(_) = entry { &mut joined } else { &mut present }.insert(write);
+            let set = if let Entry::Joined(_) = entry { &mut joined } else { &mut present };
+            set.insert(write);
         }
         if let Some(write) = present.iter().find(|write| !self.writes.contains_key(write)) {
             return violated(format!("A: {write:?} is from another history"));

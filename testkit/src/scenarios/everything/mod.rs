@@ -11,7 +11,7 @@
 //! - An erasure reported as complete has left no readable copy.
 //! - A cluster survives as many failures as its status claims.
 
-mod entities;
+pub(crate) mod entities;
 mod features;
 mod history;
 mod names;

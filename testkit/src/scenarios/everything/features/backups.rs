@@ -56,14 +56,14 @@ impl Feature for Backups {
                 world.bucket().map(|bucket| Archive::new(swarm, &world, bucket.copy(rng)))
             };
             let mut leader = swarm.primary().leader().map(|process| process.boot);
-            let mut steps = 0;
+            let mut steps = 0_u64;
             while swarm.step().await {
                 if !swarm.has_faults() {
                     continue;
                 }
                 steps += 1;
                 if let Some(archive) =
-                    (steps % STEPS_PER_COPY == 0).then(|| copy(&mut rng)).flatten()
+                    steps.is_multiple_of(STEPS_PER_COPY).then(|| copy(&mut rng)).flatten()
                 {
                     archive.check_later(swarm, |_, _, _| Vec::new());
                 }

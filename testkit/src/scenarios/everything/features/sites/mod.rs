@@ -183,8 +183,8 @@ impl Sites {
     async fn misconfigure_standby(&self, swarm: &Swarm, has_key: bool, mut rng: Rng) -> Checked {
         let (operator, primary) = (&self.operator, swarm.primary());
         let adjust = |layout: &mut Layout| match has_key {
-            true => drop(layout.config.remove("site.follow")),
-            false => drop(layout.features.remove(&Name::Encryption)),
+            true => layout.config.retain(|key, _| *key != "site.follow"),
+            false => layout.features.retain(|name| *name != Name::Encryption),
         };
         let sites: Vec<_> = standbys(swarm).iter().map(|world| site_of(world)).collect();
         let world = operator.create(swarm, sites[0], &primary, adjust, &mut rng).await?;
