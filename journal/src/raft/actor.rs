@@ -1,6 +1,9 @@
 //! A replica's actor, which owns the Raft engine and its background tasks.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
+};
 
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -8,7 +11,7 @@ use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 
 use super::{
     inbound, members, membership_query,
-    promise::Ticks,
+    promise::Elections,
     propose::{Gate, Proposals},
     recovery_query,
     registry::ReplicaRegistry,
@@ -39,7 +42,8 @@ impl Replica {
             tokio::time::sleep(Duration::from_millis(self.timing.heartbeat_ms)).await;
         }
         tokio::time::sleep_until(self.vote_blocked_until).await;
-        self.raft.runtime_config().elect(true);
+        self.may_elect.store(true, SeqCst);
+        self.update_elections();
     }
 
     /// Purges the entries up to each split, so that a new replica gets a checkpoint instead.
@@ -78,7 +82,7 @@ impl Replica {
                 Ownership::Other { leader } => self.proposals.set_gate(Gate::Closed { leader }),
             }
             registry.set_ownership(self.shard, ownership);
-            let withheld = self.update_ticking(tick);
+            let withheld = self.update_elections();
             let leading = self.raft.server_metrics().borrow_watched().state == ServerState::Leader;
             let waiting_to_serve = leading && !matches!(ownership, Ownership::Mine { .. });
             if self.proposals.is_awaiting_all_voters() {
@@ -105,6 +109,11 @@ impl Replica {
             };
             let idle = written_at.elapsed().min(self.sleep.awake_for());
             let is_asleep = self.fall_asleep(ownership, &status, idle);
+            // Only a leader has a heartbeat timer. Setting a switch wakes the engine.
+            let has_timer = !(is_asleep && leading);
+            if self.raft.runtime_config().is_tick_enabled() != has_timer {
+                self.raft.runtime_config().tick(has_timer);
+            }
             let changed = tokio::select! {
                 biased;
                 changed = changes.changed() => changed.is_ok(),
@@ -155,20 +164,17 @@ impl Replica {
         };
         let beat = Beat { shard: self.shard, term: last.term, index: last.index };
         let others = status.voters.union(&status.learners).copied().filter(|it| *it != self.me());
-        let is_asleep = self.sleep.offer(beat, others, |member| self.peers.is_up(member));
-        if is_asleep {
-            self.raft.runtime_config().tick(false);
-        }
-        is_asleep
+        self.sleep.offer(beat, others, |member| self.peers.is_up(member))
     }
 
-    /// Disables the engine's ticks while this replica is following a leader.
+    /// Disables the engine's elections while this replica is following a leader, because the engine
+    /// does not see the beats of a sleeping group.
     ///
-    /// Each tick makes the engine run all of its checks, five times per heartbeat. A follower needs
-    /// ticks only to decide when to start an election. This function runs once per heartbeat, so
-    /// ticks resume before three heartbeats are missed, and no replica starts an election earlier
-    /// than that. Returns how much longer a promise withholds the ticks.
-    fn update_ticking(&self, heartbeat: Duration) -> Option<Duration> {
+    /// This function runs once per heartbeat, so elections are enabled before three heartbeats are
+    /// missed, and no replica starts one earlier than that. Returns how much longer a promise
+    /// withholds them.
+    fn update_elections(&self) -> Option<Duration> {
+        let heartbeat = Duration::from_millis(self.timing.heartbeat_ms);
         let need = {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
@@ -177,13 +183,18 @@ impl Replica {
             // A sole voter starts an election immediately, regardless of the current leader.
             let is_alone = metrics.membership_config.membership().voter_ids().eq([metrics.id]);
             match metrics.state {
-                ServerState::Leader => Ticks::Always,
-                _ if is_alone => Ticks::Always,
-                _ if follows => Ticks::Never,
-                _ => Ticks::UnlessPromised,
+                ServerState::Leader => Elections::Always,
+                _ if is_alone => Elections::Always,
+                _ if follows => Elections::Never,
+                _ => Elections::UnlessPromised,
             }
         };
-        self.promise.set_ticking(need, |ticks| self.raft.runtime_config().tick(ticks))
+        self.promise.set_elections(need, |elects| {
+            let elects = elects && self.may_elect.load(SeqCst);
+            if self.raft.runtime_config().is_elect_enabled() != elects {
+                self.raft.runtime_config().elect(elects);
+            }
+        })
     }
 
     /// Completes a voter change that the previous leader left unfinished. Until then, the group
@@ -254,6 +265,8 @@ pub(crate) struct Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.tasks.iter().for_each(AbortHandle::abort);
+        // The engine polls its streams to their end, and a paused one waits for this.
+        self.replica.sleep.wake();
         if self.registry.stopped(&self.replica) {
             self.replica.proposals.set_gate(Gate::Closed { leader: None });
         }

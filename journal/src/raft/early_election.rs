@@ -99,7 +99,7 @@ pub(crate) async fn attempt(replica: Arc<Replica>, vote: RaftVote) {
 
 /// Responds to a candidate's poll, or to its request for a vote.
 pub(crate) async fn reply(replica: &Replica, request: VoteRequest<Group>) -> Handled {
-    let is_poll = !request.leadership_transfer;
+    let is_poll = request.leadership_transfer_from.is_none();
     let is_silent = is_poll && outwait_promise(replica).await;
     let end = log_end(replica).await?;
     let me = replica.me();
@@ -113,5 +113,5 @@ pub(crate) async fn reply(replica: &Replica, request: VoteRequest<Group>) -> Han
         let agrees = is_silent && follows_same_leader && is_better;
         return Ok(Response::Vote(VoteResponse::new(end.vote, end.last, agrees)));
     }
-    Ok(Response::Vote(replica.raft.vote(request).await?))
+    Ok(Response::Vote(replica.vote_despite_lease(request).await?))
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use tokio::{
     sync::mpsc,
@@ -18,7 +18,7 @@ use super::{
     recovery_query,
     replica::Replica,
     types::{Group, to_log_id},
-    wire::{self, AppendResult, Call, Handled, Kind, Response},
+    wire::{self, Appended, Call, Handled, Kind, Response},
 };
 use crate::{id::Term, transport::Member};
 
@@ -87,16 +87,15 @@ async fn take(
     replica: &Replica,
     entries: AppendEntriesRequest<Group>,
     bytes: usize,
-) -> Option<AppendResult> {
+) -> Option<Appended> {
     if !entries.entries.is_empty()
         && let Err(error) = replica.log.admit(bytes)
     {
         tracing::debug!(shard = replica.shard.0, %error, "temporarily rejecting replicated entries");
         return Some(None);
     }
-    let (vote, prev) = (entries.vote, entries.prev_log_id);
+    let vote = entries.vote;
     let Some(renewal) = replica.promise.renew(&vote) else { return Some(None) };
-    let last = entries.entries.last().map(|entry| entry.log_id).or(prev);
     let has_entries = !entries.entries.is_empty();
     let received_at = Instant::now();
     let reply = replica.raft.append_entries(entries);
@@ -110,9 +109,8 @@ async fn take(
         let Ok(response) = timeout(max_wait, reply).await else { return Some(None) };
         response
     };
-    let response = response.ok()?;
-    let result = response.into_stream_result(prev, last);
-    if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+    let result = response.ok()?;
+    if !matches!(result, Err(AppendError::HigherVote(_))) {
         replica.promise.follow(renewal, &vote);
         replica.membership_check.contacted();
         replica.membership_check.followed(received_at);
@@ -122,7 +120,7 @@ async fn take(
 
 /// Returns whether a vote request may reach the engine, which does not know of beats.
 fn may_vote(replica: &Replica, request: &VoteRequest<Group>) -> bool {
-    if request.leadership_transfer {
+    if request.leadership_transfer_from.is_some() {
         replica.promise.stop_following();
     } else if replica.is_supported() || !replica.promise.may_vote(Length::Full) {
         return false;
@@ -166,6 +164,9 @@ async fn reply(replica: &Replica, sender: Member, call: Call) -> Handled {
             Err("the replica is recovering from a discarded log tail".into())
         }
         Call::LogEnd => Ok(Response::LogEnd(recovery_query::log_end(replica).await?)),
+        Call::Vote(vote) if vote.leadership_transfer_from.is_some() => {
+            Ok(Response::Vote(replica.vote_despite_lease(vote).await?))
+        }
         Call::Vote(vote) => Ok(Response::Vote(raft.vote(vote).await?)),
         Call::PreVote(vote) => Ok(Response::Vote(raft.pre_vote(vote).await?)),
         Call::Transfer { from, to, last } => {

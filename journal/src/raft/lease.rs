@@ -7,9 +7,8 @@
 //! Like the [promise](super::promise), the lease has two lengths. The leader owns the shard for the
 //! full one, but serves reads without asking a quorum only for the short one.
 //!
-//! The engine has a similar clock, but it also credits the response to an append to an empty
-//! request that was sent later and may still be in flight. A read could then rely on a promise that
-//! was never made. This lease credits each response only to its own request.
+//! The engine has a similar clock, but it also counts the link's synthetic responses. A read could
+//! then rely on a promise that was never made. This lease counts only real responses.
 //!
 //! The monotonic clock stops while the machine is suspended, but the other replicas' promises run
 //! out. Acknowledgements of requests that were sent before a suspend therefore grant no lease.

@@ -138,7 +138,7 @@ pub(crate) async fn change(replica: &Replica, change: Change) -> Result<(), Jour
         apply(replica, ChangeMembers::ReplaceAllVoters(ids(&change.voters)), true).await?;
     }
     let (found, _) = now(replica).await.map_err(|_| stopped(shard))?;
-    let left = members(found.learner_ids());
+    let left = members(found.non_write_voter_ids());
     let removed: BTreeSet<u64> = left.difference(&change.learners).map(|m| m.to_u64()).collect();
     if !removed.is_empty() {
         apply(replica, ChangeMembers::RemoveNodes(removed), false).await?;
@@ -286,7 +286,7 @@ async fn vote_for(replica: &Replica, to: Member) -> bool {
         }
         let mut request =
             VoteRequest::new(RaftVote::new(metrics.current_term + 1, to.to_u64()), last);
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(metrics.vote);
         request
     };
     // The engine rejects the vote if more entries have been appended since.

@@ -14,7 +14,7 @@
 //! | `wire.rs` | the encoding of messages between replicas |
 //! | `peers.rs` | requests and responses over the transport |
 //! | `promise.rs` | a follower's promise not to help elect another leader |
-//! | `sleep.rs` | idle groups, which get no ticks and send no heartbeats |
+//! | `sleep.rs` | idle groups, which run no timers and send no heartbeats |
 //! | `lease.rs` | the leader lease: how long a leader can be sure that there is no other |
 //! | `votes.rs` | granted votes, including unsolicited ones |
 //! | `lagging.rs` | log retention for lagging members, and detection of disks that lose writes |

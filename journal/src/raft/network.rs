@@ -8,9 +8,8 @@ use openraft::{
     errors::{ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-        StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-        VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::time::Instant;
@@ -89,7 +88,7 @@ impl RaftNetworkV2<Group> for Link {
         &mut self,
         request: AppendEntriesRequest<Group>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Group>, Failure> {
+    ) -> Result<AppendResult<Group>, Failure> {
         let (mut stream, mut events) = self.network.peers.open_stream(self.to, self.network.shard);
         let term = term(&request);
         let since = Instant::now();
@@ -104,18 +103,14 @@ impl RaftNetworkV2<Group> for Link {
             Err(_) => return Err(unreachable("timed out waiting for a response")),
         };
         sent.acked(&self.network.lease, self.to, &response);
-        Ok(match response {
-            Ok(_) => AppendEntriesResponse::Success,
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        Ok(response)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Group>, Failure>>, Failure>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Group>, Failure>>, Failure>>
     where
         S: Stream<Item = AppendEntriesRequest<Group>> + OptionalSend + Unpin + 'static,
     {
@@ -145,7 +140,7 @@ impl RaftNetworkV2<Group> for Link {
         request: VoteRequest<Group>,
         _: RPCOption,
     ) -> Result<VoteResponse<Group>, Failure> {
-        let is_early_election = request.leadership_transfer
+        let is_early_election = request.leadership_transfer_from.is_some()
             && self.network.promise.is_early_election(request.vote.leader_id.term);
         let call = match is_early_election {
             true if self.network.peers.knows_beats(self.to) => Call::EarlyElection(request.clone()),

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     locks::lock,
     types::Group,
-    wire::{self, AppendResult, Call, Header, Kind, Malformed, Response, UNSOLICITED_ID},
+    wire::{self, Appended, Call, Header, Kind, Malformed, Response, UNSOLICITED_ID},
 };
 use crate::{
     id::{MAX_SHARDS, ShardId},
@@ -60,7 +60,7 @@ pub(crate) enum CallError {
 /// An event on an append stream.
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
-    Appended(u64, AppendResult),
+    Appended(u64, Appended),
     Lost,
 }
 
@@ -234,7 +234,7 @@ impl Peers {
     }
 
     /// Sends the result of an append request.
-    pub(crate) fn appended(&self, to: Member, header: Header, seq: u64, result: &AppendResult) {
+    pub(crate) fn appended(&self, to: Member, header: Header, seq: u64, result: &Appended) {
         let header = Header { kind: Kind::Appended, ..header };
         let frame = wire::encode_appended(header, seq, result);
         // Use the data lane: these responses are as frequent as appends, and that lane is the

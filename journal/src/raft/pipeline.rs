@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::{
     EntryPayload,
     errors::{RPCError, Unreachable},
-    raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendError, AppendResult},
 };
 use tokio::{sync::mpsc, time::Instant};
 
@@ -20,7 +20,7 @@ use super::{
     sleep::Sleep,
     types::{Group, RaftEntry, RaftLogId, from_log_id, to_log_id},
     votes::Votes,
-    wire::AppendResult,
+    wire::Appended,
 };
 use crate::{
     log::{format::entry::LogId, group_log::GroupLog},
@@ -63,8 +63,8 @@ pub(super) struct InFlight {
 impl InFlight {
     /// Extends the lease unless the follower reports a higher vote. A follower that accepts
     /// entries, or rejects them only because of a conflict, knows no other leader.
-    pub(super) fn acked(&self, lease: &Lease, by: Member, response: &StreamAppendResult<Group>) {
-        if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
+    pub(super) fn acked(&self, lease: &Lease, by: Member, response: &AppendResult<Group>) {
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             lease.acked(self.term, by.to_u64(), self.since);
         }
     }
@@ -110,14 +110,16 @@ pub(super) struct StreamContext<'s> {
 
 impl StreamContext<'_> {
     /// Uses the last entry that the follower reported with its vote in this term. If this log has
-    /// that entry too, the follower has everything before it.
-    fn use_vote_hint(&mut self, term: u64) {
+    /// that entry too, the follower has everything before it. Returns the entry on its first use.
+    fn use_vote_hint(&mut self, term: u64) -> Option<RaftLogId> {
         if self.found.is_none_or(|(of, _)| of != term)
             && let Some(last) = self.votes.last(self.to, term)
             && self.log.has_durable(from_log_id(&last))
         {
             *self.found = Some((term, Some(last)));
+            return Some(last);
         }
+        None
     }
 }
 
@@ -129,7 +131,7 @@ pub(super) struct Pipeline<'s, S> {
     events: mpsc::UnboundedReceiver<StreamEvent>,
     in_flight: VecDeque<InFlight>,
     /// Responses that arrived before those to earlier requests.
-    ready: VecDeque<(u64, AppendResult)>,
+    ready: VecDeque<(u64, Appended)>,
     /// The last entry of this leader's log that the follower has acknowledged in this stream.
     matched: Option<RaftLogId>,
     /// Set while the first request waits for the result of probing the follower's log.
@@ -150,8 +152,9 @@ pub(super) struct Pipeline<'s, S> {
 
 /// A search for how much of a new leader's log a follower has.
 ///
-/// The engine would use a binary search with one round trip per step, and nothing can be committed
-/// until that finishes. This search probes several entries at once instead.
+/// If the follower lacks the leader's last entry, the engine would use a binary search with one round
+/// trip per step, and nothing can be committed until that finishes. This search probes several
+/// entries at once instead.
 struct Search {
     /// The request that the engine wanted to send.
     request: AppendEntriesRequest<Group>,
@@ -185,7 +188,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
 
     /// Returns the next response, or `None` once all of the engine's requests have been handled,
     /// which is not a failure.
-    pub(super) async fn next(&mut self) -> Option<Result<StreamAppendResult<Group>, Failure>> {
+    pub(super) async fn next(&mut self) -> Option<Result<AppendResult<Group>, Failure>> {
         if let Some(sleep) = self.context.paused.take() {
             sleep.awake().await;
         }
@@ -263,11 +266,16 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             // What this follower reported may no longer be true, so leave the search to the engine.
             return self.send(request);
         }
-        self.context.use_vote_hint(term(&request));
+        let voted_with = self.context.use_vote_hint(term(&request));
         let found = self.context.found.filter(|(of, _)| *of == term(&request));
         let Some((term, found)) = found else { return self.search(request) };
         if let Some(last) = found {
             self.context.lagging.record_ack(to, term, last.index);
+        }
+        if voted_with.is_some() && voted_with == request.prev_log_id {
+            // The engine accepts writes after this response, and sends them with these entries.
+            self.synthetic_ack = voted_with;
+            return Ok(());
         }
         let has = |entry: &&RaftEntry| Some(entry.log_id) <= found;
         let known = request.entries.iter().take_while(has).count();
@@ -286,7 +294,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         let prev = request.prev_log_id.as_ref().map(from_log_id);
         let milestones = self.context.log.milestones(term, prev);
         if milestones.is_empty() {
-            *self.context.found = Some((term, None));
             return self.send(request);
         }
         for id in &milestones {
@@ -364,7 +371,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
     }
 
     /// Returns the response to the oldest request, if it has arrived.
-    fn take_ready(&mut self) -> Option<Result<StreamAppendResult<Group>, Failure>> {
+    fn take_ready(&mut self) -> Option<Result<AppendResult<Group>, Failure>> {
         if let Some(synthetic_ack) = self.synthetic_ack.take() {
             return Some(Ok(Ok(Some(synthetic_ack))));
         }
@@ -376,7 +383,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             request.acked(self.context.lease, self.context.to, response);
         }
         if self.search.is_some()
-            && let Some(Ok(_) | Err(StreamAppendError::Conflict(_))) = &result
+            && let Some(Ok(_) | Err(AppendError::Conflict { .. })) = &result
         {
             return match self.on_probe_response(matches!(result, Some(Ok(_)))) {
                 Ok(()) => self.take_ready(),
@@ -390,7 +397,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             |at: &RaftLogId| self.context.lagging.matched(self.context.to.to_u64(), at.index);
         let response = match result {
             None => Err(unreachable("the follower is busy")),
-            Some(Err(StreamAppendError::Conflict(at))) if Some(at) <= self.matched => {
+            Some(Err(AppendError::Conflict { log_id: at, .. })) if Some(at) <= self.matched => {
                 Err(unreachable("the follower processed requests out of order"))
             }
             // The engine does not release entries while it is sending them. The response to an
@@ -410,14 +417,16 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
     }
 
     /// Records which entries the follower has or lacks.
-    fn note(&mut self, term: u64, response: &StreamAppendResult<Group>) {
+    fn note(&mut self, term: u64, response: &AppendResult<Group>) {
         let (to, lagging) = (self.context.to, self.context.lagging);
         match response {
             Ok(Some(last)) => {
                 lagging.record_ack(to, term, last.index);
                 self.matched = self.matched.max(Some(*last));
             }
-            Err(StreamAppendError::Conflict(at)) if lagging.record_missing(to, term, at.index) => {
+            Err(AppendError::Conflict { log_id: at, .. })
+                if lagging.record_missing(to, term, at.index) =>
+            {
                 let shard = self.context.log.shard();
                 tracing::error!(shard = shard.0, member = %to, "member's disk has lost entries that it \
                                                        had acknowledged");

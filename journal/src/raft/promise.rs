@@ -52,7 +52,7 @@ struct State {
     beat: Option<Instant>,
     /// The engine must start no election before this time.
     quiet_until: Option<Instant>,
-    /// Whether the engine's ticks are off, so that it starts no election.
+    /// Whether the engine's elections are disabled.
     is_quiet: bool,
     /// Set while the engine is being told to start an early election.
     is_standing: bool,
@@ -158,19 +158,29 @@ impl Promise {
         }
     }
 
-    /// Decides whether the engine gets ticks, which it needs to start an election. Returns how long
-    /// the promise withholds them.
-    pub(crate) fn set_ticking(&self, need: Ticks, set: impl FnOnce(bool)) -> Option<Duration> {
+    /// Decides whether the engine may start elections. Returns how long the promise withholds them.
+    pub(crate) fn set_elections(
+        &self,
+        need: Elections,
+        set: impl FnOnce(bool),
+    ) -> Option<Duration> {
         let mut state = lock(&self.state);
         let now = Instant::now();
         let left = state.quiet_until.filter(|until| *until > now).map(|until| until - now);
-        let ticks = need == Ticks::Always || (need == Ticks::UnlessPromised && left.is_none());
-        if ticks && state.is_quiet {
+        let elects =
+            need == Elections::Always || (need == Elections::UnlessPromised && left.is_none());
+        if elects && state.is_quiet {
             state.release();
         }
-        state.is_quiet = !ticks;
-        set(ticks);
+        state.is_quiet = !elects;
+        set(elects);
         left
+    }
+
+    /// Withholds this replica's own elections until the given time.
+    #[cfg(test)]
+    pub(crate) fn keep_quiet(&self, until: Instant) {
+        lock(&self.state).quiet_until = Some(until);
     }
 
     /// Begins an early election in `term` if the short promise has ended. Requests from leaders are
@@ -190,9 +200,9 @@ impl Promise {
     }
 }
 
-/// Whether a replica's engine needs ticks.
+/// When a replica's engine may start elections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ticks {
+pub(crate) enum Elections {
     /// It follows a leader.
     Never,
     /// It has not heard from a leader lately.
@@ -225,7 +235,7 @@ mod tests {
     fn following() -> Promise {
         let promise = Promise::new(Timing::default());
         promise.follow(promise.renew(&vote(3)).expect("not standing"), &vote(3));
-        promise.set_ticking(Ticks::Never, drop);
+        promise.set_elections(Elections::Never, drop);
         promise
     }
 
@@ -236,7 +246,7 @@ mod tests {
         assert!(!promise.may_vote(Length::Short) && promise.stand(4).is_none());
         advance(Duration::from_millis(1)).await;
         assert!(promise.may_vote(Length::Short) && !promise.may_vote(Length::Full));
-        let withheld = promise.set_ticking(Ticks::UnlessPromised, |ticks| assert!(!ticks));
+        let withheld = promise.set_elections(Elections::UnlessPromised, |elects| assert!(!elects));
         assert_eq!(withheld, Some(Duration::from_millis(200)));
         let standing = promise.stand(4).expect("the short promise has ended");
         assert!(promise.renew(&vote(3)).is_none());
@@ -258,8 +268,8 @@ mod tests {
         assert!(!beat(&promise, 3), "the engine accepted that request before the vote");
 
         let promise = following();
-        promise.set_ticking(Ticks::UnlessPromised, |ticks| assert!(ticks));
-        promise.set_ticking(Ticks::Never, drop);
+        promise.set_elections(Elections::UnlessPromised, |elects| assert!(elects));
+        promise.set_elections(Elections::Never, drop);
         assert!(!beat(&promise, 3), "the engine may have started an election");
     }
 }

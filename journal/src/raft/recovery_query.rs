@@ -185,10 +185,9 @@ async fn raise_term(replica: &Replica, ends: &Ends) -> Result<(), Fatal<Group>> 
     let in_advance = stored.term + u64::from(stored.voted_for == me.to_u64());
     let term = ends.values().map(|end| end.vote.leader_id.term).fold(in_advance, u64::max);
     if term > stored.term {
-        let mut request = VoteRequest::new(RaftVote::new(term, NO_CANDIDATE), own.last);
-        // This bypasses the engine's lease, which `vote_blocked` honors instead.
-        request.leadership_transfer = true;
-        replica.raft.vote(request).await.map_err(|_| Fatal::Stopped)?;
+        let request = VoteRequest::new(RaftVote::new(term, NO_CANDIDATE), own.last);
+        // `vote_blocked` honors the lease instead.
+        replica.vote_despite_lease(request).await.map_err(|_| Fatal::Stopped)?;
     }
     Ok(())
 }

@@ -1,14 +1,15 @@
 //! A single replica of a group: its components, its status and linearizable reads.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
 use openraft::{
     Instant as _, RaftMetrics, ReadPolicy, ServerState,
     async_runtime::watch::WatchReceiver,
-    raft::linearizable_read::{Linearizer, ReadLogId},
+    errors::RaftError,
+    raft::{VoteRequest, VoteResponse, linearizable_read::Linearizer},
 };
 use ractor::ActorProcessingErr;
 use tokio::{sync::Notify, time::Instant};
@@ -79,6 +80,8 @@ pub(crate) struct Replica {
     pub(crate) repair_source: RepairSource,
     /// Until this time the replica neither grants nor requests votes; see [`vote_blocked`].
     pub(super) vote_blocked_until: Instant,
+    /// Set once the replica has recovered and no lease from before its start can depend on it.
+    pub(super) may_elect: AtomicBool,
     lease_limit: Arc<LeaseLimit>,
 }
 
@@ -119,6 +122,17 @@ fn vote_blocked(log: &GroupLog, me: u64) -> bool {
 /// have become a voter, and a former sole voter may have voted for another node.
 fn is_sole_voter(stored: Option<StoredMembership>, me: u64) -> bool {
     stored.is_some_and(|stored| stored.membership().voter_ids().eq([me]))
+}
+
+/// Makes a restarted leader lead its old term again, which is a planted bug. Entries that it sent
+/// before its own fsync may have been committed, and it writes different ones under their ids.
+async fn resume_old_term(raft: &Raft, log: &GroupLog, me: u64) -> Result<(), RaftError<Group>> {
+    let state = log.state();
+    let vote = state.vote.as_ref().and_then(|vote| decode_vote(vote));
+    if let Some(vote) = vote.filter(|vote| vote.committed && vote.leader_id.voted_for == me) {
+        raft.vote(VoteRequest::new(vote, state.last.map(to_log_id))).await?;
+    }
+    Ok(())
 }
 
 impl Replica {
@@ -172,6 +186,9 @@ impl Replica {
         let may_elect = !bound && !recovery.is_active() && log.vote_floor().is_none();
         let config = raft_config(timing, may_elect)?;
         let raft = Raft::new(me, config, network, store, machine).await?;
+        if planted!(LeaderRestore) {
+            resume_old_term(&raft, &log, me).await?;
+        }
         Ok(Arc::new(Self {
             shard,
             metrics: raft.metrics(),
@@ -194,6 +211,7 @@ impl Replica {
             receiving: IncomingCheckpoint::default(),
             repair_source: RepairSource::default(),
             vote_blocked_until,
+            may_elect: may_elect.into(),
             lease_limit,
         }))
     }
@@ -211,6 +229,16 @@ impl Replica {
     /// Returns whether this replica may start an election.
     pub(super) fn may_stand(&self) -> bool {
         !self.is_vote_blocked() && !self.recovery.is_active() && self.log.vote_floor().is_none()
+    }
+
+    /// Passes a vote request to the engine, which then ignores the lease of its current leader.
+    pub(super) async fn vote_despite_lease(
+        &self,
+        mut request: VoteRequest<Group>,
+    ) -> Result<VoteResponse<Group>, RaftError<Group>> {
+        let current = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
+        request.leadership_transfer_from = Some(current);
+        self.raft.vote(request).await
     }
 
     /// Returns whether this replica leads, and a quorum's promise to it has not ended.
@@ -308,7 +336,7 @@ impl Replica {
         status.voters = voters;
         let agreed = *metrics.membership_config.log_id() <= metrics.last_applied;
         status.changing = !outside && (!agreed || membership.get_joint_config().len() > 1);
-        status.learners = members(membership.learner_ids());
+        status.learners = members(membership.non_write_voter_ids());
         status.last_index = metrics.last_log_index;
         status.applied_index = metrics.last_applied.map(|id| id.index);
         status.applied = position_of(status.applied_index);
@@ -384,10 +412,8 @@ impl Replica {
     /// anyway. It does wait for the engine, which accepts no writes until a quorum has acknowledged
     /// it, and the link's synthetic responses (`pipeline.rs`) count for that.
     ///
-    /// The claim waits for a real response only if the log has fewer than eight entries from before
-    /// the election, because the engine's first request then includes the new entry too. A sole
-    /// voter does not own the shard early: it has no one to wait for, and may continue under its
-    /// existing epoch.
+    /// A sole voter does not own the shard early: it has no one to wait for, and may continue under
+    /// its existing epoch.
     pub(super) fn owns_for(&self, metrics: &RaftMetrics<Group>, complete: bool) -> Duration {
         let members = metrics.membership_config.membership();
         if complete {
@@ -416,7 +442,7 @@ impl Replica {
             let timeout = Duration::from_millis(self.timing.election_max_ms);
             match self.peers.call(leader, self.shard, &Call::ReadIndex, timeout).await {
                 Ok(Response::ReadIndex(Some(at))) => {
-                    (Linearizer::new(self.me().to_u64(), ReadLogId::from_log_id(at), None), None)
+                    (Linearizer::new(self.me().to_u64(), at, None, None), None)
                 }
                 Ok(Response::Rejected(reason)) => return Err(self.unavailable(&reason)),
                 Ok(_) => return Err(self.unavailable("unexpected response type")),
@@ -505,7 +531,7 @@ impl Replica {
     /// Returns the read index for an entry that is already applied.
     fn read_at(&self, applied: LogId) -> Linearizer<Group> {
         let at = to_log_id(applied);
-        Linearizer::new(self.me().to_u64(), ReadLogId::from_log_id(at), Some(at))
+        Linearizer::new(self.me().to_u64(), at, None, Some(at))
     }
 
     /// Returns the read index once a quorum has acknowledged requests that were sent after this

@@ -1,4 +1,4 @@
-//! Sleeping groups, whose engines get no ticks and send no heartbeats.
+//! Sleeping groups, whose engines run no timers and send no heartbeats.
 //!
 //! The leader of an idle group *offers* to sleep. Its node then lists the group in the *beat* that
 //! it sends to each peer once per heartbeat interval (`liveness.rs`). A follower that has applied

@@ -41,7 +41,9 @@ impl openraft::RaftTypeConfig for Group {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Ops, u64, EmptyNode>;
+    type Membership = RaftMembership;
+    type MembershipEdit = openraft::ChangeMembers<u64, EmptyNode>;
+    type Payload = EntryPayload<Ops, RaftMembership>;
     type Entry = openraft::Entry<CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
@@ -226,9 +228,9 @@ pub(crate) fn raft_config(
         log_stage_capacity: Some(1),
         enable_pre_vote: Some(true),
         enable_elect: elect,
-        // A restarted leader must be re-elected. Entries that it sent before its own fsync may have
-        // been committed by others, and it would write different ones in the same term.
-        enable_leader_restore: Some(planted!(LeaderRestore)),
+        // A restarted leader would otherwise start an election regardless of `enable_elect`, before
+        // it has recovered.
+        enable_leader_restore: Some(false),
         // A follower that has lost acknowledged entries (see `behind.rs`) is caught up from its
         // current position. Otherwise the later entries would be resent indefinitely, or the engine
         // would panic.

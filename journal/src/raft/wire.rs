@@ -11,7 +11,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::{
     EntryPayload,
-    raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse},
+    raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse},
 };
 
 use super::{
@@ -165,9 +165,9 @@ pub(crate) fn decode_append(
 
 /// The result of an append request. `None` means that the follower cannot accept entries now,
 /// because its disk is full or its log is busy.
-pub(crate) type AppendResult = Option<Result<Option<RaftLogId>, StreamAppendError<Group>>>;
+pub(crate) type Appended = Option<Result<Option<RaftLogId>, AppendError<Group>>>;
 
-pub(crate) fn encode_appended(header: Header, seq: u64, result: &AppendResult) -> Bytes {
+pub(crate) fn encode_appended(header: Header, seq: u64, result: &Appended) -> Bytes {
     let mut body = Vec::with_capacity(32);
     put_varint(&mut body, seq);
     match result {
@@ -175,11 +175,11 @@ pub(crate) fn encode_appended(header: Header, seq: u64, result: &AppendResult) -
             body.push(0);
             put_log_id(&mut body, matching.as_ref().map(from_log_id));
         }
-        Some(Err(StreamAppendError::Conflict(at))) => {
+        Some(Err(AppendError::Conflict { log_id: at, hint: _ })) => {
             body.push(1);
             put_log_id(&mut body, Some(from_log_id(at)));
         }
-        Some(Err(StreamAppendError::HigherVote(vote))) => {
+        Some(Err(AppendError::HigherVote(vote))) => {
             body.push(2);
             put_vote(&mut body, vote);
         }
@@ -188,13 +188,16 @@ pub(crate) fn encode_appended(header: Header, seq: u64, result: &AppendResult) -
     finish(header, &body)
 }
 
-pub(crate) fn decode_appended(body: &Bytes) -> Option<(u64, AppendResult)> {
+pub(crate) fn decode_appended(body: &Bytes) -> Option<(u64, Appended)> {
     let mut reader = Reader::new(body);
     let seq = reader.varint()?;
     let result = match reader.byte()? {
         0 => Some(Ok(read_log_id(&mut reader)?.map(to_log_id))),
-        1 => Some(Err(StreamAppendError::Conflict(to_log_id(read_log_id(&mut reader)??)))),
-        2 => Some(Err(StreamAppendError::HigherVote(read_vote(&mut reader)?))),
+        1 => {
+            let log_id = to_log_id(read_log_id(&mut reader)??);
+            Some(Err(AppendError::Conflict { log_id, hint: None }))
+        }
+        2 => Some(Err(AppendError::HigherVote(read_vote(&mut reader)?))),
         3 => None,
         _ => return None,
     };
@@ -303,8 +306,8 @@ pub(crate) enum Call {
     /// The beats of all sleeping groups that the sender leads and the receiver belongs to. The
     /// header's shard is unused. Requires protocol version 4.
     Beats(Vec<Beat>),
-    /// The poll before an early election or, with `leadership_transfer`, its request for a vote. Requires
-    /// protocol version 4.
+    /// The poll before an early election or, if marked as a transfer, its request for a vote.
+    /// Requires protocol version 4.
     EarlyElection(VoteRequest<Group>),
 }
 
@@ -326,7 +329,7 @@ impl Call {
         match self {
             Call::CheckpointChunk { .. } | Call::RepairChunk { .. } => Priority::Bulk,
             Call::Transfer { .. } | Call::EarlyElection(_) | Call::Beats(_) => Priority::Data,
-            Call::Vote(request) if request.leadership_transfer => Priority::Data,
+            Call::Vote(request) if request.leadership_transfer_from.is_some() => Priority::Data,
             _ => Priority::Control,
         }
     }
@@ -432,13 +435,14 @@ fn put_vote_request(out: &mut Vec<u8>, kind: u8, request: &VoteRequest<Group>) {
     out.push(kind);
     put_vote(out, &request.vote);
     put_log_id(out, request.last_log_id.as_ref().map(from_log_id));
-    out.push(u8::from(request.leadership_transfer));
+    out.push(u8::from(request.leadership_transfer_from.is_some()));
 }
 
 fn read_vote_request(reader: &mut Reader<'_>) -> Option<VoteRequest<Group>> {
     let vote = read_vote(reader)?;
     let mut request = VoteRequest::new(vote, read_log_id(reader)?.map(to_log_id));
-    request.leadership_transfer = reader.byte()? == 1;
+    // The message only marks a transfer. `vote_despite_lease` fills in the vote that it replaces.
+    request.leadership_transfer_from = (reader.byte()? == 1).then_some(vote);
     Some(request)
 }
 

@@ -5,7 +5,7 @@ use openraft::{
     ChangeMembers, EmptyNode, EntryPayload, RaftNetworkFactory, RaftNetworkV2,
     errors::RPCError,
     network::RPCOption,
-    raft::{AppendEntriesResponse, StreamAppendResult, VoteResponse},
+    raft::{AppendResult, VoteResponse},
 };
 
 use super::*;
@@ -184,7 +184,7 @@ fn request(term: u64, entry: RaftEntry) -> AppendEntriesRequest<Group> {
 async fn stream(
     link: &mut Link,
     requests: impl IntoIterator<Item = AppendEntriesRequest<Group>>,
-) -> Vec<Result<StreamAppendResult<Group>, RPCError<Group>>> {
+) -> Vec<Result<AppendResult<Group>, RPCError<Group>>> {
     let requests = futures_util::stream::iter(Vec::from_iter(requests));
     // A link has its own timeout.
     let responses = link.stream_append(requests, RPCOption::new(Duration::ZERO)).await;
@@ -257,7 +257,7 @@ async fn leadership_transfer_uses_data_lane() {
         let call = if header.kind == Kind::Call { Call::decode(&body) } else { None };
         match call? {
             Call::Transfer { .. } => Some(class),
-            Call::Vote(vote) if vote.leadership_transfer => Some(class),
+            Call::Vote(vote) if vote.leadership_transfer_from.is_some() => Some(class),
             _ => None,
         }
     };
@@ -328,7 +328,6 @@ async fn unsolicited_vote_needs_no_request() {
 async fn new_leader_owns_shard_before_any_append_response() {
     let cluster = Cluster::on(&Default::default()).await;
     let (first, epoch) = cluster.claim().await;
-    // Write enough entries that the engine starts its search in the middle.
     append_events(&first, epoch, 40).await;
     wait_until_replicated(&first).await;
     let at = cluster.index_of(&first);
@@ -523,7 +522,7 @@ async fn checkpoint_keeps_later_entries() {
             };
             // The first request only starts the replica.
             match link.append_entries(request, RPCOption::new(timeout)).await {
-                Ok(AppendEntriesResponse::Success) => break,
+                Ok(Ok(_)) => break,
                 other => tracing::debug!(?other, "the replica is not up yet"),
             }
         }

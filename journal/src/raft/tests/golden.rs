@@ -4,14 +4,14 @@
 //! decodes them, checks some fields, and encodes them again, without constructing openraft's types.
 
 use bytes::Bytes;
-use openraft::{EntryPayload, raft::StreamAppendError};
+use openraft::{EntryPayload, raft::AppendError};
 
 use crate::{
     id::{ShardId, Term},
     log::format::entry::LogId,
     raft::{
         types::{RaftLogId, RaftVote, from_log_id},
-        wire::{self, AppendResult, Call, GroupCut, Header, Kind, Response},
+        wire::{self, Appended, Call, GroupCut, Header, Kind, Response},
     },
 };
 
@@ -48,7 +48,7 @@ fn parsed((number, kind): (u8, Kind), body: &[&[u8]]) -> (Bytes, Header, Bytes) 
 }
 
 #[track_caller]
-fn appended(body: &[&[u8]], check: impl Fn(&AppendResult) -> bool) {
+fn appended(body: &[&[u8]], check: impl Fn(&Appended) -> bool) {
     let (frame, header, body) = parsed((2, Kind::Appended), body);
     let (seq, result) = wire::decode_appended(&body).expect("decodes");
     assert!(seq == 9 && check(&result), "{seq}: {result:?}");
@@ -88,7 +88,7 @@ fn append_matches_golden_bytes() {
     assert_eq!(from_log_id(&blank.log_id), LogId { term: 3, index: 301 });
     assert!(matches!(blank.payload, EntryPayload::Blank));
     let EntryPayload::Membership(members) = &members.payload else { panic!("{members:?}") };
-    assert!(members.voter_ids().eq([7, 8]) && members.learner_ids().eq([9]));
+    assert!(members.voter_ids().eq([7, 8]) && members.non_write_voter_ids().eq([9]));
     assert!(matches!(&writes.payload, EntryPayload::Normal(ops) if ops.bytes()[..] == *batch));
     assert_eq!(wire::encode_append(header, seq, &request), frame);
 }
@@ -97,10 +97,10 @@ fn append_matches_golden_bytes() {
 fn append_responses_match_golden_bytes() {
     appended(&[b"\x09\x00", AT], |r| matches!(r, Some(Ok(at)) if is_entry(at.as_ref())));
     appended(&[b"\x09\x00\x00"], |r| matches!(r, Some(Ok(None))));
-    appended(&[b"\x09\x01", AT], |r| matches!(r, Some(Err(StreamAppendError::Conflict { .. }))));
+    appended(&[b"\x09\x01", AT], |r| matches!(r, Some(Err(AppendError::Conflict { .. }))));
     appended(
         &[b"\x09\x02", VOTE],
-        |r| matches!(r, Some(Err(StreamAppendError::HigherVote(vote))) if is_vote(vote)),
+        |r| matches!(r, Some(Err(AppendError::HigherVote(vote))) if is_vote(vote)),
     );
     appended(&[b"\x09\x03"], Option::is_none);
 }
@@ -109,11 +109,11 @@ fn append_responses_match_golden_bytes() {
 fn calls_match_golden_bytes() {
     call(
         &[b"\x01", VOTE, AT, b"\x01"],
-        |c| matches!(c, Call::Vote(r) if is_vote(&r.vote) && r.leadership_transfer),
+        |c| matches!(c, Call::Vote(r) if is_vote(&r.vote) && r.leadership_transfer_from.is_some()),
     );
     call(
         &[b"\x02", VOTE, AT, b"\x00"],
-        |c| matches!(c, Call::PreVote(r) if is_vote(&r.vote) && !r.leadership_transfer),
+        |c| matches!(c, Call::PreVote(r) if is_vote(&r.vote) && r.leadership_transfer_from.is_none()),
     );
     call(
         &[b"\x03", VOTE, b"\x08", AT],
@@ -124,7 +124,7 @@ fn calls_match_golden_bytes() {
     response(&[b"\x1e\x01\x00"], |r| matches!(r, Response::Beats(all) if *all == [true, false]));
     call(
         &[b"\x1f", VOTE, AT, b"\x01"],
-        |c| matches!(c, Call::EarlyElection(r) if is_vote(&r.vote) && r.leadership_transfer),
+        |c| matches!(c, Call::EarlyElection(r) if is_vote(&r.vote) && r.leadership_transfer_from.is_some()),
     );
     call(&[b"\x04"], |c| matches!(c, Call::ReadIndex));
     call(

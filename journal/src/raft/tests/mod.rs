@@ -683,7 +683,7 @@ async fn stopped_replica_does_not_pin_segments() {
 
 /// Cause: a follower's engine woke 100 times per second to check its election timeout, even while
 /// it was in contact with its leader. Consequence: an idle node with many groups was busy. Fix:
-/// ticks are disabled while a replica follows a leader.
+/// elections are disabled while a replica follows a leader.
 #[tokio::test(start_paused = true)]
 async fn follower_is_woken_only_by_its_leader() {
     let cluster = Cluster::on(&Default::default()).await;

@@ -264,13 +264,13 @@ async fn lost_vote_is_not_given_again() {
     let request = |candidate| {
         let vote = RaftVote::new(9, member(candidate).to_u64());
         let mut request = VoteRequest::new(vote, last.map(to_log_id));
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(vote);
         request
     };
     nodes.kill(3);
     for n in [2, 1] {
         let replica = nodes.running[&n].replica(SHARD).expect("runs");
-        assert!(replica.raft.vote(request(2)).await.expect("responds").vote_granted);
+        assert!(replica.vote_despite_lease(request(2)).await.expect("responds").vote_granted);
         nodes.kill(n);
     }
     flip(&nodes.disks[&1], last_frame(&nodes.disks[&1], frame::Kind::Vote).end - 2);
@@ -301,7 +301,7 @@ async fn lost_vote_is_not_given_again() {
     let no_elections = async {
         while nodes.running[&1].group(SHARD).recovering {
             for replica in [2, 3].iter().filter_map(|n| nodes.running[n].replica(SHARD).ok()) {
-                replica.raft.runtime_config().elect(false);
+                replica.promise.keep_quiet(tokio::time::Instant::now() + LONG);
             }
             sleep(Duration::from_millis(1)).await;
         }
