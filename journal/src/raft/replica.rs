@@ -9,7 +9,7 @@ use openraft::{
     Instant as _, RaftMetrics, ReadPolicy, ServerState,
     async_runtime::watch::WatchReceiver,
     errors::RaftError,
-    raft::{VoteRequest, VoteResponse, linearizable_read::Linearizer},
+    raft::{TransferLeaderRequest, VoteRequest, VoteResponse, linearizable_read::Linearizer},
 };
 use ractor::ActorProcessingErr;
 use tokio::{sync::Notify, time::Instant};
@@ -124,15 +124,19 @@ fn is_sole_voter(stored: Option<StoredMembership>, me: u64) -> bool {
     stored.is_some_and(|stored| stored.membership().voter_ids().eq([me]))
 }
 
-/// Makes a restarted leader lead its old term again, which is a planted bug. Entries that it sent
-/// before its own fsync may have been committed, and it writes different ones under their ids.
-async fn resume_old_term(raft: &Raft, log: &GroupLog, me: u64) -> Result<(), RaftError<Group>> {
+/// Undoes the engine's own protections after a restart, for the planted bugs that need it.
+async fn plant_restart_bugs(raft: &Raft, log: &GroupLog, me: u64) {
     let state = log.state();
     let vote = state.vote.as_ref().and_then(|vote| decode_vote(vote));
-    if let Some(vote) = vote.filter(|vote| vote.committed && vote.leader_id.voted_for == me) {
-        raft.vote(VoteRequest::new(vote, state.last.map(to_log_id))).await?;
+    let Some(vote) = vote.filter(|vote| vote.committed) else { return };
+    let leader = vote.leader_id.voted_for;
+    if leader == me && planted!(LeaderRestore) {
+        // The engine leads once it has its own committed vote.
+        let _ = raft.vote(VoteRequest::new(vote, state.last.map(to_log_id))).await;
+    } else if leader != me && planted!(PromiseForgotten) {
+        // A transfer ends the lease that the engine has renewed at its start.
+        let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await;
     }
-    Ok(())
 }
 
 impl Replica {
@@ -186,8 +190,8 @@ impl Replica {
         let may_elect = !bound && !recovery.is_active() && log.vote_floor().is_none();
         let config = raft_config(timing, may_elect)?;
         let raft = Raft::new(me, config, network, store, machine).await?;
-        if planted!(LeaderRestore) {
-            resume_old_term(&raft, &log, me).await?;
+        if planted!(LeaderRestore) || planted!(PromiseForgotten) {
+            plant_restart_bugs(&raft, &log, me).await;
         }
         Ok(Arc::new(Self {
             shard,
