@@ -47,7 +47,13 @@ pub(crate) async fn enter(session: &Session, journal: &dyn Journal) -> Result<()
         // A lineage's first index is its number times 2^16.
         let terms = polled.shards.iter().map(|it| it.term.max(Term(it.progress.index >> 16)));
         let term = terms.max().unwrap_or(Term(0));
-        let event = first_event_of_lineage(journal, term, session.env.clock.now()).await?;
+        let event = first_event_of_lineage(journal, term, session.env.clock.now()).await;
+        // Another starting node may have begun the lineage, which also makes the read fail.
+        let current = session.database.poll(Use::Lease, session.id, false).await.map_err(failed)?;
+        if (current.timeline, current.history) != (timeline, history) {
+            continue;
+        }
+        let event = event?;
         let lineage = event.epoch.0;
         tracing::warn!(
             lineage,

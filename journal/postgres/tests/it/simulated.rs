@@ -166,8 +166,9 @@ async fn drill(seed: u64) -> Result<Vec<Duration>, String> {
                 sleep(SECOND / 10).await;
                 match counter.ask(Add(1)).request_id(id.clone()).await {
                     Ok(reply) => break reply,
-                    Err(error) if nodes.iter().any(|it| it.check_running().is_err()) => {
-                        return Err(format!("a node has stopped: {error}"));
+                    Err(error) if began.elapsed() > 40 * SECOND => {
+                        let states: Vec<_> = nodes.iter().map(Node::readiness).collect();
+                        return Err(format!("request {total} of client {n}: {error}; {states:?}"));
                     }
                     Err(_) => {}
                 }

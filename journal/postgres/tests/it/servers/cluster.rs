@@ -134,7 +134,8 @@ async fn request_ids_resolve_lost_commits_and_the_node_survives_an_outage() {
 async fn an_encrypted_backup_restores_to_the_embedded_journal_without_erased_entities() {
     let (server, dir) = (PostgresServer::start().await, tempfile::tempdir().unwrap());
     let mut site = Site::new(server.url());
-    site.config.encryption.key_file = server.write("keys", &"ab".repeat(32));
+    site.config.encryption.key_file =
+        server.write("keys", &(0..32).map(|n| format!("{:02x}", n * 7)).collect::<String>());
     site.config.journal.allow_plaintext = true;
     let nodes = site.start_three().await;
     count_to(&nodes[0], 1).await;
