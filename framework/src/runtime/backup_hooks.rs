@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, ShardId};
+use duractor_journal::{EntityId, ShardId, erasure::Erasure};
 use futures_util::future::BoxFuture;
 
 /// The calls from a node to its archiver.
@@ -12,6 +12,14 @@ pub trait BackupHooks: Send + Sync + 'static {
 
     /// Archives the latest writes, within a time limit.
     fn before_shutdown(self: Arc<Self>) -> BoxFuture<'static, ()>;
+
+    /// Succeeds once no backup in the location restores these entities, and otherwise returns the
+    /// reason. A site that does not archive applies the erasures itself. Call it on the owner of
+    /// shard 0, and repeat it until it succeeds.
+    fn erase(self: Arc<Self>, erasures: Vec<Erasure>) -> BoxFuture<'static, Result<(), String>> {
+        drop(erasures);
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// The values of the backup metrics.

@@ -2,4 +2,5 @@
 
 pub(crate) mod calls;
 pub(crate) mod cut;
+pub(crate) mod history;
 pub(crate) mod reader;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use duractor_journal::{Position, ShardMap, Timestamp};
+use duractor_journal::{Position, Seq, ShardMap, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A consistent cut: one position per shard, and the time at which they were current.
@@ -32,6 +32,14 @@ pub(crate) struct Writer {
     pub(crate) lineage: u64,
     /// `None` for a standalone node.
     pub(crate) cluster: Option<u64>,
+}
+
+/// Names the record that a cluster appended to its own log after a cut. Only a log that has the
+/// record continues the cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Receipt {
+    pub(crate) session: u64,
+    pub(crate) seq: Seq,
 }
 
 /// A complete full backup.

@@ -198,15 +198,22 @@ impl SiteRuntime {
     pub fn trim(&self, stream: SiteStream, to: Seq, purge: bool) -> Pending<'_, ()> {
         Box::pin(async move {
             let entity = self.stream(stream)?;
+            self.trim_entity(entity.clone(), to).await?;
+            if purge { self.erasures()?.purge_deleted(entity, to).await } else { Ok(()) }
+        })
+    }
+
+    /// Deletes the events up to `to` of an entity in shard 0 that needs no snapshot.
+    #[must_use]
+    pub fn trim_entity(&self, entity: EntityId, to: Seq) -> Pending<'_, ()> {
+        Box::pin(async move {
             let timestamp = self.shared.env.clock.now();
             // Membership changes and offline checks expect a snapshot for all deleted events.
             let state = Bytes::new();
-            let schema_version = 0;
-            let empty =
-                Snapshot { entity: entity.clone(), seq: to, timestamp, schema_version, state };
+            let empty = Snapshot { entity, seq: to, timestamp, schema_version: 0, state };
             let owner = (ShardId(0), self.confirm(ShardId(0)).await?);
             export::install(&self.shared, owner, vec![(empty, to)], 1).await?;
-            if purge { self.erasures()?.purge_deleted(entity, to).await } else { Ok(()) }
+            Ok(())
         })
     }
 
