@@ -115,6 +115,23 @@ pub enum BackupError {
     /// The snapshot store returned an error.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
+    /// A directory has neither backups nor the mark of a new location.
+    #[error(
+        "{location} is missing or unmarked, so it may not be mounted; mount it, or for a new \
+         deployment run `duractor backup init {location}`"
+    )]
+    Unmarked {
+        /// The location.
+        location: String,
+    },
+    /// Some backups still restore an erased entity.
+    #[error("the erasure has not reached {location}: {reason}")]
+    NotErased {
+        /// The location.
+        location: String,
+        /// Which backups have the entity, and the remedy.
+        reason: String,
+    },
 }
 
 pub(crate) type Result<T, E = BackupError> = std::result::Result<T, E>;
@@ -138,6 +155,11 @@ impl BackupError {
     /// Returns whether an object is missing or damaged, which no retry changes.
     pub(crate) fn is_loss(&self) -> bool {
         matches!(self, Self::Missing { .. } | Self::Damaged { .. })
+    }
+
+    /// Returns whether an object is lost, or needs a key that is missing.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.is_loss() || matches!(self, Self::KeyNeeded { .. } | Self::Encryption { .. })
     }
 }
 

@@ -40,6 +40,7 @@ mod configured;
 mod error;
 mod format;
 mod location;
+mod mixed;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;
@@ -47,6 +48,12 @@ mod restore;
 pub mod site;
 pub mod store;
 mod verify;
+
+/// The entry points of the fuzz targets.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use crate::format::{data::fuzz as data, envelope::fuzz as envelope};
+}
 
 pub use archive::{Backup, BackupStatus, FullProgress};
 pub use catalog::{Catalog, FullBackup, RestoreRange};

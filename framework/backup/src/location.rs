@@ -3,9 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{Env, encryption::Keyring};
+use duractor_journal::{
+    Env,
+    encryption::{EncryptionError, Keyring},
+};
 use futures_util::TryStreamExt;
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     catalog::Catalog,
@@ -20,8 +24,10 @@ use crate::{
     store::{self, Store, StoreError, StoreFuture},
 };
 
-/// The time limit for one request to the store, including its retries.
+/// The time limit for one request to the store, without the time to transfer a large object.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a restore or a verification repeats a failed read.
+const PATIENCE: Duration = Duration::from_secs(120);
 /// How many of the newest manifests may be damaged before the location counts as unreadable.
 const MAX_DAMAGED_MANIFESTS: usize = 16;
 
@@ -32,6 +38,10 @@ pub struct Location {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) env: Env,
+    /// How long a failed read is repeated.
+    patience: Duration,
+    /// Whether a key that remains only in memory counts as missing.
+    is_strict: bool,
 }
 
 /// The newest state of a location.
@@ -51,7 +61,12 @@ pub(crate) fn failed(object: &str, StoreError(reason): StoreError) -> BackupErro
 
 /// Awaits a request to the store.
 pub(crate) async fn request<T>(object: &str, sent: StoreFuture<'_, T>) -> Result<T, BackupError> {
-    let result = tokio::time::timeout(REQUEST_TIMEOUT, sent).await;
+    transfer(object, 0, sent).await
+}
+
+/// Awaits a request that transfers this many bytes.
+async fn transfer<T>(object: &str, bytes: u64, sent: StoreFuture<'_, T>) -> Result<T, BackupError> {
+    let result = timeout(REQUEST_TIMEOUT + store::transfer_time(bytes), sent).await;
     let result = result.unwrap_or_else(|_| Err(StoreError("the request timed out".into())));
     result.map_err(|error| failed(object, error))
 }
@@ -66,12 +81,34 @@ impl Location {
     ///
     /// Returns [`BackupError::InvalidUrl`]. The store is not contacted.
     pub fn open(url: &str, keyring: Option<Keyring>, env: Env) -> Result<Self, BackupError> {
-        Ok(Self::new(url, store::open(url)?, keyring, env))
+        Ok(Self::new(url, store::open(url, &env)?, keyring, env))
     }
 
     /// Creates a location in any store. `name` appears in messages.
     pub fn new(name: &str, store: Arc<dyn Store>, keyring: Option<Keyring>, env: Env) -> Self {
-        Self { name: name.into(), store, keyring, env }
+        Self { name: name.into(), store, keyring, env, patience: Duration::ZERO, is_strict: false }
+    }
+
+    /// Returns this location with reads that outlast an outage of the store.
+    pub(crate) fn patient(&self) -> Self {
+        Self { patience: PATIENCE, ..self.clone() }
+    }
+
+    /// Returns this location as a new process with the configured keys would read it.
+    pub(crate) fn strict(&self) -> Self {
+        Self { is_strict: true, ..self.clone() }
+    }
+
+    /// Marks a new location, so that `backup.restore_if_empty` can tell it from a share that is not
+    /// mounted. A location that is in use stays unchanged.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be written.
+    pub async fn init(&self) -> Result<(), BackupError> {
+        // It has no secrets, and must be readable with any key.
+        let head = serde_json::to_vec(&Head::default()).map_err(BackupError::unavailable)?;
+        self.create(names::HEAD, envelope::seal(names::HEAD, &head, None)?).await.map(drop)
     }
 
     /// Returns the location's URL or name.
@@ -103,16 +140,63 @@ impl Location {
         done.unwrap_or_else(|| Err(BackupError::unavailable("a background job was cancelled")))
     }
 
+    /// Repeats a read while the store fails, for as long as this location's patience lasts.
+    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, BackupError>
+    where
+        F: Future<Output = Result<T, BackupError>>,
+    {
+        let mut failing_since = None;
+        let mut delay = Duration::from_millis(100);
+        loop {
+            match attempt().await {
+                Err(BackupError::Store { object, reason })
+                    if failing_since.get_or_insert_with(Instant::now).elapsed() < self.patience
+                        && !store::is_permanent(&reason) =>
+                {
+                    tracing::warn!(object, reason, "cannot read the backup store; will retry");
+                }
+                result => return result,
+            }
+            sleep(delay).await;
+            delay = (2 * delay).min(Duration::from_secs(5));
+        }
+    }
+
+    pub(crate) async fn size(&self, name: &str) -> Result<Option<u64>, BackupError> {
+        self.retry(|| request(name, self.store.size(name))).await
+    }
+
+    async fn get(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
+        let mut sent = self.store.get(name);
+        if let Ok(result) = timeout(REQUEST_TIMEOUT / 2, &mut sent).await {
+            return result.map_err(|error| failed(name, error));
+        }
+        let bytes = request(name, self.store.size(name)).await?;
+        transfer(name, bytes.unwrap_or(0), sent).await
+    }
+
     /// Reads, checks and decodes an object.
     async fn read<T: Send + 'static>(
         &self,
         name: &str,
         decode: impl FnOnce(&str, &[u8]) -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, BackupError> {
-        let found = request(name, self.store.get(name)).await?;
+        let found = self.retry(|| self.get(name)).await?;
         let object = found.ok_or_else(|| BackupError::Missing { object: name.to_owned() })?;
         let name = name.to_owned();
+        if let Some(available) =
+            self.keyring.as_ref().filter(|_| self.is_strict).map(Keyring::key_ids)
+            && let Some(needed) = envelope::key_of(&object).filter(|key| !available.contains(key))
+        {
+            let source = EncryptionError::WrongKey { needed, available };
+            return Err(BackupError::Encryption { object: name, source });
+        }
         self.offload(move |keys| decode(&name, &envelope::open(&name, &object, keys)?)).await
+    }
+
+    /// Checks an object's envelope.
+    pub(crate) async fn check(&self, name: &str) -> Result<(), BackupError> {
+        self.read(name, |_, _| Ok(())).await
     }
 
     pub(crate) async fn read_json<T>(&self, name: &str) -> Result<T, BackupError>
@@ -169,11 +253,40 @@ impl Location {
     }
 
     pub(crate) async fn put(&self, name: &str, object: Bytes) -> Result<(), BackupError> {
-        request(name, self.store.put(name, object)).await
+        transfer(name, object.len() as u64, self.store.put(name, object)).await
+    }
+
+    /// Creates an object, or returns `false` if it exists.
+    pub(crate) async fn create(&self, name: &str, object: Bytes) -> Result<bool, BackupError> {
+        transfer(name, object.len() as u64, self.store.create(name, object)).await
+    }
+
+    pub(crate) async fn put_erasures(
+        &self,
+        name: &str,
+        erasures: &Erasures,
+    ) -> Result<(), BackupError> {
+        let body = postcard::to_stdvec(erasures).map_err(BackupError::unavailable)?;
+        self.put(name, self.seal(name, body).await?).await
+    }
+
+    /// Creates a manifest, or returns `false` if one with its number exists.
+    pub(crate) async fn create_manifest(&self, manifest: &Manifest) -> Result<bool, BackupError> {
+        let name = names::manifest(manifest.number);
+        let body = serde_json::to_vec(manifest).map_err(BackupError::unavailable)?;
+        // An earlier release would restore with the wrong erasures, and delete the retired ones.
+        let version = if manifest.retired.is_empty() { 1 } else { envelope::VERSION };
+        let sealed = name.clone();
+        let object = self.offload(move |keys| envelope::seal_as(version, &sealed, &body, keys));
+        self.create(&name, object.await?).await
     }
 
     /// Returns the highest numbers of the manifests after this one.
     pub(crate) async fn newest_after(&self, number: u64) -> Result<BTreeSet<u64>, BackupError> {
+        self.retry(|| self.list_after(number)).await
+    }
+
+    async fn list_after(&self, number: u64) -> Result<BTreeSet<u64>, BackupError> {
         let mut listed = self.store.list(names::MANIFESTS, &names::manifest(number));
         let mut newest = BTreeSet::new();
         while let Some(name) = request(names::MANIFESTS, Box::pin(listed.try_next())).await? {
@@ -193,6 +306,9 @@ impl Location {
         };
         let after = head.manifest.saturating_sub(MAX_DAMAGED_MANIFESTS as u64);
         let mut numbers = self.newest_after(after).await?;
+        if numbers.is_empty() && after > 0 {
+            numbers = self.newest_after(0).await?;
+        }
         numbers.extend(Some(head.manifest).filter(|number| *number > 0));
         let highest = numbers.last().copied().unwrap_or(0);
         for number in numbers.into_iter().rev() {
@@ -212,6 +328,19 @@ impl Location {
                 Ok(Latest { manifest: None, head, highest, loss: None })
             }
             loss => Err(loss.unwrap_or_else(|| self.empty())),
+        }
+    }
+
+    /// Returns the erasures of a chain, given the catalog's current ones.
+    pub(crate) async fn erasures_of(
+        &self,
+        catalog: &Manifest,
+        current: &Arc<Erasures>,
+        chain: u64,
+    ) -> Result<Arc<Erasures>, BackupError> {
+        match catalog.erasures_of(chain) {
+            name if name == catalog.erasures => Ok(current.clone()),
+            name => self.read_erasures(name).await.map(Arc::new),
         }
     }
 

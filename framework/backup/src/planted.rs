@@ -17,5 +17,9 @@ duractor_journal::planted_bugs! {
         HastySwitchover,
         /// A primary ignores the promotion of another site.
         NoFencing,
+        /// A cluster continues a location if it knows the session that wrote there.
+        UnprovenHistory,
+        /// The archiver never reads the location back.
+        UnreadHealth,
     }
 }

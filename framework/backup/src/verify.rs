@@ -1,6 +1,10 @@
 //! Checking that a location can restore everything that it lists.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+};
 
 use duractor::restore::RestoreTarget;
 use duractor_journal::{EntityId, EventRecord, Journal, ReplayRange};
@@ -10,10 +14,12 @@ use crate::{
     catalog::Catalog,
     error::BackupError,
     format::{
+        data::Data,
         erasures::Erasures,
-        manifest::{Full, Manifest, ObjectRef},
+        manifest::{Full, ObjectRef},
     },
     location::Location,
+    mixed::{Continuity, Step},
     restore::{
         OnProgress, Progress, Target,
         apply::batches,
@@ -41,7 +47,8 @@ pub struct Verified {
     pub bytes: u64,
     /// The number of events that a deep verification found again in the restored data.
     pub compared: Option<u64>,
-    /// The objects that are missing or damaged, and any difference that a deep verification found.
+    /// The objects that are missing or damaged, any sign that a chain mixes two histories, and any
+    /// difference that a deep verification found.
     pub problems: Vec<BackupError>,
 }
 
@@ -61,7 +68,7 @@ impl Verified {
 impl Location {
     /// Prepares a verification, which reads every object that any restore point needs.
     pub fn verify(&self) -> Verify {
-        Verify { location: self.clone(), scratch: None, on_progress: Arc::new(|_| {}) }
+        Verify { location: self.patient(), scratch: None, on_progress: Arc::new(|_| {}) }
     }
 }
 
@@ -91,8 +98,8 @@ impl Verify {
                 if verified.problems.is_empty() {
                     return self.check_restore(verified).await;
                 }
-                // Retention may have removed the objects meanwhile.
-                if self.location.catalog().await?.fulls.first() == verified.catalog.fulls.first() {
+                // Retention or a repair may have removed the objects meanwhile.
+                if self.location.catalog().await?.fulls.starts_with(&verified.catalog.fulls) {
                     return Ok(verified);
                 }
             }
@@ -108,28 +115,50 @@ impl Verify {
         let problems = latest.loss.into_iter().collect();
         let mut verified =
             Verified { catalog: Catalog::of(&catalog), problems, ..Verified::default() };
-        let mut objects: Vec<ObjectRef> = Vec::new();
-        for full in &catalog.fulls {
+        let mut keys = BTreeMap::new();
+        // Each part has its chain, and its manifest unless it belongs to a full backup.
+        let mut parts = Vec::new();
+        let mut origins = Vec::new();
+        let mut add = |objects: Vec<ObjectRef>, chain: u64, manifest: Option<u64>| {
+            origins.extend(objects.iter().map(|_| (chain, manifest)));
+            parts.extend(objects.into_iter().map(|object| Part { object, compacted: false }));
+        };
+        let mut numbers = BTreeSet::new();
+        for (at, full) in catalog.fulls.iter().enumerate() {
+            let found = location.erasures_of(&catalog, &erasures, full.chain).await;
+            let Some(found) = verified.note(found)? else { continue };
+            keys.insert(full.chain, found);
             let index = location.read_json::<Vec<_>>(&Full::index(&full.dir)).await;
-            objects.extend(verified.note(index)?.unwrap_or_default());
+            add(verified.note(index)?.unwrap_or_default(), full.chain, None);
+            numbers.extend(catalog.needed_with(at));
         }
-        let manifests = stream::iter(needed_manifests(&catalog));
+        let mut steps = Vec::new();
+        let manifests = stream::iter(numbers);
         let mut manifests = manifests.map(|n| location.read_manifest(n)).buffered(CONCURRENCY);
         while let Some(manifest) = manifests.next().await {
-            objects.extend(verified.note(manifest)?.into_iter().flat_map(|it| it.objects));
+            let Some(manifest) = verified.note(manifest)? else { continue };
+            steps.push(Step::of(&manifest));
+            add(manifest.objects, manifest.chain, Some(manifest.number));
         }
-        let parts: Vec<_> =
-            objects.into_iter().map(|object| Part { object, compacted: false }).collect();
+
+        let mut continuity = Continuity::new(catalog.map_of(catalog.positions()).initial());
         let total = parts.iter().map(|part| part.object.bytes).sum();
         for batch in batches(parts.iter()) {
-            let checks = (0..batch.len()).map(|n| check(location, &batch[n].object, &erasures));
+            let origins = &origins[verified.objects as usize..];
+            let keys = |n: usize| keys.get(&origins[n].0).unwrap_or(&erasures).clone();
+            let checks = (0..batch.len()).map(|n| check(location, &batch[n].object, keys(n)));
             let results: Vec<_> = stream::iter(checks).buffered(CONCURRENCY).collect().await;
-            for (result, part) in results.into_iter().zip(&batch) {
-                verified.note(result)?;
+            for (n, result) in results.into_iter().enumerate() {
+                if let Some(data) = verified.note(result)? {
+                    continuity.add(origins[n], &data);
+                }
                 verified.objects += 1;
-                verified.bytes += part.object.bytes;
+                verified.bytes += batch[n].object.bytes;
             }
             (self.on_progress)(Progress { done: verified.bytes, total });
+        }
+        if verified.problems.is_empty() {
+            verified.note(continuity.finish(&steps))?;
         }
         Ok(verified)
     }
@@ -149,23 +178,11 @@ impl Verify {
     }
 }
 
-/// Returns the numbers of the manifests that some restore point needs.
-fn needed_manifests(catalog: &Manifest) -> Vec<u64> {
-    let mut numbers = Vec::new();
-    for fulls in catalog.fulls.chunk_by(|a, b| a.chain == b.chain) {
-        let last = catalog.ranges.iter().rfind(|range| range.chain == fulls[0].chain);
-        let last = last.map_or(0, |range| range.last.manifest);
-        let last = if fulls[0].chain == catalog.chain { catalog.number } else { last };
-        numbers.extend(fulls[0].after + 1..=last);
-    }
-    numbers
-}
-
 async fn check(
     location: &Location,
     object: &ObjectRef,
-    erasures: &Arc<Erasures>,
-) -> Result<(), BackupError> {
+    erasures: Arc<Erasures>,
+) -> Result<Data, BackupError> {
     let data = location.read_data(object, erasures.clone()).await?;
     let found = (data.events.len() as u64, data.deletions.len() as u64);
     // The items of erased entities can no longer be read.
@@ -173,7 +190,7 @@ async fn check(
     if found != (object.events, object.deletions) && !may_lack {
         return Err(BackupError::damaged(&object.name, "it lacks some of its events"));
     }
-    Ok(())
+    Ok(data)
 }
 
 /// Reads the backup again, and returns how many of its events the restored journal has.

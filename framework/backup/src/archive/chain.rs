@@ -1,12 +1,13 @@
 //! Continuous archiving: uploading the changes up to each cut, and committing them in a manifest.
 
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
 use duractor_journal::Timestamp;
+use futures_util::future::join;
 use tokio::time::Instant;
 
 use super::{
-    claim::{Claim, displaced},
+    claim::{Claim, diverged},
     session::{Cut, Session, Upload},
     status::Activity,
 };
@@ -14,16 +15,14 @@ use crate::{
     error::{BackupError, Result, show},
     format::{
         erasures::Erasures,
-        manifest::{Full, Head, Manifest, Mark, Point, Writer},
+        manifest::{Full, Head, Manifest, Mark, Point, Retired},
         names,
     },
-    location::{Latest, request},
+    location::Latest,
 };
 
 /// The number of waiting cuts that one manifest can commit.
 const MAX_POINTS: usize = 256;
-/// The shortest time without a restore point that ends a range.
-const MIN_GAP: Duration = Duration::from_secs(30);
 
 /// The writer of a session's manifests.
 pub(super) struct Chain<'a> {
@@ -31,7 +30,7 @@ pub(super) struct Chain<'a> {
     /// The newest manifest, with this session as its writer. Its points are empty if the next one
     /// begins a chain.
     last: Manifest,
-    erasures: Erasures,
+    erasures: Arc<Erasures>,
     /// Snapshots in the archive may be newer than a cut that began before this.
     compacted_at: Option<Instant>,
 }
@@ -39,18 +38,39 @@ pub(super) struct Chain<'a> {
 impl<'a> Chain<'a> {
     pub(super) async fn open(
         session: &'a Session,
-        writer: Writer,
-        claim: Claim,
+        mut claim: Claim,
         latest: Latest,
     ) -> Result<Self> {
         let location = &session.context.location;
-        let kept = latest.manifest.filter(|_| claim != Claim::Fresh);
-        let erasures = match &kept {
-            Some(kept) => location.read_erasures(&kept.erasures).await?,
+        let mut kept = latest.manifest.filter(|_| claim != Claim::Fresh);
+        let mut erasures = None;
+        if let Some(kept) = &mut kept {
+            if claim != Claim::NewLineage {
+                match location.read_erasures(&kept.erasures).await {
+                    Err(error) if error.is_unreadable() => {
+                        session.context.note::<()>(Activity::Damage, Err(error));
+                        claim = Claim::NewLineage;
+                    }
+                    read => erasures = Some(Arc::new(read?)),
+                }
+            }
+            match erasures.clone() {
+                Some(erasures) if claim == Claim::Continue => {
+                    session.work().tip = Some(Arc::new((kept.clone(), erasures)));
+                }
+                Some(_) => {}
+                None => {
+                    let erasures = std::mem::take(&mut kept.erasures);
+                    kept.retired.push(Retired { chain: kept.chain, erasures });
+                }
+            }
+        }
+        let erasures = match erasures {
+            Some(erasures) => erasures,
             None => {
                 let mut root = [0; 32];
                 location.env.entropy.fill_secret(&mut root).map_err(BackupError::unavailable)?;
-                Erasures::new(root)
+                Arc::new(Erasures::new(root))
             }
         };
         if latest.highest == 0 {
@@ -59,6 +79,7 @@ impl<'a> Chain<'a> {
                 .put(names::HEAD, location.seal_json(names::HEAD, &Head::default()).await?)
                 .await?;
         }
+        let writer = session.identity.writer;
         let mut last = Manifest { number: latest.highest, writer, ..kept.unwrap_or_default() };
         if claim != Claim::Continue {
             (last.chain, last.points, last.restorable) = (last.number + 1, Vec::new(), false);
@@ -70,11 +91,7 @@ impl<'a> Chain<'a> {
     pub(super) async fn run(mut self) -> Result<Infallible> {
         let session = self.session;
         loop {
-            let waiting = || {
-                let cuts = &mut session.work().cuts;
-                let count = cuts.len().min(MAX_POINTS);
-                (count > 0).then(|| cuts.drain(..count).collect())
-            };
+            let waiting = || session.work().take_cuts(MAX_POINTS, session.context.max_gap());
             self.archive(session.context.until(waiting).await).await?;
         }
     }
@@ -82,15 +99,25 @@ impl<'a> Chain<'a> {
     async fn archive(&mut self, cuts: Vec<Cut>) -> Result<()> {
         let session = self.session;
         let began = cuts[0].began;
-        let (points, confirmed) = self.points(cuts)?;
+        let is_behind = |cut: &Cut| {
+            cut.point.positions.iter().zip(self.last.positions()).any(|(now, before)| now < before)
+        };
+        if cuts.iter().any(is_behind) {
+            if !planted!(UnprovenHistory) {
+                session.identity.disown(self.last.receipt_or_session()).await?;
+            }
+            return Err(diverged(self.last.time()));
+        }
+        let (points, confirmed) = self.points(cuts);
+        let unlist = session.work().unlist.clone();
         let is_settled = self.compacted_at.is_none_or(|at| at < began);
         let (is_first, copied, has_news) = {
             let work = session.work();
             let copied = work.copied.as_ref().filter(|(_, at)| *at < began);
-            let has_news = !work.erased.is_subset(&self.erasures.erased);
+            let has_news = !work.erased.is_subset(&self.erasures.erased) || unlist.is_some();
             (work.last.is_none(), copied.map(|(full, _)| full.clone()), has_news)
         };
-        let has_full = self.last.fulls.last().is_some_and(|full| full.chain == self.last.chain);
+        let has_full = self.last.has_full();
         let improves = is_settled && (copied.is_some() || (has_full && !self.last.restorable));
         let is_idle = points.iter().all(|point| point.positions == self.last.positions());
         if is_idle && !(is_first || improves || has_news) {
@@ -123,12 +150,19 @@ impl<'a> Chain<'a> {
         next.restorable = is_exact && (has_full || completed.is_some());
         let settings = &session.context.settings;
         if next.restorable {
-            next.extend_ranges(MIN_GAP.max(3 * Duration::from_millis(settings.interval_ms)));
+            next.extend_ranges(session.context.max_gap());
+        }
+        if let Some((dir, intact)) = &unlist {
+            next.unlist(dir, *intact);
         }
         let horizon = Timestamp(session.context.now().0.saturating_sub(settings.keep_ms));
         next.retain(settings.keep_count, horizon);
         // Rewriting them with each full backup lets a rotated encryption key be retired.
         self.store_erasures(&mut next, completed.is_some()).await?;
+        let receipt = session.context.retry(Activity::Archive, || session.identity.receipt(&next));
+        let (receipt, is_in_place) = join(receipt, session.expect_tip()).await;
+        is_in_place?;
+        next.receipt = Some(receipt);
         self.commit(&next, is_first).await?;
 
         next.confirm(confirmed);
@@ -136,7 +170,11 @@ impl<'a> Chain<'a> {
         session.change(|work| {
             work.sweep_expired |= is_first || before.fulls != next.fulls;
             work.sweep_erasures |= before.erasures != next.erasures;
+            work.tip = Some(Arc::new((next.clone(), self.erasures.clone())));
             work.last = Some(next);
+            if work.unlist == unlist {
+                work.unlist = None;
+            }
             if completed.is_some() {
                 (work.running, work.copied) = (None, None);
             }
@@ -145,25 +183,21 @@ impl<'a> Chain<'a> {
             duractor::sometimes!(true, "backup_fulls");
             tracing::info!(name, bytes, events, "the full backup is complete");
         }
-        session.write_head().await;
         Ok(())
     }
 
     /// Returns the distinct points of cuts with increasing times, and the time of the last cut.
-    fn points(&self, cuts: Vec<Cut>) -> Result<(Vec<Point>, Timestamp)> {
+    fn points(&self, cuts: Vec<Cut>) -> (Vec<Point>, Timestamp) {
         let confirmed = self.last.ranges.last().map(|range| range.last.time).unwrap_or_default();
         let mut points = Vec::<Point>::new();
         let mut time = confirmed.max(self.last.time());
         for Cut { point, .. } in cuts {
-            if point.positions.iter().zip(self.last.positions()).any(|(now, before)| now < before) {
-                return Err(displaced("it has newer data than this cluster"));
-            }
             time = point.time.max(Timestamp(time.0 + 1));
             if points.last().is_none_or(|last| last.positions != point.positions) {
                 points.push(Point { time, ..point });
             }
         }
-        Ok((points, time))
+        (points, time)
     }
 
     /// Lists a copied full backup in the manifest whose first point completes it.
@@ -186,11 +220,9 @@ impl<'a> Chain<'a> {
         if is_same && !always && !next.erasures.is_empty() {
             return Ok(());
         }
-        self.erasures.update(&erased, keys_used);
+        Arc::make_mut(&mut self.erasures).update(&erased, keys_used);
         let name = names::unique(&names::prefix(names::ERASURES, next.number), context.random());
-        let body = postcard::to_stdvec(&self.erasures).map_err(BackupError::unavailable)?;
-        let object = location.seal(&name, body).await?;
-        context.retry(Activity::Archive, || location.put(&name, object.clone())).await;
+        context.retry(Activity::Archive, || location.put_erasures(&name, &self.erasures)).await;
         next.erasures = name;
         Ok(())
     }
@@ -199,9 +231,7 @@ impl<'a> Chain<'a> {
     async fn commit(&self, next: &Manifest, is_first: bool) -> Result<()> {
         let context = &self.session.context;
         let location = &self.session.context.location;
-        let name = names::manifest(next.number);
-        let object = location.seal_json(&name, next).await?;
-        let create = || request(&name, location.store.create(&name, object.clone()));
+        let create = || location.create_manifest(next);
         let attempt = || async {
             // An earlier attempt may have succeeded without a response.
             Ok(create().await? || location.read_manifest(next.number).await? == *next)

@@ -1,33 +1,33 @@
 //! Deciding whether this cluster may write to the location.
 //!
-//! Each leader records a random session number in the journal before it archives anything, and puts
-//! it in its manifests. A cluster continues a location only if its own data has the newest
-//! manifest's session. Two writers that start together compete for the next manifest's name, which
-//! only one of them can create.
+//! A cluster continues a location only if its log [holds](History::holds) the receipt of the newest
+//! manifest. Two writers that start together compete for the next manifest's name, which only one
+//! of them can create.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use duractor::Node;
-use duractor_journal::{AppendBatch, NewEvent, ReplayRange, Seq, ShardId, Term, Timestamp};
-use futures_util::TryStreamExt;
+use duractor::{Lineage, Node};
+use duractor_journal::{Seq, ShardId, Term, Timestamp};
 
 use crate::{
+    capture::history::History,
     error::{BackupError, Result, show},
-    format::manifest::{Manifest, Writer},
+    format::manifest::{Head, Manifest, Receipt, Writer},
     location::Latest,
 };
 
-/// The time between two updates of an idle cluster's head.
-pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
-/// How long a writer must have been silent before its successor takes its place.
-const SILENCE: Duration = Duration::from_secs(12);
+/// The time between two checks of the location's newest objects.
+pub(super) const HEARTBEAT: Duration = Head::MIN_INTERVAL;
+/// How long a writer's head must be overdue before its successor takes its place.
+const OVERDUE: Duration = Duration::from_secs(7);
 
-/// This cluster's history as a writer.
+/// This cluster as a writer, for one leader's time as the archiver.
 pub(super) struct Identity {
     pub(super) writer: Writer,
-    sessions: BTreeSet<u64>,
-    /// The time of the first session in this lineage and cluster.
-    since: Timestamp,
+    pub(super) history: History,
+    lineage: Lineage,
+    /// The writer epoch of shard 0.
+    epoch: Term,
 }
 
 /// How a session relates to the manifests that exist.
@@ -39,58 +39,55 @@ pub(super) enum Claim {
     Continue,
     /// The session keeps the existing backups, but needs a full backup of its own.
     NewChain,
+    /// The session also needs its own erasures and entity keys, and leaves the existing ones alone.
+    NewLineage,
 }
 
 impl Identity {
-    /// Records a new session. `epoch` is the writer epoch of shard 0.
+    /// Records a new session.
     pub(super) async fn begin(node: &Node, epoch: Term) -> Result<Self> {
         // The first node leads before its cluster has an id. Later leaders would not recognize a
         // session without it.
         if !node.knows_lineage() {
             return Err(BackupError::unavailable("the cluster is still forming"));
         }
-        let journal = node.journal();
-        let entity = duractor::backup_sessions_entity(journal.shard_map().initial());
-        let entity = entity.ok_or_else(|| BackupError::unavailable("shard 0 has no keys"))?;
-        journal.barrier(ShardId(0)).await?;
-        let records = journal.replay(&entity, ReplayRange::ALL).try_concat().await?;
+        node.journal().barrier(ShardId(0)).await?;
+        let history = History::new(node);
+        let writer = history.begin(epoch).await?;
+        Ok(Self { writer, history, lineage: node.lineage(), epoch })
+    }
 
-        let session = node.env().entropy.next_u64();
-        let now = node.env().clock.now();
-        let cluster = node.cluster().and_then(|cluster| cluster.state().cluster_id);
-        let lineage = node.lineage().number();
-        let mut writer = Writer { family: session, session, lineage, cluster };
-        let mut sessions = BTreeSet::from([session]);
-        let mut since = None;
-        for record in &records {
-            let earlier: Writer = serde_json::from_slice(&record.event.payload)
-                .map_err(|error| BackupError::unavailable(format!("{entity}: {error}")))?;
-            writer.family = earlier.family;
-            if (earlier.lineage, earlier.cluster) == (lineage, cluster) {
-                sessions.insert(earlier.session);
-                since.get_or_insert(record.timestamp);
-            }
-        }
-        let payload = serde_json::to_vec(&writer).map_err(BackupError::unavailable)?;
-        let expected_seq = records.last().map_or(Seq::ZERO, |record| record.seq);
-        let events = vec![NewEvent::new("began", 1, payload)];
-        let batch =
-            AppendBatch { entity, epoch, expected_seq, timestamp: now, request: None, events };
-        journal.append(batch).await?;
-        Ok(Self { writer, sessions, since: since.unwrap_or(now) })
+    pub(super) async fn receipt(&self, manifest: &Manifest) -> Result<Receipt> {
+        self.history.receipt(self.epoch, manifest.positions()).await
+    }
+
+    pub(super) async fn disown(&self, receipt: Receipt) -> Result<()> {
+        self.history.disown(self.epoch, receipt).await
     }
 
     /// Decides how to continue a location. `take_over` is an operator's permission to replace the
     /// previous writer.
-    pub(super) fn claim(&self, latest: &Latest, now: Timestamp, take_over: bool) -> Result<Claim> {
+    pub(super) async fn claim(
+        &self,
+        latest: &Latest,
+        now: Timestamp,
+        take_over: bool,
+    ) -> Result<Claim> {
         let Some(manifest) = &latest.manifest else { return Ok(Claim::Fresh) };
         let Manifest { writer: theirs, number, fulls, .. } = manifest;
-        if self.sessions.contains(&theirs.session) {
+        let mut receipt = manifest.receipt_or_session();
+        if planted!(UnprovenHistory) {
+            receipt.seq = Seq::ZERO;
+        }
+        let holds = self.history.holds(receipt).await?;
+        let is_same_lineage = theirs.lineage == self.writer.lineage;
+        let is_same_cluster = theirs.cluster == self.writer.cluster;
+        if holds && is_same_lineage && is_same_cluster {
             let is_whole = *number == latest.highest && !take_over;
             return Ok(if is_whole { Claim::Continue } else { Claim::NewChain });
         }
-        let written = latest.head.written.max(manifest.time());
-        let is_silent = now.since(written) >= SILENCE;
+        let written = last_written(&latest.head, manifest);
+        let is_silent = is_silent(&latest.head, manifest, now);
         if theirs.family != self.writer.family {
             let reason = "its data is unrelated to this cluster's; set backup.url to an empty \
                           location, or restore from this one";
@@ -99,24 +96,36 @@ impl Identity {
                 false => Err(BackupError::InUse { reason: reason.into() }),
             };
         }
-        // A copy that was restored for a test must never displace the cluster that it came from.
-        let is_successor =
-            theirs.lineage <= self.writer.lineage && written <= self.since.plus(HEARTBEAT / 2);
+        // A converted node, or a site that is the primary again, still has the log that it backed up.
+        let is_same_log =
+            holds && (is_same_lineage || is_same_cluster && self.lineage.restore_point().is_none());
+        let claim = if is_same_log { Claim::NewChain } else { Claim::NewLineage };
+        let had_stopped = is_same_log
+            || self.lineage.began().is_some_and(|began| written <= began.plus(HEARTBEAT / 2));
+        let is_successor = holds && theirs.lineage <= self.writer.lineage && had_stopped;
         match (take_over, is_successor, is_silent) {
-            (true, ..) | (_, true, true) => Ok(Claim::NewChain),
-            (_, true, false) if now.since(self.since) < 2 * SILENCE => Err(BackupError::Waiting),
-            _ => Err(displaced(&format!(
-                "a cluster with the same origin wrote to it at {}",
-                show(written)
-            ))),
+            (true, ..) | (_, true, true) => Ok(claim),
+            (_, true, false) => Err(BackupError::Waiting),
+            _ => Err(diverged(written)),
         }
     }
 }
 
-pub(super) fn displaced(evidence: &str) -> BackupError {
+fn last_written(head: &Head, newest: &Manifest) -> Timestamp {
+    head.written.max(newest.time())
+}
+
+/// Returns whether the location's writer seems to have stopped.
+pub(super) fn is_silent(head: &Head, newest: &Manifest, now: Timestamp) -> bool {
+    now.since(last_written(head, newest)) >= head.interval() + OVERDUE
+}
+
+pub(super) fn diverged(written: Timestamp) -> BackupError {
     let reason = format!(
-        "{evidence}; set backup.url to another location, or stop that cluster and run `duractor \
-         backup take-over`"
+        "a cluster with the same origin wrote to it at {}, and this cluster's data does not \
+         continue that history, as after a restore or a start from an old copy; set backup.url to \
+         another location, or stop that cluster and run `duractor backup take-over`",
+        show(written)
     );
     BackupError::InUse { reason }
 }

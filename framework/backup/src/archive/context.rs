@@ -13,7 +13,7 @@ use super::status::{Activity, BackupStatus, Problems};
 use crate::{
     capture::{calls::Calls, cut::Holder},
     error::Result,
-    format::erasures::Erasures,
+    format::{erasures::Erasures, manifest::Head, names},
     location::Location,
 };
 
@@ -24,6 +24,8 @@ pub(super) struct Context {
     pub(super) settings: BackupSection,
     pub(super) started: Timestamp,
     state: Mutex<State>,
+    /// Locked while the head is written, so that the writes stay in order.
+    head: tokio::sync::Mutex<()>,
     /// Notified after every change of the state, or of the leader's [session](super::session).
     pub(super) changed: Notify,
 }
@@ -37,6 +39,9 @@ pub(super) struct State {
     /// The leader's status, without the problems if this node is the leader.
     pub(super) status: BackupStatus,
     pub(super) problems: Problems,
+    /// The next head, while this node writes.
+    pub(super) head: Option<Head>,
+    pub(super) head_interval: Duration,
     /// A full backup is needed unless one restores this time or a later one.
     pub(super) full_wanted: Option<Timestamp>,
     pub(super) cut_wanted: bool,
@@ -54,7 +59,8 @@ impl Context {
         let state = Mutex::default();
         let changed = Notify::new();
         let holder = Holder::start(&node);
-        Arc::new(Self { holder, node, location, settings, started, state, changed })
+        let head = tokio::sync::Mutex::default();
+        Arc::new(Self { holder, node, location, settings, started, state, head, changed })
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -77,6 +83,28 @@ impl Context {
 
     pub(super) fn random(&self) -> u64 {
         self.node.env().entropy.next_u64()
+    }
+
+    /// Returns the longest time between two restore points of one range.
+    pub(super) fn max_gap(&self) -> Duration {
+        Duration::from_millis(self.settings.interval_ms.saturating_mul(2).saturating_add(1000))
+    }
+
+    /// Points the head at the newest manifest, unless another writer may have continued.
+    pub(super) async fn write_head(&self) {
+        let _turn = self.head.lock().await;
+        let location = &self.location;
+        let Some(head) = self.state().head else { return };
+        let interval_ms = self.state().head_interval.as_millis() as u64;
+        let head = Head { written: self.now(), interval_ms, ..head };
+        let put = async {
+            let next = location.size(&names::manifest(head.manifest + 1)).await?;
+            if next.is_some() && self.state().head.is_none_or(|it| it.manifest == head.manifest) {
+                return Ok(());
+            }
+            location.put(names::HEAD, location.seal_json(names::HEAD, &head).await?).await
+        };
+        self.note(Activity::Heartbeat, put.await);
     }
 
     /// Records the outcome of an attempt.

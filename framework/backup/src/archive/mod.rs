@@ -5,7 +5,9 @@ mod chain;
 mod claim;
 mod context;
 mod copy;
+mod erase;
 mod full;
+mod health;
 mod session;
 mod status;
 mod sweep;
@@ -13,9 +15,10 @@ mod sweep;
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use duractor::{
-    BackupHooks, BackupReadings, Node, cluster::NodeQuery, config::BackupSection, site::SiteRole,
+    BackupHooks, BackupReadings, Node, cluster::NodeQuery, config::BackupSection, erasure::Erasure,
+    site::SiteRole,
 };
-use duractor_journal::{ShardId, Timestamp};
+use duractor_journal::{EntityId, ShardId, Timestamp};
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -32,7 +35,8 @@ use crate::{
     capture::calls::{Call, Calls},
     catalog::{Catalog, FullBackup},
     error::BackupError,
-    location::Location,
+    format::manifest::Head,
+    location::{Latest, Location},
 };
 
 /// How often a node checks whether it has become the leader, or a backup is complete.
@@ -108,17 +112,19 @@ impl Backup {
     /// # Errors
     ///
     /// Returns [`BackupError::Unavailable`] if no leader responds, or the archiver keeps reporting a
-    /// problem for 20 seconds. The backup is still taken when the problem ends.
+    /// problem and makes no progress for 20 seconds. The backup is still taken when the problem ends.
     pub async fn create(&self) -> Result<FullBackup, BackupError> {
         let mut since = None;
         let mut healthy = Instant::now();
+        let mut progress = None;
         loop {
-            let BackupStatus { now, mut catalog, problems, .. } = self.request_full(since).await?;
+            let BackupStatus { now, mut catalog, problems, running, .. } =
+                self.request_full(since).await?;
             let since = *since.get_or_insert(now);
             if let Some(full) = catalog.fulls.pop().filter(|full| full.time >= since) {
                 return Ok(full);
             }
-            if problems.is_empty() {
+            if std::mem::replace(&mut progress, running) != running || problems.is_empty() {
                 healthy = Instant::now();
             } else if healthy.elapsed() >= PROBLEM_TIMEOUT {
                 return Err(BackupError::unavailable(problems.join("; ")));
@@ -127,14 +133,25 @@ impl Backup {
         }
     }
 
-    /// Lets this cluster continue the backups of another cluster with the same origin, such as the
-    /// one that it was restored from. That cluster then stops backing up.
+    /// Lets this cluster continue the backups of another history with the same origin, such as the
+    /// cluster that it was restored from, which then stops backing up. The existing backups keep
+    /// their own erasures and entity keys, and stay until they expire.
     ///
     /// # Errors
     ///
     /// The same as [`status`](Self::status).
     pub async fn take_over(&self) -> Result<BackupStatus, BackupError> {
         self.request(Request::TakeOver).await
+    }
+
+    /// Checks, by reading the location, that no backup there restores these erased entities.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BackupError::NotErased`] if one does, or the error of the store.
+    pub async fn check_erased(&self, entities: &[EntityId]) -> Result<(), BackupError> {
+        let erasures: Vec<_> = entities.iter().map(|entity| Erasure::of(entity, 1)).collect();
+        erase::follow(&self.0, &erasures).await
     }
 
     /// Waits until every write that was acknowledged before the call can be restored. There is no
@@ -205,12 +222,24 @@ impl BackupHooks for Backup {
         Box::pin(async move {
             let is_working = {
                 let state = self.0.state();
-                state.problems.reported().is_empty() && self.0.node.leader().is_leader()
+                state.problems.is_archiving() && self.0.node.leader().is_leader()
             };
-            if is_working && timeout(FLUSH_TIMEOUT, self.flush()).await.is_err() {
+            let flush = async {
+                // A failure leaves the head as it is.
+                if self.flush().await.is_ok() {
+                    self.0.write_head().await;
+                }
+            };
+            if is_working && timeout(FLUSH_TIMEOUT, flush).await.is_err() {
                 tracing::warn!("shutting down before the latest writes are backed up");
             }
         })
+    }
+
+    fn erase(self: Arc<Self>, erasures: Vec<Erasure>) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(
+            async move { erase::follow(&self.0, &erasures).await.map_err(|it| it.to_string()) },
+        )
     }
 }
 
@@ -269,6 +298,7 @@ async fn lead_when_elected(context: &Arc<Context>) {
         context.change(|state| {
             (state.leads, state.writes, state.take_over) = (false, false, false);
             state.problems = Problems::default();
+            state.head = None;
         });
         sleep(POLL_INTERVAL).await;
     }
@@ -278,10 +308,13 @@ async fn lead(context: &Arc<Context>) {
     let Some(epoch) = context.node.site_runtime().epoch(ShardId(0)) else { return };
     context.change(|state| state.leads = true);
     let identity = context.retry(Activity::Claim, || Identity::begin(&context.node, epoch)).await;
+    let identity = Arc::new(identity);
     loop {
         let Err(error) = write_location(context, &identity).await;
-        context.change(|state| (state.writes, state.status.running) = (false, None));
-        context.note::<()>(Activity::Claim, Err(error));
+        context
+            .change(|state| (state.writes, state.status.running, state.head) = (false, None, None));
+        let activity = if error.is_loss() { Activity::Damage } else { Activity::Claim };
+        context.note::<()>(activity, Err(error));
         let told = context.until(|| context.state().take_over.then_some(()));
         let _ = timeout(Duration::from_secs(1), told).await;
         sleep(POLL_INTERVAL).await;
@@ -291,34 +324,53 @@ async fn lead(context: &Arc<Context>) {
 /// Writes to the location for as long as this cluster may.
 async fn write_location(
     context: &Arc<Context>,
-    identity: &Identity,
+    identity: &Arc<Identity>,
 ) -> Result<Infallible, BackupError> {
-    let latest = context.location.latest().await?;
+    let mut latest = match context.location.latest().await {
+        Err(loss) if loss.is_loss() => without_catalog(context, loss).await?,
+        latest => latest?,
+    };
     let take_over = std::mem::take(&mut context.state().take_over);
-    let claim = identity.claim(&latest, context.now(), take_over)?;
-    if let Some(loss) = &latest.loss {
-        tracing::error!(%loss, "the backup location has lost an object");
+    let claim = identity.claim(&latest, context.now(), take_over).await?;
+    let had_loss = latest.loss.is_some();
+    if let Some(loss) = latest.loss.take() {
+        context.note::<()>(Activity::Damage, Err(loss));
     }
     let catalog = latest.manifest.as_ref().map(Catalog::of).unwrap_or_default();
-    let session = Session::new(context.clone());
+    let session = Session::new(context.clone(), identity.clone());
     let opened = latest.highest;
-    let chain = Chain::open(&session, identity.writer, claim, latest).await?;
+    let chain = Chain::open(&session, claim, latest).await?;
     context.change(|state| state.status.catalog = catalog);
     let started = async {
         context.until(|| session.work().last.as_ref().map(drop)).await;
         // A permission that was not needed must not apply to a later conflict.
         context.change(|state| (state.writes, state.take_over) = (true, false));
-        context.state().problems = Problems::default();
+        context.state().problems.restart();
         tracing::info!(location = context.location.name(), "continuous backup is running");
+        if had_loss {
+            context.write_head().await;
+        }
     };
     let helpers = async {
-        tokio::join!(biased; started, session.keep_cutting(), session.keep_taking_fulls(), session.keep_sweeping());
+        tokio::join!(biased; started, session.keep_cutting(), session.keep_taking_fulls(), session.keep_sweeping(), session.keep_reading_back());
         pending().await
     };
     tokio::select! {
         biased;
         ended = chain.run() => ended,
-        error = session.keep_beating(identity.writer, opened) => Err(error),
+        error = session.keep_beating(opened) => Err(error),
+        error = session.keep_watching() => Err(error),
         never = helpers => never,
     }
+}
+
+/// Returns a location whose newest manifests are all lost as an empty one. If it has any manifest,
+/// that needs an operator's permission, because nothing shows whose backups it has.
+async fn without_catalog(context: &Context, loss: BackupError) -> Result<Latest, BackupError> {
+    let highest = context.location.newest_after(0).await?.last().copied().unwrap_or(0);
+    if highest > 0 && !context.state().take_over {
+        let reason = format!("{loss}; run `duractor backup take-over` to discard these backups");
+        return Err(BackupError::InUse { reason });
+    }
+    Ok(Latest { manifest: None, head: Head::default(), highest, loss: Some(loss) })
 }

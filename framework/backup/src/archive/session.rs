@@ -12,7 +12,13 @@ use duractor_journal::{Member, Position};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{claim::HEARTBEAT, context::Context, copy::CopyStep, status::Activity, sweep};
+use super::{
+    claim::{HEARTBEAT, Identity},
+    context::Context,
+    copy::CopyStep,
+    status::Activity,
+    sweep,
+};
 use crate::{
     capture::{
         calls::Calls,
@@ -22,18 +28,19 @@ use crate::{
     catalog::Catalog,
     error::{BackupError, Result},
     format::{
-        manifest::{Full, Head, Manifest, ObjectRef, Point, Writer},
-        names,
+        erasures::Erasures,
+        manifest::{Full, Head, Manifest, Mark, ObjectRef, Point},
     },
 };
 
-/// The number of cuts that may wait for the store. Beyond it, every second one is dropped.
+/// The number of cuts that may wait for the store. Beyond it, the oldest is dropped.
 const MAX_WAITING_CUTS: usize = 8192;
 /// The bounds of an object's uncompressed size, unless one snapshot is larger.
 const MIN_STEP_BYTES: u64 = 16 << 10;
 const MAX_STEP_BYTES: u64 = 4 << 20;
 /// How often a failed cut is retried before the next interval. Each attempt may hold writes.
 const CUT_RETRIES: u32 = 2;
+/// The first time limit for a step. It doubles when it expires, because the link may be slow.
 const STEP_TIMEOUT: Duration = Duration::from_secs(150);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -45,15 +52,18 @@ pub(super) struct Cut {
 
 pub(super) struct Session {
     pub(super) context: Arc<Context>,
+    pub(super) identity: Arc<Identity>,
     work: Mutex<Work>,
-    /// Locked while the head is written, so that the writes stay in order.
-    head: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 pub(super) struct Work {
     /// The newest manifest that this session wrote.
     pub(super) last: Option<Manifest>,
+    /// The manifest that the next one continues, with its erasures.
+    pub(super) tip: Option<Arc<(Manifest, Arc<Erasures>)>>,
+    /// The arguments of [`Manifest::unlist`], for the next manifest.
+    pub(super) unlist: Option<(String, Option<Mark>)>,
     /// The cuts that are not archived yet, oldest first.
     pub(super) cuts: VecDeque<Cut>,
     owners: Owners,
@@ -87,8 +97,8 @@ impl Upload {
 }
 
 impl Session {
-    pub(super) fn new(context: Arc<Context>) -> Self {
-        Self { context, work: Mutex::default(), head: tokio::sync::Mutex::default() }
+    pub(super) fn new(context: Arc<Context>, identity: Arc<Identity>) -> Self {
+        Self { context, identity, work: Mutex::default() }
     }
 
     pub(super) fn work(&self) -> MutexGuard<'_, Work> {
@@ -98,11 +108,16 @@ impl Session {
     pub(super) fn change(&self, change: impl FnOnce(&mut Work)) {
         let mut work = self.work();
         change(&mut work);
-        let catalog = work.last.as_ref().map(Catalog::of);
+        let news = work.last.as_ref().map(|last| {
+            let range = last.ranges.last().filter(|range| range.last.manifest == last.number);
+            let confirmed = range.map_or(last.time(), |range| range.last.time);
+            (Catalog::of(last), Head { manifest: last.number, confirmed, ..Head::default() })
+        });
         drop(work);
         self.context.change(|state| {
-            if let Some(catalog) = catalog {
+            if let Some((catalog, head)) = news {
                 state.status.catalog = catalog;
+                state.head = Some(head);
             }
         });
     }
@@ -113,6 +128,7 @@ impl Session {
         let interval = self.context.settings.interval_ms.max(1);
         let mut cutter = Cutter::new(context.holder.clone());
         let mut retries = CUT_RETRIES;
+        let mut last = Vec::new();
         loop {
             context.state().cut_wanted = false;
             let began = Instant::now();
@@ -123,7 +139,12 @@ impl Session {
                 Err(error) => (false, Err(error)),
             };
             match context.note(Activity::Cut, cut) {
-                Some(point) => {
+                Some(mut point) => {
+                    // Each manifest's receipt must not cause another manifest.
+                    match self.identity.history.is_unchanged(&last, &point.positions).await {
+                        true => point.positions.clone_from(&last),
+                        false => last.clone_from(&point.positions),
+                    }
                     retries = CUT_RETRIES;
                     self.change(|work| work.push(Cut { point, began }));
                 }
@@ -159,6 +180,7 @@ impl Session {
         let max_bytes = if rate == 0 { MAX_STEP_BYTES } else { rate / 8 };
         let max_bytes = max_bytes.clamp(MIN_STEP_BYTES, MAX_STEP_BYTES) as usize;
         let mut delay = RETRY_DELAY;
+        let mut limit = STEP_TIMEOUT;
         while !upload.tasks.iter().all(Task::is_done) {
             let throttled_until = self.work().throttled_until;
             if let Some(until) = throttled_until.filter(|until| *until > Instant::now()) {
@@ -184,7 +206,7 @@ impl Session {
                     let prefix = prefix.to_owned();
                     let erasures = erasures.to_owned();
                     let step = CopyStep { prefix, erasures, tasks, max_bytes };
-                    steps.push(context.ask(member, step, STEP_TIMEOUT));
+                    steps.push(context.ask(member, step, limit));
                 }
             }
 
@@ -205,6 +227,9 @@ impl Session {
                     }
                 }
             }
+            if began.elapsed() >= limit {
+                limit = (2 * limit).min(32 * STEP_TIMEOUT);
+            }
             on_step(upload);
             if context.note(activity, outcome).is_none() {
                 sleep(delay).await;
@@ -213,40 +238,32 @@ impl Session {
         }
     }
 
-    /// Points the head at the newest manifest.
-    pub(super) async fn write_head(&self) {
-        let _turn = self.head.lock().await;
-        let (location, written) = (&self.context.location, self.context.now());
-        let head = self.work().last.as_ref().map(|last| {
-            let range = last.ranges.last().filter(|range| range.last.manifest == last.number);
-            let confirmed = range.map_or(last.time(), |range| range.last.time);
-            Head { manifest: last.number, confirmed, written }
-        });
-        let Some(head) = head else { return };
-        let put = async {
-            location.put(names::HEAD, location.seal_json(names::HEAD, &head).await?).await
-        };
-        self.context.note(Activity::Heartbeat, put.await);
-    }
-
     /// Shows that this cluster is running, and returns once another one has taken over. `opened`
     /// is the number of the newest manifest when the session began.
     ///
     /// An upload cannot be relied on to notice: it retries indefinitely if the other writer has removed
     /// the erasures that it names.
-    pub(super) async fn keep_beating(&self, writer: Writer, opened: u64) -> BackupError {
+    pub(super) async fn keep_beating(&self, opened: u64) -> BackupError {
         let number = || self.work().last.as_ref().map_or(opened, |last| last.number);
+        let began = Instant::now();
+        let mut due = began;
         loop {
             let before = number();
             sleep(HEARTBEAT).await;
-            if number() != before {
-                continue;
+            if number() == before {
+                let next = self.context.location.read_manifest(before + 1).await;
+                if next.is_ok_and(|next| next.writer != self.identity.writer) {
+                    return BackupError::unavailable("another writer has continued the backups");
+                }
             }
-            let next = self.context.location.read_manifest(before + 1).await;
-            if next.is_ok_and(|next| next.writer != writer) {
-                return BackupError::unavailable("another writer has continued the backups");
+            if Instant::now() >= due {
+                // A cluster that has only just started is replaced sooner.
+                let beats = (began.elapsed().as_secs() / 60).clamp(1, 60) as u32;
+                let interval = (beats * HEARTBEAT).min(Head::MAX_INTERVAL);
+                due = Instant::now() + interval - HEARTBEAT / 2;
+                self.context.state().head_interval = interval;
+                self.context.write_head().await;
             }
-            self.write_head().await;
         }
     }
 
@@ -287,8 +304,21 @@ impl Session {
 impl Work {
     fn push(&mut self, cut: Cut) {
         if self.cuts.len() >= MAX_WAITING_CUTS {
-            self.cuts = std::mem::take(&mut self.cuts).into_iter().step_by(2).collect();
+            self.cuts.pop_front();
         }
         self.cuts.push_back(cut);
+    }
+
+    /// Takes up to `max` of the oldest cuts. They end before a gap, which must end their range.
+    pub(super) fn take_cuts(&mut self, max: usize, max_gap: Duration) -> Option<Vec<Cut>> {
+        let mut cuts = vec![self.cuts.pop_front()?];
+        while cuts.len() < max {
+            let time = cuts[cuts.len() - 1].point.time;
+            if self.cuts.front().is_none_or(|next| next.point.time.since(time) > max_gap) {
+                break;
+            }
+            cuts.extend(self.cuts.pop_front());
+        }
+        Some(cuts)
     }
 }

@@ -28,7 +28,8 @@ pub struct BackupStatus {
     pub catalog: Catalog,
     /// The full backup that is being taken.
     pub running: Option<FullProgress>,
-    /// What keeps failing. The archiver retries all of it.
+    /// What keeps failing, and the damage that reading the location back has found. The archiver
+    /// retries or repairs all of it.
     pub problems: Vec<String>,
 }
 
@@ -55,6 +56,9 @@ pub(super) enum Activity {
     Full,
     Heartbeat,
     Sweep,
+    Watch,
+    Read,
+    Damage,
 }
 
 impl Activity {
@@ -66,6 +70,9 @@ impl Activity {
             Self::Full => "cannot take a full backup",
             Self::Heartbeat => "cannot update the location's head",
             Self::Sweep => "cannot remove expired objects",
+            Self::Watch => "cannot check the newest objects",
+            Self::Read => "cannot read the backups back",
+            Self::Damage => "some backups cannot be restored",
         }
     }
 }
@@ -85,8 +92,9 @@ impl Problems {
         let first = Failure { since: Instant::now(), logged: None, message: String::new() };
         let failure = self.0.entry(activity).or_insert(first);
         failure.message = format!("{}: {error}", activity.describe());
-        let is_lasting =
-            failure.since.elapsed() >= REPORT_AFTER || matches!(error, BackupError::InUse { .. });
+        let is_lasting = failure.since.elapsed() >= REPORT_AFTER
+            || activity == Activity::Damage
+            || matches!(error, BackupError::InUse { .. });
         if is_lasting && failure.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             match error {
                 BackupError::Waiting => tracing::info!("backups have not started: {error}"),
@@ -102,6 +110,17 @@ impl Problems {
         if let Some(Failure { logged: Some(_), message, .. }) = self.0.remove(&activity) {
             tracing::info!(problem = message, "a backup problem has ended");
         }
+    }
+
+    /// Forgets the failures of an earlier attempt to write. Only reading back shows that damage has
+    /// ended.
+    pub(super) fn restart(&mut self) {
+        self.0.retain(|activity, _| *activity == Activity::Damage);
+    }
+
+    /// Returns whether new events reach the location.
+    pub(super) fn is_archiving(&self) -> bool {
+        self.0.iter().all(|(activity, it)| it.logged.is_none() || *activity == Activity::Damage)
     }
 
     pub(super) fn reported(&self) -> Vec<String> {

@@ -13,7 +13,10 @@ const DELETED_AT_ONCE: usize = 1000;
 
 /// Removes the erasures that `manifest` has replaced, and with them the erased entities' keys.
 pub(super) async fn erasures(location: &Location, manifest: &Manifest) -> Result<()> {
-    let is_old = |name: &str, number| number <= manifest.number && name != manifest.erasures;
+    let is_listed = |name: &str| {
+        name == manifest.erasures || manifest.retired.iter().any(|it| it.erasures == name)
+    };
+    let is_old = |name: &str, number| number <= manifest.number && !is_listed(name);
     remove(location, names::ERASURES, is_old).await
 }
 

@@ -7,12 +7,15 @@ use bytes::Bytes;
 use duractor::erasure::Erasure;
 pub(crate) use duractor::site::internal::Deletion;
 use duractor_journal::{
-    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, Term, Timestamp,
+    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, ShardId, Term, Timestamp,
 };
 use duractor_snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 
-use super::erasures::{Erasures, leaf_of};
+use super::{
+    envelope::{MAX_BODY_BYTES, MAX_EXPANSION, decompress},
+    erasures::{Erasures, leaf_of},
+};
 use crate::error::{BackupError, Result};
 
 /// Stands for the name of an object in errors about the changes of another site.
@@ -127,6 +130,8 @@ impl Data {
 
     fn extend(&mut self, object: &str, mut rest: &[u8], keys: Option<&Erasures>) -> Result<()> {
         let damaged = |reason: &dyn ToString| BackupError::damaged(object, reason.to_string());
+        // All sealed items share one limit.
+        let mut room = MAX_BODY_BYTES;
         while !rest.is_empty() {
             let item;
             (item, rest) = postcard::take_from_bytes(rest).map_err(|error| damaged(&error))?;
@@ -154,11 +159,31 @@ impl Data {
                     let mut items = Vec::from(items);
                     let items = key.open_in_place(nonce(), Aad::empty(), &mut items);
                     let items = items.map_err(|_| damaged(&"an entity's key does not fit"))?;
-                    let items = lz4_flex::decompress_size_prepended(items);
-                    self.extend(object, &items.map_err(|error| damaged(&error))?, None)?;
+                    let items = decompress(object, items, room)?;
+                    room -= items.len();
+                    self.extend(object, &items, None)?;
                 }
             }
         }
         Ok(())
+    }
+}
+
+/// Decodes arbitrary bytes as items, also inside a sealed item, and panics if a property is broken.
+pub fn fuzz(input: &[u8]) {
+    let keys = Erasures::new([0; 32]);
+    let seal = |mut items: Vec<u8>| {
+        keys.key(0, "a")?.seal_in_place_append_tag(nonce(), Aad::empty(), &mut items).ok()?;
+        postcard::to_stdvec(&Item::Sealed { leaf: 0, items: items.into() }).ok()
+    };
+    let compressed = lz4_flex::compress_prepend_size(input);
+    for body in [Some(input.to_vec()), seal(input.to_vec()), seal(compressed)].iter().flatten() {
+        let plain = |body: &[u8]| Data::decode("a", body, &keys).and_then(Data::into_plain).ok();
+        let Some(items) = plain(body) else { continue };
+        assert!(items.len() <= body.len() * MAX_EXPANSION, "{} bytes were decoded", items.len());
+        assert_eq!(plain(&items).as_ref(), Some(&items));
+        let private = |_: &EntityId| Some(Erasure { shard: ShardId(0), digest: [1; 32] });
+        let sealed = Data::from_plain(&items).and_then(|data| data.encode("a", &keys, private));
+        assert_eq!(sealed.ok().and_then(|(body, _)| plain(&body)), Some(items));
     }
 }

@@ -1,10 +1,13 @@
 //! Manifests, the head and the indexes of full backups. They are stored as JSON, so their field
 //! names must not change.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use duractor_journal::{Position, Seq, ShardMap, Timestamp};
 use serde::{Deserialize, Serialize};
+
+/// The most ranges that a manifest lists. Beyond it, the shortest one is dropped.
+const MAX_RANGES: usize = 512;
 
 /// A consistent cut: one position per shard, and the time at which they were current.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +82,14 @@ pub(crate) struct Range {
     pub(crate) last: Mark,
 }
 
+/// The erasures of earlier chains, which a later lineage's erasures do not change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Retired {
+    /// The last of those chains.
+    pub(crate) chain: u64,
+    pub(crate) erasures: String,
+}
+
 /// The record that commits a step of archiving. It also has the catalog of the whole location.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -102,6 +113,12 @@ pub(crate) struct Manifest {
     /// The shard map of the last point, if any shard was split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) map: Option<ShardMap>,
+    /// The receipt for the last point. Earlier releases wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) receipt: Option<Receipt>,
+    /// Oldest first. A manifest that has any is in format 2.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) retired: Vec<Retired>,
 }
 
 /// The only object that is overwritten. It reveals a missing newest manifest, and shows that an
@@ -113,9 +130,79 @@ pub(crate) struct Head {
     /// The last time at which that manifest's positions were known to be current.
     pub(crate) confirmed: Timestamp,
     pub(crate) written: Timestamp,
+    /// The time until the next update. Earlier releases wrote none.
+    #[serde(default)]
+    pub(crate) interval_ms: u64,
+}
+
+impl Head {
+    /// The bounds of the time between two updates. Stores limit the writes to one object, and a
+    /// versioned bucket keeps them all.
+    pub(crate) const MIN_INTERVAL: Duration = Duration::from_secs(5);
+    pub(crate) const MAX_INTERVAL: Duration = Duration::from_secs(30);
+
+    pub(crate) fn interval(&self) -> Duration {
+        Duration::from_millis(self.interval_ms).clamp(Self::MIN_INTERVAL, Self::MAX_INTERVAL)
+    }
 }
 
 impl Manifest {
+    /// Returns the receipt, or else one that any record of the writer's session satisfies.
+    pub(crate) fn receipt_or_session(&self) -> Receipt {
+        self.receipt.unwrap_or(Receipt { session: self.writer.session, seq: Seq::ZERO })
+    }
+
+    /// Returns the name of a chain's erasures.
+    pub(crate) fn erasures_of(&self, chain: u64) -> &str {
+        self.retired.iter().find(|it| chain <= it.chain).map_or(&self.erasures, |it| &it.erasures)
+    }
+
+    /// Returns whether the manifest's own chain has a full backup.
+    pub(crate) fn has_full(&self) -> bool {
+        self.fulls.last().is_some_and(|full| full.chain == self.chain)
+    }
+
+    /// Returns the manifests that are needed with the full backup at this index, for the listed
+    /// points up to the next full backup.
+    pub(crate) fn needed_with(&self, at: usize) -> RangeInclusive<u64> {
+        let full = &self.fulls[at];
+        let end = self.fulls.get(at + 1).map_or(u64::MAX, |next| next.first.manifest);
+        let last = match self.ranges.iter().rfind(|range| range.first.manifest < end) {
+            _ if end == u64::MAX && full.chain == self.chain => self.number,
+            Some(range) => range.last.manifest.min(end.saturating_sub(1)),
+            None => full.after,
+        };
+        full.after + 1..=last
+    }
+
+    /// Removes the points that a full backup cannot restore after a loss: those after `intact`, or
+    /// else the backup itself. The newest full backup is never changed.
+    pub(crate) fn unlist(&mut self, dir: &str, intact: Option<Mark>) {
+        let Some(at) = self.fulls.iter().position(|full| full.dir == dir) else { return };
+        let Some(next) = self.fulls.get(at + 1).map(|full| full.first) else { return };
+        let Full { chain, first, .. } = self.fulls[at];
+        if intact.is_none() {
+            self.fulls.remove(at);
+            if self.fulls[..at].last().is_some_and(|previous| previous.chain == chain) {
+                // The previous backup restores these points too.
+                return;
+            }
+        }
+        for range in std::mem::take(&mut self.ranges) {
+            if range.last.manifest < first.manifest || range.first.manifest >= next.manifest {
+                self.ranges.push(range);
+                continue;
+            }
+            if let Some(intact) = intact.filter(|it| range.first.manifest <= it.manifest) {
+                let last = if range.last.manifest <= intact.manifest { range.last } else { intact };
+                self.ranges.push(Range { last, ..range });
+            }
+            if range.last.manifest >= next.manifest {
+                self.ranges.push(Range { first: next, ..range });
+            }
+        }
+    }
+
     pub(crate) fn positions(&self) -> &[Position] {
         self.points.last().map_or(&[], |point| &point.positions)
     }
@@ -150,6 +237,17 @@ impl Manifest {
             }
             _ => self.ranges.push(Range { chain, lineage, first, last }),
         }
+        if self.ranges.len() > MAX_RANGES {
+            let has_full = |range: &Range| {
+                let manifests = range.first.manifest..=range.last.manifest;
+                self.fulls.iter().any(|full| manifests.contains(&full.first.manifest))
+            };
+            let older = self.ranges[..MAX_RANGES].iter().enumerate();
+            let older = older.filter(|(_, range)| !has_full(range));
+            if let Some((at, _)) = older.min_by_key(|(_, it)| it.last.time.since(it.first.time)) {
+                self.ranges.remove(at);
+            }
+        }
     }
 
     /// Drops the full backups that are neither among the newest `count` nor needed to restore to
@@ -158,6 +256,9 @@ impl Manifest {
         let by_count = self.fulls.len().saturating_sub(count.max(1));
         let by_age = self.fulls.iter().rposition(|full| full.first.time <= horizon).unwrap_or(0);
         self.fulls.drain(..by_count.min(by_age));
+        let used: Vec<_> =
+            self.fulls.iter().map(|it| self.erasures_of(it.chain).to_owned()).collect();
+        self.retired.retain(|retired| used.contains(&retired.erasures));
         let Some(oldest) = self.fulls.first().map(|full| full.first) else { return };
         self.ranges.retain(|range| range.last.manifest >= oldest.manifest);
         if let Some(range) = self.ranges.first_mut() {
@@ -170,19 +271,43 @@ impl Manifest {
 mod tests {
     use super::*;
 
-    #[test]
-    fn retention_keeps_the_backup_that_the_oldest_wanted_point_needs() {
-        let mark = |n| Mark { manifest: n, time: Timestamp(n) };
+    fn mark(n: u64) -> Mark {
+        Mark { manifest: n, time: Timestamp(n) }
+    }
+
+    fn catalog() -> Manifest {
         let full = |n: u64| {
-            let (name, dir) = (n.to_string(), String::new());
+            let name = n.to_string();
+            let dir = name.clone();
             Full { name, dir, chain: 1, after: n - 2, first: mark(n), bytes: 0, events: 0 }
         };
         let range = |a, b| Range { chain: 1, lineage: 0, first: mark(a), last: mark(b) };
-        let all = Manifest {
+        Manifest {
             fulls: [10, 20, 30, 40].map(full).into(),
             ranges: vec![range(10, 25), range(28, 50)],
             ..Manifest::default()
-        };
+        }
+    }
+
+    #[test]
+    fn only_the_points_that_need_a_lost_object_are_unlisted() {
+        for (dir, intact, ranges, needed) in [
+            ("10", None, vec![(20, 25), (28, 50)], 19..=29),
+            ("10", Some(12), vec![(10, 12), (20, 25), (28, 50)], 9..=12),
+            ("20", None, vec![(10, 25), (28, 50)], 9..=29),
+            ("20", Some(22), vec![(10, 22), (30, 50)], 9..=19),
+            ("40", None, vec![(10, 25), (28, 50)], 9..=19),
+        ] {
+            let mut left = catalog();
+            left.unlist(dir, intact.map(mark));
+            let listed = left.ranges.iter().map(|it| (it.first.manifest, it.last.manifest));
+            assert_eq!((listed.collect::<Vec<_>>(), left.needed_with(0)), (ranges, needed));
+        }
+    }
+
+    #[test]
+    fn retention_keeps_the_backup_that_the_oldest_wanted_point_needs() {
+        let all = catalog();
         for (count, horizon, oldest, ranges) in
             [(1, 5, 10, 2), (1, 29, 20, 2), (1, 30, 30, 1), (3, 99, 20, 2), (0, 99, 40, 1)]
         {

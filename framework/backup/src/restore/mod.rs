@@ -14,7 +14,7 @@ use duractor::{
     erasure::{Erasure, record_all},
     restore::{RestorePlan, RestoreTarget, Restorer},
 };
-use duractor_journal::{EntityId, Env, Timestamp};
+use duractor_journal::{EntityId, Env, ShardId, Timestamp};
 use futures_util::future::{BoxFuture, try_join, try_join_all};
 use tokio::time::Instant;
 
@@ -24,7 +24,9 @@ use self::{
     plan::Plan,
 };
 use crate::{
+    capture::history,
     error::{BackupError, show},
+    format::names,
     location::Location,
 };
 
@@ -50,6 +52,7 @@ pub struct Restore {
     location: Location,
     target: Target,
     paused: bool,
+    take_over: bool,
     segment_bytes: Option<u64>,
     on_progress: OnProgress,
 }
@@ -77,8 +80,14 @@ pub struct Restored {
 impl Location {
     /// Prepares a restore from this location.
     pub fn restore(&self, target: Target) -> Restore {
-        let on_progress = Arc::new(|_| {});
-        Restore { location: self.clone(), target, paused: false, segment_bytes: None, on_progress }
+        Restore {
+            location: self.patient(),
+            target,
+            paused: false,
+            take_over: false,
+            segment_bytes: None,
+            on_progress: Arc::new(|_| {}),
+        }
     }
 }
 
@@ -87,6 +96,13 @@ impl Restore {
     /// the source ran after the restore point run again as soon as the directory starts.
     pub fn paused(self, paused: bool) -> Self {
         Self { paused, ..self }
+    }
+
+    /// Sets whether the restored cluster continues this location's backups, provided that nothing
+    /// else writes there after the restore. Otherwise it writes nothing there before
+    /// [`Backup::take_over`](crate::Backup::take_over). A restore at startup always takes over.
+    pub fn take_over(self, take_over: bool) -> Self {
+        Self { take_over, ..self }
     }
 
     /// Sets the size of the log segments that the restore writes. Defaults to 64 MiB.
@@ -109,7 +125,7 @@ impl Restore {
     ///
     /// Nothing is written if the directory has data ([`BackupError::Restore`]), the target does not
     /// exist, or an object is missing or has the wrong size. Other damage is found while the
-    /// objects are read.
+    /// objects are read. A read that the store fails is repeated for two minutes.
     pub fn run(self, dir: impl Into<PathBuf>) -> BoxFuture<'static, Result<Restored, BackupError>> {
         let dir = dir.into();
         Box::pin(async move {
@@ -190,6 +206,9 @@ impl Restore {
             record_all(&*journal, shard, erased, target.epoch(shard), now)
         });
         try_join_all(shards.collect::<Vec<_>>()).await?;
+        let inherited = self.take_over.then(|| plan.catalog.receipt_or_session());
+        let family = plan.catalog.writer.family;
+        history::restart(&*journal, target.epoch(ShardId(0)), family, inherited, now).await?;
         uncovered(target).await
     }
 }
@@ -197,11 +216,19 @@ impl Restore {
 /// Lets [`NodeBuilder::restore_if_empty`](duractor::NodeBuilder::restore_if_empty) run the restore.
 impl Restorer for Restore {
     fn restore(&self, dir: PathBuf, env: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
-        let mut restore = self.clone();
+        let mut restore = self.clone().take_over(true);
         restore.location.env = env;
         Box::pin(async move {
+            let location = restore.location.clone();
             let Restored { point, unrecoverable, .. } = match restore.run(dir).await {
-                Err(BackupError::Empty { .. }) => return Ok(false),
+                Err(BackupError::Empty { location: name }) => {
+                    if location.store.may_be_unmounted()
+                        && location.size(names::HEAD).await?.is_none()
+                    {
+                        return Err(BackupError::Unmarked { location: name }.into());
+                    }
+                    return Ok(false);
+                }
                 restored => restored?,
             };
             tracing::warn!(

@@ -13,14 +13,14 @@ use crate::{
         manifest::{Full, Manifest, ObjectRef, Point, Range},
         names,
     },
-    location::{Location, request},
+    location::Location,
 };
 
 /// The number of concurrent requests for small objects.
 pub(crate) const CONCURRENCY: usize = 32;
-/// How long after the end of a range a time still counts as part of it. An idle cluster extends its
-/// range only every few seconds.
-const SLACK: Duration = Duration::from_secs(15);
+/// How long after the head was due a time still counts as part of the newest range. An idle cluster
+/// extends that range only with its head.
+const SLACK: Duration = Duration::from_secs(10);
 
 /// The moment to restore.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,7 +75,9 @@ impl Plan {
         };
         let newest = catalog.ranges.last().ok_or_else(|| location.empty())?;
         let time = time.unwrap_or(newest.last.time);
-        let range = range_of(&catalog.ranges, time).ok_or_else(|| location.empty())??;
+        let is_open = newest.last.manifest == catalog.number && time > newest.last.time;
+        let slack = if is_open { latest.head.interval() + SLACK } else { Duration::ZERO };
+        let range = range_of(&catalog.ranges, time, slack).ok_or_else(|| location.empty())??;
         let last = find_manifest(location, range, time).await?;
         let point = last.points.iter().rfind(|point| point.time <= time);
         let unlisted = || {
@@ -85,6 +87,7 @@ impl Plan {
         let point = point.cloned().ok_or_else(unlisted)?;
         let usable = |full: &&Full| full.chain == last.chain && full.first.manifest <= last.number;
         let full = catalog.fulls.iter().rfind(usable).cloned().ok_or_else(unlisted)?;
+        let erasures = location.erasures_of(&catalog, &erasures, full.chain).await?;
 
         let objects: Vec<ObjectRef> = location.read_json(&Full::index(&full.dir)).await?;
         let mut parts: Vec<_> =
@@ -128,10 +131,10 @@ fn time_of(location: &Location, catalog: &Manifest, name: &str) -> Result<Timest
 }
 
 /// Returns the range of a time, or `None` if there are no ranges.
-fn range_of(ranges: &[Range], time: Timestamp) -> Option<Result<&Range>> {
+fn range_of(ranges: &[Range], time: Timestamp, slack: Duration) -> Option<Result<&Range>> {
     let range = ranges.iter().rfind(|range| range.first.time <= time).or(ranges.first())?;
     let (from, to) = (range.first.time, range.last.time);
-    let is_within = (from..=to.plus(SLACK)).contains(&time);
+    let is_within = (from..=to.plus(slack)).contains(&time);
     Some(is_within.then_some(range).ok_or(BackupError::NotRestorable { time, from, to }))
 }
 
@@ -169,7 +172,7 @@ async fn find_manifest(location: &Location, range: &Range, time: Timestamp) -> R
 
 pub(crate) async fn check_size(location: &Location, object: &ObjectRef) -> Result<()> {
     let ObjectRef { name, bytes, .. } = object;
-    match request(name, location.store.size(name)).await? {
+    match location.size(name).await? {
         None => Err(BackupError::Missing { object: name.clone() }),
         Some(size) if size == *bytes => Ok(()),
         Some(size) => Err(BackupError::damaged(name, format!("it has {size} bytes, not {bytes}"))),

@@ -1,13 +1,25 @@
 //! The interface to object storage, and its implementations.
 
+mod directory;
 mod memory;
+mod objects;
 mod url;
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 
 pub use self::memory::MemoryStore;
-pub(crate) use self::url::open;
+pub(crate) use self::{objects::is_permanent, url::open};
+
+/// The rate below which a transfer whose progress is unknown counts as stalled.
+const MIN_BYTES_PER_S: u64 = 16 << 10;
+
+/// Returns how much a request's time limit grows with the size of its object.
+pub(crate) fn transfer_time(bytes: u64) -> Duration {
+    Duration::from_secs(bytes / MIN_BYTES_PER_S)
+}
 
 /// A failed request to a [`Store`]. A failed write may still take effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,4 +50,10 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the names below a directory that sort after `after`, in any order.
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>>;
+
+    /// Returns whether the store looks empty when it is absent, like a share that is not mounted. A
+    /// restore at startup then [needs a mark](crate::Location::init). Defaults to `false`.
+    fn may_be_unmounted(&self) -> bool {
+        false
+    }
 }

@@ -34,6 +34,31 @@ async fn format_1_restores() {
     node.shutdown().await;
 }
 
+/// Mutates real objects, whole and without their envelope, and passes them to the fuzz entries.
+#[tokio::test]
+async fn decoders_keep_their_properties() {
+    let site = golden("format-1").await;
+    let mut inputs = Vec::new();
+    for (name, object) in site.store.objects().iter().filter(|(name, _)| name.contains("data")) {
+        let body = lz4_flex::decompress_size_prepended(&object[10..object.len() - 8]).expect(name);
+        inputs.extend([object[8..object.len() - 8].to_vec(), body]);
+    }
+    for seed in 0..1000_u64 {
+        let random = |n: u64| xxhash_rust::xxh3::xxh3_64_with_seed(&n.to_le_bytes(), seed) as usize;
+        let mut input = inputs[random(0) % inputs.len()].clone();
+        for n in 0..seed % 4 {
+            let at = random(2 * n + 1) % input.len();
+            input[at] = random(2 * n + 2) as u8;
+        }
+        if seed % 5 == 0 {
+            input.truncate(random(9) % input.len());
+        }
+        for entry in [duractor_backup::fuzzing::envelope, duractor_backup::fuzzing::data] {
+            assert!(std::panic::catch_unwind(|| entry(&input)).is_ok(), "seed {seed}");
+        }
+    }
+}
+
 #[tokio::test]
 #[ignore = "writes the fixture for a new format to tests/golden/new"]
 async fn write_fixture() {

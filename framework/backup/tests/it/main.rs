@@ -4,9 +4,12 @@
 
 mod damage;
 mod format;
+mod health;
 mod prelude;
 mod privacy;
 mod restore;
+#[cfg(feature = "s3")]
+mod servers;
 mod sites;
 mod splits;
 mod support;

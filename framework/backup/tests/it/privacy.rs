@@ -6,9 +6,13 @@ use crate::prelude::*;
 
 const MARKER: &str = "Qz7-marker-Xk2";
 
-fn keyring(byte: u8) -> Option<Keyring> {
+pub(crate) fn master_key(byte: u8) -> MasterKey {
     let key: Vec<u8> = (0..32).map(|n: u8| n.wrapping_mul(37) ^ byte).collect();
-    Some(Keyring::new(MasterKey::from_bytes(&key).unwrap(), &Env::production()).unwrap())
+    MasterKey::from_bytes(&key).unwrap()
+}
+
+fn keyring(byte: u8) -> Option<Keyring> {
+    Some(Keyring::new(master_key(byte), &Env::production()).unwrap())
 }
 
 /// Returns whether an object has the marker, as it is or after decompression.
@@ -76,4 +80,24 @@ async fn no_restore_brings_back_an_erased_entity() {
         assert_erased::<KEPT>(&node, "plain").await;
         node.shutdown().await;
     }
+}
+
+/// `object_store` hides the files of unfinished uploads, so no sweep removed their keys.
+#[tokio::test]
+async fn erasure_removes_the_temporary_files_of_a_killed_process() {
+    let site = Site::new();
+    let url = format!("file://{}", site.path("share").display());
+    let location = duractor_backup::Location::open(&url, None, Env::production()).unwrap();
+    let node = site.node("source").await;
+    let backup = duractor_backup::Backup::start(&node, location, &site.settings);
+    note::<PRIVATE>(&node, "a", "text").await;
+    backup.flush().await.unwrap();
+    let left = site.path("share/erasures/000000000001-0123456789abcdef#1");
+    fs::write(&left, "keys").unwrap();
+    let id = [EntityId::new("private", "a").unwrap()];
+    assert!(backup.check_erased(&id).await.is_err());
+    node.erase(&id[0]).await.unwrap();
+    eventually(async || backup.check_erased(&id).await.is_ok()).await;
+    assert!(!left.exists());
+    node.shutdown().await;
 }

@@ -75,6 +75,76 @@ async fn archiver_catches_up_on_events_that_were_deleted_meanwhile() {
     node.shutdown().await;
 }
 
+/// Ranges bridged gaps of up to 30 s, so such a time restored the state from before the outage.
+#[tokio::test]
+async fn time_without_a_restore_point_is_not_listed() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    backup.flush().await.unwrap();
+    site.link.lock().unwrap().is_down = true;
+    for _ in 0..4 {
+        note::<DELETING>(&node, "a", "text").await;
+    }
+    let now = || node.env().clock.now();
+    let time = now().plus(Duration::from_millis(1200));
+    let id = EntityId::new("deleting", "a").unwrap();
+    eventually(async || node.journal().head(&id).await.unwrap().deleted_to >= Seq(2)).await;
+    // An erasure rewrites the log.
+    node.erase(&id).await.unwrap();
+    note::<KEPT>(&node, "b", "written").await;
+    for n in 0..20 {
+        note::<KEPT>(&node, &n.to_string(), &"x".repeat(40_000)).await;
+    }
+    let is_sealed = |file: std::io::Result<fs::DirEntry>| {
+        file.unwrap().file_name().to_string_lossy().ends_with(".sealed")
+    };
+    eventually(async || fs::read_dir(site.path("source/log")).unwrap().any(is_sealed)).await;
+    eventually(async || now() > time).await;
+    site.link.lock().unwrap().is_down = false;
+    backup.flush().await.unwrap();
+    node.shutdown().await;
+
+    let ranges = site.location().catalog().await.unwrap().ranges;
+    assert!(ranges.iter().all(|it| !(it.from..=it.to).contains(&time)), "{time:?}: {ranges:?}");
+    let error = site.restore(Target::Time(time), "restored").await.unwrap_err();
+    assert!(matches!(error, BackupError::NotRestorable { .. }), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reading_outlasts_an_outage_of_the_store() {
+    let site = crate::format::golden("format-1").await;
+    site.link.lock().unwrap().is_down = true;
+    let recover = async {
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        site.link.lock().unwrap().is_down = false;
+    };
+    let restore = site.location().restore(Target::Backup("none".into())).run(site.path("none"));
+    let (verified, restored, ()) = tokio::join!(site.location().verify().run(), restore, recover);
+    assert!(verified.unwrap().problems.is_empty());
+    assert!(matches!(restored, Err(BackupError::NoSuchBackup { .. })), "{restored:?}");
+    site.link.lock().unwrap().is_down = true;
+    assert!(matches!(site.location().verify().run().await, Err(BackupError::Store { .. })));
+}
+
+/// A node took an unmounted share for a location without backups, and started empty.
+#[tokio::test]
+async fn restore_at_startup_needs_a_marked_directory() {
+    let site = Site::new();
+    let url = format!("file://{}", site.path("share").display());
+    let location = duractor_backup::Location::open(&url, None, Env::production()).unwrap();
+    let start = || {
+        site.builder("node").restore_if_empty(Arc::new(location.restore(Target::Latest))).start()
+    };
+    for _ in ["missing", "empty"] {
+        let error = start().await.err().unwrap().to_string();
+        assert!(error.contains("duractor backup init"), "{error}");
+        fs::create_dir_all(site.path("share")).unwrap();
+    }
+    location.init().await.unwrap();
+    start().await.unwrap().shutdown().await;
+}
+
 #[tokio::test]
 async fn retention_removes_old_backups_and_keeps_the_rest_whole() {
     let mut site = Site::new();

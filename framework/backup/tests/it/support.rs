@@ -2,16 +2,21 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
+use bytes::Bytes;
 use duractor::{
     Ask, Env,
     config::{BackupSection, Config},
     encryption::Keyring,
     prelude::*,
 };
-use duractor_backup::{Backup, BackupError, Location, Restored, Target, store::MemoryStore};
+use duractor_backup::{
+    Backup, BackupError, Location, Restored, Target,
+    store::{MemoryStore, Store, StoreError, StoreFuture},
+};
+use futures_util::stream::BoxStream;
 use tempfile::TempDir;
 
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 10;
@@ -79,9 +84,57 @@ pub(crate) async fn assert_erased<const KIND: usize>(node: &Node, key: &str) {
     assert!(matches!(read, Err(AskError::Erased { .. })), "{key}: {read:?}");
 }
 
+/// The connection to a store.
+#[derive(Default)]
+pub(crate) struct Link {
+    /// Whether reads and writes fail.
+    pub(crate) is_down: bool,
+    /// The name of each object that was written.
+    pub(crate) puts: Vec<String>,
+}
+
+struct Remote(MemoryStore, Arc<Mutex<Link>>);
+
+impl Remote {
+    fn send<'a, T: 'a>(&self, request: impl FnOnce() -> StoreFuture<'a, T>) -> StoreFuture<'a, T> {
+        match self.1.lock().unwrap().is_down {
+            true => Box::pin(async { Err(StoreError("503 Service Unavailable".into())) }),
+            false => request(),
+        }
+    }
+}
+
+impl Store for Remote {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+        self.send(|| self.0.get(name))
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
+        self.send(|| self.0.size(name))
+    }
+
+    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
+        self.1.lock().unwrap().puts.push(name.to_owned());
+        self.send(|| self.0.put(name, contents))
+    }
+
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
+        self.send(|| self.0.create(name, contents))
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
+        self.send(|| self.0.delete(names))
+    }
+
+    fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
+        self.0.list(dir, after)
+    }
+}
+
 /// A backup location, and a place for data directories.
 pub(crate) struct Site {
     pub(crate) store: MemoryStore,
+    pub(crate) link: Arc<Mutex<Link>>,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) settings: BackupSection,
     dir: TempDir,
@@ -92,11 +145,11 @@ impl Site {
         let (store, dir) = (MemoryStore::default(), tempfile::tempdir().unwrap());
         let mut settings = BackupSection::default();
         settings.interval_ms = 50;
-        Self { store, keyring: None, settings, dir }
+        Self { store, link: Arc::default(), keyring: None, settings, dir }
     }
 
     pub(crate) fn location(&self) -> Location {
-        let store = Arc::new(self.store.clone());
+        let store = Arc::new(Remote(self.store.clone(), self.link.clone()));
         Location::new("memory", store, self.keyring.clone(), Env::production())
     }
 
@@ -137,6 +190,10 @@ impl Site {
     pub(crate) fn count(&self, prefix: &str) -> usize {
         self.store.objects().keys().filter(|name| name.starts_with(prefix)).count()
     }
+}
+
+pub(crate) async fn wait_for_problem(backup: &Backup, text: &str) {
+    eventually(async || backup.status().await.unwrap().problems.concat().contains(text)).await;
 }
 
 /// Polls until a condition holds.

@@ -3,9 +3,11 @@
 use std::time::SystemTime;
 
 use duractor::Clock;
-use duractor_backup::Backup;
 
-use crate::prelude::*;
+use crate::{
+    format::{golden, save},
+    prelude::*,
+};
 
 /// A clock that is a minute ahead, so that earlier writers seem to have been silent.
 struct Later(Arc<dyn Clock>);
@@ -16,8 +18,189 @@ impl Clock for Later {
     }
 }
 
-async fn wait_for_problem(backup: &Backup, text: &str) {
-    eventually(async || backup.status().await.unwrap().problems.concat().contains(text)).await;
+async fn start_later(site: &Site, name: &str) -> Node {
+    let env = Env { clock: Arc::new(Later(Env::production().clock)), ..Env::production() };
+    site.builder(name).env(env).start().await.unwrap()
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let to = to.join(entry.file_name());
+        match entry.file_type().unwrap().is_dir() {
+            true => copy_dir(&entry.path(), &to),
+            // The log may rename a spare segment meanwhile.
+            false => drop(fs::copy(entry.path(), to)),
+        }
+    }
+}
+
+/// Copies a running node, and lets the original write on. Returns the copy, which has restarted and
+/// written past the original's positions, and the original's last point.
+async fn rolled_back(site: &Site) -> (Node, Timestamp) {
+    let node = site.node("original").await;
+    let backup = site.back_up(&node);
+    note::<KEPT>(&node, "0", "shared").await;
+    backup.flush().await.unwrap();
+    copy_dir(&site.path("original"), &site.path("copy"));
+    let mut last = Timestamp(0);
+    for _ in 0..4 {
+        note::<KEPT>(&node, "undone", "undone").await;
+        last = backup.flush().await.unwrap();
+    }
+    node.shutdown().await;
+
+    let node = site.node("copy").await;
+    for n in 0..96 {
+        note::<KEPT>(&node, &(n % 12).to_string(), "live").await;
+    }
+    node.shutdown().await;
+    (site.node("copy").await, last)
+}
+
+/// The copy knew the original's session, so it continued the chain, and a restore mixed both.
+#[tokio::test]
+async fn old_copy_of_a_running_node_writes_nothing_until_it_takes_over() {
+    let site = Site::new();
+    let (node, last) = rolled_back(&site).await;
+    let before = site.store.objects().clone();
+    let backup = site.back_up(&node);
+    wait_for_problem(&backup, "take-over").await;
+    assert!(*site.store.objects() == before);
+    eventually(async || backup.take_over().await.unwrap().active).await;
+    backup.flush().await.unwrap();
+    node.shutdown().await;
+
+    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
+    for (target, undone, live) in [(Target::Time(last), 4, 1), (Target::Latest, 0, 9)] {
+        let node = site.restored(target, &format!("restored-{live}")).await;
+        assert_eq!(note::<KEPT>(&node, "undone", "").await.len(), undone);
+        assert_eq!(note::<KEPT>(&node, "0", "").await.len(), live);
+        node.shutdown().await;
+    }
+}
+
+#[cfg(feature = "planted")]
+#[tokio::test]
+async fn verify_finds_a_mixed_history() {
+    use duractor_backup::planted::{Bug, plant};
+
+    let site = Site::new();
+    let (node, _) = rolled_back(&site).await;
+    plant(Some(Bug::UnprovenHistory));
+    site.back_up(&node).flush().await.unwrap();
+    plant(None);
+    node.shutdown().await;
+    let problems = site.location().verify().run().await.unwrap().problems;
+    assert!(format!("{problems:?}").contains("mix two histories"), "{problems:?}");
+}
+
+#[tokio::test]
+async fn receipts_are_trimmed_and_an_idle_node_writes_none() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    let entity = duractor::backup_sessions_entity(3).unwrap();
+    let head = async |node: &Node| node.journal().head(&entity).await.unwrap();
+    let backup = site.back_up(&node);
+    while head(&node).await.deleted_to == Seq(0) {
+        note::<DELETING>(&node, "a", "text").await;
+        backup.flush().await.unwrap();
+    }
+    note::<KEPT>(&node, "b", "last").await;
+    backup.flush().await.unwrap();
+    node.shutdown().await;
+
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    backup.flush().await.unwrap();
+    let is_idle = async || {
+        let before = head(&node).await;
+        for _ in 0..3 {
+            backup.flush().await.unwrap();
+        }
+        head(&node).await == before
+    };
+    eventually(is_idle).await;
+    node.shutdown().await;
+    let verified = site.location().verify().deep(site.path("deep")).run().await.unwrap();
+    assert!(verified.problems.is_empty() && verified.catalog.fulls.len() == 1, "{verified:?}");
+}
+
+/// A test copy took the location of a stopped cluster, and its erasure removed a live entity from
+/// that cluster's later backups.
+#[tokio::test]
+async fn restored_copy_needs_permission_and_its_erasures_stay_in_its_lineage() {
+    let site = Site::new();
+    let id = [EntityId::new("private", "a").unwrap()];
+    let node = site.node("production").await;
+    note::<PRIVATE>(&node, "a", "live").await;
+    let first = site.back_up(&node).flush().await.unwrap();
+    node.shutdown().await;
+
+    site.restore(Target::Latest, "test").await.unwrap();
+    let before = site.store.objects().clone();
+    let node = site.node("test").await;
+    let backup = site.back_up(&node);
+    node.erase(&id[0]).await.unwrap();
+    wait_for_problem(&backup, "take-over").await;
+    assert!(backup.check_erased(&id).await.is_err() && *site.store.objects() == before);
+    eventually(async || backup.take_over().await.unwrap().active).await;
+    let second = backup.flush().await.unwrap();
+    let error = backup.check_erased(&id).await.unwrap_err();
+    assert!(error.to_string().contains("duractor backup erase"), "{error}");
+    node.shutdown().await;
+    if std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some() {
+        save(&site);
+    }
+
+    let node = site.node("production").await;
+    let backup = site.back_up(&node);
+    eventually(async || backup.take_over().await.unwrap().active).await;
+    backup.flush().await.unwrap();
+    for (name, target) in [("first", Target::Time(first)), ("third", Target::Latest)] {
+        let node = site.restored(target, name).await;
+        assert_eq!(note::<PRIVATE>(&node, "a", "").await, ["live"]);
+        node.shutdown().await;
+    }
+    node.erase(&id[0]).await.unwrap();
+    backup.flush().await.unwrap();
+    site.location().erase(&id).await.unwrap();
+    eventually(async || backup.check_erased(&id).await.is_ok()).await;
+    note::<KEPT>(&node, "b", "later").await;
+    backup.flush().await.unwrap();
+    node.shutdown().await;
+    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
+    for time in [first, second] {
+        let node = site.restored(Target::Time(time), &time.0.to_string()).await;
+        assert_erased::<PRIVATE>(&node, "a").await;
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn format_2_restores_each_lineage_with_its_own_erasures() {
+    let site = golden("format-2").await;
+    let first = site.location().catalog().await.unwrap().fulls.remove(0);
+    let node = site.restored(Target::Backup(first.name), "first").await;
+    assert_eq!(note::<PRIVATE>(&node, "a", "").await, ["live"]);
+    node.shutdown().await;
+    let node = site.restored(Target::Latest, "second").await;
+    assert_erased::<PRIVATE>(&node, "a").await;
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn location_of_an_earlier_release_is_continued_after_a_restore_at_startup() {
+    let site = golden("format-1").await;
+    let restore = site.location().restore(Target::Latest).segment_bytes(SEGMENT_BYTES);
+    let node = site.builder("new").restore_if_empty(Arc::new(restore)).start().await.unwrap();
+    note::<KEPT>(&node, "a", "4").await;
+    site.back_up(&node).flush().await.unwrap();
+    node.shutdown().await;
+    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
+    let node = site.restored(Target::Latest, "restored").await;
+    assert_eq!(note::<KEPT>(&node, "a", "").await, ["1", "2", "3", "4"]);
+    node.shutdown().await;
 }
 
 #[tokio::test]
@@ -48,9 +231,9 @@ async fn restored_cluster_continues_the_backups_of_a_stopped_one() {
     let bad = backup.flush().await.unwrap();
     node.shutdown().await;
 
-    site.restore(Target::Time(good), "new").await.unwrap();
-    let env = Env { clock: Arc::new(Later(Env::production().clock)), ..Env::production() };
-    let node = site.builder("new").env(env).start().await.unwrap();
+    let restore = site.location().restore(Target::Time(good)).segment_bytes(SEGMENT_BYTES);
+    restore.take_over(true).run(site.path("new")).await.unwrap();
+    let node = start_later(&site, "new").await;
     note::<KEPT>(&node, "a", "better").await;
     site.back_up(&node).flush().await.unwrap();
     node.shutdown().await;

@@ -1,9 +1,9 @@
-//! The commands that read a backup location directly: `backup list`, `backup verify` and `restore`.
+//! The commands that use a backup location directly, without a cluster.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use duractor::{Env, Timestamp, restore::RestoreError};
+use duractor::{EntityId, Env, Timestamp, restore::RestoreError};
 use duractor_admin::api::Backups;
 use duractor_backup::{BackupError, Location, Progress, Target};
 use serde_json::json;
@@ -48,12 +48,39 @@ pub(crate) struct RestoreBackup {
     /// Hold back deliveries, reminders and schedules until `duractor work resume`
     #[arg(long)]
     paused: bool,
+    /// Let the restored cluster continue the location's backups; never use this for a test copy
+    #[arg(long)]
+    take_over: bool,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Args)]
+pub(crate) struct EraseFromBackups {
+    /// The entity kind
+    kind: String,
+    /// The entity's key; put `--` before one that starts with `-`
+    #[arg(value_name = "KEY")]
+    entity_key: String,
+    /// The entity's tenant
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    tenant: String,
+    /// The backup location, as in backup.url, or a directory
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     keys: KeyArgs,
 }
 
 fn open(from: &str, keys: &KeyArgs) -> Result<Location> {
-    let url = match from.contains(':') && !from.starts_with(['/', '.']) {
+    Location::open(&url_of(from)?, keys.keyring()?, Env::production()).map_err(failure)
+}
+
+fn url_of(from: &str) -> Result<String> {
+    Ok(match from.contains(':') && !from.starts_with(['/', '.']) {
         true => from.to_owned(),
         false => {
             let path =
@@ -61,8 +88,7 @@ fn open(from: &str, keys: &KeyArgs) -> Result<Location> {
             let path = path.display().to_string().replace('%', "%25");
             format!("file://{}", path.replace('?', "%3F").replace('#', "%23"))
         }
-    };
-    Location::open(&url, keys.keyring()?, Env::production()).map_err(failure)
+    })
 }
 
 fn failure(error: BackupError) -> Failure {
@@ -117,6 +143,28 @@ pub(crate) async fn list(out: &Output, from: &str, keys: &KeyArgs) -> Result {
     Ok(())
 }
 
+pub(crate) async fn init(out: &Output, url: &str) -> Result {
+    let location = Location::open(&url_of(url)?, None, Env::production()).map_err(failure)?;
+    location.init().await.map_err(failure)?;
+    let report = json!({ "location": location.name() });
+    out.result(&report, |_| out.line(format!("{} is ready for backups.", location.name())));
+    Ok(())
+}
+
+impl EraseFromBackups {
+    pub(crate) async fn run(self, out: &Output) -> Result {
+        let entity = EntityId::in_tenant(&self.tenant, &self.kind, &self.entity_key);
+        let entity = entity.map_err(|error| Exit::Usage.because(error))?;
+        let location = open(&self.from, &self.keys)?;
+        let warning = "No backup in the location will restore the entity, even if it still exists.";
+        out.confirm(self.yes, warning, "erase")?;
+        location.erase(std::slice::from_ref(&entity)).await.map_err(failure)?;
+        let report = json!({ "location": location.name(), "erased": entity.to_string() });
+        out.result(&report, |_| out.line(format!("{entity} is erased from all backups there.")));
+        Ok(())
+    }
+}
+
 impl VerifyBackup {
     pub(crate) async fn run(self, out: &Output) -> Result {
         let mut verify = open(&self.from, &self.keys)?.verify().on_progress(show_progress(out));
@@ -164,6 +212,7 @@ impl RestoreBackup {
             (None, None) => Target::Latest,
         };
         let restore = open(&self.from, &self.keys)?.restore(target).paused(self.paused);
+        let restore = restore.take_over(self.take_over);
         if !self.paused {
             out.note(
                 "warning: deliveries, reminders and schedules that ran after the restore point will \
@@ -198,6 +247,9 @@ impl RestoreBackup {
                  directories.",
                 self.data_dir.display()
             ));
+            if !self.take_over {
+                out.line("It backs up to this location only after `duractor backup take-over`.");
+            }
             for entity in &lost {
                 out.line(format!("{entity} will be quarantined: its snapshot was lost"));
             }

@@ -12,7 +12,7 @@ use crate::{
     connection::Connection,
     failure::{Exit, Result, problems},
     local::{
-        backup::{VerifyBackup, list, show_catalog},
+        backup::{EraseFromBackups, VerifyBackup, init, list, show_catalog},
         keys::KeyArgs,
     },
     output::Output,
@@ -50,6 +50,14 @@ pub(crate) enum BackupCommand {
     Verify(VerifyBackup),
     /// Continue the backups of another cluster with the same origin, which then stops backing up
     TakeOver(Confirmed),
+    /// Mark a new location, so that backup.restore_if_empty lets a node start without data
+    Init {
+        /// The backup location, as in backup.url, or a directory
+        #[arg(value_name = "URL")]
+        location: String,
+    },
+    /// Erase an entity from the backups of every lineage in a location; needs no cluster
+    Erase(EraseFromBackups),
 }
 
 impl BackupCommand {
@@ -65,6 +73,8 @@ impl BackupCommand {
             }
             Self::Verify(verify) => verify.run(out).await,
             Self::TakeOver(flags) => remote()?.take_over_backups(flags).await,
+            Self::Init { location } => init(out, &location).await,
+            Self::Erase(erase) => erase.run(out).await,
         }
     }
 }
@@ -121,6 +131,7 @@ impl Remote<'_> {
         let since = first.value.now_ms;
         let mut bar = Bar::new(self.out);
         let (mut healthy, mut started) = (Instant::now(), Instant::now());
+        let mut progress = None;
         let full = loop {
             sleep(POLL_INTERVAL).await;
             let reply = match started.elapsed() < REPEAT_AFTER {
@@ -136,6 +147,10 @@ impl Remote<'_> {
                         bar.remaining(running.shards.saturating_sub(running.shards_done).into());
                         bar.say(activity(&backups));
                         started = Instant::now();
+                    }
+                    // Damage to older backups must not end the wait for a new one.
+                    if std::mem::replace(&mut progress, backups.running) != progress {
+                        healthy = Instant::now();
                     }
                     backups.problems.join("; ")
                 }

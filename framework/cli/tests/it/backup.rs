@@ -6,6 +6,8 @@ use crate::prelude::*;
 async fn backup_is_taken_verified_and_restored() {
     let dir = tempfile::tempdir().unwrap();
     let url = format!("file://{}/my%20backups", dir.path().display());
+    run(dir.path(), &format!("backup init {url}")).await.exits(0);
+    assert!(dir.path().join("my backups/head").exists());
     let served = standalone(&[("backup.url", &url)]).await;
     served.note("a", "first").await;
     let full = served.run("backup create --json").await.exits(0).json();
@@ -36,6 +38,8 @@ async fn backup_is_taken_verified_and_restored() {
         served.node.shutdown().await;
     }
 
+    offline("backup erase notes b --yes").await.exits(0).says("notes/b is erased");
+    offline("backup verify").await.exits(0);
     fs::write(dir.path().join("my backups/head"), "").unwrap();
     offline("backup verify").await.exits(7).says("object head is damaged");
     offline("restore --data-dir no").await.exits(7).says("object head is damaged");

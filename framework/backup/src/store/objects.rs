@@ -1,0 +1,125 @@
+//! A [`Store`] on top of the `object_store` crate.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future::ready, stream, stream::BoxStream};
+use object_store::{
+    Error, GetResultPayload, ObjectStore, ObjectStoreExt, PutMode, path::Path, prefix::PrefixStore,
+};
+
+use super::{Store, StoreError, StoreFuture, transfer_time};
+
+/// How long a request may make no progress.
+const STALL: Duration = Duration::from_secs(30);
+
+pub(super) struct Objects(pub(super) PrefixStore<Box<dyn ObjectStore>>);
+
+/// Describes an error. Of a server's XML response, which can repeat the request's headers, only the
+/// code and the message are kept.
+fn failed(error: Error) -> StoreError {
+    let text = error.to_string();
+    let element = |name: &str| {
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once('<')?.0)
+    };
+    if let (Some(code), Some(message)) = (element("Code"), element("Message")) {
+        return StoreError(format!("{code}: {message}"));
+    }
+    // The library's message omits causes such as a refused connection.
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |&it| it.source());
+    match causes.last().map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+        Some(cause) => StoreError(format!("{text}: {cause}")),
+        None => StoreError(text),
+    }
+}
+
+fn found<T>(result: Result<T, Error>) -> Result<Option<T>, StoreError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(Error::NotFound { .. }) => Ok(None),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+/// Returns whether the reason of a failure shows that only an operator can end it.
+pub(crate) fn is_permanent(reason: &str) -> bool {
+    let codes = ["NoSuchBucket", "AccessDenied", "InvalidAccessKeyId", "SignatureDoesNotMatch"];
+    reason.split_once(':').is_some_and(|(code, _)| codes.contains(&code))
+}
+
+/// Limits a step that uploads this many bytes. The progress of an upload cannot be observed.
+async fn step<T>(bytes: usize, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let stalled = || Error::Generic { store: "backup", source: "the transfer has stalled".into() };
+    let limit = STALL + transfer_time(bytes as u64);
+    tokio::time::timeout(limit, step).await.unwrap_or_else(|_| Err(stalled()))
+}
+
+impl Objects {
+    async fn download(&self, name: &str) -> Result<Bytes, Error> {
+        let result = step(0, self.0.get(&name.into())).await?;
+        let GetResultPayload::Stream(mut chunks) = result.payload else {
+            return result.bytes().await;
+        };
+        let mut contents = Vec::new();
+        while let Some(chunk) = step(0, chunks.try_next()).await? {
+            contents.extend_from_slice(&chunk);
+        }
+        Ok(contents.into())
+    }
+}
+
+impl Store for Objects {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+        self.download(name).map(found).boxed()
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
+        async move { found(step(0, self.0.head(&name.into())).await.map(|meta| meta.size)) }.boxed()
+    }
+
+    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
+        Box::pin(async move {
+            let path = name.into();
+            step(contents.len(), self.0.put(&path, contents.into())).await.map(drop).map_err(failed)
+        })
+    }
+
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
+        Box::pin(async move {
+            let path = name.into();
+            let bytes = contents.len();
+            match step(bytes, self.0.put_opts(&path, contents.into(), PutMode::Create.into())).await
+            {
+                Ok(_) => Ok(true),
+                Err(Error::AlreadyExists { .. }) => Ok(false),
+                Err(error) => Err(failed(error)),
+            }
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
+        let paths = stream::iter(names).map(|name| Ok(Path::from(name))).boxed();
+        self.0.delete_stream(paths).map(found).try_for_each(|_| ready(Ok(()))).boxed()
+    }
+
+    fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
+        let listed = match after {
+            "" => self.0.list(Some(&dir.into())),
+            _ => self.0.list_with_offset(Some(&dir.into()), &after.into()),
+        };
+        listed.map(|meta| meta.map(|meta| meta.location.into()).map_err(failed)).boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn xml_response_is_shortened() {
+        let body = "404: <Error><Code>NoSuchBucket</Code><Message>No bucket</Message><Id>7</Id>";
+        let error = Error::Generic { store: "S3", source: body.into() };
+        assert_eq!(failed(error).0, "NoSuchBucket: No bucket");
+    }
+}

@@ -1,0 +1,156 @@
+//! Reading the location back, and repairing it.
+
+use duractor::encryption::{EncryptionError, KeyProvider, Keyring, MasterKey};
+use duractor_backup::Backup;
+
+use crate::{prelude::*, privacy::master_key};
+
+/// Flips a bit in each object with this prefix.
+fn flip(site: &Site, prefix: &str) {
+    let mut objects = site.store.objects();
+    let mut chosen = objects.iter_mut().filter(|(name, _)| name.starts_with(prefix)).peekable();
+    assert!(chosen.peek().is_some(), "{prefix}");
+    for (_, object) in chosen {
+        let mut bytes = object.to_vec();
+        bytes[12] ^= 1;
+        *object = bytes.into();
+    }
+}
+
+async fn start(site: &Site) -> (Node, Backup) {
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    for text in ["1", "2"] {
+        note::<PRIVATE>(&node, "a", text).await;
+        backup.flush().await.unwrap();
+    }
+    (node, backup)
+}
+
+async fn is_intact(site: &Site) -> bool {
+    site.location().verify().run().await.is_ok_and(|verified| verified.problems.is_empty())
+}
+
+async fn assert_heals(site: &Site, node: Node, backup: &Backup) {
+    eventually(async || {
+        is_intact(site).await && backup.status().await.unwrap().problems.is_empty()
+    })
+    .await;
+    backup.flush().await.unwrap();
+    node.shutdown().await;
+    let node = site.restored(Target::Latest, "restored").await;
+    assert_eq!(note::<PRIVATE>(&node, "a", "").await, ["1", "2"]);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn emptied_location_gets_a_new_backup() {
+    let site = Site::new();
+    let (node, backup) = start(&site).await;
+    site.store.objects().clear();
+    backup.create().await.unwrap();
+    assert_heals(&site, node, &backup).await;
+}
+
+#[tokio::test]
+async fn damage_while_the_node_was_stopped_heals() {
+    let heal = async |prefix| {
+        let site = Site::new();
+        start(&site).await.0.shutdown().await;
+        flip(&site, prefix);
+        let node = site.node("source").await;
+        let backup = site.back_up(&node);
+        if prefix == "manifests" {
+            wait_for_problem(&backup, "take-over").await;
+            eventually(async || backup.take_over().await.unwrap().active).await;
+        }
+        assert_heals(&site, node, &backup).await;
+    };
+    let prefixes = ["head", "erasures", "data", "full", "manifests"];
+    futures_util::future::join_all(prefixes.map(|prefix| heal(prefix))).await;
+}
+
+#[cfg(feature = "planted")]
+#[tokio::test]
+async fn without_reading_back_a_broken_location_is_healthy() {
+    use duractor_backup::planted::{Bug, plant};
+
+    plant(Some(Bug::UnreadHealth));
+    let site = Site::new();
+    let (node, backup) = start(&site).await;
+    site.store.objects().clear();
+    note::<KEPT>(&node, "a", "more").await;
+    backup.flush().await.unwrap();
+    assert!(backup.status().await.unwrap().problems.is_empty() && !is_intact(&site).await);
+    node.shutdown().await;
+    plant(None);
+}
+
+#[derive(Clone)]
+struct Keys(Arc<Mutex<Vec<MasterKey>>>);
+
+impl KeyProvider for Keys {
+    fn keys(&self) -> Result<Vec<MasterKey>, EncryptionError> {
+        Ok(self.0.lock().unwrap().clone())
+    }
+}
+
+/// A removed key stays in the node's memory, so nothing noticed that no backup could be restored.
+#[tokio::test]
+async fn removed_key_is_reported_and_the_newest_point_restores_without_it() {
+    let mut site = Site::new();
+    let keys = Keys(Arc::new(Mutex::new(vec![master_key(1)])));
+    let keyring = Keyring::new(keys.clone(), &Env::production()).unwrap();
+    site.keyring = Some(keyring.clone());
+    let (node, backup) = start(&site).await;
+    let provide = |bytes: &[u8]| {
+        *keys.0.lock().unwrap() = bytes.iter().copied().map(master_key).collect();
+        keyring.reload().unwrap();
+    };
+    provide(&[2]);
+    wait_for_problem(&backup, &master_key(1).id().to_string()).await;
+    eventually(async || backup.status().await.unwrap().catalog.fulls.len() == 2).await;
+    provide(&[2, 1]);
+    eventually(async || backup.status().await.unwrap().problems.is_empty()).await;
+    node.shutdown().await;
+
+    assert!(is_intact(&site).await);
+    site.keyring = Some(Keyring::new(master_key(2), &Env::production()).unwrap());
+    let node = site.restored(Target::Latest, "restored").await;
+    assert_eq!(note::<PRIVATE>(&node, "a", "").await, ["1", "2"]);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn head_is_not_written_with_each_manifest() {
+    let site = Site::new();
+    let began = tokio::time::Instant::now();
+    let (node, backup) = start(&site).await;
+    for _ in 0..10 {
+        note::<KEPT>(&node, "a", "text").await;
+        backup.flush().await.unwrap();
+    }
+    let heads = site.link.lock().unwrap().puts.iter().filter(|name| *name == "head").count();
+    assert!(heads as u64 <= 1 + began.elapsed().as_secs() / 5, "{heads}");
+    node.shutdown().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn damage_to_an_idle_location_heals_by_itself() {
+        let heal = async |prefix| {
+            let site = Site::new();
+            let (node, backup) = start(&site).await;
+            match prefix {
+                "" => site.store.objects().clear(),
+                _ => flip(&site, prefix),
+            }
+            assert_heals(&site, node, &backup).await;
+        };
+        let prefixes = ["", "head", "erasures", "data", "full", "manifests/000000000002"];
+        futures_util::future::join_all(prefixes.map(|prefix| heal(prefix))).await;
+    }
+}
