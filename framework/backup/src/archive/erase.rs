@@ -73,7 +73,14 @@ pub(super) async fn follow(context: &Context, erasures: &[Erasure]) -> Result<()
         (true, true) => Scope::Archived,
         (true, false) => Scope::NewestLineage,
     };
-    apply(&context.location, latest, erasures, scope).await
+    match apply(&context.location, latest, erasures, scope).await {
+        // This may be a test copy, whose operator must not be told to erase production's backups.
+        Err(BackupError::NotErased { location, .. }) if archives && !is_own => {
+            let reason = "this cluster does not write to it; see `duractor backup status`".into();
+            Err(BackupError::NotErased { location, reason })
+        }
+        applied => applied,
+    }
 }
 
 async fn apply(

@@ -60,8 +60,11 @@ impl Session {
 
     /// Checks and repairs the newest objects. Returns if the session cannot continue.
     pub(super) async fn keep_watching(&self) -> BackupError {
+        if planted!(UnreadHealth) {
+            return pending().await;
+        }
         let mut pause = HEARTBEAT;
-        while !planted!(UnreadHealth) {
+        loop {
             sleep(pause).await;
             let began = Instant::now();
             let checked = self.check_tip().await;
@@ -72,7 +75,6 @@ impl Session {
                 return error;
             }
         }
-        pending().await
     }
 
     async fn check_tip(&self) -> Result<Result<()>> {
@@ -107,14 +109,17 @@ impl Session {
     /// Reads all listed backups again and again, and starts over when the keys change.
     pub(super) async fn keep_reading_back(&self) {
         let keys = || self.context.location.keyring.as_ref().map(Keyring::key_ids);
-        while !planted!(UnreadHealth) {
+        if planted!(UnreadHealth) {
+            return;
+        }
+        loop {
             let known = keys();
             let changed = async {
-                while known.is_some() && keys() == known {
-                    sleep(KEY_CHECK).await;
-                }
                 if known.is_none() {
-                    pending::<()>().await;
+                    return pending().await;
+                }
+                while keys() == known {
+                    sleep(KEY_CHECK).await;
                 }
             };
             tokio::select! {

@@ -67,7 +67,7 @@ async fn damage_while_the_node_was_stopped_heals() {
         assert_heals(&site, node, &backup).await;
     };
     let prefixes = ["head", "erasures", "data", "full", "manifests"];
-    futures_util::future::join_all(prefixes.map(|prefix| heal(prefix))).await;
+    futures_util::future::join_all(prefixes.map(heal)).await;
 }
 
 #[cfg(feature = "planted")]
@@ -151,6 +151,6 @@ mod slow {
             assert_heals(&site, node, &backup).await;
         };
         let prefixes = ["", "head", "erasures", "data", "full", "manifests/000000000002"];
-        futures_util::future::join_all(prefixes.map(|prefix| heal(prefix))).await;
+        futures_util::future::join_all(prefixes.map(heal)).await;
     }
 }
