@@ -418,6 +418,13 @@ pub const KEYS: &[Key] = &[
         Number(500, 60_000),
         "How long a primary stays paused for a switchover",
     ),
+    key(
+        "site.startup_wait_ms",
+        "3000",
+        Number(0, 86_400_000),
+        "How long a starting primary waits for silent peers",
+    ),
+    key("site.allow_plaintext", "false", Switch, "Store an encrypted site's data without a key"),
     key("site.token", "", Path, "Bearer token for the other sites"),
     key("site.tls_ca", "", Path, "PEM file with the CA of the other sites' admin servers"),
     key("site.tls_cert", "", Path, "PEM file with the client certificate for the other sites"),

@@ -146,6 +146,17 @@ pub enum NodeError {
         /// The conflict and its remedy.
         reason: &'static str,
     },
+    /// A kind's `multi_site` setting differs from the one with which its data was written.
+    #[error(
+        "the kind {kind:?} was stored with multi_site({was_multi_site}), and changing that would \
+         make the sites diverge; restore the setting, and use a new kind for the other one"
+    )]
+    MultiSiteChanged {
+        /// The entity kind.
+        kind: &'static str,
+        /// The earlier setting.
+        was_multi_site: bool,
+    },
     /// An event-sourced kind has both `multi_site` and `delete_events`.
     #[error("the multi-site kind {kind:?} cannot delete its events, because other sites need them")]
     MultiSiteDeletesEvents {

@@ -160,6 +160,11 @@ impl ShardOwnership {
         self.changed.notify_waiters();
     }
 
+    /// Makes the callers of [`until`](Self::until) look again.
+    pub(crate) fn wake(&self) {
+        self.changed.notify_waiters();
+    }
+
     /// Returns when this node became the owner, or `now` if that is unknown.
     pub(crate) fn since(&self, now: Instant) -> Instant {
         lock(&self.inner).since.map_or(now, |since| since.min(now))

@@ -5,20 +5,23 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use duractor::{
     AskError, ShardId,
+    erasure::Erasure,
     site::{SiteRole, internal::SiteHooks},
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use serde::Serialize;
 
 use super::{
+    begin,
     context::{Context, term_of},
-    error::{Result, rejected, unavailable},
-    history,
+    erase,
+    error::{Result, rejected, unavailable, unrelated},
+    greet, history,
     inbox::{self, Inbox},
     merge, promote, role, source,
     status::{PeerStatus, SiteStatus},
     verify,
-    wire::{Hello, Operation, OwnerRequest, PeerMessage, PeerRequest, decode, encode},
+    wire::{Extra, Operation, OwnerRequest, PeerMessage, PeerRequest, decode, encode},
 };
 use crate::format::data::Data;
 
@@ -36,6 +39,13 @@ impl SiteHooks for Context {
             }
             encode(&reply).map_err(|it| AskError::Unavailable { shard, reason: it.to_string() })
         })
+    }
+
+    fn erase(
+        self: Arc<Self>,
+        erasures: Vec<(Erasure, String)>,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async move { erase::check(&self, erasures).await })
     }
 
     fn readings(&self) -> (Duration, u64) {
@@ -59,7 +69,7 @@ fn owner(cx: &Context, shard: ShardId, request: OwnerRequest) -> Reply<'_> {
     match request {
         OwnerRequest::Peer(message) => peer(cx, message).boxed(),
         OwnerRequest::Operator(operation) => operator(cx, operation),
-        OwnerRequest::FindData => reply(role::find_data(cx, shard)),
+        OwnerRequest::FindData => reply(begin::find_data(cx, shard)),
         OwnerRequest::Read { task, max_bytes } => reply(source::read_here(cx, task, max_bytes)),
         OwnerRequest::Changed { task, max_bytes } => {
             reply(verify::changed_here(cx, task, max_bytes))
@@ -75,10 +85,15 @@ fn owner(cx: &Context, shard: ShardId, request: OwnerRequest) -> Reply<'_> {
         OwnerRequest::Merge(data) => {
             reply(async move { Ok(cx.runtime.merge(Data::from_plain(&data)?.events).await?) })
         }
+        OwnerRequest::Unpurged { erasures, commit } => {
+            reply(async move { Ok(cx.runtime.unpurged(shard, erasures, commit).await?) })
+        }
+        OwnerRequest::UnpurgedInbox(erasures) => reply(erase::unpurged_inbox(cx, erasures)),
     }
 }
 
-async fn peer(cx: &Context, PeerMessage { to, history, request }: PeerMessage) -> Result<Bytes> {
+async fn peer(cx: &Context, message: PeerMessage) -> Result<Bytes> {
+    let PeerMessage { to, history, request, extra } = message;
     let (_, record) = cx.record()?;
     if to != record.name {
         return Err(rejected(format!(
@@ -87,11 +102,14 @@ async fn peer(cx: &Context, PeerMessage { to, history, request }: PeerMessage) -
         )));
     }
     if !history.is_empty() && !history::is_related(&record.history, &history) {
-        return Err(rejected(format!(
-            "the data of {to} is unrelated to this site's; one of them must start empty and with site.follow"
-        )));
+        return Err(unrelated(&to));
     }
     role::learn(cx, &history).await?;
+    let receipt = match extra.0 {
+        Some(Extra::Receipt(receipt)) => Some(receipt),
+        Some(Extra::Rival(theirs)) => greet::consider(cx, &theirs).await.map(|()| None)?,
+        None => None,
+    };
     let agrees = || {
         let (_, record) = cx.record()?;
         let is_same =
@@ -106,18 +124,15 @@ async fn peer(cx: &Context, PeerMessage { to, history, request }: PeerMessage) -
         agrees()?;
     }
     match request {
-        PeerRequest::Hello => {
-            let (_, record) = cx.record()?;
-            encode(&Hello { role: record.role, history: record.history.clone() })
-        }
+        PeerRequest::Hello => reply(greet::hello(cx)).await,
         PeerRequest::Shapes => encode(&cx.runtime.shapes().await?),
         PeerRequest::Pull { cursor, tasks, budget } => {
-            let pulled = reply(source::pull(cx, cursor, tasks, budget)).await;
+            let pulled = reply(source::pull(cx, (cursor, receipt), tasks, budget)).await;
             // The standby must know the primary of everything that it receives.
             agrees().and(pulled)
         }
         PeerRequest::Merge { cursor, reader, budget } => {
-            reply(merge::read(cx, cursor, reader, budget)).await
+            reply(merge::read(cx, (cursor, receipt), reader, budget)).await
         }
         PeerRequest::Scan { from, through } => reply(verify::scan(cx, from, through)).await,
         PeerRequest::Changed { since, through, tasks } => {
@@ -128,6 +143,7 @@ async fn peer(cx: &Context, PeerMessage { to, history, request }: PeerMessage) -
         PeerRequest::Yield { pause, term, cut } => {
             reply(promote::yield_to(cx, pause, term, cut)).await
         }
+        PeerRequest::Erase(erasures) => reply(erase::answer(cx, erasures)).await,
     }
 }
 

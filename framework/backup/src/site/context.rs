@@ -15,19 +15,28 @@ use duractor::{
         internal::{Deletion, PrimaryTerm, SiteRecord, SiteRuntime},
     },
 };
-use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
+use futures_util::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::{BoxFuture, select_ok},
+    stream,
+};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
-    error::{Result, SiteError, unavailable},
+    error::{Result, SiteError, no_role, rejected, unavailable},
     status::Verification,
     wire::{
-        Budget, Digest, OwnerRequest, PeerMessage, PeerRequest, ScanCursor, decode_reply, encode,
+        Budget, Digest, Extra, Hello, OwnerRequest, PeerMessage, PeerRequest, ScanCursor, Trailing,
+        decode_reply, encode,
     },
 };
 use crate::{
-    capture::cut::{Cutter, Holder},
+    capture::{
+        cut::{Cutter, Holder},
+        history::History,
+    },
+    format::manifest::Receipt,
     location::Location,
 };
 
@@ -61,6 +70,7 @@ pub(super) struct Context {
     /// The backups of the site that `site.follow` names.
     pub(super) backups: Option<Location>,
     pub(super) cutter: tokio::sync::Mutex<Cutter>,
+    pub(super) history: History,
     /// Held while the role or a standby's data changes, and while either must not.
     pub(super) turn: tokio::sync::Mutex<()>,
     applying: Mutex<BTreeMap<ShardId, EarlyDeletions>>,
@@ -80,6 +90,10 @@ pub(super) struct State {
     pub(super) shapes: Option<(u64, u64)>,
     pub(super) verifier: Option<Verifier>,
     pub(super) peers: BTreeMap<String, Peer>,
+    /// The last hello of each site, while this one has no role.
+    pub(super) heard: BTreeMap<String, Hello>,
+    /// How far the nodes must purge shard 0 for the inbox to lack each erased entity.
+    pub(super) inbox_purges: BTreeMap<[u8; 32], Seq>,
     problems: BTreeMap<String, Problem>,
     /// The rate limit allows the next request from this moment.
     throttled_until: Option<Instant>,
@@ -124,9 +138,10 @@ pub(super) fn term_of(record: &SiteRecord) -> Result<&PrimaryTerm> {
 impl Context {
     pub(super) fn new(node: &Node, link: Arc<dyn SiteLink>, backups: Option<Location>) -> Self {
         let cutter = Cutter::new(Holder::start(node)).into();
+        let history = History::new(node);
         let (turn, applying, state) = Default::default();
         let (node, runtime) = (node.clone(), node.site_runtime());
-        Self { node, runtime, link, backups, cutter, turn, applying, state }
+        Self { node, runtime, link, backups, cutter, history, turn, applying, state }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -157,10 +172,11 @@ impl Context {
 
     /// Returns the site's record and its version.
     pub(super) fn record(&self) -> Result<(Seq, Arc<SiteRecord>)> {
-        let known = self.runtime.record().filter(|_| self.node.knows_lineage());
-        known.ok_or_else(|| {
-            unavailable(format!("the site {} has no role yet", self.settings().name))
-        })
+        let name = &self.settings().name;
+        if !self.node.knows_lineage() {
+            return Err(unavailable(format!("the site {name} is starting")));
+        }
+        self.runtime.record().ok_or_else(|| no_role(name))
     }
 
     /// Returns a number that changes whenever the site's positions lose their meaning.
@@ -177,6 +193,17 @@ impl Context {
     /// Returns the end of every shard. They form a cut only while nothing writes.
     pub(super) async fn ends(&self) -> Result<Vec<Position>> {
         Ok(self.cutter.lock().await.probe().await?)
+    }
+
+    /// Checks that this site may store changes that are encrypted where they come from.
+    pub(super) fn check_encryption(&self, is_encrypted: bool) -> Result<()> {
+        if is_encrypted && self.node.keyring().is_none() && !self.settings().allow_plaintext {
+            return Err(rejected(
+                "the source's data is encrypted, but this site has no key; give it one, or set \
+                 site.allow_plaintext if its storage is encrypted by other means",
+            ));
+        }
+        Ok(())
     }
 
     /// Records the outcome of an attempt.
@@ -254,14 +281,39 @@ impl Context {
         request: PeerRequest,
         limit: Duration,
     ) -> Result<T> {
-        decode_reply(&self.call(site, request, limit).await?)
+        self.send(&self.message(site, request, None), limit).await
+    }
+
+    pub(super) fn message(
+        &self,
+        site: &str,
+        request: PeerRequest,
+        receipt: Option<Receipt>,
+    ) -> PeerMessage {
+        let history = self.runtime.record().map(|it| it.1.history.clone()).unwrap_or_default();
+        let extra = Trailing(receipt.map(Extra::Receipt));
+        PeerMessage { to: site.to_owned(), history, request, extra }
+    }
+
+    pub(super) async fn send<T: DeserializeOwned>(
+        &self,
+        message: &PeerMessage,
+        limit: Duration,
+    ) -> Result<T> {
+        decode_reply(&self.call(&message.to, encode(message)?, limit).await?)
     }
 
     /// Tries a site's URLs in turn, beginning with the one that worked last.
-    async fn call(&self, site: &str, request: PeerRequest, limit: Duration) -> Result<Bytes> {
-        let history = self.runtime.record().map(|it| it.1.history.clone()).unwrap_or_default();
-        let message = encode(&PeerMessage { to: site.to_owned(), history, request })?;
+    async fn call(&self, site: &str, message: Bytes, limit: Duration) -> Result<Bytes> {
         let urls = self.settings().urls(site).collect::<Vec<_>>();
+        // At the start, a node that hangs must not use up the time to ask the others.
+        if self.runtime.is_asking() && urls.len() > 1 {
+            let calls: Vec<_> = urls.iter().map(|it| self.link.call(it, message.clone())).collect();
+            return match timeout(limit, select_ok(calls)).await {
+                Ok(reply) => reply.map(|(reply, _)| reply).map_err(unavailable),
+                Err(_) => Err(unavailable(format!("{site} did not respond within {limit:?}"))),
+            };
+        }
         let began = Instant::now();
         let mut error = format!("the site {site} is not in site.peers");
         for _ in &urls {

@@ -32,6 +32,26 @@ pub(super) fn unavailable(reason: impl ToString) -> SiteError {
     SiteError::Unavailable(reason.to_string())
 }
 
+/// The reply of a site before its first role. Other releases send and compare this text.
+pub(super) fn no_role(site: &str) -> SiteError {
+    unavailable(format!("the site {site} has no role yet"))
+}
+
+/// The reply to a reader that has received what this site lacks. Readers compare this text.
+pub(super) fn diverged() -> SiteError {
+    rejected(
+        "the source was replaced or rolled back, and lacks data that this site has received; \
+         promote this site, or start one of the two again with empty data",
+    )
+}
+
+pub(super) fn unrelated(site: &str) -> SiteError {
+    rejected(format!(
+        "the data of {site} is unrelated to this site's; one of them must start empty and with \
+         site.follow"
+    ))
+}
+
 impl From<AskError> for SiteError {
     fn from(error: AskError) -> Self {
         unavailable(error)

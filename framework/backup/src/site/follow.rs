@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{
     context::{Context, LONG, MAX_BYTES, term_of},
-    error::{Result, rejected, unavailable},
+    error::{Result, diverged, rejected, unavailable},
     from_backups,
     history::Cut,
     inbox::Inbox,
@@ -41,20 +41,31 @@ pub(super) async fn step(context: &Context) -> Result<bool> {
     let is_direct =
         context.state().verifier.is_some() || record.source != context.settings().follow;
     let stored = match context.backups.as_ref().filter(|_| !is_direct) {
-        Some(it) => from_backups::fetch(it, term_of(&record)?.lineage.number, &mut feed).await?,
+        Some(location) => {
+            feed.is_encrypted = location.keyring.is_some();
+            context.check_encryption(feed.is_encrypted)?;
+            let lineage = term_of(&record)?.lineage.number;
+            from_backups::fetch(location, lineage, &mut feed).await.transpose()
+        }
         None => None,
     };
-    let (frame, has_more) = match stored {
+    let fetched = match stored {
         Some(fetched) => fetched,
-        None => fetch(context, &mut feed, context.budget()).await?,
+        None => fetch(context, &mut feed, context.budget()).await,
     };
-    let bytes = frame.data.bytes.len();
+    let has_diverged = fetched.as_ref().is_err_and(|error| *error == diverged());
 
     let turn = context.turn.lock().await;
     let mut inbox = Inbox::open(context).await?;
     if context.record()?.0 != version || inbox.progress.feed != before {
         return Ok(true);
     }
+    if has_diverged && !before.has_diverged && record.source == term_of(&record)?.site {
+        inbox.progress.feed.has_diverged = true;
+        inbox.save().await?;
+    }
+    let (frame, has_more) = fetched?;
+    let bytes = frame.data.bytes.len();
     receive(context, &mut inbox, frame, feed, delay).await?;
     let is_scanning = verify::step(context, &inbox).await?;
     drop(turn);
@@ -92,8 +103,14 @@ async fn fetch(context: &Context, feed: &mut Feed, budget: Budget) -> Result<(Fr
     let tasks = feed.round.as_ref().map(|round| round.tasks.clone()).unwrap_or_default();
     let request = PeerRequest::Pull { cursor: feed.cursor.clone(), tasks, budget };
     let asked = context.now();
-    let Pulled { began, tasks, mut frame, shapes } =
-        context.ask_site(&feed.source, request, LONG).await?;
+    let Pulled { began, tasks, mut frame, shapes, origin } =
+        context.send(&context.message(&feed.source, request, feed.receipt), LONG).await?;
+    if let Some(origin) = origin.0 {
+        context.check_encryption(origin.is_encrypted)?;
+        feed.is_encrypted = origin.is_encrypted;
+        feed.receipt = origin.receipt.or(feed.receipt);
+    }
+    feed.has_diverged = false;
     if context.state().shapes != Some((frame.log, shapes)) {
         let theirs = context.ask_site(&feed.source, PeerRequest::Shapes, LONG).await?;
         context.runtime.adopt_shapes(theirs).await?.map_or(Ok(()), |it| Err(rejected(it)))?;

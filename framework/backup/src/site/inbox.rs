@@ -75,16 +75,16 @@ impl<'a> Inbox<'a> {
     pub(super) async fn stage(&mut self, frame: &Frame, feed: Feed) -> Result<()> {
         let context = self.context;
         let journal = self.context.node.journal();
-        let mut seq = journal.head(&context.runtime.stream(SiteStream::Inbox)?).await?.last_seq;
+        let inbox = context.runtime.stream(SiteStream::Inbox)?;
+        let mut seq = journal.head(&inbox).await?.last_seq;
         let size = (journal.limits().max_payload_bytes / 2).min(MAX_PART_BYTES);
         let mut bytes = encode(frame)?;
         let mut name = BEGIN;
         while bytes.len() > size {
             let part = NewEvent::new(std::mem::replace(&mut name, PART), 1, bytes.split_to(size));
-            seq =
-                journal.append(context.batch(SiteStream::Inbox, seq, part).await?).await?.last_seq;
+            seq = journal.append(context.batch(inbox.clone(), seq, part).await?).await?.last_seq;
         }
-        let mut last = context.batch(SiteStream::Inbox, seq, NewEvent::new(name, 1, bytes)).await?;
+        let mut last = context.batch(inbox, seq, NewEvent::new(name, 1, bytes)).await?;
         last.events.push(NewEvent::new(if frame.completes.is_some() { CUT } else { END }, 1, ""));
 
         let progress = &mut self.progress;

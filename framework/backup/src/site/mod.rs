@@ -4,14 +4,19 @@
 //! connects the sites over HTTPS, so an application that calls `start_with_admin` needs no code.
 
 mod answer;
+mod begin;
 mod context;
+mod erase;
 mod error;
 mod follow;
 mod from_backups;
+mod fuzz;
+mod greet;
 mod history;
 mod inbox;
 mod merge;
 mod promote;
+mod rivals;
 mod role;
 mod source;
 mod status;
@@ -30,6 +35,8 @@ use futures_util::{
 };
 use serde::de::DeserializeOwned;
 
+#[doc(hidden)]
+pub use self::fuzz::fuzz_wire;
 pub use self::{
     context::SiteLink,
     error::SiteError,
@@ -38,7 +45,7 @@ pub use self::{
 use self::{
     context::{Context, LEADER, LONG, MAX_BYTES, SHORT},
     error::rejected,
-    wire::{Operation, OwnerRequest, decode, encode},
+    wire::{Operation, OwnerRequest, PeerMessage, encode},
 };
 use crate::{capture::reader::Task, format::data::Data, location::Location};
 
@@ -51,6 +58,9 @@ pub struct Site(Arc<Context>);
 
 impl Site {
     /// Starts the replication. `backups` is the location of `site.backup_url`.
+    ///
+    /// A node with other sites in its settings accepts no writes before this call. A primary then
+    /// asks them for their roles, and waits up to `site.startup_wait_ms` for those that are silent.
     ///
     /// Problems never stop the node. They are retried and logged, and appear in the
     /// [status](Self::status) and the metrics.
@@ -92,7 +102,7 @@ impl Site {
     ///
     /// Fails if the request is malformed, or the site has no leader.
     pub async fn answer(&self, request: &[u8]) -> Result<Bytes, SiteError> {
-        let request = encode(&OwnerRequest::Peer(decode(request)?))?;
+        let request = encode(&OwnerRequest::Peer(PeerMessage::parse(request)?))?;
         Ok(self.0.runtime.ask(LEADER, request, LONG).await?)
     }
 
@@ -144,7 +154,8 @@ impl Site {
     }
 
     /// Completes a migration: a [`switchover`](Self::switchover) that needs a complete
-    /// [verification](Self::verify), and compares the last changes during the pause.
+    /// [verification](Self::verify), and compares the last changes during the pause. It also
+    /// waits for the multi-site events that the primary had acknowledged before the pause.
     ///
     /// # Errors
     ///

@@ -16,10 +16,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     context::{Context, LONG, SHORT, term_of},
-    error::{Result, SiteError, rejected, unavailable},
-    follow,
+    error::{Result, SiteError, diverged, rejected, unavailable},
+    follow, greet,
     history::Cut,
     inbox::Inbox,
+    merge::Merger,
     role, source,
     status::{Promoted, Promotion},
     stored::Feed,
@@ -72,7 +73,7 @@ pub(super) async fn force(context: &Context, options: Promotion) -> Result<Promo
     let primary = term_of(&context.record()?.1)?.site.clone();
     if !options.force
         && primary != context.settings().name
-        && let Ok(role) = role::greet(context, &primary).await
+        && let Ok(role) = greet::greet(context, &primary).await
         && role != SiteRole::Fenced
         && context.record()?.1.role == SiteRole::Standby
     {
@@ -91,6 +92,11 @@ pub(super) async fn force(context: &Context, options: Promotion) -> Result<Promo
     let cut = inbox.progress.current.clone();
     let lost_after = inbox.time();
     let cut = cut.ok_or_else(|| unavailable("the standby has applied no cut"))?;
+    if context.state().peers.get(&primary).is_some_and(|peer| peer.role.is_some()) {
+        // A primary that responds must not accept writes until it learns of the promotion.
+        let pause = PeerRequest::Pause { successor: record.name.clone() };
+        let _ = context.ask_site::<(Seq, Cut)>(&primary, pause, SHORT).await;
+    }
     let term = new_term(context, &record, Some(cut.positions)).await?;
     let mut next =
         SiteRecord { role: SiteRole::Primary, lineage: Some(term.lineage), ..(*record).clone() };
@@ -125,6 +131,12 @@ pub(super) async fn switch_over(context: &Context, verified: bool) -> Result<Pro
     timeout(CATCH_UP_TIMEOUT, catch_up).await.map_err(|_| lags())??;
 
     let primary = &term_of(&record)?.site;
+    let mut merger = Merger::default();
+    if verified {
+        timeout(CATCH_UP_TIMEOUT, merger.catch_up(context, primary))
+            .await
+            .map_err(|_| lags())??;
+    }
     let began = Instant::now();
     let request = PeerRequest::Pause { successor: record.name.clone() };
     let (pause, cut): (Seq, Cut) = context.ask_site(primary, request, 2 * SHORT).await?;
@@ -140,6 +152,7 @@ pub(super) async fn switch_over(context: &Context, verified: bool) -> Result<Pro
         }
         if verified {
             verify::require(context, &inbox, true).await?;
+            merger.catch_up(context, primary).await?;
         }
         let term = new_term(context, &record, None).await?;
         let request = PeerRequest::Yield { pause, term: term.clone(), cut };
@@ -229,8 +242,10 @@ pub(super) async fn follow_site(context: &Context, source: String) -> Result<()>
         return Err(rejected(format!("{source:?} is not one of the other sites in site.peers")));
     }
     let _turn = context.turn.lock().await;
-    match candidate(context, &Inbox::open(context).await?)? {
+    let inbox = Inbox::open(context).await?;
+    match candidate(context, &inbox)? {
         Some((_, record)) if record.source == source => Ok(()),
+        Some(_) if inbox.progress.feed.has_diverged => Err(diverged()),
         Some((version, record)) => {
             role::commit(context, version, &SiteRecord { source, ..(*record).clone() }).await
         }

@@ -12,12 +12,15 @@ use tokio::time::Instant;
 
 use super::{
     context::{Context, LEADER, MAX_BYTES, MIN_BYTES, term_of},
-    error::{Result, rejected, unavailable},
+    error::{Result, diverged, rejected, unavailable},
     history::Cut,
     inbox::Inbox,
-    wire::{Budget, Cursor, Frame, OwnerRequest, Packed, Pulled},
+    wire::{Budget, Cursor, Frame, Origin, OwnerRequest, Packed, Pulled, Trailing},
 };
-use crate::capture::reader::{self, Task};
+use crate::{
+    capture::reader::{self, Task},
+    format::manifest::Receipt,
+};
 
 /// Takes a cut. Returns this site's positions, the primary's cut that they equal, and its age.
 pub(super) async fn cut(context: &Context) -> Result<(Vec<Position>, Cut, Duration)> {
@@ -49,35 +52,61 @@ pub(super) async fn cut(context: &Context) -> Result<(Vec<Position>, Cut, Durati
     Ok(taken)
 }
 
+/// Checks that this site's log continues what a reader has received. An old copy of the data
+/// directories has the same identity, and its positions soon pass the reader's.
+pub(super) async fn check_receipt(context: &Context, receipt: Option<Receipt>) -> Result<()> {
+    match receipt.filter(|_| !planted!(FollowsRollback)) {
+        Some(receipt) if !context.history.holds(receipt).await? => Err(diverged()),
+        _ => Ok(()),
+    }
+}
+
+/// Describes the changes of a reply, with a receipt if they begin a cut.
+pub(super) async fn origin(
+    context: &Context,
+    cut: Option<&[Position]>,
+) -> Result<Trailing<Origin>> {
+    let is_encrypted = context.node.keyring().is_some()
+        || context.settings().allow_plaintext
+            && Inbox::open(context).await?.progress.feed.is_encrypted;
+    // A site whose disk is full must still be able to hand over its data.
+    let is_full = context.node.journal().shortage(LEADER).is_some_and(|it| it.is_disk_full());
+    let mut receipt = None;
+    if let Some(cut) = cut.filter(|_| !is_full) {
+        receipt = Some(context.history.receipt(context.runtime.confirm(LEADER).await?, cut).await?);
+    }
+    Ok(Trailing(Some(Origin { is_encrypted, receipt })))
+}
+
 pub(super) async fn pull(
     context: &Context,
-    cursor: Cursor,
+    (cursor, receipt): (Cursor, Option<Receipt>),
     mut tasks: Vec<Task>,
     budget: Budget,
 ) -> Result<Pulled> {
-    let replaced = || {
-        rejected(
-            "the source was replaced or has lost data, so this standby cannot continue; promote it, or start it again with empty data",
-        )
-    };
     let log = context.log()?;
     if cursor.log.is_some_and(|known| known != log) {
-        return Err(replaced());
+        return Err(diverged());
     }
+    check_receipt(context, receipt).await?;
     let began = if tasks.is_empty() { Some(cut(context).await?) } else { None };
     if let Some((through, ..)) = &began {
         if through.len() < cursor.positions.len() {
             return Err(unavailable("a shard is being split"));
         }
         if through.iter().zip(&cursor.positions).any(|(now, known)| now < known) {
-            return Err(replaced());
+            if let Some(receipt) = receipt.filter(|_| !planted!(FollowsRollback)) {
+                context.history.disown(context.runtime.confirm(LEADER).await?, receipt).await?;
+            }
+            return Err(diverged());
         }
         tasks = Task::between(&context.map(), &cursor.positions, through);
     }
     let (parts, compacted) = read(context, &mut tasks, budget.max_bytes).await?;
     let data = Packed::new(&parts, budget.compress);
     let frame = Frame { log, map: context.map(), compacted, data, completes: None };
-    Ok(Pulled { began, tasks, frame, shapes: context.runtime.shape_count().await? })
+    let origin = origin(context, began.as_ref().map(|(through, ..)| &through[..])).await?;
+    Ok(Pulled { began, tasks, frame, shapes: context.runtime.shape_count().await?, origin })
 }
 
 /// Advances tasks. Returns the changes, and whether snapshots stand in for some events.

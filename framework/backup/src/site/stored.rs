@@ -1,6 +1,6 @@
 //! The values that a site stores as JSON in shard 0. Each event of a stream has the whole value.
 
-use duractor::{Position, Seq, site::internal::SiteStream};
+use duractor::{EntityId, Position, Seq, site::internal::SiteStream};
 use duractor_journal::{AppendBatch, NewEvent, ReplayRange};
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -11,7 +11,7 @@ use super::{
     history::Cut,
     wire::Cursor,
 };
-use crate::capture::reader::Task;
+use crate::{capture::reader::Task, format::manifest::Receipt};
 
 /// The number of superseded events from which a stream is trimmed.
 pub(super) const TRIM_EVERY: u64 = 64;
@@ -42,6 +42,15 @@ pub(super) struct Feed {
     /// The transfer from the cursor to the next cut, if it needs several requests.
     pub(super) round: Option<Round>,
     pub(super) backups: Option<BackupCursor>,
+    /// The source's receipt for the newest cut of which anything was received.
+    #[serde(default)]
+    pub(super) receipt: Option<Receipt>,
+    /// Whether the source is the primary, and lacks that cut. Its other standbys may lack it too.
+    #[serde(default)]
+    pub(super) has_diverged: bool,
+    /// Whether the data comes from an encrypted site.
+    #[serde(default)]
+    pub(super) is_encrypted: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,10 +81,16 @@ impl Context {
         &self,
         stream: SiteStream,
     ) -> Result<(Seq, T)> {
+        self.load_from(&self.runtime.stream(stream)?).await
+    }
+
+    pub(super) async fn load_from<T: DeserializeOwned + Default>(
+        &self,
+        entity: &EntityId,
+    ) -> Result<(Seq, T)> {
         let journal = self.node.journal();
-        let entity = self.runtime.stream(stream)?;
-        let last = ReplayRange::from(journal.head(&entity).await?.last_seq.max(Seq(1)));
-        match journal.replay(&entity, last).try_concat().await?.pop() {
+        let last = ReplayRange::from(journal.head(entity).await?.last_seq.max(Seq(1)));
+        match journal.replay(entity, last).try_concat().await?.pop() {
             None => Ok(Default::default()),
             Some(record) => {
                 let value = serde_json::from_slice(&record.event.payload);
@@ -87,11 +102,10 @@ impl Context {
     /// Returns a batch that commits only while the stream is at `version`.
     pub(super) async fn batch(
         &self,
-        stream: SiteStream,
+        entity: EntityId,
         version: Seq,
         event: NewEvent,
     ) -> Result<AppendBatch> {
-        let entity = self.runtime.stream(stream)?;
         let epoch = self.runtime.confirm(LEADER).await?;
         let timestamp = self.now();
         let events = vec![event];
@@ -108,8 +122,17 @@ impl Context {
         if stream != SiteStream::Role && version.0 % TRIM_EVERY == TRIM_EVERY - 1 {
             self.runtime.trim(stream, Seq(version.0 - 1), false).await?;
         }
+        self.store_in((self.runtime.stream(stream)?, version), value, with).await
+    }
+
+    pub(super) async fn store_in(
+        &self,
+        (entity, version): (EntityId, Seq),
+        value: &impl Serialize,
+        with: Option<AppendBatch>,
+    ) -> Result<Seq> {
         let event = NewEvent::new("set", 1, serde_json::to_vec(value).map_err(unavailable)?);
-        let batch = self.batch(stream, version, event).await?;
+        let batch = self.batch(entity, version, event).await?;
         self.node.journal().append_all(with.into_iter().chain([batch]).collect()).await?;
         Ok(version.next())
     }

@@ -7,8 +7,10 @@ use futures_util::{FutureExt, future::join_all};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    context::{Context, LEADER, State},
-    follow,
+    begin::begin,
+    context::{Context, LEADER, SHORT, State},
+    error::Result,
+    follow, greet,
     merge::Merger,
     promote, role,
 };
@@ -35,14 +37,25 @@ async fn read_role_until(context: &Context, leads: bool) {
     while context.runtime.leads(LEADER) != leads {
         sleep(POLL_INTERVAL).await;
         context.note("read the role", context.runtime.refresh().await.map_err(Into::into));
+        if context.runtime.is_asking()
+            && !context.runtime.leads(LEADER)
+            && let Err(error) = context.runtime.end_asking_with_leader(SHORT).await
+        {
+            tracing::debug!(%error, "cannot confirm the site's role; will retry");
+        }
     }
 }
 
 async fn lead(context: &Context) {
-    while context.note("join the sites", role::begin(context).boxed().await).is_none() {
+    let until = Instant::now() + Duration::from_millis(context.settings().startup_wait_ms);
+    while context.note("join the sites", join(context, until).boxed().await).is_none() {
         sleep(POLL_INTERVAL).await;
     }
-    let mut tasks = vec![keep_following(context).boxed(), limit_pauses(context).boxed()];
+    let mut tasks = vec![
+        keep_following(context).boxed(),
+        limit_pauses(context).boxed(),
+        keep_promotion(context).boxed(),
+    ];
     for site in context.peers() {
         tasks.push(keep_greeting(context, site).boxed());
         if !context.runtime.multi_site_kinds().is_empty() {
@@ -50,6 +63,26 @@ async fn lead(context: &Context) {
         }
     }
     join_all(tasks).await;
+}
+
+async fn join(context: &Context, until: Instant) -> Result<()> {
+    begin(context, until).await?;
+    greet::confirm_role(context, until).await
+}
+
+/// Makes up for a promotion under a release that kept none in the backups.
+async fn keep_promotion(context: &Context) {
+    loop {
+        let keep = async {
+            let _turn = context.turn.lock().await;
+            let (_, record) = context.record()?;
+            role::keep_promotion(context, &record).await
+        };
+        if context.note("record the promotion", keep.await).is_some() {
+            return;
+        }
+        sleep(HELLO_INTERVAL).await;
+    }
 }
 
 async fn keep_following(context: &Context) {
@@ -75,7 +108,7 @@ async fn keep_merging(context: &Context, site: &str) {
 async fn keep_greeting(context: &Context, site: &str) {
     let activity = format!("reach {site}");
     loop {
-        context.note(&activity, role::greet(context, site).await);
+        context.note(&activity, greet::greet(context, site).await);
         sleep(HELLO_INTERVAL).await;
     }
 }

@@ -1,42 +1,79 @@
 //! The requests between sites, and to the owners of a site's shards.
 //!
 //! A message is a version byte and a value in the postcard format. Add new variants at the end.
-//! Each variant names the type of its reply, which is sent as a `Result` of its encoding.
+//! Each variant names the type of its reply, which is sent as a `Result` of its encoding. Every
+//! release ignores bytes after a message, so a message can gain a [`Trailing`] field.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use duractor::{
     EntityId, Position, Seq, ShardId, ShardMap,
+    erasure::Erasure,
     site::{
         SiteRole,
         internal::{PrimaryTerm, SystemChanges},
     },
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use duractor_journal::id::MAX_SHARDS;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 use super::{
     error::{Result, rejected},
     history::Cut,
     status::Promotion,
 };
-use crate::{capture::reader::Task, format::data::Data};
+use crate::{
+    capture::reader::Task,
+    format::{data::Data, manifest::Receipt},
+};
 
 const VERSION: u8 = 1;
 /// The largest ratio that LZ4 can reach.
 const MAX_COMPRESSION: usize = 256;
+/// The size limits of another site's request, and of any message or its decompressed changes. A
+/// reply can have a snapshot of up to 64 MiB from each of several shards.
+const MAX_REQUEST_BYTES: usize = 2 << 20;
+const MAX_MESSAGE_BYTES: usize = 1 << 30;
+
+fn check_size(size: usize, limit: usize, unit: &str) -> Result<()> {
+    match size <= limit {
+        true => Ok(()),
+        false => Err(rejected(format!("a site's message has {size} {unit}; the limit is {limit}"))),
+    }
+}
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Bytes> {
     Ok(postcard::to_io(value, vec![VERSION]).map_err(rejected)?.into())
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    check_size(bytes.len(), MAX_MESSAGE_BYTES, "bytes")?;
     let value = bytes.strip_prefix(&[VERSION]).and_then(|rest| postcard::from_bytes(rest).ok());
     value.ok_or_else(|| rejected("a site's message is malformed, or from a later release"))
 }
 
 pub(super) fn decode_reply<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     decode(&decode::<Result<Bytes>>(bytes)??)
+}
+
+/// An optional value at the very end of a message. Its encoding must not be empty. It is absent if
+/// the sender, or a node on the way, runs a release without it.
+pub(super) struct Trailing<T>(pub(super) Option<T>);
+
+impl<T: Serialize> Serialize for Trailing<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.0 {
+            Some(value) => value.serialize(serializer),
+            None => serializer.serialize_unit(),
+        }
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Trailing<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self(T::deserialize(deserializer).ok()))
+    }
 }
 
 /// A request from another site.
@@ -47,6 +84,42 @@ pub(super) struct PeerMessage {
     /// The sender's history, which is empty before it has a role.
     pub(super) history: Vec<PrimaryTerm>,
     pub(super) request: PeerRequest,
+    pub(super) extra: Trailing<Extra>,
+}
+
+impl PeerMessage {
+    /// Decodes a message, and checks its limits.
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self> {
+        check_size(bytes.len(), MAX_REQUEST_BYTES, "bytes")?;
+        let message: Self = decode(bytes)?;
+        let shards = match &message.request {
+            PeerRequest::Pull { cursor, tasks, .. } => cursor.positions.len().max(tasks.len()),
+            PeerRequest::Merge { cursor, .. } => cursor.positions.len(),
+            PeerRequest::Scan { through, .. } => through.len(),
+            PeerRequest::Changed { since, through, tasks } => {
+                since.len().max(through.len()).max(tasks.len())
+            }
+            PeerRequest::Yield { term, cut, .. } => term.start.len().max(cut.positions.len()),
+            _ => 0,
+        };
+        check_size(shards, MAX_SHARDS.into(), "shards").map(|()| message)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Extra {
+    /// With a pull or a merge: the receipt for what the sender has received.
+    Receipt(Receipt),
+    /// With a hello without a history: the sender, whose history is unrelated to the receiver's.
+    Rival(Hello),
+}
+
+/// What a source says about the changes that it sends.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) is_encrypted: bool,
+    /// The receipt for a new cut.
+    pub(super) receipt: Option<Receipt>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,6 +142,8 @@ pub(super) enum PeerRequest {
     Resume { pause: Seq },
     /// `()`. The paused primary becomes a standby of the sender, which has `cut`.
     Yield { pause: Seq, term: PrimaryTerm, cut: Cut },
+    /// `Option<String>`: why the site may still have one of these entities, each with its kind.
+    Erase(Vec<(Erasure, String)>),
 }
 
 /// A request to a shard's owner. The first two go to shard 0.
@@ -106,6 +181,13 @@ pub(super) enum OwnerRequest {
     },
     /// `()`.
     Merge(Bytes),
+    /// `Option<String>`: why the nodes may still have one of the entities.
+    Unpurged {
+        erasures: Vec<(Erasure, String)>,
+        commit: bool,
+    },
+    /// `Option<String>`: why the inbox may still have one of them. It goes to shard 0.
+    UnpurgedInbox(Vec<Erasure>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -126,6 +208,8 @@ pub(super) enum Operation {
 pub(super) struct Hello {
     pub(super) role: SiteRole,
     pub(super) history: Vec<PrimaryTerm>,
+    /// The lineage that the site's last promotion began, also before a restore, or 0.
+    pub(super) promoted: Trailing<u64>,
 }
 
 /// Positions in another site's shards. It is also stored as JSON.
@@ -150,6 +234,7 @@ pub(super) struct Pulled {
     pub(super) frame: Frame,
     /// The number of the source's recorded shapes.
     pub(super) shapes: u64,
+    pub(super) origin: Trailing<Origin>,
 }
 
 /// Changes of a source. A standby stores them in this form.
@@ -194,7 +279,9 @@ impl Packed {
 
     pub(super) fn unpack(&self) -> Result<Data> {
         let Some(size) = self.original else { return Ok(Data::from_plain(&self.bytes)?) };
-        let plain = lz4_flex::decompress(&self.bytes, size.min(self.bytes.len() * MAX_COMPRESSION));
+        let limit = self.bytes.len().saturating_mul(MAX_COMPRESSION).min(MAX_MESSAGE_BYTES);
+        check_size(size, limit, "decompressed bytes")?;
+        let plain = lz4_flex::decompress(&self.bytes, size);
         Ok(Data::from_plain(&plain.map_err(rejected)?)?)
     }
 }
@@ -204,6 +291,7 @@ pub(super) struct MergePage {
     pub(super) cursor: Cursor,
     pub(super) data: Packed,
     pub(super) is_last: bool,
+    pub(super) origin: Trailing<Origin>,
 }
 
 /// A shard, and the entity after which its scan continues.
@@ -233,11 +321,46 @@ mod tests {
         let cursor = Cursor { log: Some(7), positions: positions.clone() };
         let budget = Budget { max_bytes: 9, compress: true };
         let request = PeerRequest::Pull { cursor, tasks: Vec::new(), budget };
-        let message = encode(&PeerMessage { to: "a".into(), history: Vec::new(), request });
+        let extra = Trailing(None);
+        let message = encode(&PeerMessage { to: "a".into(), history: Vec::new(), request, extra });
         assert_eq!(message.unwrap()[..], [1, 1, b'a', 0, 2, 1, 7, 1, 5, 0, 9, 1]);
         let completes = Some(Cut { lineage: 3, positions, time: Timestamp(4) });
         let (map, data) = (ShardMap::new(2), Packed::new(&["x".into()], false));
         let frame = encode(&Frame { log: 7, map, compacted: true, data, completes });
         assert_eq!(frame.unwrap()[..], [1, 7, 2, 0, 1, 0, 1, b'x', 1, 3, 1, 5, 4]);
+    }
+
+    #[test]
+    fn trailing_fields_are_optional_in_both_directions() {
+        let extra = Trailing(Some(Extra::Receipt(Receipt { session: 8, seq: Seq(9) })));
+        let request = PeerRequest::Hello;
+        let message = PeerMessage { to: "a".into(), history: Vec::new(), request, extra };
+        let bytes = encode(&message).unwrap();
+        assert_eq!(bytes[..], [1, 1, b'a', 0, 0, 0, 8, 9]);
+        let (to, ..): (String, Vec<PrimaryTerm>, PeerRequest) = decode(&bytes).unwrap();
+        assert_eq!(to, "a");
+        assert!(PeerMessage::parse(&bytes).unwrap().extra.0.is_some());
+        assert!(PeerMessage::parse(&bytes[..5]).unwrap().extra.0.is_none());
+
+        let origin = Origin { is_encrypted: true, receipt: None };
+        assert_eq!(encode(&Trailing(Some(origin))).unwrap()[..], [1, 1, 0]);
+        assert_eq!(decode::<Hello>(&[1, 0, 0]).unwrap().promoted.0, None);
+        assert_eq!(decode::<Hello>(&[1, 0, 0, 7]).unwrap().promoted.0, Some(7));
+    }
+
+    #[test]
+    fn oversized_messages_are_rejected() {
+        let scan = |to: String, shards| {
+            let through = vec![Position::ZERO; shards];
+            let request = PeerRequest::Scan { from: (ShardId(0), None), through };
+            let message = PeerMessage { to, history: Vec::new(), request, extra: Trailing(None) };
+            PeerMessage::parse(&encode(&message).unwrap()).map(drop)
+        };
+        assert_eq!(scan("a".into(), 1024), Ok(()));
+        let bomb = Packed { original: Some(usize::MAX), bytes: vec![0; 8].into() };
+        let large = "a".repeat(MAX_REQUEST_BYTES);
+        for result in [scan("a".into(), 1025), scan(large, 1), bomb.unpack().map(drop)] {
+            assert!(result.unwrap_err().to_string().contains("the limit is"));
+        }
     }
 }

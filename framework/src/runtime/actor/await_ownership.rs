@@ -7,6 +7,7 @@
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use duractor_journal::{JournalError, Term};
@@ -23,11 +24,16 @@ use crate::{
     sharding::ownership::{JoinedRound, OwnershipEpoch, ShardOwnership},
 };
 
+/// How long commands wait for a node that has just started to learn the cluster's role. It is
+/// below the default timeout of an ask, so that the caller learns the reason.
+const ROLE_TIMEOUT: Duration = Duration::from_millis(4500);
+
 /// Waits until this node owns the shard.
 pub(super) async fn begin(mailbox: &Mailbox) -> Result<OwnershipEpoch, Halt> {
     mailbox.follow_split();
     loop {
         let Some(hold) = mailbox.hold() else { return Err(Halt::Deposed) };
+        await_role(mailbox, hold).await.map_err(Halt::Refuse)?;
         let settled = timeout(CLAIM_TIMEOUT, hold.settled_epoch()).await;
         // A split ends the shard's epoch, and changes the map before the next one begins.
         if !mailbox.follow_split() {
@@ -40,6 +46,22 @@ pub(super) async fn begin(mailbox: &Mailbox) -> Result<OwnershipEpoch, Halt> {
             return mailbox.check_role(true).map(|()| started).map_err(Halt::Refuse);
         }
     }
+}
+
+async fn await_role(mailbox: &Mailbox, hold: &ShardOwnership) -> Result<(), AskError> {
+    let shared = &mailbox.kind.shared;
+    let check = || shared.admission.check_decided(mailbox.id.kind(), hold.shard());
+    if check().is_ok() {
+        return Ok(());
+    }
+    let wait = async {
+        tokio::select! {
+            biased;
+            () = hold.until(|| check().ok()) => Ok(()),
+            () = shared.closing() => shared.check_open(),
+        }
+    };
+    timeout(ROLE_TIMEOUT, wait).boxed().await.unwrap_or_else(|_| check())
 }
 
 impl Incarnation {

@@ -20,6 +20,10 @@ pub(crate) trait Admission: Send + Sync {
     /// Checks that the cluster is active.
     fn check_active(&self, shard: ShardId) -> Result<(), AskError>;
 
+    /// Checks that the node knows whether an entity of this kind may run. Until then, commands are
+    /// queued. Once this has succeeded it always does, and the shards' waiters are woken.
+    fn check_decided(&self, kind: &str, shard: ShardId) -> Result<(), AskError>;
+
     /// Checks that an entity of this kind may run. With `retry`, the error makes the sender retry,
     /// because the role may be changing. Every command calls this, so it takes no lock while the
     /// cluster is active.

@@ -1,9 +1,11 @@
-//! Repeating the erasures of a standby's source. The standby then completes them on its own.
+//! Repeating the erasures of another site, which this one then completes on its own, and telling
+//! that site how far they have come.
 
 use duractor_journal::{EntityId, EventRecord, Seq, ShardId, erasure::Erasure};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    model::ErasureStage,
     register::{self, IS_NOTICE, NO_TRANSACTIONS, Step},
     request::batches,
     service::Erasures,
@@ -53,6 +55,38 @@ impl Erasures {
         let appended = self.shared.journal.append_all(batches).await;
         self.changed.notify_one();
         appended.map(drop).map_err(AskError::journal)
+    }
+
+    /// Returns why the nodes may still have one of these entities of a shard that this node owns.
+    /// With `commit`, first commits the erasures that are missing.
+    pub(crate) async fn unpurged(
+        &self,
+        shard: ShardId,
+        erasures: Vec<(Erasure, String)>,
+        commit: bool,
+    ) -> Result<Option<String>, AskError> {
+        let mut reason = None;
+        for (Erasure { digest, .. }, kind) in erasures {
+            let erasure = Erasure { shard, digest };
+            if self.map().of_hash(erasure.hash64()) != shard {
+                return Err(AskError::unavailable(shard, "it was split"));
+            }
+            if commit {
+                self.copy(shard, CopiedErasure { erasure, flags: 0, kind, entity: None }).await?;
+            }
+            let status = self.status(&*self.register(shard).await?, erasure);
+            reason = reason.or_else(|| match status {
+                None => Some("it has not received the erasure".to_owned()),
+                Some(status) if status.stage == ErasureStage::Preparing => {
+                    Some(status.waiting_for.unwrap_or_else(|| "it is preparing".to_owned()))
+                }
+                Some(status) => {
+                    let first = status.pending_nodes.first();
+                    first.map(|it| format!("node {}: {}", it.node, it.reason))
+                }
+            });
+        }
+        Ok(reason)
     }
 
     /// Searches a shard for the entity of an erasure, whose key the read models need.

@@ -13,6 +13,7 @@
 // | `service` | a node's copy of the registers |
 // | `request`, `caller` | committing an erasure on the owner, and asking for it |
 // | `copied` | repeating the erasures of another site |
+// | `elsewhere` | waiting for the backups and the other sites |
 // | `tenant` | erasing all entities of a tenant |
 // | `references` | removing the key from wakeup indexes and transaction coordinators |
 // | `owner` | taking a shard's erasures through their stages |
@@ -20,6 +21,7 @@
 // | `task` | running `owner` and `purge` when there is work |
 pub(crate) mod caller;
 pub(crate) mod copied;
+pub(crate) mod elsewhere;
 mod model;
 mod owner;
 mod purge;

@@ -19,11 +19,12 @@ pub struct ErasureStatus {
     pub deadline: Timestamp,
     /// Whether it is incomplete after its deadline.
     pub overdue: bool,
-    /// When every node had confirmed its purge.
+    /// When every node, the backups and the other sites had confirmed it.
     pub completed: Option<Timestamp>,
     /// The nodes that have not confirmed their purge.
     pub pending_nodes: Vec<PendingNode>,
-    /// What holds the erasure up before the nodes can purge.
+    /// What holds the erasure up before the nodes can purge, or after they have: the backups or
+    /// another site.
     pub waiting_for: Option<String>,
     /// The projections that may not have been told. Erase the entity from their read models by hand.
     pub missed_projections: Vec<String>,
@@ -36,9 +37,10 @@ pub struct ErasureStatus {
 pub enum ErasureStage {
     /// Projections are being told, and the framework's own entities are forgetting the key.
     Preparing,
-    /// The nodes are removing the data from their files.
+    /// The nodes, the backups and the other sites are removing the data.
     Purging,
-    /// The data is gone from every member's files.
+    /// The data is gone from every member's files, and the backups and the sites in `site.peers`
+    /// have confirmed the erasure.
     Complete,
 }
 

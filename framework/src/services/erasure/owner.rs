@@ -8,15 +8,15 @@ use std::{
 
 use duractor_journal::{Member, Seq, ShardId, erasure::Erasure};
 use futures_util::future::{join_all, try_join_all};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
     caller::{ask, unexpected},
-    purge, references,
+    elsewhere, purge, references,
     register::{self, HAS_NOTICE, IS_NOTICE, NO_TRANSACTIONS, Open, Step},
     service::{Digests, Erasures},
     state::ErasureState,
-    wire::{Progress, Request, Response},
+    wire::{Progress, Purged, Request, Response},
 };
 use crate::{entity::error::AskError, services::erasure_notice as notice};
 
@@ -27,6 +27,8 @@ const MAX_PER_SHARD: usize = 2048;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(120);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before the backups and the other sites are asked again.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The erasures of one shard that wait for no projection.
 struct Ready {
@@ -184,7 +186,7 @@ async fn clean(
     Ok(())
 }
 
-/// Asks every member how far it has purged, and completes the erasures that all have.
+/// Asks every member how far it has purged, and completes the erasures of which no copy is left.
 pub(super) async fn complete(service: &Erasures) {
     let mut rounds = Vec::new();
     let mut needs = BTreeMap::new();
@@ -199,25 +201,58 @@ pub(super) async fn complete(service: &Erasures) {
     if needs.is_empty() {
         return;
     }
-    let members = service.members();
-    let query = &Progress { needs: needs.into_iter().collect() };
-    let report = |member: Member| async move {
-        match &service.cluster {
-            Some(cluster) => {
-                cluster.query(member, query, REPORT_TIMEOUT).await.map_err(|it| it.to_string())
-            }
-            None => Ok(purge::report(service, query).await),
-        }
-    };
-    let reports = join_all(members.iter().copied().map(report)).await;
-    service.state().reports = members.into_iter().zip(reports).collect();
-    for (shard, rounds) in rounds {
+    let reports = reports(service, &Progress { needs: needs.into_iter().collect() }).await;
+    service.state().reports = reports;
+    let completions = rounds.into_iter().filter_map(|(shard, rounds)| {
         let done = rounds.iter().take_while(|round| service.pending_nodes(Some(round)).is_empty());
-        let Some(through) = done.last().map(|round| round.through) else { continue };
-        let Ok(event) = (Step::Completed { through }).to_event() else { continue };
+        Some(complete_shard(service, shard, done.last()?.through))
+    });
+    let unconfirmed: BTreeMap<_, _> = join_all(completions).await.into_iter().flatten().collect();
+    let must_wait = !unconfirmed.is_empty();
+    service.state().unconfirmed = unconfirmed;
+    if must_wait {
+        sleep(CONFIRM_INTERVAL).await;
+    }
+}
+
+/// Completes the erasures that the nodes have purged. Returns the copy that holds one up.
+async fn complete_shard(
+    service: &Erasures,
+    shard: ShardId,
+    purged: Seq,
+) -> Option<(ShardId, String)> {
+    let (confirmed, reason) = elsewhere::confirm(service, shard, purged).await;
+    if let Some(Ok(event)) = confirmed.map(|through| Step::Completed { through }.to_event()) {
         match service.append(shard, vec![event]).await {
             Ok(()) => tracing::info!(shard = shard.0, "erasures are complete on every node"),
             Err(error) => tracing::debug!(shard = shard.0, %error, "failed to complete erasures"),
         }
+    }
+    reason.map(|reason| (shard, reason))
+}
+
+async fn reports(
+    service: &Erasures,
+    query: &Progress,
+) -> BTreeMap<Member, Result<Vec<Purged>, String>> {
+    let report = |member: Member| async move {
+        let report = match &service.cluster {
+            Some(cluster) => {
+                cluster.query(member, query, REPORT_TIMEOUT).await.map_err(|it| it.to_string())
+            }
+            None => Ok(purge::report(service, query).await),
+        };
+        (member, report)
+    };
+    join_all(service.members().into_iter().map(report)).await.into_iter().collect()
+}
+
+impl Erasures {
+    /// Returns how far the members must purge a shard, and how far all of them have.
+    pub(crate) async fn purge_progress(&self, shard: ShardId) -> Result<(Seq, Seq), AskError> {
+        let needed = self.register(shard).await?.to_purge;
+        let reports = reports(self, &Progress { needs: vec![(shard, needed)] }).await;
+        let reached = reports.into_values().map(|report| Some(report.ok()?.first()?.1));
+        Ok((needed, reached.min().flatten().unwrap_or_default()))
     }
 }

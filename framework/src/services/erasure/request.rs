@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    ErasureService, references,
+    ErasureService, elsewhere, references,
     register::{self, HAS_NOTICE, NO_TRANSACTIONS, Register},
     service::{COMMIT_TIMEOUT, Digests, Erasures},
     wire::{AskErasure, Request, Response, Swept},
@@ -49,6 +49,9 @@ async fn answer(
     match request {
         Request::Erase { entity, force } => erase(service, shard, &entity, force).await,
         Request::EraseTenant { tenant, after } => sweep(service, shard, &tenant, after).await,
+        Request::EraseBackups { erasures } => {
+            Ok(Response::Backups(elsewhere::erase_backups(&service.shared, erasures).await))
+        }
         Request::Status { digest } => status(service, Erasure { shard, digest }).await,
         Request::Pending { limit } => {
             let register = service.register(shard).await?;

@@ -52,6 +52,8 @@ pub(super) struct State {
     pub(super) purge_error: Option<String>,
     /// Why the last attempt to prepare each shard's erasures failed.
     pub(super) prepare_errors: BTreeMap<ShardId, String>,
+    /// The copy outside the nodes that holds up each shard's oldest erasure.
+    pub(super) unconfirmed: BTreeMap<ShardId, String>,
     /// Each member's last report, or why it did not respond.
     pub(super) reports: BTreeMap<Member, Result<Vec<Purged>, String>>,
 }
@@ -198,7 +200,12 @@ impl Erasures {
         let round = register.rounds.iter().find(|round| round.through >= seq);
         let (stage, pending_nodes, waiting_for) = match (completed, round) {
             (Some(_), _) => (ErasureStage::Complete, Vec::new(), None),
-            (None, Some(_)) => (ErasureStage::Purging, self.pending_nodes(round), None),
+            (None, Some(_)) => {
+                let nodes = self.pending_nodes(round);
+                let copy = self.state().unconfirmed.get(&erasure.shard).cloned();
+                let copy = copy.filter(|_| nodes.is_empty());
+                (ErasureStage::Purging, nodes, copy)
+            }
             (None, None) => {
                 let error = self.state().prepare_errors.get(&erasure.shard).cloned();
                 (ErasureStage::Preparing, self.pending_nodes(None), error)

@@ -2,11 +2,20 @@
 
 use std::sync::{OnceLock, atomic::AtomicU64};
 
+use duractor_journal::erasure::Erasure;
+use futures_util::future::BoxFuture;
+
 use crate::config::ErasureSection;
+
+/// Succeeds once the other sites lack these entities, each given with its kind. Otherwise returns
+/// the reason.
+type EraseSites =
+    Box<dyn Fn(Vec<(Erasure, String)>) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct ErasureState {
     settings: OnceLock<ErasureSection>,
+    pub(crate) sites: OnceLock<EraseSites>,
     /// The overdue erasures in the shards that this node owns.
     pub(crate) overdue: AtomicU64,
     /// The completed purges of this node's files.

@@ -1,6 +1,6 @@
 //! The messages of erasure. They are JSON, so give any field that you add a `#[serde(default)]`.
 
-use duractor_journal::{EntityId, Seq, ShardId, Tenant, Timestamp};
+use duractor_journal::{EntityId, Seq, ShardId, Tenant, Timestamp, erasure::Erasure};
 use serde::{Deserialize, Serialize};
 
 use super::model::ErasureStatus;
@@ -42,6 +42,10 @@ pub(super) enum Request {
         tenant: Tenant,
         after: Option<EntityId>,
     },
+    /// Asks the owner of shard 0 whether the backups lack the erased entities.
+    EraseBackups {
+        erasures: Vec<Erasure>,
+    },
 }
 
 /// What one step of a tenant's erasure did.
@@ -74,6 +78,8 @@ pub(crate) enum Response {
         needs: Seq,
     },
     Swept(Swept),
+    /// Why the backups may still have an entity.
+    Backups(Result<(), String>),
 }
 
 /// Asks a member how far it has purged some shards, and makes it purge up to these events of their

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 
-use super::store::{self, Append};
+use super::{
+    multi_site,
+    store::{self, Append},
+};
 use crate::{
     codec::{
         catalog::{Entry, Subject},
@@ -24,6 +27,13 @@ pub(crate) async fn adopt(
     let mut missing = Vec::new();
     for entry in theirs.entries().filter(|entry| theirs.newest(&entry.key) == Some(entry)) {
         let Entry { key, shape, generation } = entry;
+        let is_single_site = shared.registry(&key.kind).is_some_and(|it| !it.settings().multi_site);
+        if is_single_site && multi_site::is_marked(&theirs, &key.kind) {
+            return Ok(Some(format!(
+                "the kind {:?} is multi-site at the source; give it that setting here too",
+                key.kind
+            )));
+        }
         let deletes = shared.registry(&key.kind).is_some_and(|it| it.settings().delete_events);
         let renames = match key.subject {
             Subject::Event { .. } | Subject::State { .. } if deletes => Renames::IfUnambiguous,

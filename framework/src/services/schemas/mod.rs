@@ -7,6 +7,7 @@
 pub(crate) mod client;
 pub(crate) mod copied;
 mod file;
+mod multi_site;
 mod startup;
 pub(crate) mod store;
 mod stored;
@@ -22,6 +23,7 @@ pub use self::{
 use crate::{
     codec::command::Command,
     runtime::{
+        error::NodeError,
         service::{Declarations, Service, Starting, Startup},
         supervisor::{Root, keep},
     },
@@ -35,6 +37,8 @@ pub(crate) const LEADER_KIND: &str = "duractor.leader";
 pub(crate) struct SchemaService {
     /// The fingerprints of the shapes that the application declared to be equivalent.
     pub(crate) accepted: BTreeSet<u64>,
+    /// The registered kinds, each with its `multi_site` setting.
+    kinds: Vec<(&'static str, bool)>,
     /// Set while the node starts, if it records its shapes.
     recorder: Option<Recorder>,
 }
@@ -50,14 +54,22 @@ impl Service for SchemaService {
         });
     }
 
+    fn check(&mut self, declared: &Declarations) -> Result<(), NodeError> {
+        let kinds = declared.kinds.iter();
+        self.kinds = kinds.map(|kind| (kind.name(), kind.entity.settings().multi_site)).collect();
+        Ok(())
+    }
+
     fn prepare<'a>(&'a mut self, node: &'a mut Startup) -> Starting<'a> {
         Box::pin(async move {
             let is_alone = match &node.cluster {
                 Some(cluster) => cluster.state().present().keys().eq([&cluster.me()]),
                 None => node.shared.router.is_none(),
             };
-            let release =
-                Release { shapes: take(&mut node.shapes), accepted: take(&mut self.accepted) };
+            let mut shapes = take(&mut node.shapes);
+            shapes.extend(self.kinds.iter().filter(|it| it.1).map(|it| multi_site::mark(it.0)));
+            let kinds = take(&mut self.kinds);
+            let release = Release { shapes, kinds, accepted: take(&mut self.accepted) };
             let mut recorder = Recorder::check(&node.shared, release, is_alone).await?;
             if !node.quiet {
                 recorder.record_locally(is_alone).await?;

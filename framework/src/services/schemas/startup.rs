@@ -10,6 +10,7 @@ use tokio::{
 };
 
 use super::{
+    multi_site,
     store::{self, Append, Read, SHARD},
     usage,
 };
@@ -35,6 +36,8 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// The shapes of the running release.
 pub(crate) struct Release {
     pub(crate) shapes: Vec<Declared>,
+    /// The registered kinds, each with its `multi_site` setting.
+    pub(crate) kinds: Vec<(&'static str, bool)>,
     /// The fingerprints of the shapes that the application declared to be equivalent.
     pub(crate) accepted: BTreeSet<u64>,
 }
@@ -88,6 +91,7 @@ impl Recorder {
         if !is_recorded(&catalog) && catch_up(shared, SHARD, patience).await {
             catalog = read().await;
         }
+        multi_site::check(&*shared.journal, &catalog, &release.kinds).await?;
         let is_recorded = is_recorded(&catalog);
         let is_first = catalog.entries().count() == 0;
         let mut recorder = Self {

@@ -26,7 +26,9 @@ pub(super) fn local_shards(journal: &dyn Journal) -> impl Iterator<Item = ShardI
 }
 
 /// Lists the entities in this node's replicas, in pages.
-fn pages(journal: &dyn Journal) -> impl Stream<Item = Result<Vec<EntityId>, JournalError>> + '_ {
+pub(super) fn pages(
+    journal: &dyn Journal,
+) -> impl Stream<Item = Result<Vec<EntityId>, JournalError>> + '_ {
     stream::iter(local_shards(journal)).flat_map(move |shard| {
         stream::try_unfold(Some(None), move |after: Option<Option<EntityId>>| async move {
             let Some(after) = after else { return Ok(None) };

@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 
 use super::{
     role,
-    watch::{SiteWatch, is_shared},
+    watch::{NO_HOOKS, SiteWatch, is_shared},
 };
 use crate::{
     cluster::model::{lineage::Lineage, site::SiteRole},
@@ -13,9 +13,23 @@ use crate::{
     runtime::node_context::{Admission, NodeContext},
 };
 
+impl SiteWatch {
+    /// Returns whether the site accepts writes unless another site objects.
+    fn may_be_primary(&self) -> bool {
+        self.record().is_none_or(|(_, record)| record.role == SiteRole::Primary)
+    }
+
+    fn still_asking(&self, shard: ShardId) -> AskError {
+        let reason = "this site has not confirmed its role with the other sites since it started; \
+                      if that lasts, see `duractor site status`";
+        AskError::unavailable(shard, if self.hooks.get().is_some() { reason } else { NO_HOOKS })
+    }
+}
+
 impl Admission for SiteWatch {
     fn is_active(&self) -> bool {
-        self.is_primary()
+        // The role is read last, because it changes before the node stops asking.
+        !self.is_asking() && self.is_primary()
     }
 
     fn can_change(&self) -> bool {
@@ -23,8 +37,11 @@ impl Admission for SiteWatch {
     }
 
     fn check_active(&self, shard: ShardId) -> Result<(), AskError> {
-        if self.is_primary() {
+        if self.is_active() {
             return Ok(());
+        }
+        if self.is_asking() && self.may_be_primary() {
+            return Err(self.still_asking(shard));
         }
         let record = self.record().map(|(_, record)| record);
         match record.as_ref().map(|record| record.role) {
@@ -42,6 +59,10 @@ impl Admission for SiteWatch {
         Err(AskError::Standby { primary: primary.clone(), address })
     }
 
+    fn check_decided(&self, kind: &str, shard: ShardId) -> Result<(), AskError> {
+        if self.is_asking() && is_shared(kind) { Err(self.still_asking(shard)) } else { Ok(()) }
+    }
+
     fn check_entity(
         &self,
         kind: &str,
@@ -49,7 +70,7 @@ impl Admission for SiteWatch {
         shard: ShardId,
         retry: bool,
     ) -> Result<(), AskError> {
-        if self.is_primary() || !is_shared(kind) {
+        if self.is_active() || !is_shared(kind) || self.is_asking() && self.may_be_primary() {
             return Ok(());
         }
         if settings.multi_site {

@@ -6,6 +6,7 @@
 
 mod admission;
 mod changes;
+mod erase;
 mod merge;
 mod role;
 mod runtime;
@@ -34,6 +35,7 @@ use crate::{
         node_context::NodeContext,
         service::{Declarations, Service, Starting, Startup},
     },
+    services::erasure::state::ErasureState,
     sharding::router::ClientAccess,
 };
 
@@ -70,7 +72,10 @@ impl Service for SiteService {
         node.command(ClientAccess::ApplicationEntities, RateLimit::Counted, stale_read::inbound);
         node.metrics.push(metrics);
         node.split.pinned.push(|shard, map| match shard {
-            ShardId(0) => SiteStream::ALL.iter().map(|stream| stream.entity(map)).collect(),
+            ShardId(0) => {
+                let streams = SiteStream::ALL.iter().map(|stream| stream.entity(map));
+                streams.chain([role::promotion_entity(map)]).collect()
+            }
             _ => Ok(Vec::new()),
         });
     }
@@ -82,6 +87,9 @@ impl Service for SiteService {
     }
 
     fn attach(&mut self, node: &Startup) {
+        let watch = self.watch.clone();
+        let erase = move |erasures| watch.erase(erasures);
+        node.shared.state::<ErasureState>().sites.get_or_init(|| Box::new(erase));
         let settings = self.settings.take().or_else(|| Some(node.config()?.site.clone()));
         self.watch.set_up(settings.unwrap_or_default());
     }

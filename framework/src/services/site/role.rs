@@ -48,6 +48,20 @@ impl SiteStream {
     }
 }
 
+/// Returns the entity in shard 0 that records this site's last promotion. Unlike the streams, it is
+/// part of the backups.
+pub(crate) fn promotion_entity(map: &ShardMap) -> Result<EntityId, InvalidId> {
+    entity_in("duractor.promotion", "", ShardId(0), map)
+}
+
+/// Lets the node act in its role.
+pub(crate) fn end_asking(shared: &NodeContext) {
+    shared.site().end_asking();
+    for owned in shared.map.get().shards().filter_map(|shard| shared.shard(shard)) {
+        owned.hold.wake();
+    }
+}
+
 /// Reads the role from this node's replica, and ends the epochs that began under another.
 pub(crate) async fn refresh(shared: &NodeContext) -> Result<(), JournalError> {
     let unreadable = |reason| JournalError::Incompatible { path: SITE_KIND.into(), reason };

@@ -40,7 +40,8 @@ type Chunks<T> = BoxStream<'static, Result<T, AskError>>;
 pub(super) type Pending<'a, T> = BoxFuture<'a, Result<T, AskError>>;
 
 /// A request to a shard's owner, which replies with its writer epoch and the hooks' answer. Without
-/// a body, the owner waits until the current role is in effect.
+/// a body, the owner waits until the current role is in effect. With an empty one, it replies with 1
+/// in place of the epoch if it is still asking the other sites.
 #[derive(Command)]
 #[command(reply = (u64, Bytes), name = "duractor.site")]
 pub(crate) struct AskSite {
@@ -55,6 +56,10 @@ pub(super) async fn inbound(inbound: Inbound<AskSite>) -> Result<(u64, Bytes), A
         let epoch = timeout(CLAIM_TIMEOUT, role_in_effect(&shared, shard)).await;
         return Ok((epoch.map_err(|_| not_claimed(shard))??.0, Bytes::new()));
     };
+    if body.is_empty() {
+        shared.confirm(shard).await?;
+        return Ok((shared.site().is_asking().into(), body));
+    }
     let hooks = shared.site().hooks.get().and_then(Weak::upgrade).ok_or_else(|| {
         AskError::unavailable(shard, "its owner is starting, or has no site.name")
     })?;
@@ -138,6 +143,38 @@ impl SiteRuntime {
     /// Fails only if the id is invalid.
     pub fn stream(&self, stream: SiteStream) -> Result<EntityId, AskError> {
         Ok(stream.entity(&self.shared.map.get())?)
+    }
+
+    /// Returns the id of the stream that records the site's last promotion, which a restore keeps.
+    ///
+    /// # Errors
+    ///
+    /// Fails only if the id is invalid.
+    pub fn promotion_stream(&self) -> Result<EntityId, AskError> {
+        Ok(role::promotion_entity(&self.shared.map.get())?)
+    }
+
+    /// Returns whether the node runs nothing, because it has not confirmed its role since it started.
+    #[must_use]
+    pub fn is_asking(&self) -> bool {
+        self.shared.site().is_asking()
+    }
+
+    /// Lets the node act in its role. Call it on the owner of shard 0.
+    pub fn end_asking(&self) {
+        role::end_asking(&self.shared);
+    }
+
+    /// Lets the node act in its role if the owner of shard 0 does.
+    #[must_use]
+    pub fn end_asking_with_leader(&self, limit: Duration) -> Pending<'_, ()> {
+        Box::pin(async move {
+            if self.send(ShardId(0), Some(Bytes::new()), limit).await?.0 == 0 {
+                role::read(&self.shared).await.map_err(AskError::journal)?;
+                self.end_asking();
+            }
+            Ok(())
+        })
     }
 
     /// Reads the record from the node's replica.

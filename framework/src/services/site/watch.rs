@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{Seq, ShardId, shard_map::PerShard};
+use duractor_journal::{Seq, ShardId, erasure::Erasure, shard_map::PerShard};
 use futures_util::future::BoxFuture;
 
 use crate::{
@@ -30,6 +30,9 @@ const SHARED_KINDS: [&str; 6] = [
     "duractor.schedule",
 ];
 
+pub(super) const NO_HOOKS: &str = "this node has other sites in its settings, but does not run \
+                                   the replication between sites; start it with `start_with_admin`";
+
 /// Returns whether a kind's data is the same at every site.
 pub(crate) fn is_shared(kind: &str) -> bool {
     !is_reserved(kind) || SHARED_KINDS.contains(&kind)
@@ -46,6 +49,16 @@ pub trait SiteHooks: Send + Sync + 'static {
 
     /// Returns how far the site is behind, and how many of its activities keep failing.
     fn readings(&self) -> (Duration, u64);
+
+    /// Succeeds once the other sites and this site's inbox have no copy of these entities, each
+    /// given with its kind. Otherwise returns the reason.
+    fn erase(
+        self: Arc<Self>,
+        erasures: Vec<(Erasure, String)>,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        drop(erasures);
+        Box::pin(async { Ok(()) })
+    }
 }
 
 #[derive(Default)]
@@ -55,6 +68,8 @@ pub(crate) struct SiteWatch {
     record: Mutex<Option<(Seq, Arc<SiteRecord>)>>,
     /// Whether the role is not [`SiteRole::Primary`]. Atomic, because every command checks it.
     is_passive: AtomicBool,
+    /// Whether the node has yet to learn that its role is still valid. It is never set again.
+    is_asking: AtomicBool,
     claimed: PerShard<AtomicU64>,
     pub(crate) hooks: OnceLock<Weak<dyn SiteHooks>>,
     pub(crate) multi_site_kinds: OnceLock<Vec<&'static str>>,
@@ -63,7 +78,34 @@ pub(crate) struct SiteWatch {
 impl SiteWatch {
     pub(crate) fn set_up(&self, settings: SiteSection) {
         self.is_passive.store(!settings.follow.is_empty(), SeqCst);
+        let follows = !settings.follow.is_empty();
         self.settings.get_or_init(|| settings);
+        self.is_asking.store(follows || self.has_peers(), SeqCst);
+    }
+
+    fn has_peers(&self) -> bool {
+        let settings = self.settings();
+        settings.peers.iter().any(|peer| peer.site != settings.name)
+    }
+
+    pub(crate) fn is_asking(&self) -> bool {
+        self.is_asking.load(SeqCst)
+    }
+
+    pub(crate) fn end_asking(&self) {
+        self.is_asking.store(false, SeqCst);
+    }
+
+    /// Calls [`SiteHooks::erase`].
+    pub(crate) fn erase(
+        &self,
+        erasures: Vec<(Erasure, String)>,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        match self.hooks.get().and_then(Weak::upgrade) {
+            Some(hooks) => hooks.erase(erasures),
+            None if self.has_peers() => Box::pin(async { Err(NO_HOOKS.to_owned()) }),
+            None => Box::pin(async { Ok(()) }),
+        }
     }
 
     pub(crate) fn settings(&self) -> &SiteSection {

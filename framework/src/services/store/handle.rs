@@ -39,7 +39,7 @@ const MAX_BACKOFF_US: u64 = 50_000;
 /// A replicated store of values of type `T`, by key. Cheap to clone.
 ///
 /// A key has 1 to 255 bytes without control characters. Reads and writes are linearizable, unless
-/// the handle is [`cached`](Self::cached).
+/// the handle is [`cached`](Self::cached) or [`stale`](Self::stale).
 ///
 /// # Examples
 ///
@@ -78,7 +78,15 @@ impl<T: Storable> Store<T> {
     pub(crate) fn new(backend: Arc<dyn Backend>, tenant: Tenant) -> Self {
         let write = CommandLayout::of::<Write<T>>();
         let timeout = T::settings().ask_timeout;
-        Self::of(Scope { backend, kind: T::KIND, tenant, write, timeout, cache: None })
+        Self::of(Scope {
+            backend,
+            kind: T::KIND,
+            tenant,
+            write,
+            timeout,
+            cache: None,
+            is_stale: false,
+        })
     }
 
     fn of(scope: Scope) -> Self {
@@ -90,6 +98,13 @@ impl<T: Storable> Store<T> {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self::of(Scope { timeout, ..Scope::clone(&self.scope) })
+    }
+
+    /// Returns a handle whose reads and listings also work on a [standby](crate::site). They may
+    /// miss recent writes. It shares this handle's cache, and its writes are unchanged.
+    #[must_use]
+    pub fn stale(&self) -> Self {
+        Self::of(Scope { is_stale: true, ..Scope::clone(&self.scope) })
     }
 
     /// Returns a key's value and version, or `None` if it has none or was erased.

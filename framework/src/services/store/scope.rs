@@ -10,7 +10,11 @@ use super::{
     commands::{Found, Get},
     error::StoreError,
 };
-use crate::{codec::declare::CommandLayout, entity::error::AskError};
+use crate::{
+    codec::{command::decode_reply, declare::CommandLayout},
+    entity::{error::AskError, system_state::Call},
+    services::site::stale_read::StaleRead,
+};
 
 #[derive(Clone)]
 pub(super) struct Scope {
@@ -21,6 +25,8 @@ pub(super) struct Scope {
     pub(super) write: CommandLayout,
     pub(super) timeout: Duration,
     pub(super) cache: Option<Arc<Cache>>,
+    /// Whether reads use the stored state, which a standby has too.
+    pub(super) is_stale: bool,
 }
 
 impl Scope {
@@ -40,10 +46,20 @@ impl Scope {
         with_value: bool,
     ) -> Result<Found, StoreError> {
         self.backend.admit(entity)?;
-        match self.target(entity).ask(&Get { with_value }).await {
+        match self.get(entity, &Get { with_value }).await {
             Err(AskError::Erased { .. }) => Ok(Found { revision: u64::MAX, value: None }),
             found => Ok(found?),
         }
+    }
+
+    async fn get(&self, entity: &EntityId, get: &Get) -> Result<Found, AskError> {
+        let target = self.target(entity);
+        if !self.is_stale {
+            return target.ask(get).await;
+        }
+        let call = Call::of(get).map_err(AskError::Codec)?;
+        let (_, reply) = target.ask(&StaleRead { call }).await?;
+        decode_reply::<Get>(&reply).map_err(AskError::Codec)
     }
 
     /// Returns a guard to hold during a write, which then removes the key from the cache.

@@ -1,34 +1,45 @@
 //! Sites of one node each, which call each other directly.
 
 mod clients;
+mod erasure;
 mod multi_site;
+mod one_primary;
 mod standby;
+mod stores;
 
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
-use duractor::{BoxError, NodeBuilder, config::SiteSection};
+use duractor::{BoxError, NodeBuilder, config::SiteSection, site::SiteRole};
 use duractor_backup::{
     Location,
-    site::{Site, SiteLink, SiteStatus},
+    site::{Promotion, Site, SiteLink, SiteStatus},
 };
 use futures_util::future::BoxFuture;
 
-use crate::prelude::*;
+use crate::{prelude::*, support::Site as Disks};
 
 #[derive(Default)]
 struct Network {
     sites: Mutex<BTreeMap<String, Site>>,
     is_down: AtomicBool,
+    /// Whether requests take much longer than a local write.
+    is_slow: AtomicBool,
 }
 
 impl SiteLink for Network {
     fn call(&self, url: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, BoxError>> {
         let site =
             self.sites.lock().unwrap().get(url).cloned().filter(|_| !self.is_down.load(SeqCst));
-        Box::pin(async move { Ok(site.ok_or("unreachable")?.answer(&request).await?) })
+        let is_slow = self.is_slow.load(SeqCst);
+        Box::pin(async move {
+            if is_slow {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            Ok(site.ok_or("unreachable")?.answer(&request).await?)
+        })
     }
 }
 
@@ -36,6 +47,7 @@ fn settings(name: &str, follow: &str) -> SiteSection {
     let mut settings = SiteSection::default();
     (settings.name, settings.follow, settings.interval_ms) = (name.into(), follow.into(), 20);
     settings.address = format!("https://{name}.example.org");
+    settings.startup_wait_ms = 0;
     settings.peers = ["a=a", "b=b", "c=c"].map(|peer| peer.parse().unwrap()).into();
     settings
 }
@@ -79,6 +91,36 @@ async fn caught_up(site: &Site) {
         site.status().await.is_ok_and(|status| status.lag.is_some_and(|lag| lag < elapsed))
     };
     eventually(is_recent).await;
+}
+
+fn setup() -> (Arc<Network>, Disks) {
+    (Arc::default(), Disks::new())
+}
+
+async fn stale<const KIND: usize>(node: &Node, key: &str) -> Vec<String> {
+    ask::<KIND>(node, key, "").stale().await.unwrap().reply
+}
+
+async fn has_problem(site: &Site, text: &str) {
+    until(site, |status| status.problems.iter().any(|problem| problem.contains(text))).await;
+}
+
+async fn has_role(node: &Node, role: SiteRole) {
+    eventually(async || node.site_role() == role).await;
+}
+
+async fn promote(site: &Site) {
+    site.promote(Promotion::default()).await.unwrap();
+}
+
+/// Returns whether a file under a path has a text.
+fn contains(path: &Path, text: &str) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
+        Err(_) => {
+            fs::read(path).is_ok_and(|it| it.windows(text.len()).any(|it| it == text.as_bytes()))
+        }
+    }
 }
 
 async fn stop<const N: usize>(nodes: [Node; N]) {

@@ -7,7 +7,7 @@ use duractor::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Network, caught_up, stop};
+use super::{Network, caught_up, has_problem, one_primary::copy, settings, setup, stop};
 use crate::{prelude::*, support::Site as Disks};
 
 #[derive(Event)]
@@ -40,7 +40,7 @@ impl EventSourced for Tags {
     }
 
     fn settings(&self) -> EntitySettings {
-        self.0.clone().multi_site(true)
+        self.0.clone()
     }
 }
 
@@ -73,7 +73,12 @@ impl Storable for Text {
 }
 
 fn builder(disks: &Disks, name: &str) -> NodeBuilder {
-    disks.builder(name).register(Tags(EntitySettings::default().snapshot_every(2))).store::<Text>()
+    with_setting(disks, name, true).store::<Text>()
+}
+
+fn with_setting(disks: &Disks, name: &str, multi_site: bool) -> NodeBuilder {
+    let settings = EntitySettings::default().snapshot_every(2).multi_site(multi_site);
+    disks.builder(name).register(Tags(settings))
 }
 
 async fn tag(node: &Node, text: &str) -> Result<Vec<String>, AskError> {
@@ -125,6 +130,82 @@ async fn what_cannot_be_merged_is_rejected() {
     let large = node.store::<Text>().unwrap().save("k", Text("x".repeat(300_000))).await;
     assert!(large.unwrap_err().to_string().contains("256 KiB"));
     stop([node]).await;
-    let deleting = disks.builder("b").register(Tags(EntitySettings::default().delete_events(true)));
+    let deleting = EntitySettings::default().multi_site(true).delete_events(true);
+    let deleting = disks.builder("b").register(Tags(deleting));
     assert!(matches!(deleting.start().await, Err(NodeError::MultiSiteDeletesEvents { .. })));
+}
+
+#[tokio::test]
+async fn a_kind_cannot_change_its_setting() {
+    let (net, disks) = setup();
+    for (name, was) in [("a", true), ("single", false)] {
+        let node = with_setting(&disks, name, was).start().await.unwrap();
+        tag(&node, "+x").await.unwrap();
+        node.shutdown().await;
+        let error = with_setting(&disks, name, !was).start().await.err().unwrap();
+        let NodeError::MultiSiteChanged { kind, was_multi_site } = error else { panic!("{error}") };
+        assert_eq!((kind, was_multi_site), ("tags", was));
+    }
+    let (a, _) = net.start(with_setting(&disks, "a", true), "a", "").await;
+    let (b, site) = net.start(with_setting(&disks, "b", false), "b", "a").await;
+    has_problem(&site, "multi-site at the source").await;
+    b.shutdown().await;
+    // The kind has no data here, so it may still become multi-site.
+    let (b, site) = net.start(with_setting(&disks, "b", true), "b", "a").await;
+    caught_up(&site).await;
+    eventually(async || tag(&b, "").await.unwrap() == ["x"]).await;
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn a_migration_waits_for_the_last_multi_site_writes() {
+    let (net, disks) = setup();
+    let (a, _) = net.start(builder(&disks, "a"), "a", "").await;
+    let mut rarely = settings("b", "a");
+    rarely.interval_ms = 1000;
+    let (b, site) = net.start_with(builder(&disks, "b"), rarely, None).await;
+    caught_up(&site).await;
+    eventually(async || site.verify().await.unwrap().verification.unwrap().is_complete).await;
+    tag(&a, "+last").await.unwrap();
+    site.verified_switchover().await.unwrap();
+    net.set_down(true);
+    assert_eq!(tag(&b, "").await.unwrap(), ["last"]);
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn events_of_a_site_that_was_rolled_back_are_not_merged() {
+    let (net, disks) = setup();
+    let (a, site_a) = net.start(builder(&disks, "a"), "a", "").await;
+    let (b, site) = net.start(builder(&disks, "b"), "b", "a").await;
+    caught_up(&site).await;
+    b.shutdown().await;
+    copy(&disks.path("b"), &disks.path("copy"));
+    let (b, _) = net.start(builder(&disks, "b"), "b", "a").await;
+    tag(&b, "+undone").await.unwrap();
+    eventually(async || tag(&a, "").await.unwrap() == ["undone"]).await;
+    b.shutdown().await;
+    // This event would get the number of the undone one, and be skipped as a duplicate.
+    let (b, _) = net.start(builder(&disks, "copy"), "b", "a").await;
+    tag(&b, "+live").await.unwrap();
+    has_problem(&site_a, "rolled back").await;
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn idle_sites_stop_writing() {
+    let (net, disks) = setup();
+    let (a, _) = net.start(builder(&disks, "a"), "a", "").await;
+    let (b, site) = net.start(builder(&disks, "b"), "b", "a").await;
+    tag(&a, "+x").await.unwrap();
+    let end = async |node: &Node| node.journal().barrier(duractor::ShardId(0)).await.unwrap();
+    let is_idle = async || {
+        let before = (end(&a).await, end(&b).await);
+        for _ in 0..5 {
+            caught_up(&site).await;
+        }
+        before == (end(&a).await, end(&b).await)
+    };
+    eventually(is_idle).await;
+    stop([a, b]).await;
 }

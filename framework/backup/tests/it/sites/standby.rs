@@ -5,29 +5,17 @@ use duractor::{
     Worker,
     site::{SiteRole, internal::SiteStream},
 };
-use duractor_backup::site::{Promotion, Site, SiteError};
+use duractor_backup::site::{Promotion, SiteError};
 use duractor_journal::{AppendBatch, NewEvent, ReplayRange};
 use futures_util::TryStreamExt;
 
-use super::{Network, caught_up, settings, stop, until};
+use super::{caught_up, contains, has_problem, settings, setup, stale, stop, until};
 use crate::{format::GOLDEN, prelude::*, support::Site as Disks};
-
-fn setup() -> (Arc<Network>, Disks) {
-    (Arc::default(), Disks::new())
-}
-
-async fn stale<const KIND: usize>(node: &Node, key: &str) -> Vec<String> {
-    ask::<KIND>(node, key, "").stale().await.unwrap().reply
-}
 
 async fn rejection(node: &Node) -> String {
     let error = ask::<KEPT>(node, "k", "x").await.unwrap_err();
     assert!(matches!(error, AskError::Standby { .. }), "{error}");
     error.to_string()
-}
-
-async fn has_problem(site: &Site, text: &str) {
-    until(site, |status| status.problems.iter().any(|problem| problem.contains(text))).await;
 }
 
 /// Appends an event behind the node's back.
@@ -216,7 +204,10 @@ async fn a_standby_rejects_own_data_other_shapes_and_a_replaced_source() {
     let (b, site) = net.start(disks.builder("b"), "b", "a").await;
     caught_up(&site).await;
     a.shutdown().await;
+    net.set_down(true);
     let (emptied, _) = net.start(disks.builder("emptied"), "a", "").await;
+    note::<KEPT>(&emptied, "k", "new").await;
+    net.set_down(false);
     has_problem(&site, "was replaced").await;
     assert_eq!(stale::<KEPT>(&b, "k").await, ["theirs"]);
     stop([used, b, c, emptied]).await;
@@ -239,15 +230,6 @@ impl Sink<Noted> for Seen {
         let erased = batch.changes.iter().map(|it| matches!(it.action, Action::Erased));
         self.0.lock().unwrap().extend(erased);
         Ok(())
-    }
-}
-
-fn contains(path: &Path, text: &str) -> bool {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
-        Err(_) => {
-            fs::read(path).is_ok_and(|it| it.windows(text.len()).any(|it| it == text.as_bytes()))
-        }
     }
 }
 

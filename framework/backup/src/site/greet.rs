@@ -1,0 +1,108 @@
+//! Exchanging histories with the other sites, from which a primary learns that it is fenced.
+
+use std::time::Duration;
+
+use duractor::site::{SiteRole, internal::SiteRecord};
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    context::{Context, SHORT},
+    error::{Result, SiteError, no_role, unrelated},
+    history, role,
+    wire::{Extra, Hello, PeerMessage, PeerRequest, Trailing},
+};
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns what this site tells the others.
+pub(super) async fn hello(context: &Context) -> Result<Hello> {
+    let promoted = Trailing(Some(role::promoted(context).await?.1));
+    let (_, record) = context.record()?;
+    Ok(Hello { role: record.role, history: record.history.clone(), promoted })
+}
+
+/// Tells another site about this one. It replies after it has recorded any new role.
+async fn hail(context: &Context, site: &str) -> Result<Hello> {
+    match context.ask_site(site, PeerRequest::Hello, SHORT).await {
+        // A site rejects an unrelated history.
+        Err(SiteError::Rejected(_)) if context.record().is_ok() => {
+            let extra = Trailing(Some(Extra::Rival(hello(context).await?)));
+            let request = PeerRequest::Hello;
+            let message = PeerMessage { to: site.into(), history: Vec::new(), request, extra };
+            context.send(&message, SHORT).await
+        }
+        reply => reply,
+    }
+}
+
+/// Records the role that follows from another site's hello.
+pub(super) async fn consider(context: &Context, theirs: &Hello) -> Result<()> {
+    if history::is_related(&context.record()?.1.history, &theirs.history) {
+        return role::learn(context, &theirs.history).await;
+    }
+    let _turn = context.turn.lock().await;
+    let (version, record) = context.record()?;
+    if history::is_related(&record.history, &theirs.history)
+        || !hello(context).await?.yields_to(theirs)
+        || planted!(NoFencing)
+    {
+        return Ok(());
+    }
+    let fenced = SiteRecord {
+        role: SiteRole::Fenced,
+        history: theirs.history.clone(),
+        diverged_after: Some(Vec::new()),
+        ..(*record).clone()
+    };
+    role::commit(context, version, &fenced).await
+}
+
+/// Exchanges histories with another site, and returns its role.
+pub(super) async fn greet(context: &Context, site: &str) -> Result<SiteRole> {
+    let hello = hail(context, site).await;
+    context.state().peers.entry(site.into()).or_default().role =
+        hello.as_ref().ok().map(|it| it.role);
+    let hello = hello?;
+    consider(context, &hello).await?;
+    let is_related = history::is_related(&context.record()?.1.history, &hello.history);
+    is_related.then_some(hello.role).ok_or_else(|| unrelated(site))
+}
+
+/// Asks a site at least once, and again until it responds. Returns `None` if it has no role or its
+/// URL is wrong, and an error if it is still silent at `until`.
+pub(super) async fn poll(context: &Context, site: &str, until: Instant) -> Result<Option<Hello>> {
+    loop {
+        match hail(context, site).await {
+            Err(error @ SiteError::Unavailable(_)) if error != no_role(site) => {
+                if Instant::now() >= until {
+                    return Err(error);
+                }
+                sleep(RETRY_DELAY).await;
+            }
+            reply => return Ok(reply.ok()),
+        }
+    }
+}
+
+/// Lets a node that has just started act in its role. A primary first asks the other sites.
+pub(super) async fn confirm_role(context: &Context, until: Instant) -> Result<()> {
+    if !context.runtime.is_asking() {
+        return Ok(());
+    }
+    if hello(context).await?.is_primary() && !planted!(ServesUnasked) {
+        let asks: Vec<_> = context.peers().into_iter().map(|it| ask(context, it, until)).collect();
+        try_join_all(asks).await?;
+    }
+    context.runtime.end_asking();
+    Ok(())
+}
+
+async fn ask(context: &Context, site: &str, until: Instant) -> Result<()> {
+    match poll(context, site, until).await {
+        Ok(Some(hello)) => return consider(context, &hello).await,
+        Ok(None) => {}
+        Err(error) => tracing::warn!(site, %error, "starting without an answer from another site"),
+    }
+    Ok(())
+}

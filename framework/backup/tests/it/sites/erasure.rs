@@ -1,0 +1,139 @@
+//! Erasure and encryption reach every site.
+
+use duractor::{
+    NodeBuilder,
+    config::{ErasureSection, SiteSection},
+    encryption::{Keyring, MasterKey},
+    erasure::ErasureStage,
+    site::SiteRole,
+};
+
+use super::{caught_up, contains, has_problem, has_role, promote, settings, setup, stale, stop};
+use crate::{prelude::*, support::Site as Disks};
+
+const SECRET: &str = "Qz8secret7Xw";
+
+fn builder(disks: &Disks, name: &str) -> NodeBuilder {
+    let mut settings = ErasureSection::default();
+    settings.interval_ms = 10;
+    disks.builder(name).erasure(settings)
+}
+
+/// The settings of the only two sites.
+fn one_of_two(name: &str, follow: &str) -> SiteSection {
+    let mut settings = settings(name, follow);
+    settings.peers.truncate(2);
+    settings.compress = false;
+    settings
+}
+
+async fn waits_for(node: &Node, entity: &EntityId, text: &str) {
+    let waits = async || {
+        let status = node.erasure_status(entity).await.unwrap().unwrap();
+        assert_ne!(status.stage, ErasureStage::Complete);
+        status.waiting_for.is_some_and(|it| it.contains(text))
+    };
+    eventually(waits).await;
+}
+
+async fn completes(node: &Node, entity: &EntityId) {
+    let is_complete = async || {
+        node.erasure_status(entity).await.unwrap().is_some_and(|it| it.completed.is_some())
+    };
+    eventually(is_complete).await;
+}
+
+#[tokio::test]
+async fn an_erasure_is_complete_once_the_standby_has_purged_it() {
+    let (net, disks) = setup();
+    let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+    let (b, site) =
+        net.start_with(builder(&disks, "b").shards(4), one_of_two("b", "a"), None).await;
+    note::<KEPT>(&a, "k", SECRET).await;
+    caught_up(&site).await;
+    net.set_down(true);
+    let entity = EntityId::new("kept", "k").unwrap();
+    a.erase(&entity).await.unwrap();
+    waits_for(&a, &entity, "the site b").await;
+    assert!(contains(&disks.path("b"), SECRET));
+    net.set_down(false);
+    completes(&a, &entity).await;
+    assert!(!contains(&disks.path("b"), SECRET));
+    completes(&b, &entity).await;
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn an_erasure_stops_waiting_for_a_site_that_is_removed_from_the_peers() {
+    let (net, disks) = setup();
+    let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+    note::<KEPT>(&a, "k", SECRET).await;
+    let entity = EntityId::new("kept", "k").unwrap();
+    a.erase(&entity).await.unwrap();
+    waits_for(&a, &entity, "remove it from site.peers").await;
+    a.shutdown().await;
+    let mut alone = settings("a", "");
+    alone.peers.clear();
+    let (a, _) = net.start_with(builder(&disks, "a"), alone, None).await;
+    completes(&a, &entity).await;
+    stop([a]).await;
+}
+
+#[tokio::test]
+async fn an_erasure_reaches_a_fenced_primary_and_its_backups() {
+    let (net, disks) = setup();
+    let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+    let (b, site) = net.start_with(builder(&disks, "b"), one_of_two("b", "a"), None).await;
+    note::<PRIVATE>(&a, "k", SECRET).await;
+    note::<PRIVATE>(&a, "other", "stays").await;
+    let backup = disks.back_up(&a);
+    eventually(async || backup.flush().await.is_ok()).await;
+    caught_up(&site).await;
+    net.set_down(true);
+    promote(&site).await;
+    net.set_down(false);
+    has_role(&a, SiteRole::Fenced).await;
+
+    let entity = EntityId::new("private", "k").unwrap();
+    b.erase(&entity).await.unwrap();
+    completes(&b, &entity).await;
+    assert!(!contains(&disks.path("a"), SECRET) && !contains(&disks.path("b"), SECRET));
+    let restored = disks.restored(Target::Latest, "restored").await;
+    assert_erased::<PRIVATE>(&restored, "k").await;
+    assert_eq!(note::<PRIVATE>(&restored, "other", "").await, ["stays"]);
+    stop([a, b, restored]).await;
+}
+
+#[tokio::test]
+async fn a_standby_without_a_key_refuses_encrypted_data() {
+    let (net, plain) = setup();
+    let mut encrypted = Disks::new();
+    let key: Vec<u8> = (0..32).map(|n: u8| n.wrapping_mul(37)).collect();
+    let keyring = Keyring::new(MasterKey::from_bytes(&key).unwrap(), &Env::production());
+    encrypted.keyring = Some(keyring.unwrap());
+    let (a, _) = net.start(encrypted.builder("a"), "a", "").await;
+    note::<KEPT>(&a, "k", SECRET).await;
+    let backup = encrypted.back_up(&a);
+    eventually(async || backup.flush().await.is_ok()).await;
+    let refuses = async |source: &str, backups| {
+        let (c, site) = net.start_with(plain.builder("c"), settings("c", source), backups).await;
+        has_problem(&site, "this site has no key").await;
+        assert!(stale::<KEPT>(&c, "k").await.is_empty());
+        c.shutdown().await;
+        fs::remove_dir_all(plain.path("c")).unwrap();
+    };
+    refuses("a", None).await;
+    refuses("a", Some(encrypted.location())).await;
+
+    // The permission of one site does not extend to its standbys.
+    let mut allowed = settings("b", "a");
+    allowed.allow_plaintext = true;
+    let (b, site) = net.start_with(plain.builder("b"), allowed, None).await;
+    caught_up(&site).await;
+    assert_eq!(stale::<KEPT>(&b, "k").await, [SECRET]);
+    refuses("b", None).await;
+
+    let (c, site) = net.start(encrypted.builder("c"), "c", "b").await;
+    caught_up(&site).await;
+    stop([a, b, c]).await;
+}
