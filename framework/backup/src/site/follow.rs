@@ -49,18 +49,19 @@ pub(super) async fn step(context: &Context) -> Result<bool> {
         }
         None => None,
     };
+    let has_url = context.settings().urls(&record.source).next().is_some();
     let fetched = match stored {
-        Some(fetched) => fetched,
-        None => fetch(context, &mut feed, context.budget()).await,
+        // Only the source can prove that its new backups continue the earlier ones.
+        Some(fetched) if !(has_url && is_diverged(&fetched)) => fetched,
+        _ => fetch(context, &mut feed, context.budget()).await,
     };
-    let has_diverged = fetched.as_ref().is_err_and(|error| *error == diverged());
 
     let turn = context.turn.lock().await;
     let mut inbox = Inbox::open(context).await?;
     if context.record()?.0 != version || inbox.progress.feed != before {
         return Ok(true);
     }
-    if has_diverged && !before.has_diverged && record.source == term_of(&record)?.site {
+    if is_diverged(&fetched) && !before.has_diverged && record.source == term_of(&record)?.site {
         inbox.progress.feed.has_diverged = true;
         inbox.save().await?;
     }
@@ -71,6 +72,10 @@ pub(super) async fn step(context: &Context) -> Result<bool> {
     drop(turn);
     context.throttle(bytes, began).await;
     Ok(has_more || is_scanning)
+}
+
+fn is_diverged<T>(fetched: &Result<T>) -> bool {
+    fetched.as_ref().is_err_and(|error| *error == diverged())
 }
 
 /// Applies what is due, and begins the feed of a new source. Returns whether the feed is ready.

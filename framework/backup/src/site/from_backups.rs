@@ -3,7 +3,7 @@
 use duractor::site::internal::SiteRuntime;
 
 use super::{
-    error::{Result, rejected},
+    error::{Result, diverged, rejected},
     history::Cut,
     stored::{BackupCursor, Feed},
     wire::{Cursor, Frame, Packed},
@@ -31,6 +31,15 @@ pub(super) async fn fetch(
     if feed.backups.as_ref().is_some_and(|at| at.family != family) {
         return Err(rejected(format!("{} now has another cluster's backups", location.name())));
     }
+    // A take-over retires the earlier chains. So does a repair, but it keeps its session.
+    let is_retired = |at: &BackupCursor| newest.retired.iter().any(|it| at.chain <= it.chain);
+    let session = feed.receipt.map(|it| it.session);
+    if feed.has_diverged
+        || feed.backups.as_ref().is_some_and(is_retired) && session != Some(newest.writer.session)
+    {
+        return Err(diverged());
+    }
+    feed.receipt = newest.receipt.or(feed.receipt);
     let fulls: Vec<_> = newest.fulls.iter().filter(|full| full.chain == chain).collect();
     let is_retained = |at: &BackupCursor| {
         let has =

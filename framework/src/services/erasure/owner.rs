@@ -224,7 +224,7 @@ async fn complete_shard(
     let (confirmed, reason) = elsewhere::confirm(service, shard, purged).await;
     if let Some(Ok(event)) = confirmed.map(|through| Step::Completed { through }.to_event()) {
         match service.append(shard, vec![event]).await {
-            Ok(()) => tracing::info!(shard = shard.0, "erasures are complete on every node"),
+            Ok(()) => tracing::info!(shard = shard.0, "erasures are complete"),
             Err(error) => tracing::debug!(shard = shard.0, %error, "failed to complete erasures"),
         }
     }

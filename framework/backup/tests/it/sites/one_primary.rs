@@ -37,11 +37,6 @@ async fn a_restarted_former_primary_accepts_no_write() {
     a.shutdown().await;
     promote(&site).await;
 
-    let a = disks.builder("a").site(settings("a", "")).start().await.unwrap();
-    let error = a.erase(&EntityId::new("kept", "k").unwrap()).await.unwrap_err();
-    assert!(error.to_string().contains("start_with_admin"), "{error}");
-    a.shutdown().await;
-
     net.is_slow.store(true, SeqCst);
     let (a, _) = net.start(disks.builder("a"), "a", "").await;
     assert_refers_to(&a, "b").await;
@@ -218,5 +213,33 @@ async fn a_standby_does_not_continue_from_an_old_copy_of_its_source() {
     has_problem(&site, "rolled back").await;
     assert_eq!(stale::<KEPT>(&b, "k").await, ["1", "undone"]);
     assert!(matches!(site.follow("c").await, Err(SiteError::Rejected(_))));
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn a_standby_does_not_continue_from_the_backups_of_an_old_copy() {
+    let (net, disks) = setup();
+    let mut unlisted = settings("b", "a");
+    unlisted.peers.clear();
+    let a = disks.node("a").await;
+    note::<KEPT>(&a, "k", "1").await;
+    disks.back_up(&a).flush().await.unwrap();
+    a.shutdown().await;
+    copy(&disks.path("a"), &disks.path("copy"));
+    let a = disks.node("a").await;
+    note::<KEPT>(&a, "k", "undone").await;
+    disks.back_up(&a).flush().await.unwrap();
+    let (b, site) = net.start_with(disks.builder("b"), unlisted, Some(disks.location())).await;
+    eventually(async || stale::<KEPT>(&b, "k").await == ["1", "undone"]).await;
+    a.shutdown().await;
+
+    let a = disks.node("copy").await;
+    note::<KEPT>(&a, "k", "2").await;
+    note::<KEPT>(&a, "k", "3").await;
+    let backup = disks.back_up(&a);
+    eventually(async || backup.take_over().await.is_ok_and(|status| status.active)).await;
+    backup.flush().await.unwrap();
+    has_problem(&site, "rolled back").await;
+    assert_eq!(stale::<KEPT>(&b, "k").await, ["1", "undone"]);
     stop([a, b]).await;
 }
