@@ -12,7 +12,10 @@ use super::{
         properties::Properties,
         state::{ClusterState, Drain, Phase},
     },
-    planner::{balance_status::BalanceStatus, safety_checks::failures_survived},
+    planner::{
+        balance_status::BalanceStatus,
+        redundancy::{MAX_DELAY, can_write, spare},
+    },
     protocol::connect::Connect,
 };
 
@@ -45,8 +48,13 @@ pub struct ClusterStatus {
     /// The rebalancing status: moves in progress, drains and hot spots. `None` if the leader of
     /// shard 0 has not reported it for 2 seconds.
     pub balance: Option<BalanceStatus>,
-    /// How many more nodes can fail, whichever they are, before a shard loses its quorum. It counts
-    /// the voters that are up now: five nodes with three replicas survive one failure.
+    /// How many more nodes can fail, whichever they are, before a shard loses its quorum. Five nodes
+    /// with three replicas survive one failure.
+    ///
+    /// It counts only the voters that can acknowledge writes now. They reach each other, are not
+    /// stopping, have no full or stalled disk, and their replicas are not failed, recovering or 5
+    /// seconds behind. With a database, it counts the nodes that reach it. The number is up to 3
+    /// seconds old, and is 0 while no cluster leader reports it or a shard's voters are changing.
     pub failures_survived: u32,
 }
 
@@ -169,8 +177,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     let state = shared.state();
     let groups = shared.all_groups();
     let forgetful = forgetful(&groups);
-    let voters = groups.iter().map(|group| &group.voters).filter(|voters| !voters.is_empty());
-    let survived_here = failures_survived(&state, voters, |voter| shared.reaches(voter));
+    let survived_here = failures_survived_here(shared, &state, &groups);
     // A failed replica has the role `Outside` until it is restarted.
     let is_local = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
     let groups = groups.into_iter().filter(is_local).map(|group| GroupRow {
@@ -210,12 +217,13 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         ))
     }));
     problems.extend(forgetful);
+    problems.extend(far_behind(shared));
     let damage = shared.groups.scrub_status().into_iter().flat_map(|scrub| scrub.unrepaired);
     problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
     problems.extend(shared.problems());
     problems.extend(connect.problems());
-    // Only the cluster leader knows the shards that have no replica on this node.
-    let survived = balance.as_ref().and_then(|balance| balance.failures_survived);
+    // Only the cluster leader knows the other nodes' disks, and the shards that are not on this one.
+    let survived = balance.as_ref().map_or(Some(0), |balance| balance.failures_survived);
     ClusterStatus {
         me: shared.me.to_string(),
         cluster: identity.cluster,
@@ -230,6 +238,36 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         balance,
         failures_survived: survived.map_or(survived_here, |all| all.min(survived_here)),
     }
+}
+
+/// Counts the failures survived by what this node knows at first hand, which is more recent than the
+/// cluster leader's count.
+fn failures_survived_here(
+    shared: &ClusterContext,
+    state: &ClusterState,
+    groups: &[GroupStatus],
+) -> u32 {
+    let impaired: BTreeSet<_> = shared.impaired_here().into_iter().collect();
+    let is_writable = can_write(&shared.about());
+    let is_fit = |voter: Member| shared.reaches(voter) && (voter != shared.me || is_writable);
+    let spares = groups.iter().filter(|group| !group.voters.is_empty()).map(|group| {
+        let works =
+            |voter: &&Member| is_fit(**voter) && !impaired.contains(&(group.shard, **voter));
+        spare(state, group.voters.len(), group.voters.iter().filter(works).count())
+    });
+    spares.min().unwrap_or(0)
+}
+
+/// Describes each reachable member that is far behind in shards that this node leads.
+fn far_behind(shared: &ClusterContext) -> Vec<String> {
+    let mut found: BTreeMap<Member, Vec<ShardId>> = BTreeMap::new();
+    for (shard, member) in shared.lagging().into_iter().filter(|it| shared.reaches(it.1)) {
+        found.entry(member).or_default().push(shard);
+    }
+    let describe = |(member, shards): (Member, Vec<ShardId>)| {
+        format!("node {member}: more than {} s behind in {}", MAX_DELAY.as_secs(), list(&shards))
+    };
+    found.into_iter().map(describe).collect()
 }
 
 /// Describes each member whose disk has lost entries that it had acknowledged to this node.

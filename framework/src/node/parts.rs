@@ -1,10 +1,13 @@
 //! Access to a node's parts and lifecycle, for tools that run beside it.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 use duractor_journal::{EntityId, Env, Journal, Seq};
 use duractor_snapshot::{Criteria, Snapshot, SnapshotStore};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::Node;
 use crate::{
@@ -17,9 +20,14 @@ use crate::{
     support::task::until,
 };
 
-/// How far the node's shutdown has progressed.
+/// How long a program has to start its components after it first finds the node ready.
+const ATTACH_GRACE: Duration = Duration::from_secs(10);
+
+/// How far the node's startup and shutdown have progressed.
 #[derive(Default)]
 pub(super) struct Lifecycle {
+    /// When [`Node::readiness`] first succeeded.
+    first_ready: OnceLock<Instant>,
     stopping: OnceLock<()>,
     stopped: OnceLock<()>,
     changed: Notify,
@@ -144,15 +152,24 @@ impl Node {
     /// nodes, until it is cut off, removed or stopped, or its log fails. A standalone node is ready
     /// while it runs.
     ///
+    /// A node with a full disk is not ready if the other nodes [serve in its
+    /// place](NotReady::DiskFull). Nor is a node whose settings ask for a [component that is not
+    /// running](NotReady::MissingComponent). That check begins 10 seconds after this method first
+    /// succeeds, so a program can wait for readiness before it starts its components.
+    ///
     /// # Errors
     ///
     /// Returns the reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), NotReady> {
         match self.check_running() {
-            Ok(()) => self.cluster().map_or(Ok(()), Cluster::readiness),
-            Err(AskError::NodeFailed { .. }) => Err(NotReady::Failed),
-            Err(_) => Err(NotReady::Stopping),
+            Ok(()) => self.cluster().map_or(Ok(()), Cluster::readiness)?,
+            Err(AskError::NodeFailed { .. }) => return Err(NotReady::Failed),
+            Err(_) => return Err(NotReady::Stopping),
         }
+        if self.lifecycle.first_ready.get_or_init(Instant::now).elapsed() < ATTACH_GRACE {
+            return Ok(());
+        }
+        self.services.0.iter().try_for_each(|service| service.check_attached(&self.shared))
     }
 
     /// Waits until [`shutdown`](Self::shutdown) or [`kill`](Self::kill) has been called.

@@ -10,7 +10,7 @@ use duractor_journal::{EntityId, ShardId, Transport};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, model::readiness::NotReady},
     codec::{
         catalog::Declared,
         command::{Command, encode_reply},
@@ -74,6 +74,11 @@ pub(crate) trait Service: Any + Send + Sync {
     /// [`keep`](super::supervisor::keep). The node already serves commands.
     fn start<'a>(&'a mut self, _: &'a Startup, _: &'a Root) -> Starting<'a> {
         Box::pin(async { Ok(()) })
+    }
+
+    /// Checks that the program has attached the components that the service's settings ask for.
+    fn check_attached(&self, _: &NodeContext) -> Result<(), NotReady> {
+        Ok(())
     }
 
     /// Runs when a shutdown begins, while everything else still runs.

@@ -8,12 +8,16 @@ use std::{
 use duractor_journal::ShardId;
 use futures_util::future::BoxFuture;
 
-use crate::runtime::{
-    backup_hooks::{BackupHooks, sessions_entity},
-    metrics::{collect::Collected, names, series::Value},
-    node_context::NodeContext,
-    service::{Declarations, Service, Starting, Startup},
-    supervisor::Root,
+use crate::{
+    cluster::model::readiness::NotReady,
+    config::Config,
+    runtime::{
+        backup_hooks::{BackupHooks, sessions_entity},
+        metrics::{collect::Collected, names, series::Value},
+        node_context::NodeContext,
+        service::{Declarations, Service, Starting, Startup},
+        supervisor::Root,
+    },
 };
 
 /// How long a node with `backup.url` waits for an archiver before it logs an error.
@@ -22,9 +26,16 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The node's archiver, once it is attached.
 pub(crate) type Archiver = OnceLock<Weak<dyn BackupHooks>>;
 
-pub(super) struct BackupService;
+#[derive(Default)]
+pub(super) struct BackupService {
+    needs_archiver: bool,
+}
 
 impl Service for BackupService {
+    fn configure(&mut self, config: &Config) {
+        self.needs_archiver = !config.backup.url.is_empty();
+    }
+
     fn declare(&self, node: &mut Declarations) {
         node.state(Archiver::new());
         node.metrics.push(metrics);
@@ -34,10 +45,20 @@ impl Service for BackupService {
     }
 
     fn start<'a>(&'a mut self, node: &'a Startup, _: &'a Root) -> Starting<'a> {
-        if node.config().is_some_and(|config| !config.backup.url.is_empty()) {
+        if let Some(config) = node.config() {
+            self.configure(config);
+        }
+        if self.needs_archiver {
             tokio::spawn(expect_archiver(Arc::downgrade(&node.shared)));
         }
         Box::pin(async { Ok(()) })
+    }
+
+    fn check_attached(&self, shared: &NodeContext) -> Result<(), NotReady> {
+        if self.needs_archiver && archiver(shared).is_none() {
+            return Err(NotReady::MissingComponent { setting: "backup.url", component: "backups" });
+        }
+        Ok(())
     }
 
     fn begin_shutdown<'a>(&'a self, shared: &'a NodeContext) -> BoxFuture<'a, ()> {

@@ -47,7 +47,7 @@ pub(crate) fn all() -> Services {
         Box::new(inspect::InspectService),
         Box::new(export::ExportService),
         Box::new(store::StoreService),
-        Box::new(backup::BackupService),
+        Box::<backup::BackupService>::default(),
         #[cfg(test)]
         Box::<toy::ToyService>::default(),
     ])

@@ -52,6 +52,8 @@ duractor_journal::planted_bugs! {
     enum Defect, set by plant_defect {
         /// The outbox limit also applies to work that was already accepted.
         OutboxBlocksWork,
+        /// A replica on a full disk counts toward the failures that the cluster survives.
+        FullDiskCounts,
         /// Any `cluster.bootstrap_expect` empty nodes that see each other form a cluster.
         FormsWithAnyNodes,
         /// Node 1 forms a cluster once a majority of the founders are empty.

@@ -1,7 +1,11 @@
 //! A node whose disk is slow or full, with real journal groups: how soon it gives up its shards,
 //! and which reads it still serves. All times are virtual.
 
-use duractor::cluster::DrainMode;
+use duractor::{
+    NotReady,
+    cluster::DrainMode,
+    planted::{Defect, plant_defect},
+};
 
 use crate::common::*;
 
@@ -168,5 +172,98 @@ fn history_does_not_wait_for_a_stalled_replica() {
         assert_eq!(history.len(), 1);
         assert!(world.elapsed() - began < secs(1));
         world.heal();
+    });
+}
+
+/// Returns the number of failures that each node claims to survive.
+fn claims(world: &World) -> [u32; 3] {
+    [1, 2, 3].map(|node| world.cluster(node).unwrap().status().failures_survived)
+}
+
+async fn await_claims(world: &World, failures: u32) {
+    let agree = async || claims(world) == [failures; 3];
+    world.until(&format!("{failures} failures are survived"), secs(60), agree).await;
+}
+
+/// Cause: every reachable voter counted as working. Consequence: with one of three disks full, the
+/// cluster claimed to survive a failure that would have stopped all writes, and allowed a drain.
+/// Fix: only voters that can acknowledge writes count.
+#[test]
+fn full_disk_is_no_working_replica() {
+    run(3, async |world: World| {
+        let leader = balanced(&world, 3).await;
+        let full = leader % 3 + 1;
+        let readiness = |node| world.node(node).unwrap().readiness();
+        await_claims(&world, 1).await;
+        // The log runs out of space before the replica falls behind.
+        world.fill_disk(full);
+        let journal = world.node(full).unwrap().journal();
+        while journal.shortage(ShardId(0)).is_none() {
+            let _ = world.entity::<Diary>("a").at(leader).ask(Note { bytes: 1_000 }).await;
+        }
+        world.advance(secs(1)).await;
+        assert_eq!(claims(&world), [0; 3]);
+        let cluster = world.cluster(leader).unwrap();
+        let drained = cluster.drain(NodeId(full % 3 + 1), DrainMode::Leaderships, "a test").await;
+        let refusal = drained.unwrap_err();
+        assert!(matches!(refusal, ClusterError::Refused(RejectReason::WouldBreakQuorum { .. })));
+
+        fill(&world, full, 3).await;
+        world.advance(secs(10)).await;
+        assert_eq!(claims(&world), [0; 3]);
+        assert_eq!(readiness(full), Err(NotReady::DiskFull));
+
+        plant_defect(Some(Defect::FullDiskCounts));
+        world.advance(secs(1)).await;
+        let planted = claims(&world);
+        plant_defect(None);
+        assert_eq!(planted, [1; 3]);
+
+        // If all disks are full, most nodes stay ready for reads.
+        for node in 1..=3 {
+            world.fill_disk(node);
+        }
+        let is_full = |node| world.node(node).unwrap().journal().shortage(ShardId(0)).is_some();
+        while !(1..=3).all(is_full) {
+            let diary = world.entity::<Diary>("a").at(leader).retry_timeout(secs(1));
+            let _ = diary.ask(Note { bytes: 1_000 }).await;
+        }
+        world.advance(secs(10)).await;
+        assert_eq!((1..=3).filter(|node| readiness(*node).is_ok()).count(), 2);
+
+        world.heal();
+        await_claims(&world, 1).await;
+        assert_eq!(readiness(full), Ok(()));
+    });
+}
+
+#[test]
+fn replica_that_is_far_behind_is_reported_and_does_not_count() {
+    run(3, async |world: World| {
+        let leader = balanced(&world, 3).await;
+        let stalled = leader % 3 + 1;
+        await_claims(&world, 1).await;
+        world.stall_disk(stalled, secs(60));
+        world.entity::<Diary>(&keys(&world, 3)[0]).at(leader).ask(Note { bytes: 1 }).await.unwrap();
+        world.advance(secs(7)).await;
+        assert_eq!(claims(&world), [0; 3]);
+        let problems = world.cluster(leader).unwrap().status().problems.join("; ");
+        assert_mentions(&problems, &[&format!("node {stalled}.1: more than 5 s behind")]);
+        world.heal();
+        await_claims(&world, 1).await;
+    });
+}
+
+/// If the third node failed, the other two could not elect a leader.
+#[test]
+fn voters_that_do_not_reach_each_other_survive_no_failure() {
+    run(3, async |world: World| {
+        let leader = balanced(&world, 3).await;
+        await_claims(&world, 1).await;
+        world.partition(&[leader % 3 + 1], &[(leader + 1) % 3 + 1]);
+        world.advance(secs(5)).await;
+        assert_eq!(claims(&world), [0; 3]);
+        world.heal();
+        await_claims(&world, 1).await;
     });
 }

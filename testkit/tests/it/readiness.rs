@@ -1,6 +1,7 @@
 //! Readiness of complete nodes with real journal groups.
 
-use duractor::NotReady;
+use duractor::{NotReady, config::Loader};
+use duractor_testkit::run_sim;
 
 use crate::{
     common::*,
@@ -109,6 +110,27 @@ fn unavailable_shard_makes_no_node_unready() {
             rest.iter().for_each(|node| world.kill(*node));
             rest.iter().for_each(|node| world.restart(*node));
             ready(&world, &rest).await;
+        });
+    }
+}
+
+/// Cause: only the admin API starts backups and the replication between sites. Consequence: a node
+/// that was started without it ignored `backup.url` and `site.*`, and was ready. Fix: it is not.
+#[test]
+fn node_without_a_configured_component_is_not_ready() {
+    for (key, value) in [("backup.url", "file:///backups"), ("site.name", "east")] {
+        let config = Loader::new().set(key, value).load().unwrap();
+        run_sim(1, async |env| {
+            let node =
+                Node::builder("/data").env(env.env()).storage(&config).start().await.unwrap();
+            // A program may wait for readiness, however late, before it starts the component.
+            tokio::time::sleep(secs(60)).await;
+            assert_eq!(node.readiness(), Ok(()));
+            tokio::time::sleep(secs(10)).await;
+            let reason = node.readiness().unwrap_err();
+            assert!(matches!(reason, NotReady::MissingComponent { setting, .. } if setting == key));
+            assert_mentions(&reason.to_string(), &[key, "start_with_admin"]);
+            node.shutdown().await;
         });
     }
 }

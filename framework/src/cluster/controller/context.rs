@@ -40,6 +40,7 @@ use crate::{
             balance_status::BalanceStatus,
             moves::RunningStep,
             reachability::{complement, reached},
+            redundancy::{Replica, broken, lagging},
         },
         protocol::{
             connect::Connect,
@@ -112,6 +113,8 @@ pub(crate) struct ClusterContext {
     executing: Mutex<BTreeMap<ShardId, Arc<Notify>>>,
     /// Each member's latest report, and when it arrived.
     about: Mutex<BTreeMap<Member, (MemberReport, Instant)>>,
+    /// The impaired replicas in each member's latest report, and when it arrived.
+    impaired: Mutex<BTreeMap<Member, (Vec<Replica>, Instant)>>,
     /// The load on each shard, as reported by its leader.
     loads: Mutex<BTreeMap<ShardId, (ShardLoad, Instant)>>,
     /// The term of shard 0 when the reports were last examined.
@@ -189,6 +192,7 @@ impl ClusterContext {
             failed: Mutex::default(),
             executing: Mutex::default(),
             about: Mutex::default(),
+            impaired: Mutex::default(),
             loads: Mutex::default(),
             leading: Mutex::new(Term(0)),
             silent: Mutex::default(),
@@ -345,7 +349,37 @@ impl ClusterContext {
             is_compact.then(|| complement(&state, self.me, &std::mem::take(&mut about.reaches)));
         let map = Some(self.groups.shard_map().get())
             .filter(|map| map.count() > state.shards.max(map.initial()));
-        Message::Report(Report { groups: self.led(), about: Some(about), loads, map, misses })
+        let groups = self.led();
+        let impaired = self.impaired_here();
+        Message::Report(Report { groups, about: Some(about), loads, map, misses, impaired })
+    }
+
+    /// Returns the voters that are far behind in the groups that this node leads.
+    pub(crate) fn lagging(&self) -> Vec<Replica> {
+        lagging(&self.groups.stats().unwrap_or_default().replicas).collect()
+    }
+
+    /// Returns the replicas that this node knows at first hand to be unable to acknowledge writes.
+    pub(crate) fn impaired_here(&self) -> Vec<Replica> {
+        let groups = self.all_groups();
+        if self.storage.get().is_some_and(|storage| storage.leases.nodes().is_err()) {
+            return groups.iter().map(|group| (group.shard, self.me)).collect();
+        }
+        // A replica on a full disk soon falls behind, which would hide the planted bug.
+        broken(self.me, &groups)
+            .chain(self.lagging())
+            .filter(|_| !planted!(FullDiskCounts))
+            .collect()
+    }
+
+    pub(crate) fn record_impaired(&self, from: Member, replicas: Vec<Replica>) {
+        lock(&self.impaired).insert(from, (replicas, Instant::now()));
+    }
+
+    /// Returns the impaired replicas that this node knows of, or that others have reported to it.
+    pub(crate) fn impaired(&self) -> BTreeSet<Replica> {
+        let reported = unexpired(&self.impaired, Instant::now(), REPORT_TTL);
+        reported.into_values().flatten().chain(self.impaired_here()).collect()
     }
 
     /// Sends this node's report to all peers.

@@ -45,6 +45,7 @@ use crate::{
             placement::Place,
             plan::{Step, plan},
             reachability::HealthSummary,
+            redundancy::failures_survived,
         },
         protocol::wire::{Message, Order, Overview, Reply, Request, encode},
     },
@@ -386,9 +387,9 @@ impl ManagerState {
         let moves = self.moves.look(view, &shared.running_steps(), shared.env.clock.now().0);
         let mut status = overview(state, view, moves);
         // A group also goes unreported for a moment whenever its leader changes.
-        if shared.silent_for(&view.groups).iter().any(|(_, silent)| *silent >= REPORT_GRACE) {
-            status.failures_survived = Some(0);
-        }
+        let is_silent = shared.silent_for(&view.groups).iter().any(|it| it.1 >= REPORT_GRACE);
+        status.failures_survived =
+            Some(if is_silent { 0 } else { failures_survived(state, view, &shared.impaired()) });
         let health = Some(HealthSummary::of(state.in_phase(&[Phase::Joined]), view));
         let overview = Overview { term, status: Box::new(status), health };
         shared.take_overview(overview.clone());

@@ -54,7 +54,15 @@ impl Readiness {
     }
 
     pub(crate) fn check(&self) -> Result<(), NotReady> {
-        check_member(&self.shared)?;
+        let shared = &*self.shared;
+        check_member(shared)?;
+        // The cluster leader marks only a minority as unhealthy, so the others stay ready for reads
+        // if all disks fill up.
+        let is_marked =
+            || shared.reported_unhealthy().is_some_and(|it| it.contains_key(&shared.me));
+        if shared.disk_full_error().is_some() && is_marked() {
+            return Err(NotReady::DiskFull);
+        }
         lock(&self.replicas).clone()
     }
 

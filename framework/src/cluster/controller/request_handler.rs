@@ -66,7 +66,7 @@ impl Receiver for RequestHandler {
             }
             // Only members exchange cluster messages.
             Event::Frame { from, .. } if is_client(from) => {
-                tracing::warn!(%from, "ignoring a cluster message from a client");
+                tracing::debug!(%from, "ignoring a cluster message from a client");
             }
             Event::Up { peer, session } => {
                 shared.session_up(peer, session);
@@ -79,7 +79,8 @@ impl Receiver for RequestHandler {
             Event::Frame { from, session, frame } => match decode(&frame) {
                 Ok(message) => self.take(&shared, from, session, message),
                 Err(reason) => {
-                    tracing::warn!(%from, reason, "cannot decode a cluster message");
+                    // The incident is logged as a warning, unless it repeats.
+                    tracing::debug!(%from, reason, "cannot decode a cluster message");
                     shared.incident(&format!("node {}", from.node), Some(reason));
                 }
             },
@@ -150,7 +151,9 @@ impl RequestHandler {
                 shared.calls.respond(from, id, Reply::Rejected { rejection });
             }
             Message::Response { id, reply } => shared.calls.on_response(from, id, reply),
-            Message::Report(Report { groups, mut about, loads, map, misses }) if known => {
+            Message::Report(Report { groups, mut about, loads, map, misses, impaired })
+                if known =>
+            {
                 if let (Some(about), Some(misses)) = (&mut about, misses) {
                     about.reaches = complement(&shared.state(), from, &misses);
                 }
@@ -158,6 +161,7 @@ impl RequestHandler {
                     *lock(&shared.reported_map) = map;
                 }
                 shared.reported(from, groups);
+                shared.record_impaired(from, impaired);
                 shared.record_status(from, about, loads);
             }
             Message::Overview(overview) if known => shared.take_overview(overview),

@@ -43,6 +43,22 @@ pub enum NotReady {
     /// The node cannot renew its leases in the database of `journal.url`.
     #[error("the node does not reach its database")]
     NoDatabase,
+    /// The node's disk is full, and the other nodes serve in its place. Only a minority of the nodes
+    /// is ever in this state, so a cluster whose disks are all full still serves reads.
+    #[error("the node's disk is full")]
+    DiskFull,
+    /// The configuration asks for a component that the program has not started.
+    #[error(
+        "{setting} is set, but the program has not started {component}; start the node with \
+         `start_with_admin`"
+    )]
+    #[non_exhaustive]
+    MissingComponent {
+        /// The key that asks for the component, such as `backup.url`.
+        setting: &'static str,
+        /// The component, in words.
+        component: &'static str,
+    },
 }
 
 fn list(shards: &[ShardId]) -> String {

@@ -12,7 +12,7 @@ use super::{
     dry_run::{RebalancePlan, WhatIf, forecast},
     moves::MoveStatus,
     reachability::MemberHealth,
-    safety_checks::{DrainStatus, drain_status, failures_survived},
+    safety_checks::{DrainStatus, drain_status},
 };
 use crate::cluster::model::{
     load::ShardLoad,
@@ -104,7 +104,8 @@ pub(crate) fn digest(term: Term, state: &ClusterState, view: &View) -> u64 {
     digest.finish()
 }
 
-/// Builds the balance status, without the members' health. `moves` are the moves in progress.
+/// Builds the balance status, without the members' health and the failures survived. `moves` are
+/// the moves in progress.
 pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>) -> BalanceStatus {
     // A dry run without a hypothetical change cannot fail.
     let RebalancePlan { moves: wanted, unknown, held_back, .. } =
@@ -117,7 +118,6 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
     let known = usize::from(state.shards).saturating_sub(unknown.len());
     let absent = state.current().filter(|(_, known)| known.absent_since_ms.is_some());
     let loads: Vec<&ShardLoad> = view.loads.values().collect();
-    let voters = view.groups.values().map(|group| &group.voters);
     BalanceStatus {
         revision: state.revision,
         held_back,
@@ -132,9 +132,7 @@ pub(crate) fn overview(state: &ClusterState, view: &View, moves: Vec<MoveStatus>
         commands_per_s: loads.iter().map(|load| load.commands_per_s).sum(),
         hot_shards: hot_shards(&loads, u64::from(state.shards.max(1))),
         hot_entities: hot_entities(&loads),
-        failures_survived: Some(failures_survived(state, voters, |voter| {
-            view.up.contains_key(&voter)
-        })),
+        failures_survived: None,
     }
 }
 

@@ -11,5 +11,6 @@ pub mod moves;
 pub mod placement;
 pub mod plan;
 pub mod reachability;
+pub(crate) mod redundancy;
 pub mod safety_checks;
 pub(crate) mod spread;

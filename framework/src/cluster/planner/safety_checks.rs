@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use duractor_journal::{Member, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::{desired::placement, placement::Placement};
+use super::{desired::placement, placement::Placement, redundancy::can_write};
 use crate::cluster::model::{
     error::{MAX_REPLICATION, RejectReason, list},
     properties::DrainMode,
@@ -101,7 +101,7 @@ pub fn check_drain(
     let node = member.node;
     let takes_over = |other: &Member| {
         let fit = state.keeps(*other) && state.drained(*other).is_none();
-        *other != member && view.up.contains_key(other) && fit
+        *other != member && acknowledges(view, *other) && fit
     };
     let kept = |group: &GroupReport| group.voters.contains(&member);
     if !state.in_phase(&[Phase::Joined]).any(|other| takes_over(&other)) {
@@ -132,18 +132,9 @@ pub(crate) fn spare_voters(
     voters.iter().filter(|voter| is_up(**voter)).count().checked_sub(voters.len() / 2 + 1)
 }
 
-/// Returns how many more nodes can fail, whichever they are, before one of the groups with these
-/// voters loses its quorum or, on shared storage, its last node.
-pub(crate) fn failures_survived<'a>(
-    state: &ClusterState,
-    groups: impl Iterator<Item = &'a BTreeSet<Member>>,
-    is_up: impl Fn(Member) -> bool,
-) -> u32 {
-    let spare = |voters: &BTreeSet<Member>| match state.has_shared_storage() {
-        true => voters.iter().filter(|voter| is_up(**voter)).count().checked_sub(1),
-        false => spare_voters(voters, &is_up),
-    };
-    groups.map(|voters| spare(voters).unwrap_or(0)).min().unwrap_or(0) as u32
+/// Returns whether a member is up, and has not reported that its log accepts no writes.
+fn acknowledges(view: &View, member: Member) -> bool {
+    view.up.contains_key(&member) && view.about.get(&member).is_none_or(can_write)
 }
 
 /// Checks that the replication factor can be changed: it is in range, and lowering it leaves every
@@ -160,7 +151,7 @@ pub(crate) fn check_replication(
     if factor >= state.replication {
         return Ok(());
     }
-    let counts = |member: Member| view.up.contains_key(&member) && state.drained(member).is_none();
+    let counts = |member: Member| acknowledges(view, member) && state.drained(member).is_none();
     let lowered = Placement { replication: factor, ..placement(state, view) };
     let mut missing = None;
     let mut shards = Vec::new();
@@ -216,7 +207,7 @@ pub fn drain_status(state: &ClusterState, view: &View, member: Member) -> Option
     // Do not count drained members, which may be stopped at any time even if they are up.
     let counts = |group: &GroupReport, other: &Member| {
         *other != member
-            && view.up.contains_key(other)
+            && acknowledges(view, *other)
             && group.is_caught_up(*other)
             && state.keeps(*other)
             && state.drained(*other).is_none()

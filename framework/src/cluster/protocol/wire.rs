@@ -112,6 +112,9 @@ pub(crate) struct Report {
     /// only to peers of version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) misses: Option<Vec<Member>>,
+    /// The replicas that the sender knows to be unable to acknowledge writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) impaired: Vec<(ShardId, Member)>,
 }
 
 /// The rebalancing status, as published by the leader of shard 0.

@@ -142,6 +142,7 @@ fn entities(out: &mut Collected, shared: &NodeContext, kinds: &AllKinds) {
 
 fn members(out: &mut Collected, status: &ClusterStatus) {
     out.gauge(names::PROBLEMS, status.problems.len() as u64);
+    out.gauge(names::FAILURES_SURVIVED, status.failures_survived);
     out.gauge(names::CLIENTS, status.clients as u64);
     let failed = status.groups.iter().filter(|group| group.problem.is_some());
     out.gauge(names::REPLICAS_FAILED, failed.count() as u64);

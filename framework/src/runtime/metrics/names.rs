@@ -82,6 +82,8 @@ names! {
         "How far the site is behind the others, beyond site.delay_ms.";
     SITE_PROBLEMS = "duractor_site_problems": "Replication activities that keep failing.";
     PROBLEMS = "duractor_problems": "Problems in the node's cluster status.";
+    FAILURES_SURVIVED = "duractor_failures_survived":
+        "Nodes that can still fail before a shard stops accepting writes.";
     PEER_DOWN = "duractor_peer_down": "1 if this node cannot reach the member.";
     CLIENTS = "duractor_clients_connected": "Clients connected to this node.";
     LINK_SENT = "duractor_link_sent_bytes_total": "Bytes sent to a node, or to all clients.";

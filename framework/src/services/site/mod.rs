@@ -17,14 +17,8 @@ use std::sync::Arc;
 use duractor_journal::ShardId;
 
 use self::{role::SiteStream, watch::SiteWatch};
-pub use crate::{
-    cluster::model::site::SiteRole,
-    entity::multi_site::{
-        crdt::{Counter, OrSet, Register},
-        stamp::{EventOrigin, VersionVector},
-    },
-};
 use crate::{
+    cluster::model::readiness::NotReady,
     config::{Config, SiteSection},
     runtime::{
         error::NodeError,
@@ -35,6 +29,13 @@ use crate::{
         service::{Declarations, Service, Starting, Startup},
     },
     sharding::router::ClientAccess,
+};
+pub use crate::{
+    cluster::model::site::SiteRole,
+    entity::multi_site::{
+        crdt::{Counter, OrSet, Register},
+        stamp::{EventOrigin, VersionVector},
+    },
 };
 
 /// The node's side of the replication, for `duractor-backup` and the test kit. Not public API.
@@ -84,6 +85,15 @@ impl Service for SiteService {
     fn attach(&mut self, node: &Startup) {
         let settings = self.settings.take().or_else(|| Some(node.config()?.site.clone()));
         self.watch.set_up(settings.unwrap_or_default());
+    }
+
+    fn check_attached(&self, _: &NodeContext) -> Result<(), NotReady> {
+        let is_attached = self.watch.hooks.get().is_some_and(|hooks| hooks.strong_count() > 0);
+        if !is_attached && !self.watch.settings().name.is_empty() {
+            let component = "the replication between sites";
+            return Err(NotReady::MissingComponent { setting: "site.name", component });
+        }
+        Ok(())
     }
 
     fn prepare<'a>(&'a mut self, node: &'a mut Startup) -> Starting<'a> {
