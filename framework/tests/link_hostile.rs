@@ -155,8 +155,11 @@ async fn check_connection_flood(site: Site) {
         assert!(closed.await.is_ok(), "a hostile connection is still open");
     }
     for (reason, count) in victim.rejections().by_us {
-        assert!(logged(reason) >= count.min(100), "{reason}: {count}, logged {}", logged(reason));
+        assert!(logged(reason) >= count.min(10), "{reason}: {count}, logged {}", logged(reason));
     }
+    // The other tests' nodes log too, but all together far less than one flood.
+    let most = LOGGED.lock().unwrap().values().copied().max();
+    assert!(most < Some(100), "{LOGGED:?}");
     legitimate.shutdown().await;
     victim.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Reasons for rejecting a connection, with a counter per reason and one log line per rejection.
+//! Reasons for rejecting a connection, with a counter per reason and a rate-limited log.
 
 use std::{collections::BTreeMap, fmt, sync::Mutex, time::Duration};
 
@@ -147,9 +147,9 @@ impl fmt::Display for Rejection {
 impl std::error::Error for Rejection {}
 
 /// The maximum burst of log lines per reason.
-const BURST: f64 = 512.0;
-/// The sustained log lines per second per reason.
-const RATE: f64 = 16.0;
+const BURST: f64 = 10.0;
+/// The sustained log lines per second per reason, which is one a minute.
+const RATE: f64 = 1.0 / 60.0;
 
 struct Bucket {
     left: f64,
@@ -245,12 +245,9 @@ mod tests {
         let mut bucket = Bucket::full();
         let now = bucket.since;
         let logged = (0..2000).filter(|_| bucket.take(now).is_some()).count();
-        assert_eq!(logged, BURST as usize);
-        let later = now + Duration::from_secs(1);
-        assert_eq!(
-            bucket.take(later),
-            Some(2000 - BURST as u64),
-            "the next line reports the number suppressed"
-        );
+        assert_eq!(logged, 10);
+        assert_eq!(bucket.take(now + Duration::from_secs(50)), None);
+        let later = now + Duration::from_secs(61);
+        assert_eq!(bucket.take(later), Some(1991), "the next line reports the number suppressed");
     }
 }
