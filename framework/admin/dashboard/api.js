@@ -141,9 +141,14 @@ const entityLink = ({ tenant, kind, key }) =>
 const missing = (list = []) => list.map(({ node, shard, message }) =>
   notice("warn", `${shard == null ? `Node ${node}` : `Shard ${shard}`} did not reply: ${message}`));
 
+/** Returns the text for an empty list, unless the list is incomplete. */
+const ifComplete = (result, text) => (result.error || result.unreachable?.length ? "Unknown: the list is incomplete." : text);
+
 function nodeState(node) {
   if (!node.up) return pill("bad", "down");
+  if (node.disk === "full") return pill("bad", "disk full");
   if (node.phase !== "joined") return pill("warn", node.phase);
   if (node.drain) return pill("warn", node.drain === "decommission" ? "decommissioned" : "drained");
-  return node.ready === false ? pill("warn", "not ready") : pill("good", "up");
+  if (!node.ready) return pill("warn", node.ready === false ? "not ready" : "no answer");
+  return node.disk === "low" ? pill("warn", "disk low") : pill("good", "up");
 }

@@ -56,7 +56,8 @@ function shell() {
   const footer = h("footer", null, h("span", null, user.name, h("span.muted", null, ` · ${user.role}${user.tenant ? ` of ${user.tenant}` : ""}`)),
     h("div.row", null, h("button", { onclick: toggleTheme }, "Theme"), h("button", { onclick: signOut }, "Sign out")));
   const health = state.error ? pill("bad", "no connection") : status && pill(HEALTH_TONES[status.health], status.health);
-  const isLoaded = (status || user.tenant) && (!page.load || (data.page === page && data.value));
+  // After a failed poll, the last status would show nodes as up that may be down.
+  const isLoaded = ((status && !state.error) || user.tenant) && (!page.load || (data.page === page && data.value));
   return h("div.shell", null, h("aside", null, h("nav", null, brand(), links, footer)),
     h("main", null,
       h("header.row", null, h("h1", null, page.title), h("span.end"),

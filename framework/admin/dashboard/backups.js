@@ -5,9 +5,9 @@ const backupsPage = {
   icon: "M4 5h16v4H4zM6 9v10h12V9M10 13h4",
   everyMs: 1000,
   load: () => get("/backup"),
-  render({ location, now_ms: now, fulls, ranges, running, problems }) {
+  render({ location, active, now_ms: now, fulls, ranges, running, problems }) {
     if (location == null) {
-      return card("Backups", null, empty("Backups are off. Set backup.url on every node to turn them on."));
+      return card("Backups", null, empty("Backups are off, or this site is not the primary. Set backup.url on every node to turn them on."));
     }
     const age = ranges.length ? now - ranges.at(-1).to_ms : null;
     const tile = (value, label, tone = "") =>
@@ -19,6 +19,7 @@ const backupsPage = {
     const progress = running && pill("warn", `copying: ${running.shards_done} of ${running.shards} shards, ${bytes(running.bytes)}`);
     return [
       problems.map((problem) => notice("bad", problem)),
+      !active && !problems.length && notice("warn", "This cluster is not writing to the location."),
       h("div.tiles", null,
         tile(age == null ? "none" : duration(Math.max(age, 1)), "Age of the newest restore point", age == null || age > 60_000 ? "bad" : ""),
         tile(ranges.length ? time(ranges[0].from_ms) : "none", "Oldest restore point"),

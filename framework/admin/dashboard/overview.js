@@ -55,7 +55,7 @@ const overviewPage = {
   title: "Overview",
   icon: "M3 12h4l3-8 4 16 3-8h4",
   render() {
-    const { nodes, shards, failures_survived: spare, replication } = state.status;
+    const { nodes, shards, failures_survived: spare, cluster_id: clusterId } = state.status;
     const [last, stats] = [state.points.at(-1), [...state.stats.values()]];
     const tile = (value, label, tone = "") =>
       h("div.card.tile", null, h("span", null, label), h(`b.${tone}`, null, value));
@@ -73,7 +73,7 @@ const overviewPage = {
       h("div.tiles", null,
         share(nodes, "Nodes up", (node) => node.up),
         share(shards, "Shards with a leader", (shard) => shard.leader != null),
-        tile(spare, "Node failures survived", spare === 0 && replication > 1 ? "warn" : ""),
+        tile(spare, "Node failures survived", spare === 0 && clusterId ? "warn" : ""),
         tile(count(last && Math.round(last.commands)), "Commands per second"),
         tile(count(sum(stats, (it) => it.entities_active)), "Entities in memory")),
       h("div.charts", null,

@@ -32,15 +32,15 @@ const problemsPage = {
       card("Quarantined entities",
         [quarantine.total > 0 && pill("bad", count(quarantine.total)),
           quarantine.next != null && more({ after: quarantine.next }, "Next")],
-        table(["Entity", "Node", "Since", "Reason", ""], entities, "None found.")),
+        table(["Entity", "Node", "Since", "Reason", ""], entities, ifComplete(quarantine, "None found."))),
       failures(erasures),
       card("Pending erasures", erasures.total > 0 && pill("warn", count(erasures.total)),
-        erasureTable(erasures.erasures ?? [], "None.")),
+        erasureTable(erasures.erasures ?? [], ifComplete(erasures, "None."))),
       failures(abandoned),
       card("Abandoned deliveries",
         isScanning && more({ scan: abandoned?.next ?? "" }, abandoned ? "Continue the scan" : "Scan"),
         table(["From", "To", "Command", "Reason", ""], deliveries,
-          abandoned ? `None found${isScanning ? " so far" : ""}.` : "Scan the entities to find them.")),
+          abandoned ? ifComplete(abandoned, `None found${isScanning ? " so far" : ""}.`) : "Scan the entities to find them.")),
     ];
   },
 };

@@ -42,7 +42,7 @@ function deadLetterCard([projection, { dead_letters: letters = [], more, error }
   return [
     error && notice("bad", error),
     card(`Dead letters of ${projection}`, [more && h("span.muted", null, `the first ${rows.length}`), retryAll],
-      table(["Entity", "Version", "Event", "Waiting", "Since", "Error", ""], rows, "None.")),
+      table(["Entity", "Version", "Event", "Waiting", "Since", "Error", ""], rows, ifComplete({ error }, "None."))),
   ];
 }
 

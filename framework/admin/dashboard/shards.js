@@ -54,7 +54,7 @@ const shardsPage = {
       return [
         h("b", null, shard), leader == null ? pill("bad", "none") : `Node ${leader}`, term, applied ?? "–",
         count(sum(loads.filter((load) => load.shard === shard), (load) => load.commands_per_s)),
-        isLagging(worst) ? pill("warn", `node ${worst.node}: ${lag}`) : h("span.muted", null, lag),
+        isLagging(worst) || (worst && worst.lag_entries == null) ? pill("warn", `node ${worst.node}: ${lag}`) : h("span.muted", null, lag),
       ];
     });
     const moveRows = moves.map((move) => [

@@ -28,7 +28,7 @@ use crate::{
     context::{Context, Policy, Shared},
     dashboard,
     error::{AdminError, ApiError},
-    http::{Bounds, server::serve_with, tls::ServerTls},
+    http::{Bounds, server::serve_with, strangers::Strangers, tls::ServerTls},
     prometheus,
     registry::{Install, Registry, admit, observed},
     routes::{self, Document, readiness},
@@ -202,7 +202,8 @@ impl Admin {
         let routes =
             routes.fallback(reject(ErrorCode::NotFound, "no such route; see /openapi.json"));
         let stop = dropped.clone().map(drop).boxed();
-        tokio::spawn(serve_with(listener, tls.clone(), routes, BOUNDS, stop));
+        let strangers = Some(Strangers::new(BOUNDS.count));
+        tokio::spawn(serve_with(listener, tls.clone(), strangers, routes, BOUNDS, stop));
         tracing::info!(address = %bound, tls = tls.is_some(), "the admin API is listening");
         Ok(Some(bound))
     }
@@ -308,7 +309,7 @@ impl Admin {
     ///
     /// As in the admin API, a request with any method but `GET` or `HEAD` is a change, its body is
     /// limited to `admin.max_body_bytes`, and a JSON body can have a `reason`. Unlike there, the
-    /// change is made even if it cannot be recorded.
+    /// change is made even if it cannot be recorded. Repeated rejections are only counted.
     pub fn audit(&self, user: &'static str, routes: Router) -> Router {
         let record = async move |State(context), request: Request, next: Next| -> Response {
             match request.method().is_safe() {

@@ -6,6 +6,7 @@
 //! node's log too, for comparison.
 
 mod encrypted;
+mod rejections;
 
 use std::{
     io,
@@ -17,7 +18,15 @@ use aws_lc_rs::digest::{SHA256, digest};
 use duractor::{Env, cluster::ADMIN_AUDIT_FILE, config::EncryptionSection};
 
 pub use self::encrypted::decrypt;
+#[doc(hidden)]
+pub use self::encrypted::fuzz as fuzz_encrypted;
+pub(crate) use self::rejections::{Rejections, Source};
 use crate::api::{AuditEntry, AuditOutcome, AuditPage};
+
+/// The size to which a text is cut in the entry of a change that has not been made.
+const BRIEF_BYTES: usize = 1 << 10;
+/// The size to which a text is cut in any entry.
+const MAX_TEXT_BYTES: usize = 64 << 10;
 
 /// A break in an audit log's chain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -140,6 +149,25 @@ pub(crate) struct Change {
     pub(crate) reason: String,
 }
 
+impl Change {
+    /// Cuts the texts that the client controls. A change that may have been made keeps more, so that
+    /// padding cannot hide what it did.
+    pub(crate) fn cut_for(mut self, outcome: AuditOutcome) -> Self {
+        let max = match outcome {
+            AuditOutcome::Requested | AuditOutcome::Failed => BRIEF_BYTES,
+            AuditOutcome::Succeeded | AuditOutcome::Unknown => MAX_TEXT_BYTES,
+        };
+        for text in [&mut self.action, &mut self.parameters, &mut self.reason] {
+            let len = text.len();
+            if len > max {
+                text.truncate(text.floor_char_boundary(max));
+                text.push_str(&format!("... ({len} bytes)"));
+            }
+        }
+        self
+    }
+}
+
 /// A node's audit file.
 pub(crate) struct AuditLog {
     env: Env,
@@ -166,6 +194,7 @@ impl AuditLog {
         change: Change,
         outcome: AuditOutcome,
     ) -> io::Result<()> {
+        let change = change.cut_for(outcome);
         let AuditEntry { seq, user, action, reason, hash, .. } =
             self.locked(move |log, head| log.write(head, change, outcome)).await?;
         tracing::info!(target: "duractor::audit", seq, ?user, ?action, ?reason, ?outcome, hash);

@@ -21,8 +21,8 @@ use tokio::sync::Semaphore;
 use crate::{
     access::{RateLimiter, Users},
     api::{ErrorCode, PerNode, Problem},
-    audit::AuditLog,
-    disk::DiskMeter,
+    audit::{AuditLog, Rejections},
+    disk::{self, DiskMeter},
     error::ApiError,
     fsync_probe::FsyncProbe,
 };
@@ -72,7 +72,10 @@ pub(crate) struct Context {
     pub(crate) fsync: FsyncProbe,
     pub(crate) started_ms: u64,
     pub(crate) audit: Arc<AuditLog>,
+    pub(crate) rejections: Rejections,
     pub(crate) disk: DiskMeter,
+    /// Measures only the file system, which is quick however many files there are.
+    pub(crate) free_space: DiskMeter,
     pub(crate) limiter: RateLimiter,
     pub(crate) event_streams: Arc<Semaphore>,
     /// Set when the application announces that it is about to stop.
@@ -93,7 +96,9 @@ impl Context {
         Arc::new(Self {
             started_ms: env.clock.now().0,
             audit: AuditLog::new(env.clone(), data_dir, policy.config.encryption.clone()),
-            disk: DiskMeter::new(env.clone(), data_dir),
+            rejections: Rejections::default(),
+            disk: DiskMeter::new(env.clone(), data_dir, disk::measure),
+            free_space: DiskMeter::new(env.clone(), data_dir, disk::measure_file_system),
             env,
             fsync: FsyncProbe::default(),
             limiter: RateLimiter::default(),

@@ -32,18 +32,27 @@ pub(crate) struct DiskUse {
     pub(crate) size: Option<u64>,
 }
 
+impl DiskUse {
+    /// Returns whether less than 5% is free, or less than the log needs to keep writing and
+    /// compacting. Returns `None` if that is unknown.
+    pub(crate) fn is_low(&self, segment_bytes: u64) -> Option<bool> {
+        Some(self.available? < (self.size? / 20).max(segment_bytes.saturating_mul(4)))
+    }
+}
+
 type Measurement = Shared<BoxFuture<'static, DiskUse>>;
 
 /// Measures a data directory. A disk that hangs blocks at most one thread.
 pub(crate) struct DiskMeter {
     env: Env,
     dir: PathBuf,
+    measure: fn(&Path) -> DiskUse,
     last: Mutex<Option<(Instant, Measurement)>>,
 }
 
 impl DiskMeter {
-    pub(crate) fn new(env: Env, dir: &Path) -> Self {
-        Self { env, dir: dir.to_owned(), last: Mutex::new(None) }
+    pub(crate) fn new(env: Env, dir: &Path, measure: fn(&Path) -> DiskUse) -> Self {
+        Self { env, dir: dir.to_owned(), measure, last: Mutex::new(None) }
     }
 
     pub(crate) async fn read(&self) -> DiskUse {
@@ -57,6 +66,7 @@ impl DiskMeter {
         });
         let begin = || {
             let dir = self.dir.clone();
+            let measure = self.measure;
             let measured = self.env.offload(move || measure(&dir));
             (Instant::now(), measured.map(Option::unwrap_or_default).boxed().shared())
         };
@@ -64,13 +74,17 @@ impl DiskMeter {
     }
 }
 
-fn measure(dir: &Path) -> DiskUse {
+pub(crate) fn measure(dir: &Path) -> DiskUse {
+    DiskUse { used: Some(size(dir, MAX_DEPTH)), ..measure_file_system(dir) }
+}
+
+pub(crate) fn measure_file_system(dir: &Path) -> DiskUse {
     // The log may be on a disk of its own, and a starting node may have no directory yet.
     let system = dir.join("log").ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
     // Some file systems do not track their usage.
     let system = system.filter(|system| system.f_blocks > 0);
     DiskUse {
-        used: Some(size(dir, MAX_DEPTH)),
+        used: None,
         available: system.as_ref().map(|it| it.f_bavail.saturating_mul(it.f_frsize)),
         size: system.as_ref().map(|it| it.f_blocks.saturating_mul(it.f_frsize)),
     }
@@ -85,5 +99,18 @@ fn size(path: &Path, depth: u32) -> u64 {
             entries.map(|entry| size(&entry.path(), depth - 1)).sum()
         }
         _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_low_below_five_percent_or_four_segments() {
+        let free = |bytes| DiskUse { used: None, available: Some(bytes), size: Some(1_000) };
+        assert_eq!([free(30).is_low(1), free(50).is_low(1)], [Some(true), Some(false)]);
+        assert_eq!([free(399).is_low(100), free(400).is_low(100)], [Some(true), Some(false)]);
+        assert_eq!(DiskUse::default().is_low(1), None);
     }
 }

@@ -35,7 +35,7 @@ pub struct AuditEntry {
     pub user: String,
     /// The request's method and path.
     pub action: String,
-    /// The request's body without the reason, as JSON text, or empty.
+    /// The request's body without the reason, as JSON text, or empty. A long one is cut short.
     pub parameters: String,
     /// Why the change was made.
     pub reason: String,

@@ -23,7 +23,8 @@ pub struct Status {
     pub revision: u64,
     /// The number of nodes that should store each event.
     pub replication: u8,
-    /// How many more nodes can fail before a shard loses its quorum.
+    /// How many more nodes can fail before a shard loses its quorum. Only replicas that can
+    /// acknowledge writes count.
     pub failures_survived: u32,
     /// The members.
     pub nodes: Vec<NodeStatus>,
@@ -78,6 +79,22 @@ pub struct NodeStatus {
     pub leads: u32,
     /// The number of shards in which the node is a voter.
     pub replicas: u32,
+    /// The state of the disk that holds the node's log, or null if it is unknown or there is no log.
+    #[serde(default)]
+    pub disk: Option<DiskState>,
+}
+
+/// How much space a node's disk has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum DiskState {
+    /// There is enough space.
+    Ok,
+    /// Less than 5% is free, or less than four log segments.
+    Low,
+    /// The log cannot get more space.
+    Full,
 }
 
 /// The membership phase of a node.

@@ -3,6 +3,7 @@
 mod client;
 pub(crate) mod extract;
 pub(crate) mod server;
+pub(crate) mod strangers;
 pub(crate) mod tls;
 
 pub use client::{Client, ClientTls, client};

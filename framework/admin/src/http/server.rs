@@ -18,12 +18,18 @@ use hyper_util::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpListener,
-    sync::Semaphore,
+    net::{TcpListener, TcpStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout, timeout_at},
 };
 
-use super::tls::{ClientName, ServerTls};
+use super::{
+    strangers::Strangers,
+    tls::{ClientName, ServerTls},
+};
+
+/// How often a full server looks for a connection to close.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Connection limits.
 #[derive(Debug, Clone, Copy)]
@@ -48,48 +54,44 @@ pub async fn serve(
     bounds: Bounds,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
-    serve_with(listener, None, routes, bounds, stop.boxed()).await;
+    serve_with(listener, None, None, routes, bounds, stop.boxed()).await;
 }
 
-/// Like [`serve`], with optional TLS.
+/// Like [`serve`], with optional TLS. With `strangers`, a new connection displaces one that the
+/// routes have not protected.
 pub(crate) async fn serve_with(
     mut listener: TcpListener,
     tls: Option<Arc<ServerTls>>,
+    strangers: Option<Arc<Strangers>>,
     routes: Router,
     Bounds { count, head }: Bounds,
     stop: BoxFuture<'static, ()>,
 ) {
     let stop = stop.shared();
+    // A layer is applied to each route, so a connection's own layers get only this one.
+    let routes = Router::new().fallback_service(routes);
     let permits = Arc::new(Semaphore::new(count as usize));
     loop {
         let next = async {
-            // The semaphore is never closed.
-            let permit = permits.clone().acquire_owned().await;
             // If no file descriptor is available, this waits for a second and retries.
-            let (stream, _) = Listener::accept(&mut listener).await;
-            (stream, permit)
+            let (stream, address) = Listener::accept(&mut listener).await;
+            (stream, address, make_room(&permits, strangers.as_deref()).await)
         };
-        let (stream, permit) = tokio::select! {
+        let (stream, address, permit) = tokio::select! {
             biased;
             () = stop.clone() => break,
             next = next => next,
         };
-        // Responses are small, so disable Nagle's algorithm.
-        let _ = stream.set_nodelay(true);
-        let acceptor = tls.as_ref().map(|tls| tls.acceptor());
-        let routes = routes.clone();
-        let stop = stop.clone();
+        let slot = strangers.as_ref().map(|strangers| strangers.add(address.ip()));
+        let routes = slot.iter().fold(routes.clone(), |it, slot| it.layer(Extension(slot.clone())));
+        let served = serve_stream(stream, tls.clone(), routes, head, stop.clone());
         tokio::spawn(async move {
-            match acceptor {
-                None => handle_connection(Box::new(stream), routes, head, stop).await,
-                Some(acceptor) => match timeout(head, acceptor.accept(stream)).await {
-                    Ok(Ok(stream)) => {
-                        let name = ClientName::of(stream.get_ref().1);
-                        let routes = routes.layer(Extension(name));
-                        handle_connection(Box::new(stream), routes, head, stop).await;
-                    }
-                    Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
-                    Err(_) => tracing::debug!("a TLS handshake timed out"),
+            match slot {
+                None => served.await,
+                Some(slot) => tokio::select! {
+                    biased;
+                    () = slot.evicted() => {}
+                    () = served => {}
                 },
             }
             drop(permit);
@@ -98,6 +100,44 @@ pub(crate) async fn serve_with(
     drop(listener);
     // All permits are available once every connection has closed.
     let _ = permits.acquire_many(count).await;
+}
+
+/// Waits until the server can take another connection.
+async fn make_room(
+    permits: &Arc<Semaphore>,
+    strangers: Option<&Strangers>,
+) -> Option<OwnedSemaphorePermit> {
+    loop {
+        if let Some(strangers) = strangers.filter(|_| permits.available_permits() == 0) {
+            strangers.evict();
+        }
+        if let Ok(permit) = timeout(EVICTION_INTERVAL, permits.clone().acquire_owned()).await {
+            // The semaphore is never closed.
+            return permit.ok();
+        }
+    }
+}
+
+async fn serve_stream(
+    stream: TcpStream,
+    tls: Option<Arc<ServerTls>>,
+    routes: Router,
+    head: Duration,
+    stop: Shared<BoxFuture<'static, ()>>,
+) {
+    // Responses are small, so disable Nagle's algorithm.
+    let _ = stream.set_nodelay(true);
+    let Some(tls) = tls else {
+        return handle_connection(Box::new(stream), routes, head, stop).await;
+    };
+    match timeout(head, tls.acceptor().accept(stream)).await {
+        Ok(Ok(stream)) => {
+            let routes = routes.layer(Extension(ClientName::of(stream.get_ref().1)));
+            handle_connection(Box::new(stream), routes, head, stop).await;
+        }
+        Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
+        Err(_) => tracing::debug!("a TLS handshake timed out"),
+    }
 }
 
 /// A connection with or without TLS. Erasing its type compiles the HTTP server only once.

@@ -1,11 +1,11 @@
 //! The checks in front of every route: authentication, authorization, limits and auditing.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::{
     body::{Body, Bytes},
     extract::{DefaultBodyLimit, Query, Request, State},
-    http::{HeaderValue, Method, StatusCode, header, request::Parts},
+    http::{HeaderValue, Method, header, request::Parts},
     middleware::Next,
     response::{IntoResponse, Response},
 };
@@ -14,15 +14,19 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use super::conceal::conceal_key;
+use super::{
+    conceal::conceal_key,
+    record::{IfUnrecorded, run_recorded},
+};
 use crate::{
     access::{Access, Scope, scope},
-    api::{AuditOutcome, ErrorCode, User},
+    api::{ErrorCode, User},
     audit::Change,
     context::{Context, Shared},
     error::ApiError,
     http::{
         extract::{Consumed, parse},
+        strangers::Slot,
         within,
     },
 };
@@ -42,11 +46,11 @@ pub(super) enum Reach {
 }
 
 pub(super) async fn guard(
-    State((context, access, reach)): State<(Shared, Access, Reach)>,
+    State((context, access, reach, route)): State<(Shared, Access, Reach, Arc<str>)>,
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = handle(context, (access, reach), request, next).await.into_response();
+    let mut response = handle(context, (access, reach, route), request, next).await.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -55,7 +59,7 @@ pub(super) async fn guard(
 
 async fn handle(
     context: Shared,
-    (access, reach): (Access, Reach),
+    (access, reach, route): (Access, Reach, Arc<str>),
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -70,6 +74,9 @@ async fn handle(
         _ => admit(&context, &parts)?,
     };
     access.check(&user)?;
+    if let Some(slot) = parts.extensions.get::<Arc<Slot>>() {
+        slot.protect();
+    }
     if reach == Reach::Tenant {
         parts.extensions.insert(Scope::of(&user, &parts.uri)?);
         parts.extensions.insert(Consumed(scope::PARAMETER));
@@ -91,7 +98,7 @@ async fn handle(
             let body = read_within(&parts, body, limits).await?;
             Ok(next.run(Request::from_parts(parts, body.into())).await)
         }
-        _ => audited(context, (name, access), request, next).await,
+        _ => audited(context, (name, access, route), request, next).await,
     }
 }
 
@@ -113,7 +120,7 @@ pub(crate) fn admit(context: &Context, request: &Parts) -> Result<User, ApiError
 /// Runs a change between its two audit entries. A change that cannot be recorded does not start.
 async fn audited(
     context: Shared,
-    (user, access): (String, Access),
+    (user, access, route): (String, Access, Arc<str>),
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -131,15 +138,7 @@ async fn audited(
     context.node()?;
     let mut request = Request::from_parts(parts, body.into());
     DefaultBodyLimit::disable().apply(&mut request);
-    detached(async move {
-        let audit = &context.audit;
-        audit.append(change.clone(), AuditOutcome::Requested).await.map_err(|error| {
-            let why = format!("cannot write the audit log {}: {error}", audit.path().display());
-            ErrorCode::Unavailable.because(why + "; send the request to another node")
-        })?;
-        Ok(record_outcome(&context, change, next.run(request).await).await)
-    })
-    .await
+    run_recorded(context, (change, route), IfUnrecorded::Reject, request, next).await
 }
 
 fn check_origin(parts: &Parts) -> Result<(), ApiError> {
@@ -162,18 +161,8 @@ pub(crate) async fn observed(
     let body = read_body(&context, &parts, body).await?;
     let change = describe(&context, user, &parts, split_reason(&body).unwrap_or_default());
     let request = Request::from_parts(parts, body.into());
-    detached(async move {
-        record(&context, change.clone(), AuditOutcome::Requested).await;
-        Ok(record_outcome(&context, change, next.run(request).await).await)
-    })
-    .await
-}
-
-/// Runs a change in its own task, so that its outcome is recorded even if the client disconnects.
-async fn detached(
-    change: impl Future<Output = Result<Response, ApiError>> + Send + 'static,
-) -> Result<Response, ApiError> {
-    tokio::spawn(change).await.map_err(|error| ErrorCode::OutcomeUnknown.because(error))?
+    let route = "the application's routes".into();
+    run_recorded(context, (change, route), IfUnrecorded::Run, request, next).await
 }
 
 fn describe(
@@ -185,23 +174,6 @@ fn describe(
     let target = request.uri.path_and_query().map_or(request.uri.path(), |it| it.as_str());
     let action = format!("{} {target}", request.method);
     Change { node: context.me().node.0, user, action, parameters, reason }
-}
-
-async fn record_outcome(context: &Context, change: Change, response: Response) -> Response {
-    let outcome = match response.status() {
-        status if status.is_success() => AuditOutcome::Succeeded,
-        StatusCode::GATEWAY_TIMEOUT => AuditOutcome::Unknown,
-        _ => AuditOutcome::Failed,
-    };
-    record(context, change, outcome).await;
-    response
-}
-
-async fn record(context: &Context, change: Change, outcome: AuditOutcome) {
-    let action = change.action.clone();
-    if let Err(error) = context.audit.append(change, outcome).await {
-        tracing::error!(%error, ?action, ?outcome, "cannot write to the audit log");
-    }
 }
 
 /// Reads a file. Also returns what the audit log records of it, as the JSON body of a change.

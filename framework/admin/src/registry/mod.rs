@@ -3,6 +3,9 @@
 
 mod conceal;
 mod guard;
+mod record;
+
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -88,7 +91,9 @@ impl Registry {
             let operations = [&mut item.get, &mut item.post, &mut item.put, &mut item.delete];
             operations.into_iter().flatten().for_each(|it| describe(it, access, reach));
         }
-        let guard = from_fn_with_state((self.context.clone(), access, reach), guard::guard);
+        let pattern: Arc<str> = paths.paths.keys().next().map_or("", String::as_str).into();
+        let guard =
+            from_fn_with_state((self.context.clone(), access, reach, pattern), guard::guard);
         let route = (schemas, paths, handler.route_layer(guard));
         self.router = std::mem::take(&mut self.router).routes(route);
     }

@@ -76,32 +76,43 @@ impl Answer for Measure {
         let policy = context.policy();
         let env = node.env();
         let log = policy.config.log_config();
-        let admin_cert = policy.config.admin.tls_cert.clone();
+        let mut paths = vec![
+            ("admin.tls_cert", policy.config.admin.tls_cert.clone()),
+            ("site.tls_cert", policy.config.site.tls_cert.clone()),
+        ];
+        paths.retain(|(_, path)| !path.as_os_str().is_empty());
+        let settings: Vec<_> = paths.iter().map(|(setting, _)| *setting).collect();
         let fsync = context.fsync.latency(env, log.dir.clone());
         let files = env.offload(move || {
-            (disk_space(&log.dir, log.segment_bytes), open_files(), admin_certificate(&admin_cert))
+            let read = paths.iter().filter_map(|(setting, path)| read_certificate(setting, path));
+            (disk_space(&log.dir, log.segment_bytes), open_files(), read.collect::<Vec<_>>())
         });
         let (fsync, files) = join(fsync, timeout(DISK_TIMEOUT, files)).await;
-        let late = (Err(io::ErrorKind::TimedOut.into()), None, None);
-        let (disk, open_files, admin_cert) = files.ok().flatten().unwrap_or(late);
+        let late = (Err(io::ErrorKind::TimedOut.into()), None, Vec::new());
+        let (disk, open_files, read) = files.ok().flatten().unwrap_or(late);
         let errors = [
             fsync.as_ref().err().map(|error| format!("cannot measure an fsync: {error}")),
             disk.as_ref().err().map(|error| format!("cannot read the free disk space: {error}")),
         ];
         let cluster = node.cluster();
         let has_log = policy.config.journal.url.is_empty();
+        let mut errors: Vec<_> = errors.into_iter().flatten().filter(|_| has_log).collect();
+        let unread =
+            settings.iter().filter(|setting| read.iter().all(|it| it.setting != **setting));
+        errors.extend(unread.map(|setting| format!("cannot read the certificate in {setting}")));
         NodeDiagnostics {
             node: context.me().node.0,
             at_ms: env.clock.now().0,
             clock: None,
             peers: cluster.map(peers).unwrap_or_default(),
-            certificates: cluster.into_iter().flat_map(certificates).chain(admin_cert).collect(),
+            certificates: cluster.into_iter().flat_map(certificates).chain(read).collect(),
             disk: disk.ok().flatten(),
             fsync_us: fsync.ok().map(|latency| latency.as_micros() as u64),
             file_limit: getrlimit(Resource::Nofile).current,
             open_files,
             timings: cluster.map(|cluster| timings(cluster.config())).unwrap_or_default(),
-            errors: errors.into_iter().flatten().filter(|_| has_log).collect(),
+            site_delay_ms: policy.config.site.delay_ms,
+            errors,
         }
     }
 }
@@ -139,13 +150,13 @@ fn certificates(cluster: &Cluster) -> Vec<CertificateValidity> {
     [("tls.cert", Some(used.own)), ("tls.ca", used.ca)].into_iter().filter_map(describe).collect()
 }
 
-fn admin_certificate(path: &Path) -> Option<CertificateValidity> {
+fn read_certificate(setting: &str, path: &Path) -> Option<CertificateValidity> {
     let chain = tls::certificates(path).ok()?;
     let (_, certificate) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
     let (from, until) = (certificate.validity().not_before, certificate.validity().not_after);
     let [not_before_ms, not_after_ms] =
         [from, until].map(|at| u64::try_from(at.timestamp()).unwrap_or(0).saturating_mul(1000));
-    Some(CertificateValidity { setting: "admin.tls_cert".to_owned(), not_before_ms, not_after_ms })
+    Some(CertificateValidity { setting: setting.to_owned(), not_before_ms, not_after_ms })
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::http::StatusCode;
-use duractor::NotReady;
+use duractor::{NotReady, ShardId};
 
 use crate::{context::Context, routes::prelude::*};
 
@@ -32,6 +32,10 @@ async fn livez(State(context): State<Shared>) -> (StatusCode, &'static str) {
     (status = SERVICE_UNAVAILABLE, description = "Why the node is not ready", body = String)))]
 async fn readyz(State(context): State<Shared>) -> (StatusCode, String) {
     match readiness(&context).await {
+        // If the other nodes could serve in its place, the node would not be ready.
+        Ok(()) if context.node.get().is_some_and(is_disk_full) => {
+            (StatusCode::OK, "degraded: the disk is full, so only reads are served\n".to_owned())
+        }
         Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
     }
@@ -43,9 +47,23 @@ pub(crate) async fn readiness(context: &Context) -> Result<(), String> {
     if context.stopping.get().is_some() {
         return Err(NotReady::Stopping.to_string());
     }
-    node.readiness().map_err(|reason| reason.to_string())?;
+    node_readiness(context, node)?;
     if !context.application_ready.load(Relaxed) {
         return Err("the application is not ready".to_owned());
     }
     Ok(())
+}
+
+/// Like [`readiness`], without regard to the application.
+pub(super) fn node_readiness(context: &Context, node: &Node) -> Result<(), String> {
+    node.readiness().map_err(|reason| reason.to_string())?;
+    if !context.policy().config.site.name.is_empty() && context.site.get().is_none() {
+        let why = "site.name is set, but the node was started without it; use `Admin::prepare`";
+        return Err(why.to_owned());
+    }
+    Ok(())
+}
+
+pub(super) fn is_disk_full(node: &Node) -> bool {
+    node.journal().shortage(ShardId(0)).is_some_and(|shortage| shortage.is_disk_full())
 }

@@ -8,11 +8,16 @@ use duractor::{
 };
 use duractor_journal::{GroupStatus, ReplicaStats, Role};
 
-use super::{entities::quarantine_problem, lineage::lineage_status, node_of, probes::readiness};
+use super::{
+    entities::quarantine_problem,
+    lineage::lineage_status,
+    node_of,
+    probes::{is_disk_full, node_readiness, readiness},
+};
 use crate::{
     api::{
-        ClusterChange, DrainKind, Health, History, MoveStatus, NodeStatus, Phase, RebalanceStatus,
-        ReplicaStatus, ShardStatus, Status,
+        ClusterChange, DiskState, DrainKind, Health, History, MoveStatus, NodeStatus, Phase,
+        RebalanceStatus, ReplicaStatus, ShardStatus, Status,
     },
     routes::prelude::*,
 };
@@ -94,6 +99,8 @@ struct GetView {}
 struct View {
     node: u32,
     ready: bool,
+    #[serde(default)]
+    disk: Option<DiskState>,
     problems: Vec<String>,
     /// The shards of which the node has a replica.
     shards: Vec<ShardStatus>,
@@ -134,6 +141,16 @@ impl Answer for GetView {
                 all.map(alone).collect()
             }
         };
+        let is_explained = problems.iter().any(|problem| problem.starts_with("not ready"));
+        if let (Err(reason), Ok(()), false) =
+            (node_readiness(&context, &node), node.check_running(), is_explained)
+        {
+            problems.push(format!("not ready: {reason}"));
+        }
+        let disk = disk_state(&context, &node).await;
+        if disk == Some(DiskState::Low) {
+            problems.push("the disk is almost full; enlarge it or free some space".to_owned());
+        }
         problems.extend(super::encryption::problems(&context, &node));
         problems.extend(context.policy().problems.iter().cloned());
         problems.extend(quarantine_problem(&node));
@@ -142,8 +159,21 @@ impl Answer for GetView {
         if let overdue @ 1.. = node.local_overdue_erasures() {
             problems.push(format!("erasures are overdue: {overdue}; see `duractor erasures`"));
         }
-        View { node: me.node.0, ready: readiness(&context).await.is_ok(), problems, shards }
+        View { node: me.node.0, ready: readiness(&context).await.is_ok(), disk, problems, shards }
     }
+}
+
+async fn disk_state(context: &Shared, node: &Node) -> Option<DiskState> {
+    if is_disk_full(node) {
+        return Some(DiskState::Full);
+    }
+    let policy = context.policy();
+    if !policy.config.journal.url.is_empty() {
+        return None;
+    }
+    let is_low =
+        context.free_space.read().await.is_low(policy.config.log_config().segment_bytes)?;
+    Some(if is_low { DiskState::Low } else { DiskState::Ok })
 }
 
 /// Describes a shard as one replica sees it. Only the leader knows the lag.
@@ -205,7 +235,9 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
     for status in &mut nodes {
         let node = status.node;
         let votes = |it: &&ShardStatus| it.replicas.iter().any(|it| it.node == node && it.voter);
-        status.ready = views.nodes.iter().find(|view| view.node == node).map(|view| view.ready);
+        let view = views.nodes.iter().find(|view| view.node == node);
+        status.ready = view.map(|view| view.ready);
+        status.disk = view.and_then(|view| view.disk);
         status.leads = shards.iter().filter(|it| it.leader == Some(node)).count() as u32;
         status.replicas = shards.iter().filter(votes).count() as u32;
     }
@@ -277,6 +309,7 @@ fn member_status(member: &cluster::status::MemberStatus) -> NodeStatus {
         version: member.properties.version.clone(),
         leads: 0,
         replicas: 0,
+        disk: None,
     }
 }
 
@@ -296,6 +329,7 @@ fn standalone_status(context: &Shared) -> NodeStatus {
         version: settings.version,
         leads: 0,
         replicas: 0,
+        disk: None,
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod access;
 mod audit;
+mod bounds;
 mod cluster;
 mod entities;
 mod erasure;
@@ -15,6 +16,7 @@ mod notes;
 mod prelude;
 mod reload;
 mod start;
+mod status;
 mod support;
 mod tenants;
 mod tls;

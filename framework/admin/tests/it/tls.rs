@@ -5,7 +5,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use crate::prelude::*;
 
 /// Writes `ca.pem`, and a certificate and key for the server and for each of two clients.
-fn issue(dir: &Path) -> impl Fn(&str) -> (PathBuf, PathBuf) {
+pub(crate) fn issue(dir: &Path) -> impl Fn(&str) -> (PathBuf, PathBuf) {
     let files =
         move |name: &str| (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
     let (mut ca, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
