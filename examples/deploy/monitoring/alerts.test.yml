@@ -31,6 +31,37 @@ tests:
         exp_samples:
           - {labels: '{alertname="DuractorNoMetrics"}', value: 1}
 
+  - name: A disk hangs while every node is reachable
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x40
+      - series: 'duractor_build_info{job="duractor", instance="a"}'
+        values: 1+0x40
+      - series: 'duractor_build_info{job="duractor", instance="b"}'
+        values: 1+0x40
+      - series: 'duractor_disk_used_bytes{job="duractor", instance="b"}'
+        values: 1+0x40
+      - series: 'duractor_problems{job="duractor", instance="b"}'
+        values: 1+0x40
+      - series: 'duractor_failures_survived{job="duractor", instance="a"}'
+        values: 0+0x40
+      - series: 'duractor_peer_down{job="duractor", instance="a", peer="2.1"}'
+        values: 0+0x40
+      - series: 'duractor_peer_down{job="duractor", instance="a", peer="3.1"}'
+        values: 0+0x40
+      - series: 'duractor_failures_survived{job="duractor-pair", instance="c"}'
+        values: 0+0x40
+      - series: 'duractor_peer_down{job="duractor-pair", instance="c", peer="2.1"}'
+        values: 0+0x40
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="DuractorDiskNotResponding", instance="a"}', value: 1}
+          - {labels: '{alertname="DuractorNodeHasProblems", instance="b"}', value: 1}
+          - {labels: '{alertname="DuractorNoFailureSurvived"}', value: 1}
+
   - name: Two of three nodes are down
     interval: 1m
     input_series:

@@ -37,6 +37,25 @@ groups:
           summary: "The node at {{ $labels.instance }} is not ready."
           runbook_url: docs/operating/runbooks.md#duractornodenotready
 
+      - alert: DuractorNodeHasProblems
+        expr: duractor_problems > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The node at {{ $labels.instance }} keeps reporting problems."
+          runbook_url: docs/operating/runbooks.md#duractornodehasproblems
+
+      - alert: DuractorNoFailureSurvived
+        # Only clusters of three or more nodes are expected to survive a failure.
+        expr: |
+          min by (job) (duractor_failures_survived) == 0
+          and on (job) count by (job, instance) (duractor_peer_down) >= 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The failure of one more node could stop writes."
+          runbook_url: docs/operating/runbooks.md#duractornofailuresurvived
+
       - alert: DuractorPeerUnreachable
         expr: max by (job, peer) (duractor_peer_down) == 1
         for: 1m
@@ -105,6 +124,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
           runbook_url: docs/operating/runbooks.md#duractordiskalmostfull
+
+      - alert: DuractorDiskNotResponding
+        expr: duractor_build_info unless on (job, instance) duractor_disk_used_bytes
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} cannot be measured."
+          runbook_url: docs/operating/runbooks.md#duractordisknotresponding
 
       - alert: DuractorSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(duractor_fsync_duration_seconds_bucket[5m]))) > 0.25

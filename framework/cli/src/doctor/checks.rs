@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
 use duractor_admin::api::{
-    Backups, CertificateValidity, DiskSpace, NodeDiagnostics, PerNode, SiteRole, SiteStatus, Status,
+    CertificateValidity, DiskSpace, DiskState, NodeDiagnostics, NodeStatus, PerNode, Status,
 };
 use serde::Serialize;
 
 use self::Severity::{Error, Warning};
 use crate::text::{bytes, count, duration, list, time};
 
-const SKEW_WARNING_MS: u64 = 500;
+pub(super) const SKEW_WARNING_MS: u64 = 500;
 const SKEW_ERROR_MS: u64 = 5_000;
 /// A certificate is due for renewal in this last fraction of its lifetime, or in its last 30 days
 /// if that is later.
@@ -21,7 +21,6 @@ const RENEWAL_MAX_MS: u64 = 30 * 86_400_000;
 const MIN_FREE_SEGMENTS: u64 = 4;
 const FSYNC_WARNING_US: u64 = 25_000;
 const FSYNC_ERROR_US: u64 = 250_000;
-const BACKUP_AGE_WARNING_MS: u64 = 300_000;
 const MIN_FILE_LIMIT: u64 = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
@@ -59,7 +58,7 @@ pub(crate) struct Finding {
 }
 
 impl Check {
-    fn found(
+    pub(super) fn found(
         self,
         severity: Severity,
         node: impl Into<Option<u32>>,
@@ -76,7 +75,8 @@ pub(crate) fn examine(status: &Status, measured: &PerNode<NodeDiagnostics>) -> V
     findings.extend(clock_skew(&measured.nodes));
     for node in &measured.nodes {
         findings.extend(node.certificates.iter().filter_map(|it| certificate(node, it)));
-        findings.extend(disk_space(node));
+        let is_full = status.nodes.iter().any(|it| it.node == node.node && has_full_disk(it));
+        findings.extend(disk_space(node, is_full));
         findings.extend(fsync_speed(node));
         findings.extend(file_limit(node));
     }
@@ -171,15 +171,23 @@ fn certificate(node: &NodeDiagnostics, it: &CertificateValidity) -> Option<Findi
     Some(Check::Certificates.found(severity, node.node, message, remedy))
 }
 
-fn disk_space(node: &NodeDiagnostics) -> Option<Finding> {
-    let DiskSpace { free_bytes, total_bytes, segment_bytes, .. } = node.disk?;
-    let severity = match free_bytes < segment_bytes.saturating_mul(MIN_FREE_SEGMENTS) {
-        true => Error,
-        false => (free_bytes < total_bytes / 10).then_some(Warning)?,
+fn has_full_disk(node: &NodeStatus) -> bool {
+    node.disk == Some(DiskState::Full)
+}
+
+fn disk_space(node: &NodeDiagnostics, is_full: bool) -> Option<Finding> {
+    // A quota can fill a disk whose file system reports free space.
+    let (severity, message) = if is_full {
+        (Error, format!("node {}'s disk is full", node.node))
+    } else {
+        let DiskSpace { free_bytes, total_bytes, segment_bytes, .. } = node.disk?;
+        let severity = match free_bytes < segment_bytes.saturating_mul(MIN_FREE_SEGMENTS) {
+            true => Error,
+            false => (free_bytes < total_bytes / 10).then_some(Warning)?,
+        };
+        let free = bytes(free_bytes);
+        (severity, format!("node {} has only {free} of {} free", node.node, bytes(total_bytes)))
     };
-    let free = bytes(free_bytes);
-    let total = bytes(total_bytes);
-    let message = format!("node {} has only {free} of {total} free", node.node);
     let remedy = "enlarge the disk or free space, but never delete files in the data directory; a \
                   full disk rejects writes";
     Some(Check::DiskSpace.found(severity, node.node, message, remedy))
@@ -243,9 +251,14 @@ fn failure_tolerance(status: &Status) -> Option<Finding> {
             "not all nodes are up".to_owned(),
             "bring them back or replace them, and stop no other node until then",
         ),
+        Status { nodes, .. } if nodes.iter().any(has_full_disk) => (
+            "a full disk cannot acknowledge writes".to_owned(),
+            "free some space, and stop no node until then",
+        ),
         _ => (
-            "some shards have too few replicas".to_owned(),
-            "wait for rebalancing; `duractor rebalance plan` shows what is left or holds it back",
+            "some shards have too few replicas that can acknowledge writes".to_owned(),
+            "fix the other findings, or wait for rebalancing; `duractor rebalance plan` shows what \
+             is left or holds it back",
         ),
     };
     let message = format!("the cluster survives no further node failure: {cause}");
@@ -263,35 +276,7 @@ fn paused_work(status: &Status) -> Option<Finding> {
     })
 }
 
-/// Examines the state of the backups, or the reason why the cluster cannot report it.
-pub(super) fn backups(backups: Result<Backups, String>) -> Vec<Finding> {
-    let messages = match backups {
-        Err(reason) => vec![format!("the state of the backups is unknown: {reason}")],
-        Ok(Backups { problems, .. }) if !problems.is_empty() => problems,
-        Ok(Backups { now_ms, ranges, .. }) => {
-            let age = ranges.last().map(|range| now_ms.saturating_sub(range.to_ms));
-            let stale = age.filter(|age| *age >= BACKUP_AGE_WARNING_MS);
-            let describe = |age| format!("the newest restore point is {} old", duration(age));
-            stale.into_iter().map(describe).collect()
-        }
-    };
-    let remedy =
-        "see `duractor backup status`; every node needs the same backup.url and credentials";
-    messages.into_iter().map(|it| Check::Backups.found(Warning, None, it, remedy)).collect()
-}
-
-/// Examines the replication between sites.
-pub(super) fn sites(site: SiteStatus) -> Vec<Finding> {
-    let fenced = (site.role == SiteRole::Fenced).then(|| {
-        let remedy = "run `duractor export --divergent`, and start the site again with empty data and site.follow";
-        Check::Sites.found(Error, None, "another site was promoted, and this one is fenced".to_owned(), remedy)
-    });
-    let remedy = "check site.peers, the credentials, and `duractor site status` at the other sites";
-    let failing = site.problems.into_iter().map(|it| Check::Sites.found(Warning, None, it, remedy));
-    fenced.into_iter().chain(failing).collect()
-}
-
-/// Reports leaderless shards, failed measurements, and the problems that the nodes know of.
+/// Reports leaderless shards, failed measurements, nodes that are not ready, and their problems.
 fn health(status: &Status, nodes: &[NodeDiagnostics]) -> Vec<Finding> {
     let leaderless = status.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.shard);
     let leaderless = Some(list(leaderless)).filter(|shards| !shards.is_empty()).map(|shards| {
@@ -305,5 +290,11 @@ fn health(status: &Status, nodes: &[NodeDiagnostics]) -> Vec<Finding> {
         let remedy = "fix the findings above first; otherwise read that node's log";
         Check::Health.found(Warning, node, format!("node {node} reports: {message}"), remedy)
     });
-    leaderless.into_iter().chain(others).collect()
+    let is_silent = |node: &&NodeStatus| status.problems.iter().all(|it| it.node != node.node);
+    let unready = status.nodes.iter().filter(|it| it.ready == Some(false)).filter(is_silent);
+    let unready = unready.map(|it| {
+        let remedy = "`duractor ready` at that node gives the reason";
+        Check::Health.found(Warning, it.node, format!("node {} is not ready", it.node), remedy)
+    });
+    leaderless.into_iter().chain(others).chain(unready).collect()
 }

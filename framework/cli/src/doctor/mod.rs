@@ -1,18 +1,24 @@
 //! `doctor`: finding the usual mistakes in a deployment.
 
 mod checks;
+mod copies;
+mod coverage;
 #[cfg(test)]
 mod tests;
 
 use clap::ValueEnum;
-use duractor_admin::api::{Backups, NodeDiagnostics, PerNode, Status};
+use duractor_admin::api::{Backups, NodeDiagnostics, PerNode, SiteRole, SiteStatus, Status};
 use futures_util::future::try_join;
+use serde_json::json;
 
-use self::checks::{Check, Finding};
 pub(crate) use self::checks::{examine, expiry};
+use self::{
+    checks::{Check, Finding, Severity},
+    coverage::{Skipped, unmeasured},
+};
 use crate::{
     client::{Client, Route},
-    failure::{Exit, Result, problems},
+    failure::{Failure, Result, problems},
     output::{Output, row},
     text::{bytes, duration, name, optional},
 };
@@ -24,22 +30,34 @@ pub(crate) async fn run(client: &Client, out: &Output) -> Result {
     let status = status.value;
     let measured = measured.value;
     let mut findings = examine(&status, &measured);
-    findings.extend(match client.get::<Backups>(Route::api("backup")).await {
-        Ok(reply) => checks::backups(Ok(reply.value)),
-        Err(failure) if failure.exit == Exit::Unreachable => checks::backups(Err(failure.message)),
-        // An older release does not have the route.
-        Err(_) => Vec::new(),
-    });
-    // This fails only on an older release, or without a leader, which another check reports.
-    if let Ok(reply) = client.get(Route::api("site")).await {
-        findings.extend(checks::sites(reply.value));
+    let mut skipped = unmeasured(&measured);
+    let mut skip = |check, why: &str| skipped.push(Skipped { check, message: why.to_owned() });
+    match client.get::<Backups>(Route::api("backup")).await.map(|reply| reply.value) {
+        Ok(backups) if backups.location.is_some() => findings.extend(copies::backups(backups)),
+        Ok(_) => skip(Check::Backups, "backups are off, or this site is not the primary"),
+        Err(failure) => findings.push(unknown(Check::Backups, &failure)),
     }
-    out.result(&serde_json::json!({ "findings": findings, "diagnostics": measured }), |_| {
+    let delay_ms = measured.nodes.iter().map(|it| it.site_delay_ms).max().unwrap_or(0);
+    match client.get::<SiteStatus>(Route::api("site")).await.map(|reply| reply.value) {
+        Ok(SiteStatus { name: None, role: SiteRole::Primary, .. }) => {
+            skip(Check::Sites, "site.name is not set");
+        }
+        Ok(site) => findings.extend(copies::sites(site, delay_ms)),
+        Err(failure) => findings.push(unknown(Check::Sites, &failure)),
+    }
+    let report = json!({ "findings": findings, "skipped": skipped, "diagnostics": measured });
+    out.result(&report, |_| {
         show_measurements(out, &measured.nodes);
         out.line("");
-        show_findings(out, &findings);
+        show_findings(out, &findings, &skipped);
     });
     problems(findings.len())
+}
+
+/// Reports that the cluster did not say how its backups or sites are doing.
+fn unknown(check: Check, failure: &Failure) -> Finding {
+    let message = format!("their state is unknown: {}", failure.message);
+    check.found(Severity::Warning, None, message, "fix the other findings, and try again")
 }
 
 fn show_measurements(out: &Output, nodes: &[NodeDiagnostics]) {
@@ -63,11 +81,13 @@ fn show_measurements(out: &Output, nodes: &[NodeDiagnostics]) {
     out.table(header, rows, "No node responded.");
 }
 
-fn show_findings(out: &Output, findings: &[Finding]) {
+fn show_findings(out: &Output, findings: &[Finding], skipped: &[Skipped]) {
     for &check in Check::value_variants() {
         let mut found = findings.iter().filter(|finding| finding.check == check).peekable();
-        if found.peek().is_none() {
-            out.line(format!("ok       {}", name(check)));
+        match skipped.iter().find(|it| it.check == check) {
+            Some(it) => out.line(format!("skipped  {}: {}", name(check), it.message)),
+            None if found.peek().is_none() => out.line(format!("ok       {}", name(check))),
+            None => {}
         }
         for finding in found {
             out.line(format!("{:8} {}: {}", name(finding.severity), name(check), finding.message));

@@ -2,7 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::checks::{Check, Finding, Severity, Severity::*, examine};
+use super::{
+    checks::{Check, Finding, Severity, Severity::*, examine},
+    copies,
+    coverage::unmeasured,
+};
 
 const HOUR: u64 = 3_600_000;
 const NOW: u64 = 100_000 * HOUR;
@@ -11,7 +15,8 @@ const GIB: u64 = 1 << 30;
 fn healthy() -> Value {
     let member = |node| {
         json!({ "node": node, "member": "", "address": "", "phase": "joined", "up": true,
-            "zone": "", "roles": [], "version": "", "leads": 0, "replicas": 1 })
+            "zone": "", "roles": [], "version": "", "leads": 0, "replicas": 1, "ready": true,
+            "disk": "ok" })
     };
     let measured = |node| {
         let peers = (1..=3).filter(|peer| *peer != node);
@@ -144,19 +149,83 @@ fn known_problems_are_not_hidden() {
     assert_finds(&reported, (Check::Health, Warning, Some(2)), "damage");
     let failed = [("/nodes/1/errors", json!(["read-only"]))];
     assert_finds(&failed, (Check::Health, Warning, Some(2)), "read-only");
+    let unready = [("/status/nodes/1/ready", json!(false))];
+    assert_finds(&unready, (Check::Health, Warning, Some(2)), "not ready");
 }
 
 #[test]
-fn failing_or_stale_backups_are_reported() {
-    let found = |age: u64, problems: &[&str]| {
-        let ranges = [json!({ "from_ms": 0, "to_ms": NOW - age, "lineage": 0 })];
-        let state = json!({
-            "active": true, "now_ms": NOW, "fulls": [], "ranges": ranges, "problems": problems,
-        });
-        let findings = super::checks::backups(Ok(serde_json::from_value(state).expect("backups")));
-        findings.into_iter().map(|finding| finding.message).collect::<String>()
+fn full_disk_is_an_error_whatever_the_file_system_reports() {
+    let full = ("/status/nodes/1/disk", json!("full"));
+    assert_finds(std::slice::from_ref(&full), (Check::DiskSpace, Error, Some(2)), "is full");
+    let found = findings(&[full, ("/status/failures_survived", json!(0))]);
+    assert!(found[1].message.contains("a full disk"), "{found:?}");
+}
+
+#[test]
+fn what_was_not_measured_is_skipped() {
+    let skipped = |pointer: &str, value| {
+        let mut all = healthy();
+        *all.pointer_mut(pointer).expect(pointer) = value;
+        let mut skipped = unmeasured(&serde_json::from_value(all).expect("measurements"));
+        // These nodes have no certificates.
+        skipped.retain(|it| it.check != Check::Certificates);
+        skipped.into_iter().map(|it| (it.check, it.message)).collect::<Vec<_>>()
     };
-    assert_eq!(found(1000, &[]), "");
-    assert_eq!(found(1000, &["no bucket"]), "no bucket");
-    assert!(found(HOUR, &[]).contains("newest restore point"));
+    for (field, value, check) in [
+        ("clock", Value::Null, Check::ClockSkew),
+        ("clock/round_trip_ms", json!(1_500), Check::ClockSkew),
+        ("disk", Value::Null, Check::DiskSpace),
+        ("fsync_us", Value::Null, Check::FsyncSpeed),
+        ("open_files", Value::Null, Check::FileLimit),
+    ] {
+        let expected = [(check, "no data from node 2".to_owned())];
+        assert_eq!(skipped(&format!("/nodes/1/{field}"), value), expected);
+    }
+    assert_eq!(skipped("/unreachable", json!([{ "node": 4, "message": "" }])).len(), 5);
+}
+
+/// Returns the messages for a healthy value in which one field is changed.
+fn messages(
+    mut it: Value,
+    (field, value): (&str, Value),
+    judge: fn(Value) -> Vec<Finding>,
+) -> String {
+    it[field] = value;
+    judge(it).into_iter().map(|finding| finding.message).collect()
+}
+
+#[test]
+fn backups_that_fail_lag_or_restore_nothing_are_reported() {
+    let ranges = [json!({ "from_ms": 0, "to_ms": NOW - 1_000, "lineage": 0 })];
+    let healthy =
+        json!({ "active": true, "now_ms": NOW, "fulls": [], "ranges": ranges, "problems": [] });
+    let judge = |it| copies::backups(serde_json::from_value(it).expect("backups"));
+    let found = |field, value| messages(healthy.clone(), (field, value), judge);
+    assert_eq!(found("active", json!(true)), "");
+    assert_eq!(found("problems", json!(["no bucket"])), "no bucket");
+    assert!(found("now_ms", json!(NOW + HOUR)).contains("newest restore point"));
+    assert!(found("ranges", json!([])).contains("nothing can be restored"));
+    assert!(found("active", json!(false)).contains("not writing"));
+}
+
+#[test]
+fn sites_that_lag_differ_or_do_not_respond_are_reported() {
+    let peers = |role: Value| json!([{ "name": "east", "role": role }]);
+    let healthy = json!({ "name": "west", "role": "standby", "lag_ms": HOUR, "events": 0,
+        "peers": peers(json!("primary")), "problems": [] });
+    let judge = |it| copies::sites(serde_json::from_value(it).expect("a site"), HOUR);
+    let found = |field, value| messages(healthy.clone(), (field, value), judge);
+    assert_eq!(found("events", json!(1)), "");
+    let differs = json!({ "entities": 1, "complete": false, "mismatch": "order/1" });
+    for (field, value, text) in [
+        ("lag_ms", json!(2 * HOUR), "behind"),
+        ("lag_ms", Value::Null, "first copy"),
+        ("role", json!("primary"), "east is a primary too"),
+        ("role", json!("paused"), "paused"),
+        ("role", json!("fenced"), "this one is fenced"),
+        ("peers", peers(Value::Null), "east does not respond"),
+        ("verification", differs, "order/1"),
+    ] {
+        assert!(found(field, value).contains(text), "{text}");
+    }
 }

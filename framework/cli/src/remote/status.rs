@@ -1,7 +1,7 @@
 //! The status of the cluster, its nodes and its shards.
 
 use duractor_admin::api::{
-    DrainKind, History, NodeStatus, Phase, Problem, RebalanceStatus, ShardStatus, Status,
+    DiskState, DrainKind, History, NodeStatus, Phase, Problem, RebalanceStatus, ShardStatus, Status,
 };
 
 use super::{Remote, work::lineage_fields};
@@ -97,6 +97,8 @@ fn show_nodes(out: &Output, nodes: &[NodeStatus]) {
             DrainKind::Leaderships => "drained".to_owned(),
             DrainKind::Decommission => "decommissioned".to_owned(),
         }));
+        let disk = it.disk.filter(|disk| *disk != DiskState::Ok);
+        state.extend(disk.map(|disk| format!("disk {}", name(disk))));
         let state = list(state);
         let ready = optional(it.ready.map(yes_no));
         let roles = list(&it.roles);

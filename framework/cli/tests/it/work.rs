@@ -27,7 +27,7 @@ async fn paused_work_is_shown_until_it_is_resumed() {
     served.run("work resume --reason checked").await.exits(0).says("are resumed");
     served.run("work resume").await.exits(0).says("were not paused");
     served.run("work status").await.exits(0).says("running");
-    served.run("doctor").await.says("ok       paused-work");
+    served.run("doctor").await.says("ok       paused-work").says("skipped  backups");
     served.run("audit list").await.says("checked");
     served.node.shutdown().await;
 }
