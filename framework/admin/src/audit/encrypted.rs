@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use duractor::{
     Env,
@@ -148,9 +149,9 @@ impl AuditLog {
     }
 }
 
-/// Returns the keyring of the fuzz target, whose key is 32 sevens.
+/// Returns the keyring of the fuzz target, whose key is the hash of the lines' context.
 fn fixed_keyring() -> Keyring {
-    let key = MasterKey::from_bytes(&[7; 32]).expect("the key has the right length");
+    let key = MasterKey::from_bytes(digest(&SHA256, CONTEXT).as_ref()).expect("the key is valid");
     Keyring::new(key, &Env::production()).expect("there is a key")
 }
 
