@@ -1,5 +1,5 @@
-// Shared code for the examples in messages.md and sagas.md.
-use duractor::{Outcome, prelude::*};
+// The entities of the first example in messages.md.
+use duractor::prelude::*;
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -8,22 +8,24 @@ pub struct OrderState {
 }
 
 #[derive(Event)]
-pub enum OrderEvent {
-    Placed { cents: u64 },
-    Paid,
-    Rejected { reason: String },
+pub struct Placed {
+    cents: u64,
 }
 
-use OrderEvent::{Paid, Placed, Rejected};
+#[derive(Command)]
+#[command(reply = ())]
+pub struct Charge {
+    cents: u64,
+}
 
 pub struct Order;
 
 impl EventSourced for Order {
     const KIND: &'static str = "order";
     type State = OrderState;
-    type Event = OrderEvent;
-    type Commands = (Shipped,);
-    fn apply(order: &mut OrderState, _: &OrderEvent) {
+    type Event = Placed;
+    type Commands = (Charge,);
+    fn apply(order: &mut OrderState, _: &Placed) {
         order.number += 1;
     }
 }
@@ -33,58 +35,26 @@ pub struct Moved {
     cents: u64,
 }
 
-/// Accepts every command.
 pub struct Wallet;
 
 impl EventSourced for Wallet {
     const KIND: &'static str = "wallet";
     type State = u64;
     type Event = Moved;
-    type Commands = (Charge, Ship);
+    type Commands = (Charge,);
     fn apply(cents: &mut u64, moved: &Moved) {
         *cents += moved.cents;
     }
 }
 
-pub type Depot = Wallet;
-
-macro_rules! steps {
-    ($($step:ident { $field:ident } -> $outcome:ident;)*) => {$(
-        #[derive(Command)]
-        #[command(reply = Result<(), String>)]
-        pub struct $step {
-            $field: u64,
-        }
-
-        #[derive(Command)]
-        #[command(reply = ())]
-        pub struct $outcome(pub Outcome<$step>);
-
-        impl From<Outcome<$step>> for $outcome {
-            fn from(outcome: Outcome<$step>) -> Self {
-                Self(outcome)
-            }
-        }
-
-        impl Handle<$step> for Wallet {
-            fn handle(&self, _: &u64, step: $step, _: &Context) -> Effect<Self, Result<(), String>> {
-                Self::persist(Moved { cents: step.$field }).reply_with(Ok(()))
-            }
-        }
-    )*};
-}
-
-steps! {
-    Charge { cents } -> Charged;
-    Ship { order } -> Shipped;
-}
-
-impl Handle<Shipped> for Order {
-    fn handle(&self, _: &OrderState, _: Shipped, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(())
+impl Handle<Charge> for Wallet {
+    fn handle(&self, _: &u64, Charge { cents }: Charge, _: &Context) -> Effect<Self, ()> {
+        Self::persist(Moved { cents }).no_reply()
     }
 }
 
-pub fn ship(_: &Context) -> Ship {
-    Ship { order: 17 }
+impl Handle<Charge> for Order {
+    fn handle(&self, _: &OrderState, _: Charge, _: &Context) -> Effect<Self, ()> {
+        Effect::reply(())
+    }
 }

@@ -2,12 +2,13 @@
 
 const projectionPath = (name) => `/projections/${encodeURIComponent(name)}`;
 
-function projectionState({ phase, paused, workers, missing_workers: absent }) {
+function projectionState({ phase, paused, incomplete, workers, missing_workers: absent }) {
   if (phase === "retired") return pill("", "retired");
   return [
     pill(phase === "active" ? "good" : "warn", phase),
     paused && pill("warn", "paused"),
     workers.some((it) => it.error != null) && pill("bad", "failing"),
+    incomplete && pill("warn", "incomplete"),
     absent > 0 && pill("warn", `${plural(absent, "worker")} missing`),
   ];
 }

@@ -165,6 +165,12 @@ impl SideEffectContext {
         &self.entity
     }
 
+    /// Returns that entity's key within its tenant, like [`Context::key`].
+    #[must_use]
+    pub fn key(&self) -> &str {
+        self.entity.local_key()
+    }
+
     /// Returns that entity's tenant.
     #[must_use]
     pub fn tenant(&self) -> Tenant {

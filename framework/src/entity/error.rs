@@ -114,8 +114,8 @@ pub enum AskError {
         entity: EntityId,
     },
     /// The key of the entity, or of an entity that the effect addresses, is invalid.
-    #[error(transparent)]
-    InvalidId(#[from] InvalidId),
+    #[error("{0}{hint}", hint = key_hint(.0))]
+    InvalidId(InvalidId),
     /// A string is not a valid [`RequestId`](crate::RequestId).
     #[error(transparent)]
     InvalidRequestId(#[from] InvalidRequestId),
@@ -388,6 +388,22 @@ impl AskError {
     #[must_use]
     pub fn may_pass(&self) -> bool {
         self.is_transient()
+    }
+}
+
+impl From<InvalidId> for AskError {
+    fn from(error: InvalidId) -> Self {
+        Self::InvalidId(error)
+    }
+}
+
+/// Returns the remedy for a key that has the separator of a stored key.
+fn key_hint(error: &InvalidId) -> &'static str {
+    match error {
+        InvalidId::Character { character: '\u{1f}', .. } => {
+            "; if the key is from `EntityId::key`, which includes the tenant, use `local_key`"
+        }
+        _ => "",
     }
 }
 

@@ -72,6 +72,8 @@ pub(crate) struct Report {
     pub(crate) needs_after: Position,
     pub(crate) is_caught_up: bool,
     pub(crate) is_retired: bool,
+    /// Whether events were deleted that the read model may not have received.
+    pub(crate) is_incomplete: bool,
     pub(crate) lag: Backlog,
     pub(crate) parked: u64,
     /// Why the worker failed, until it gets further.

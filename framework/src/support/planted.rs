@@ -78,5 +78,13 @@ duractor_journal::planted_bugs! {
         StandbyLosesWakeups,
         /// Of two concurrent writes to a multi-site state, each site keeps the one that arrives last.
         LastArrivalWins,
+        /// Parked events count as replays once other entities' later events are handled.
+        ParkedEventsReplayed,
+        /// Events are deleted without a record that later readers can find.
+        DeletionUnrecorded,
+        /// A read model's position is accepted whenever the log is long enough.
+        SinkHistoryUnchecked,
+        /// An erasure neither lists nor removes the read models of versions that no longer run.
+        RetiredModelsIgnored,
     }
 }

@@ -407,3 +407,35 @@ async fn snapshot_reaches_a_quorum_before_its_events_are_skipped() {
     assert_eq!(total(&nodes[2], "a").await, 12);
     join_all(three.nodes.into_iter().map(finish)).await;
 }
+
+// Only the write rejected multi-site kinds, so a dry run passed, and an import failed after other
+// shards had written. The check now rejects their lines.
+#[tokio::test(start_paused = true)]
+async fn multi_site_lines_fail_the_check() {
+    let node = start(&world(3), EntitySettings::default().multi_site(true)).await;
+    let sample = r#"{"kind":"sample","key":"s","name":"Single","payload":"x"}"#;
+    assert_eq!(
+        node.import(read(sample.as_bytes()).unwrap().dry_run(true)).await.unwrap().events,
+        1
+    );
+    let text = format!("{sample}\n{}", added("a", 1));
+    for dry_run in [true, false] {
+        let result = node.import(read(text.as_bytes()).unwrap().dry_run(dry_run)).await;
+        let error = assert_err!(result, ImportError::BadLines(_));
+        assert_mentions(&error.to_string(), &["line 2", "account/a", "be imported"]);
+    }
+    assert!(records(&export(&node, Selection::default()).await).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disk_fails_the_check() {
+    let world = world(3);
+    let node = start(&world, EntitySettings::default()).await;
+    import(&node, added("old", 1)).await.unwrap();
+    world.journal.set_full(true);
+    for dry_run in [true, false] {
+        let result = node.import(read(added("new", 1).as_bytes()).unwrap().dry_run(dry_run)).await;
+        assert_mentions(&assert_err!(result, ImportError::Unavailable(_)).to_string(), &["full"]);
+    }
+    assert_eq!(import(&node, added("old", 1)).await.unwrap().skipped, 1);
+}

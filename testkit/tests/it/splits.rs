@@ -1,6 +1,12 @@
 //! Splitting shards. The `cluster`, `backup` and `projections` scenarios also split under faults.
 
-use duractor::EntityId;
+use std::io::Cursor;
+
+use duractor::{
+    EntityId,
+    export::{Import, Selection},
+};
+use futures_util::{StreamExt, future::join};
 
 use crate::{
     common::*,
@@ -46,6 +52,52 @@ fn listing_locks_and_erasures_carry_over() {
             guard.release().await.unwrap();
         }
     });
+}
+
+/// Repeats an operation while node 2 splits shards.
+async fn during_splits(world: &World, shards: [u16; 2], mut operation: impl AsyncFnMut()) {
+    let is_done = std::cell::Cell::new(false);
+    let splits = async {
+        for shard in shards {
+            split(world, 2, shard).await;
+        }
+        is_done.set(true);
+    };
+    let repeat = async {
+        while !is_done.get() {
+            operation().await;
+        }
+    };
+    join(splits, repeat).await;
+}
+
+// A query that a split interrupted failed the whole import or export. It is now divided between
+// the two shards, or repeated.
+#[test]
+fn imports_and_exports_continue_through_splits() {
+    for seed in 0..3 {
+        passes(sim(4).shards(1), seed, async |world: World| {
+            let node = world.node(4).unwrap();
+            let mut keys = 0;
+            during_splits(&world, [0, 1], async || {
+                let line = |key| format!(r#"{{"kind":"counter","key":{key},"name":"Counted"}}"#);
+                let text = (keys..keys + 8).map(line).collect::<Vec<_>>().join("\n");
+                let import = Import::read(text.as_bytes(), || Ok(Cursor::new(Vec::new())));
+                let report = node.import(import.unwrap()).await.unwrap();
+                assert_eq!(report.events + report.skipped, 8);
+                keys += 8;
+            })
+            .await;
+            during_splits(&world, [0, 2], async || {
+                let chunks = node.export(Selection::default()).await.unwrap();
+                let text = chunks.map(Result::unwrap).collect::<Vec<_>>().await.concat();
+                let text = String::from_utf8(text).unwrap();
+                let lines: Vec<_> = text.lines().filter(|it| it.contains("Counted")).collect();
+                assert_eq!((lines.len(), BTreeSet::from_iter(&lines).len()), (keys, keys));
+            })
+            .await;
+        });
+    }
 }
 
 #[test]

@@ -39,6 +39,9 @@ pub struct ProjectionInfo {
     pub workers: Vec<ProjectionWorker>,
     /// The number of workers that did not answer or have not started. The figures omit them.
     pub missing_workers: u64,
+    /// Whether events were deleted that the read model may not have received.
+    #[serde(default)]
+    pub incomplete: bool,
 }
 
 /// The role of one version of a projection.
@@ -74,7 +77,7 @@ pub struct ProjectionWorker {
     pub error: Option<String>,
 }
 
-/// A request to pause, resume or reset a projection, or to retry all of its dead letters.
+/// A request to pause, resume, reset or forget a projection, or to retry all of its dead letters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ProjectionRequest {

@@ -20,6 +20,9 @@ pub struct QueryPage {
     pub cursor: String,
     /// Whether the page ends before the present. It can be empty and still have more.
     pub more: bool,
+    /// Whether selected events after `after` may have been deleted, and so are left out.
+    #[serde(default)]
+    pub gap: bool,
 }
 
 /// An event with its entity.

@@ -44,6 +44,17 @@ pub(crate) enum ProjectionsCommand {
         #[command(flatten)]
         flags: Confirmed,
     },
+    /// Confirm that a retired version's read model is removed
+    Forget {
+        /// The projection's name
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The version
+        #[arg(long = "version", id = "projection-version", value_name = "NUMBER")]
+        version: u32,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
     /// List the entities whose events a projection has parked
     DeadLetters {
         #[command(flatten)]
@@ -124,6 +135,12 @@ impl Remote<'_> {
                 self.out.confirm(flags.yes, warning, "reset")?;
                 self.change(projection.route(&["reset"]), projection.request(&flags.why)).await
             }
+            C::Forget { name, version, flags } => {
+                let warning = "Erasures will no longer report this read model, so remove it first.";
+                self.out.confirm(flags.yes, warning, "forget")?;
+                let projection = Projection { name, version: Some(version) };
+                self.change(projection.route(&["forget"]), projection.request(&flags.why)).await
+            }
             C::DeadLetters { projection, limit } => {
                 let route =
                     projection.route(&["dead-letters"]).query("version", projection.version);
@@ -174,7 +191,11 @@ fn show_workers(out: &Output, all: &ProjectionList) {
 
 fn state(projection: &ProjectionInfo) -> String {
     let is_failing = projection.workers.iter().any(|worker| worker.error.is_some());
-    let flags = [(projection.paused, "paused"), (is_failing, "failing")];
+    let flags = [
+        (projection.paused, "paused"),
+        (is_failing, "failing"),
+        (projection.incomplete, "incomplete"),
+    ];
     let flags = flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned());
     list([name(projection.phase)].into_iter().chain(flags))
 }

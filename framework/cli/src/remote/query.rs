@@ -67,6 +67,8 @@ pub(crate) struct Query {
     count: Option<u64>,
 }
 
+const GAP: &str = "warning: events were deleted, so the results may be incomplete";
+
 impl Page for QueryPage {
     fn extent(&self) -> Extent<'_> {
         let next = self.more.then(|| self.cursor.clone());
@@ -95,6 +97,9 @@ impl Query {
         let show = |out: &Output, pages: &[QueryPage]| {
             let rows = pages.iter().flat_map(|page| &page.events).map(cells);
             out.table(["TIME", "ENTITY", "SEQ", "EVENT", "TAGS", last], rows, "No events.");
+            if pages.iter().any(|page| page.gap) {
+                out.note(GAP);
+            }
             if let Some(page) = pages.last().filter(|page| !page.more) {
                 out.note(format!("Later events: --after {}", page.cursor));
             }
@@ -135,6 +140,9 @@ impl Query {
                     }
                 }),
             };
+            if page.gap {
+                out.note(GAP);
+            }
             left = left.map(|left| left.saturating_sub(page.events.len() as u64));
             (cursor, failures) = (Some(page.cursor), 0);
             if !page.more && left != Some(0) {

@@ -68,6 +68,7 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("projections pause counts", 5, "no projection"),
     ("projections resume counts", 5, "no projection"),
     ("projections reset counts --yes", 5, "no projection"),
+    ("projections forget counts --version 1 --yes", 5, "no projection"),
     ("projections dead-letters counts", 5, "no projection"),
     ("projections retry-all counts", 5, "no projection"),
     ("projections retry counts notes KEY", 5, "no projection"),

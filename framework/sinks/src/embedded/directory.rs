@@ -7,11 +7,7 @@
 //! | `v2.lock` | locked while version 2 is open |
 //! | `v2.active` | empty; readers see version 2. It is renamed to switch versions. |
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::PathBuf, sync::Arc};
 
 use duractor_journal::disk::{Disk, DiskLock, create_dir_durably};
 
@@ -43,16 +39,6 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn new(disk: Arc<dyn Disk>, data_dir: &Path, projection: &str) -> Self {
-        // Escaping keeps a name such as `..` or `a/b` inside the directory.
-        let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02x}"),
-        };
-        let name: String = projection.bytes().map(escape).collect();
-        Self { disk, path: data_dir.join("read-models").join(name) }
-    }
-
     pub(super) fn file(&self, version: u32, kind: Kind) -> PathBuf {
         self.path.join(format!("v{version}{}", kind.suffix()))
     }

@@ -56,7 +56,7 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new(worker: &Worker, schema: Arc<Schema>, cache_bytes: usize) -> Self {
         let env = worker.env().clone();
-        let directory = Directory::new(env.disk.clone(), worker.data_dir(), worker.name());
+        let directory = Directory { disk: env.disk.clone(), path: worker.local_dir() };
         let version = worker.version();
         let keyring = worker.keyring().cloned();
         let site = Site { directory, version, keyring, cache_bytes, schema };

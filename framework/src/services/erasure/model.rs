@@ -26,6 +26,8 @@ pub struct ErasureStatus {
     /// What holds the erasure up before the nodes can purge.
     pub waiting_for: Option<String>,
     /// The projections that may not have been told. Erase the entity from their read models by hand.
+    /// A version that no longer runs is listed as `NAME (version N)`, unless it was
+    /// [forgotten](crate::Projections::forget).
     pub missed_projections: Vec<String>,
 }
 

@@ -18,7 +18,10 @@ use super::{
     state::ErasureState,
     wire::{Progress, Request, Response},
 };
-use crate::{entity::error::AskError, services::erasure_notice as notice};
+use crate::{
+    entity::error::AskError,
+    services::{erasure_notice as notice, projection::inventory::Inventory},
+};
 
 /// The most erasures that are prepared at a time, in all shards and in one.
 const MAX_PREPARED: usize = 8192;
@@ -32,7 +35,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 struct Ready {
     shard: ShardId,
     erasures: Vec<Open>,
-    /// The projections for which the time ran out, with the erasure's event.
+    /// The projections that were not told, or not in time, with the erasure's event.
     missed: Vec<(Seq, String)>,
 }
 
@@ -109,6 +112,7 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     let state = service.shared.state::<ErasureState>();
     let now = service.shared.env.clock.now();
     let patience = Duration::from_millis(state.settings().deadline_ms / 2);
+    let inventory = Inventory::read(&service.shared).await?;
     for open in unprepared {
         let mut behind = service.shared.observed.readers.behind(&open.kind, shard, open.position);
         behind.retain(|_| open.flags & HAS_NOTICE != 0);
@@ -119,6 +123,8 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
             break;
         }
         ready.missed.extend(behind.into_iter().map(|name| (open.seq, name.to_owned())));
+        let untold = inventory.untold(&service.shared, &open.kind, open.flags & HAS_NOTICE != 0);
+        ready.missed.extend(untold.into_iter().map(|name| (open.seq, name)));
         ready.erasures.push(open);
     }
     Ok(ready)

@@ -17,7 +17,10 @@ use super::{
     state::ErasureState,
     wire::{Progress, Purged},
 };
-use crate::entity::{erased_effect::BoxError, error::AskError};
+use crate::{
+    entity::{erased_effect::BoxError, error::AskError},
+    services::projection::files::remove_unregistered,
+};
 
 /// Returns how far this node has purged a shard whose register ends at `last`.
 async fn purged(service: &Erasures, shard: ShardId, last: Seq) -> Seq {
@@ -122,6 +125,7 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
             && !dropped.contains(&map.of(entity))
     };
     shared.snapshots.purge(Box::new(keep)).await?;
+    remove_unregistered(shared).await?;
 
     let timestamp = shared.env.clock.now();
     let progress = reached.iter().map(|&(shard, seq)| {

@@ -1,6 +1,10 @@
 //! Importing one batch: preparing its lines, and sending them to the owners of their shards.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use duractor_journal::{EntityId, Seq, ShardId, ShardMap};
 use futures_util::{FutureExt, StreamExt, stream};
@@ -53,8 +57,7 @@ pub(crate) async fn import_batch(
     if step != ImportStep::Check && !report.bad_lines.is_empty() {
         return Ok(report);
     }
-    let send =
-        |(shard, parts)| send(shared, shard, step, parts).map(move |sent| (shard, sent)).boxed();
+    let send = |(shard, parts)| send(shared, step, parts).map(move |sent| (shard, sent)).boxed();
     let asks: Vec<_> = parts.into_iter().map(send).collect();
     // Wait for all shards even if one fails, so that nothing is in flight when the caller retries.
     let replies: Vec<_> = stream::iter(asks).buffered(CONCURRENCY).boxed().collect().await;
@@ -67,22 +70,32 @@ pub(crate) async fn import_batch(
     Ok(report)
 }
 
+/// Sends the queries of one shard in order, and divides them if the shard is split.
 async fn send(
     shared: &Arc<NodeContext>,
-    shard: ShardId,
     step: ImportStep,
     parts: Vec<Part>,
 ) -> Result<ImportReport, AskError> {
     let mut report = ImportReport::default();
-    for Part { streams, .. } in parts {
-        let query = match step {
-            ImportStep::Check => Query::Check(streams),
+    let mut pending: VecDeque<_> = parts.into_iter().map(|part| part.streams).collect();
+    while let Some(streams) = pending.pop_front() {
+        let map = shared.map.get();
+        let Some(shard) = streams.first().map(|it| map.of(&it.entity)) else { continue };
+        let (streams, moved) = streams.into_iter().partition(|it| map.of(&it.entity) == shard);
+        pending.push_front(moved);
+        let (query, kept) = match step {
+            ImportStep::Check => (Query::Check(streams), Vec::new()),
             _ if !report.bad_lines.is_empty() => break,
-            ImportStep::Write => Query::Write(streams),
-            ImportStep::Wake => Query::Wake(streams.into_iter().map(|it| it.entity).collect()),
+            ImportStep::Write => (Query::Write(streams), Vec::new()),
+            ImportStep::Wake => {
+                (Query::Wake(streams.iter().map(|it| it.entity.clone()).collect()), streams)
+            }
         };
-        let reply = ask(shared, shard, query, TIMEOUT).await?;
-        report.add(serde_json::from_slice(&reply).map_err(malformed)?);
+        match (ask(shared, (shard, &map), &query, TIMEOUT).await?, query) {
+            (Some(reply), _) => report.add(serde_json::from_slice(&reply).map_err(malformed)?),
+            (None, Query::Check(streams) | Query::Write(streams)) => pending.push_front(streams),
+            (None, _) => pending.push_front(kept),
+        }
     }
     Ok(report)
 }

@@ -71,6 +71,8 @@ struct Exporter {
     tenant: Option<Tenant>,
     /// The shard to scan next, and the entity after which to continue.
     scan: Option<(ShardId, Option<EntityId>)>,
+    /// The last entity that a scan has returned.
+    scanned: Option<EntityId>,
     /// The pieces that have been read but not yet returned.
     pieces: VecDeque<Piece>,
     /// The number of lines so far, or `None` after the end marker.
@@ -103,7 +105,8 @@ pub(crate) async fn export(
     }
     let start = first_line(&shared);
     let scan = pieces.is_empty().then_some((ShardId(0), None));
-    let exporter = Exporter { shared, schemas, filter, tenant, scan, pieces, lines: Some(0) };
+    let exporter =
+        Exporter { shared, schemas, filter, tenant, scan, scanned: None, pieces, lines: Some(0) };
     let rest = stream::try_unfold(exporter, |mut exporter| async move {
         Ok::<_, AskError>(exporter.next().await?.map(|chunk| (chunk, exporter)))
     });
@@ -111,7 +114,8 @@ pub(crate) async fn export(
 }
 
 impl Exporter {
-    /// Makes at most one query, and returns the lines that are ready after it.
+    /// Makes at most one query, and returns the lines that are ready after it. A query that a split
+    /// interrupts is repeated by the next call.
     async fn next(&mut self) -> Result<Option<Bytes>, AskError> {
         let Some(lines) = self.lines else { return Ok(None) };
         let filter = self.filter.clone();
@@ -122,7 +126,9 @@ impl Exporter {
                     let entity = piece.entity.clone();
                     let shard = map.of(&piece.entity);
                     let query = Query::Read { filter, entity, range };
-                    *piece = decode(&ask(&self.shared, shard, query, TIMEOUT).await?)?;
+                    if let Some(reply) = ask(&self.shared, (shard, &map), &query, TIMEOUT).await? {
+                        *piece = decode(&reply)?;
+                    }
                 }
             }
             (None, Some((shard, after))) => {
@@ -135,11 +141,22 @@ impl Exporter {
                     }
                     _ => Query::Scan { filter, after },
                 };
-                let reply = ask(&self.shared, shard, query, TIMEOUT).await?;
+                let Some(reply) = ask(&self.shared, (shard, &map), &query, TIMEOUT).await? else {
+                    return Ok(Some(Bytes::new()));
+                };
                 let (pieces, after): (Vec<Piece>, Option<EntityId>) = decode(&reply)?;
                 let next = if after.is_some() { Some(shard) } else { map.next(shard) };
                 self.scan = next.map(|shard| (shard, after));
                 self.pieces = pieces.into();
+                // A shard that was split off is scanned from its start, which may have been read.
+                if let Some(last) = &self.scanned {
+                    self.pieces.retain(|Piece { entity, .. }| {
+                        entity.shard(map.initial()) != last.shard(map.initial())
+                            || (entity.hash64(), entity) > (last.hash64(), last)
+                    });
+                }
+                self.scanned =
+                    self.pieces.back().map(|it| it.entity.clone()).or(self.scanned.take());
                 if let Some(tenant) = &self.tenant {
                     self.pieces.retain(|piece| tenant.owns(&piece.entity));
                 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duractor_journal::ShardId;
 
 use super::{
-    plan, read,
+    read,
     wire::{Query, Transfer, decode, encode, malformed},
     write,
 };
@@ -40,7 +40,7 @@ async fn answer(
         Query::Read { filter, entity, range } => {
             return encode(&read::piece(shared, &filter, entity, range, READ_BYTES).await?);
         }
-        Query::Check(streams) => plan::all(shared, streams, true).await?.report,
+        Query::Check(streams) => write::check(shared, shard, streams).await?,
         Query::Write(streams) => write::write(shared, shard, streams).await?,
         Query::Wake(entities) => write::wake(shared, shard, entities).await?,
     };

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{AppendBatch, Seq, Term, Timestamp, check::check_batch};
+use duractor_journal::{AppendBatch, EntityId, Seq, Term, Timestamp, check::check_batch};
 use serde_json::{Value, value::RawValue};
 
 use super::{
@@ -17,6 +17,7 @@ use crate::{
     codec::{Schema, Shape, event::Event, shape::parse::shorten},
     entity::{
         erased_effect::panic_text,
+        error::AskError,
         state_machine::image,
         system_state::{Reserved, is_reserved},
     },
@@ -44,6 +45,7 @@ impl Preparer {
     /// Returns the item of a line, or the reason why the line is rejected.
     pub(super) fn prepare(&mut self, line: &Line<'_>, seq: Seq) -> Result<(Item, Given), String> {
         let kind = self.kind(line.entity.kind())?;
+        check_kind(&kind, &line.entity).map_err(|error| error.to_string())?;
         self.shared.check_tenant(&line.entity).map_err(|error| error.to_string())?;
         let at = line.fields.at_ms()?.map(Timestamp);
         let mut given = Given { seq: line.seq.is_some(), at: at.is_some(), ..Given::default() };
@@ -170,6 +172,14 @@ impl Preparer {
             _ => {}
         }
         Ok(item)
+    }
+}
+
+/// Checks that the entities of a kind can be imported.
+pub(super) fn check_kind(kind: &EntityRegistry, entity: &EntityId) -> Result<(), AskError> {
+    match kind.settings().multi_site {
+        true => Err(AskError::MultiSite { entity: entity.clone(), what: "be imported" }),
+        false => Ok(()),
     }
 }
 

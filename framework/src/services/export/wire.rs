@@ -7,11 +7,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{
-    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, ShardId, Tenant, Term,
-    Timestamp,
+    EntityId, EventRecord, NewEvent, Position, Request, RequestId, Seq, ShardId, ShardMap, Tenant,
+    Term, Timestamp,
 };
 use duractor_snapshot::Snapshot;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     Command,
@@ -22,6 +23,9 @@ use crate::{
 
 /// The memory that an item takes besides its bytes and strings, roughly.
 const ITEM_OVERHEAD: usize = 128;
+/// How long a failing query is repeated while its two nodes may disagree about a split, and how often.
+const SPLIT_PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An encoded [`Query`], addressed to the shard's wakeup index. Its own encoding avoids the checks
 /// that the fields of a command get, which would decode every event once more.
@@ -176,26 +180,45 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, AskError> {
     postcard::from_bytes(bytes).map_err(malformed)
 }
 
-/// Sends a query to a shard's owner, and repeats it if the owner changes.
+/// Sends a query to a shard's owner, and repeats it if the owner changes. Returns `None` if the
+/// shard was split after `map`, in which case the query may have had an effect.
 pub(super) async fn ask(
     shared: &Arc<NodeContext>,
-    shard: ShardId,
-    query: Query,
+    (shard, map): (ShardId, &ShardMap),
+    query: &Query,
     timeout: Duration,
-) -> Result<Bytes, AskError> {
-    let index = shard_address(&duractor_journal::Tenant::DEFAULT, shard, &shared.map.get())?;
-    let command = Transfer { query: encode(&query)? };
-    drop(query);
-    let reason = match dispatch::ask(shared, &index, &command, (true, deadline(timeout))).await {
-        Err(AskError::UnknownCommand { .. }) => {
+) -> Result<Option<Bytes>, AskError> {
+    let index = shard_address(&Tenant::DEFAULT, shard, map)?;
+    let command = Transfer { query: encode(query)? };
+    let until = deadline(timeout);
+    let mut give_up_at = None;
+    let error = loop {
+        let error = match dispatch::ask(shared, &index, &command, (true, until)).await {
+            Ok(reply) => return Ok(Some(reply)),
+            Err(error) => error,
+        };
+        let give_up_at = *give_up_at.get_or_insert_with(|| deadline(SPLIT_PATIENCE).min(until));
+        let may_be_split = shared.router.is_some() && shared.closed_error().is_none();
+        if !(may_be_split && error.is_transient() && Instant::now() + RETRY_DELAY < give_up_at) {
+            break error;
+        }
+        if shared.map.unless_split(shard, map, sleep(RETRY_DELAY)).await.is_none() {
+            break error;
+        }
+    };
+    if shared.map.was_split(shard, map) {
+        return Ok(None);
+    }
+    let reason = match error {
+        AskError::UnknownCommand { .. } => {
             "its owner runs a release without export and import; finish the upgrade".to_owned()
         }
-        Err(AskError::Timeout { .. } | AskError::Lost { .. }) => {
+        AskError::Timeout { .. } | AskError::Lost { .. } => {
             format!("its owner did not reply within {timeout:?}")
         }
-        Err(AskError::NotOwner { .. }) => "it has no leader that this node can reach".to_owned(),
-        Err(AskError::OutcomeUnknown { reason, .. }) => reason,
-        reply => return reply,
+        AskError::NotOwner { .. } => "it has no leader that this node can reach".to_owned(),
+        AskError::OutcomeUnknown { reason, .. } => reason,
+        error => return Err(error),
     };
     // The caller knows whether the query writes.
     Err(AskError::Unavailable { shard, reason })

@@ -16,6 +16,7 @@ use tokio::{
 use super::{
     Transfers,
     plan::{self, Plan},
+    prepare::check_kind,
     report::ImportReport,
     wire::Stream,
 };
@@ -47,6 +48,49 @@ fn failed(shared: &NodeContext, shard: ShardId, error: JournalError) -> AskError
     }
 }
 
+/// Checks that this node may write the streams. Both a check and a write start with this.
+fn admit(shared: &NodeContext, shard: ShardId, streams: &[Stream]) -> Result<(), AskError> {
+    shared.admission.check_active(shard)?;
+    for Stream { entity, .. } in streams {
+        // The caller's node may have other settings.
+        shared.registry(entity.kind()).map_or(Ok(()), |kind| check_kind(&kind, entity))?;
+        if shared.map.of(entity) != shard {
+            return Err(AskError::unavailable(shard, "it was split during the import"));
+        }
+    }
+    Ok(())
+}
+
+/// Reports what a write would do, and fails if it would.
+pub(super) async fn check(
+    shared: &NodeContext,
+    shard: ShardId,
+    streams: Vec<Stream>,
+) -> Result<ImportReport, AskError> {
+    admit(shared, shard, &streams)?;
+    let report = plan::all(shared, streams, true).await?.report;
+    let is_full = shared.journal.shortage(shard).is_some_and(|it| it.is_disk_full());
+    if is_full && report.events + report.snapshots > 0 {
+        return Err(AskError::unavailable(shard, "its owner's disk is full"));
+    }
+    Ok(report)
+}
+
+/// Warns if snapshots stand in for events that a projection would need.
+fn warn_of_gaps(shared: &NodeContext, snapshots: &[(Snapshot, Seq)]) {
+    let needs_events = |kind: &str| {
+        shared.observed.readers.follows(kind)
+            && shared.registry(kind).is_some_and(|it| !it.rules.entity.is_whole_state())
+    };
+    if let Some((snapshot, _)) = snapshots.iter().find(|it| needs_events(it.0.entity.kind())) {
+        tracing::warn!(
+            example = %snapshot.entity,
+            "the read model may be incomplete: an import has snapshots instead of deleted events, \
+             which no projection receives"
+        );
+    }
+}
+
 /// Writes the lines that are new, unless any line conflicts.
 ///
 /// The entities are suspended from the comparison until the commit, so no command can write in
@@ -62,15 +106,7 @@ pub(super) async fn write(
     // Two imports could each suspend an entity that the other waits for.
     let _turn = importing.ok_or(AskError::ShuttingDown)?.lock().await;
     let epoch = owned.hold.epoch().ok_or(AskError::NotOwner { shard, leader: None })?;
-    shared.admission.check_active(shard)?;
-    for Stream { entity, .. } in &streams {
-        if shared.registry(entity.kind()).is_some_and(|kind| kind.settings().multi_site) {
-            return Err(AskError::MultiSite { entity: entity.clone(), what: "be imported" });
-        }
-    }
-    if streams.iter().any(|stream| shared.map.of(&stream.entity) != shard) {
-        return Err(AskError::unavailable(shard, "it was split during the import"));
-    }
+    admit(shared, shard, &streams)?;
     let suspending: Vec<_> = streams.iter().map(|it| suspend(shared, shard, it).boxed()).collect();
     let _suspended = join_all(suspending).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let Plan { snapshots, records, report } = plan::all(shared, streams, false).await?;
@@ -81,6 +117,7 @@ pub(super) async fn write(
     if !owned.hold.is_held(epoch) {
         return Err(AskError::NotOwner { shard, leader: None });
     }
+    warn_of_gaps(shared, &snapshots);
     // Older snapshots stay until the entity's next one, because they are needed if this fails.
     install(shared, (shard, epoch), snapshots, 0).await?;
     if !records.is_empty() {

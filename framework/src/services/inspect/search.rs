@@ -58,6 +58,8 @@ pub struct SearchPage {
     pub cursor: EventCursor,
     /// Whether the next page may have events that are already committed.
     pub has_more: bool,
+    /// Whether events after the search's cursor [may be deleted](crate::Events::has_gap).
+    pub has_gap: bool,
 }
 
 /// An event that a [`Search`] found.
@@ -141,12 +143,13 @@ impl Inspector {
             }
         }
         let cursor = merge.cursor();
+        let has_gap = merge.has_gap;
         let contents = search.contents;
         drop(merge);
         let render = move |schemas: &StoredSchemas| {
             records.into_iter().map(|it| found(it, contents.then_some(schemas))).collect()
         };
-        Ok(SearchPage { events: self.render(render).await?, cursor, has_more })
+        Ok(SearchPage { events: self.render(render).await?, cursor, has_more, has_gap })
     }
 
     /// Returns the state that an entity had at a sequence number or a time, like

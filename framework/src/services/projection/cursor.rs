@@ -1,37 +1,11 @@
-//! A projection's position in a shard, stored as an entity. Until the shard is split, that entity
-//! is in the shard, and therefore local to the worker.
+//! The names of the [cursors](crate::services::query::progress) that store a projection's positions.
 
-use std::sync::Arc;
+use duractor_journal::NodeId;
 
-use duractor_journal::{EntityId, InvalidId, NodeId, Position, ShardId, ShardMap};
-
-use super::controls::COMMAND_TIMEOUT;
 use crate::{
-    Command, Event,
     cluster::model::lineage::Lineage,
-    entity::{
-        context::Context,
-        effect::{Effect, Handle, Persist},
-        error::AskError,
-        event_sourced::EventSourced,
-        settings::EntitySettings,
-    },
-    runtime::{
-        dispatch,
-        node_context::NodeContext,
-        readers::Reader,
-        wakeups::{entity_for, entity_in},
-    },
-    support::task::deadline,
+    runtime::{node_context::NodeContext, readers::Reader},
 };
-
-/// The kind of these entities.
-const KIND: &str = "duractor.cursor";
-
-/// Returns the id of the named cursor in a shard.
-pub(super) fn cursor_of(name: &str, shard: ShardId, map: &ShardMap) -> Result<EntityId, InvalidId> {
-    entity_for(KIND, &format!("{name}@"), shard, map)
-}
 
 /// The names under which a projection's workers store their cursors and dead-letter queues. Each
 /// lineage, version and reset has its own.
@@ -58,89 +32,14 @@ impl Names {
         };
         Self { handled: format!("{first}~handled"), first, own }
     }
+
+    /// Returns the name of a further cursor of this worker.
+    pub(super) fn derived(&self, purpose: &str) -> String {
+        format!("{:016x}~{purpose}", xxhash_rust::xxh3::xxh3_64(self.own.as_bytes()))
+    }
 }
 
 /// Returns this node's id. A standalone node becomes node 1 if it grows into a cluster.
 pub(super) fn own_node(shared: &NodeContext) -> NodeId {
     shared.router.as_ref().map_or(NodeId(1), |router| router.me().node)
-}
-
-/// Advances a cursor to `position` unless it is further, and returns where it is.
-pub(super) async fn reach(
-    shared: &Arc<NodeContext>,
-    name: &str,
-    shard: ShardId,
-    position: Position,
-) -> Result<Position, AskError> {
-    let id = cursor_of(name, shard, &shared.map.get())?;
-    dispatch::ask(shared, &id, &Reach { position }, (true, deadline(COMMAND_TIMEOUT))).await
-}
-
-/// Makes sure that a shard's log has an entry after `position`.
-pub(super) async fn write_after(
-    shared: &Arc<NodeContext>,
-    (shard, map): (ShardId, &ShardMap),
-    position: Position,
-) -> Result<(), AskError> {
-    let id = entity_in(KIND, "~end@", shard, map)?;
-    dispatch::ask(shared, &id, &Reach { position }, (true, deadline(COMMAND_TIMEOUT)))
-        .await
-        .map(drop)
-}
-
-pub(crate) struct Cursors;
-
-#[derive(Debug, Clone, PartialEq, Eq, Event)]
-pub(crate) enum Moved {
-    #[event(name = "reached")]
-    Reached { position: Position },
-}
-
-/// Records that everything up to this position has been projected, and replies with the stored
-/// position. It needs no fencing token, because a deposed worker's report is still true.
-#[derive(Debug, Clone, Command)]
-#[command(reply = Position, name = "reach")]
-pub(crate) struct Reach {
-    position: Position,
-}
-
-impl EventSourced for Cursors {
-    const KIND: &'static str = KIND;
-    type State = Position;
-    type Event = Moved;
-    type Commands = (Reach,);
-
-    fn apply(at: &mut Position, Moved::Reached { position }: &Moved) {
-        *at = *position;
-    }
-
-    fn settings(&self) -> EntitySettings {
-        let settings = EntitySettings::default().snapshot_every(100).delete_events(true);
-        // The command is idempotent, so duplicates need no tracking.
-        settings.dedup_count(0)
-    }
-}
-
-impl Handle<Reach> for Cursors {
-    fn handle(&self, at: &Position, reach: Reach, _: &Context) -> Effect<Self, Position> {
-        if reach.position > *at {
-            Self::persist(Moved::Reached { position: reach.position }).reply(|at| *at)
-        } else {
-            Effect::reply(*at)
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::golden;
-
-    #[test]
-    fn event_encoding_and_keys_are_stable() {
-        let reached = Moved::Reached { position: Position::from_u64(300) };
-        golden::<Moved>(&[(&[reached], "reached", 1, "ac02")]);
-        let cursor = cursor_of("totals", ShardId(0), &1.into()).unwrap();
-        assert_eq!(cursor.to_string(), "duractor.cursor/totals@0-0");
-    }
 }

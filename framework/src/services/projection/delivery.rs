@@ -10,7 +10,6 @@ use futures_util::TryStreamExt;
 use tokio::time::sleep;
 
 use super::{
-    cursor::write_after,
     parked::{Attempt, Digest, Entry, List, MAX_PARKED, Step, digest},
     plan::Item,
     session::{Session, ask_queue},
@@ -20,7 +19,7 @@ use super::{
 use crate::{
     entity::{erased_effect::BoxError, error::AskError, system_state::deletion::is_deletion},
     runtime::node_context::NodeContext,
-    services::query::reader::pages,
+    services::query::{progress::write_after, reader::pages},
 };
 
 /// The number of log entries without a selected record after which the position advances anyway. It
@@ -58,7 +57,7 @@ impl Session<'_> {
             };
             let is_alone = wanted.iter().all(|it| it.record.position == first.record.position);
             self.release_erased(&wanted).await?;
-            let error = match self.apply(wanted.clone(), through, None).await {
+            let error = match self.apply(wanted.clone(), through).await {
                 Ok(()) => {
                     (rest, size, attempts) = (later, size.saturating_mul(2), 0);
                     continue;
@@ -75,15 +74,14 @@ impl Session<'_> {
             if first.erased.is_some() || self.queue.entries.len() >= MAX_PARKED {
                 return Err(format!("cannot park a change, because it is an erasure or the dead-letter queue is full: {error}").into());
             }
-            let replay_through = self.replay_through().await;
             for item in wanted {
-                self.park(&item.record, replay_through, &error).await?;
+                self.park(&item.record, &error).await?;
             }
             attempts = 0;
         }
         self.scanned = self.scanned.max(page.through);
         if self.scanned.index() - self.at.index() >= MAX_SKIPPED_ENTRIES {
-            self.apply(Vec::new(), self.scanned, None).await?;
+            self.apply(Vec::new(), self.scanned).await?;
         }
         self.report(|_| {});
         Ok(())
@@ -146,16 +144,12 @@ impl Session<'_> {
     }
 
     /// Withholds a record and the later ones of its entity.
-    async fn park(
-        &mut self,
-        record: &EventRecord,
-        replay_through: Position,
-        error: &BoxError,
-    ) -> Result<(), BoxError> {
+    async fn park(&mut self, record: &EventRecord, error: &BoxError) -> Result<(), BoxError> {
         let EventRecord { entity, seq, position, .. } = record;
         let mut text = mask_key(&error.to_string(), entity.local_key());
         text.truncate(text.floor_char_boundary(MAX_ERROR_BYTES));
         let after = before(*position);
+        let replay_through = self.handled.lock().await.of(entity);
         let since = self.shared.env.clock.now();
         let entry = Entry { after, replay_through, error: text, since, is_due: false };
         self.record(Step::Park { entity: digest(entity), entry }).await?;
@@ -199,7 +193,6 @@ impl Session<'_> {
         let shard = self.worker.shard();
         let filter = &self.plan.reader.filter;
         let range = (entry.after, self.scanned);
-        let replay_through = entry.replay_through;
         let (records, read) =
             read_parked(self.shared, ((shard, &self.map), filter), entity, range).await?;
         let items: Vec<_> =
@@ -213,17 +206,17 @@ impl Session<'_> {
             };
             let Some(first) = items.first() else {
                 // Without the entry, the discarded event would be delivered after a crash.
-                self.apply(Vec::new(), self.scanned, None).await?;
+                self.apply(Vec::new(), self.scanned).await?;
                 return self.record(Step::Advance { entity, rest }).await;
             };
             self.record(Step::Attempt(Attempt { entity, from: self.at, rest })).await?;
             let batch = items[..len].iter().collect();
-            match self.apply(batch, self.scanned, Some(replay_through)).await {
+            match self.apply(batch, self.scanned).await {
                 Ok(()) => return self.record(Step::Advance { entity, rest }).await,
                 Err(SinkError::Rejected(error)) => {
                     self.check_in_step().await?;
                     if len == 1 {
-                        return self.park(&first.record, replay_through, &error).await;
+                        return self.park(&first.record, &error).await;
                     }
                     len /= 2;
                 }

@@ -41,6 +41,14 @@ pub enum ProjectionError {
         /// The entity.
         entity: EntityId,
     },
+    /// The version cannot be forgotten, because it is registered and not retired.
+    #[error("version {version} of the projection {name:?} still runs; replace or remove it first")]
+    StillRuns {
+        /// The projection's name.
+        name: String,
+        /// The version.
+        version: u32,
+    },
     /// A request within the cluster failed.
     #[error(transparent)]
     Ask(#[from] AskError),

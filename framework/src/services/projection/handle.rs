@@ -11,6 +11,7 @@ use super::{
     cursor::{Names, own_node},
     delivery::{KEY_PLACEHOLDER, read_parked},
     error::ProjectionError,
+    inventory,
     monitor::gather,
     owner,
     parked::{Digest, Discard, Entry, List, Retry, digest},
@@ -163,6 +164,28 @@ impl Projections {
         self.order(projection.into(), reset).await
     }
 
+    /// Records that you have removed the read model of a version that is retired or no longer
+    /// registered. Until then, erasures list it in
+    /// [`missed_projections`](crate::erasure::ErasureStatus::missed_projections).
+    ///
+    /// # Errors
+    ///
+    /// - [`ProjectionError::StillRuns`] if the version runs on this node.
+    /// - [`ProjectionError::Unknown`] if it never ran, or if the nodes remove its files themselves.
+    pub async fn forget(&self, name: &str, version: u32) -> Result<(), ProjectionError> {
+        control(&self.shared, Vec::new()).await?;
+        let readers = &self.shared.observed.readers;
+        let runs = |it: &&Reader| it.version == version && !readers.is_retired(it);
+        let name = name.to_owned();
+        if readers.versions(&name).iter().any(runs) {
+            return Err(ProjectionError::StillRuns { name, version });
+        }
+        match inventory::forget(&self.shared, &name, version).await? {
+            true => Ok(()),
+            false => Err(ProjectionError::Unknown { name, version: Some(version) }),
+        }
+    }
+
     /// Waits until readers of a projection see the writes of a token. With a local sink, that is
     /// this node's copy.
     ///
@@ -228,7 +251,7 @@ impl Projections {
     }
 
     /// Skips the event of an entity that failed, and has the later ones delivered. The event stays
-    /// in the journal, so a reset or a new version gets it again.
+    /// in the journal, so a reset or a new version gets it again, as a replay.
     ///
     /// # Errors
     ///
@@ -354,7 +377,7 @@ impl Projections {
             for shard in shards.shards().filter(wanted) {
                 for &node in &nodes {
                     let names = Names::new(reader, lineage, resets, node);
-                    let id = queue_of(&names, shard, &shards).map_err(AskError::from)?;
+                    let id = queue_of(&names.own, shard, &shards).map_err(AskError::from)?;
                     queues.push(QueueRef { reader, node, shard, id });
                 }
             }

@@ -8,10 +8,12 @@
 //! | `sink`, `spec` | the [`Sink`] trait and the definition of a projection |
 //! | `api`, `legacy` | the simpler [`Projection`] trait, and its adapter |
 //! | `plan`, `start` | type-erased projections, and checking and starting them |
-//! | `cursor`, `controls`, `parked` | the entities that store positions, orders and dead letters |
+//! | `cursor`, `controls`, `parked` | where positions, orders and dead letters are stored |
 //! | `worker`, `session`, `delivery` | a worker's loop, its positions, and its handling of failures |
 //! | `takeover` | switching to a new version |
-//! | `missed` | the warning about events that were deleted before they were projected |
+//! | `handled`, `exceptions` | which events are replays |
+//! | `missed`, `history` | detecting deleted events, and positions from another history |
+//! | `inventory`, `files` | the read models that erasures no longer reach |
 //! | `metrics` | the node's series |
 //! | `wire`, `owner`, `monitor` | requests between nodes |
 //! | `handle`, `status`, `token`, `error` | operating and awaiting projections |
@@ -21,7 +23,12 @@ mod controls;
 mod cursor;
 mod delivery;
 mod error;
+mod exceptions;
+pub(crate) mod files;
 mod handle;
+mod handled;
+mod history;
+pub(crate) mod inventory;
 mod legacy;
 mod metrics;
 mod missed;
@@ -48,7 +55,7 @@ pub use spec::{FailurePolicy, ProjectionSpec};
 pub use status::{DeadLetter, ProjectionPhase, ProjectionStatus, WorkerStatus};
 pub use token::{ConsistencyToken, InvalidToken};
 
-pub(crate) use cursor::Cursors;
+pub(crate) use super::query::progress::Cursors;
 pub(crate) use parked::Queues;
 pub(crate) use plan::Plan;
 
@@ -88,6 +95,8 @@ impl Service for ProjectionService {
         node.kind(Cursors);
         node.kind(controls::ProjectionControls);
         node.kind(Queues);
+        node.kind(inventory::Inventories);
+        node.state(files::DataDir::default());
         node.singleton_names.extend(self.plans.iter().map(Plan::worker_name));
         node.command(ClientAccess::AllEntities, RateLimit::Counted, owner::inbound);
         node.metrics.push(metrics::collect);
@@ -100,6 +109,7 @@ impl Service for ProjectionService {
 
     fn attach(&mut self, node: &Startup) {
         let settings = self.settings.take().or_else(|| Some(node.config()?.projections.clone()));
+        node.shared.state::<files::DataDir>().0.get_or_init(|| node.dir.clone());
         let readers = self.plans.iter().map(|plan| plan.reader.clone()).collect();
         node.shared.observed.readers.set_up(settings.unwrap_or_default(), readers);
     }

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     controls::control,
-    owner,
+    inventory, owner,
     wire::{Gather, Gathered},
 };
 use crate::{
@@ -112,6 +112,16 @@ pub(super) async fn run(
             measure(shared).await;
         }
     };
+    let list = async {
+        let mut unlisted: Vec<_> = readers.all().iter().collect();
+        while let Some(reader) = unlisted.pop() {
+            if !inventory::add(shared, reader).await {
+                unlisted.insert(0, reader);
+                sleep(PEER_INTERVAL).await;
+            }
+        }
+        std::future::pending().await
+    };
     let delete = async {
         loop {
             sleep(REFRESH_INTERVAL).await;
@@ -141,6 +151,7 @@ pub(super) async fn run(
         biased;
         () = shared.closing() => {}
         () = refresh => {}
+        () = list => {}
         () = delete => {}
         () = follow_peers => {}
     }

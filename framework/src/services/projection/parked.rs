@@ -1,4 +1,4 @@
-//! A worker's dead-letter queue, stored as an entity, like its [cursor](super::cursor).
+//! A worker's dead-letter queue, stored as an entity, like its [cursors](super::cursor).
 //!
 //! The queue has one entry per parked entity: the position from which its events are withheld. The
 //! events stay in the journal. An entry has a digest instead of the key, which erasure must remove.
@@ -42,7 +42,7 @@ pub(super) fn fingerprint(digest: &Digest) -> u64 {
 pub(crate) struct Entry {
     /// The entity's events after this position are withheld.
     pub(super) after: Position,
-    /// Its events up to here are replays.
+    /// Its events up to here were handled when it was parked.
     pub(super) replay_through: Position,
     pub(super) error: String,
     pub(super) since: Timestamp,

@@ -65,9 +65,9 @@ pub(super) struct Item {
 pub(super) struct RawBatch<'a> {
     pub(super) after: Position,
     pub(super) through: Position,
-    pub(super) items: Vec<&'a Item>,
-    /// The records up to here are replays.
-    pub(super) replay_through: Position,
+    pub(super) items: &'a [&'a Item],
+    /// Whether some version has handled each item.
+    pub(super) replays: Vec<bool>,
     /// Whether another member may have written events that this release cannot decode.
     pub(super) is_upgrading: bool,
 }
@@ -138,7 +138,10 @@ fn decode<V>(
     worker: &Worker,
 ) -> Result<Batch<V>, SinkError> {
     let mut changes = Vec::with_capacity(batch.items.len());
-    for Item { record, erased } in &batch.items {
+    // The events of earlier lineages have new positions, so only their time identifies them.
+    let inherited = worker.lineage().restore_point().or(worker.lineage().began());
+    for (Item { record, erased }, is_handled) in batch.items.iter().zip(&batch.replays) {
+        let first = changes.len();
         let EventRecord { entity, seq, position, timestamp, .. } = record;
         match erased {
             Some(entity) => changes.push(Change {
@@ -160,12 +163,8 @@ fn decode<V>(
                 }
             })?,
         }
-    }
-    // The events of earlier lineages have new positions, so only their time identifies them.
-    let inherited = worker.lineage().restore_point().or(worker.lineage().began());
-    for change in &mut changes {
-        change.is_replay = change.position <= batch.replay_through
-            || inherited.is_some_and(|until| change.timestamp <= until);
+        let is_replay = *is_handled || inherited.is_some_and(|until| *timestamp <= until);
+        changes[first..].iter_mut().for_each(|change| change.is_replay = is_replay);
     }
     Ok(Batch::new(worker.shard(), batch.after, batch.through, changes))
 }

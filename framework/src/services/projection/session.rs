@@ -13,7 +13,8 @@ use super::{
     ProjectionService,
     api::Resume,
     controls::COMMAND_TIMEOUT,
-    cursor::{Names, own_node, reach},
+    cursor::{Names, own_node},
+    handled::Handled,
     parked::{Claim, Queue, Queues, Record, Step, fingerprint},
     plan::{Item, Plan, RawBatch},
     sink::{SinkError, Worker},
@@ -23,6 +24,7 @@ use crate::{
     codec::command::Command,
     entity::{erased_effect::BoxError, error::AskError, event_sourced::EventSourced},
     runtime::{dispatch, node_context::NodeContext, readers::Report, wakeups::entity_for},
+    services::query::progress::reach,
     support::task::deadline,
 };
 
@@ -36,12 +38,8 @@ pub(super) fn reset_mark() -> Position {
 }
 
 /// Returns the id of a dead-letter queue.
-pub(super) fn queue_of(
-    names: &Names,
-    shard: ShardId,
-    map: &ShardMap,
-) -> Result<EntityId, InvalidId> {
-    entity_for(Queues::KIND, &format!("{}@", names.own), shard, map)
+pub(super) fn queue_of(name: &str, shard: ShardId, map: &ShardMap) -> Result<EntityId, InvalidId> {
+    entity_for(Queues::KIND, &format!("{name}@"), shard, map)
 }
 
 /// Sends a command to a dead-letter queue. It is not repeated if its outcome is unknown.
@@ -60,9 +58,9 @@ pub(super) struct Session<'a> {
     pub(super) names: Names,
     /// The shard map from before the position was read. The session ends if its shard is split.
     pub(super) map: ShardMap,
-    /// The position up to which some version on this node has handled the shard's events. A worker
-    /// holds the lock while it applies later ones, so that each event is live only once.
-    handled: &'a Mutex<Position>,
+    /// The events that some version has handled. A worker holds the lock while it applies others,
+    /// so that each event is live only once.
+    pub(super) handled: &'a Mutex<Handled>,
     /// How far this worker knows the stored copy of `handled` to be.
     handled_saved: Position,
     /// The read model's position.
@@ -84,7 +82,7 @@ impl<'a> Session<'a> {
     pub(super) async fn open(
         shared: &'a Arc<NodeContext>,
         (plan, worker): (&'a Plan, &'a Worker),
-        handled: &'a Mutex<Position>,
+        handled: &'a Mutex<Handled>,
         (resets, map): (u32, ShardMap),
     ) -> Result<Self, BoxError> {
         let names = Names::new(&plan.reader, worker.lineage(), resets, own_node(shared));
@@ -106,7 +104,9 @@ impl<'a> Session<'a> {
             parked_after: Position::ZERO,
         };
         session.read_handled().await?;
+        session.load_exceptions().await?;
         session.claim_queue().await?;
+        session.except_parked().await?;
         Ok(session)
     }
 
@@ -118,25 +118,28 @@ impl<'a> Session<'a> {
 
     /// A [`Projection`](super::Projection) may have a name that leaves no room for a suffix.
     pub(super) fn has_short_name(&self) -> bool {
-        queue_of(&self.names, self.worker.shard(), &self.map).is_ok()
-            && self.names.handled.len() < 230
+        self.queue_id().is_ok() && self.names.handled.len() < 230
     }
 
-    async fn read_handled(&mut self) -> Result<(), AskError> {
+    async fn read_handled(&mut self) -> Result<(), BoxError> {
         if !self.plan.reader.is_local && self.has_short_name() {
             for name in [&self.names.first, &self.names.handled] {
                 let stored = reach(self.shared, name, self.worker.shard(), Position::ZERO).await?;
                 self.handled_saved = self.handled_saved.max(stored);
             }
         }
+        if self.is_exact {
+            // A position from another history must not make this one's events replays.
+            self.check_history(self.handled_saved).await?;
+        }
         let mut handled = self.handled.lock().await;
-        *handled = (*handled).max(self.handled_saved).max(self.at);
+        handled.through = handled.through.max(self.handled_saved).max(self.at);
         self.save_at = (self.at > self.handled_saved).then(Instant::now);
         Ok(())
     }
 
     pub(super) fn queue_id(&self) -> Result<EntityId, InvalidId> {
-        queue_of(&self.names, self.worker.shard(), &self.map)
+        queue_of(&self.names.own, self.worker.shard(), &self.map)
     }
 
     /// Returns whether failing events may be parked. Older releases would ignore the queue.
@@ -195,7 +198,11 @@ impl<'a> Session<'a> {
             }
             Step::Advance { .. } | Step::Attempt(_) | Step::Abandon => {}
         });
-        Ok(())
+        match record.step {
+            Step::Park { entity, .. } => self.except(entity).await,
+            Step::Advance { .. } => self.save_exceptions().await,
+            Step::Attempt(_) | Step::Abandon => Ok(()),
+        }
     }
 
     fn queue_changed(&mut self) {
@@ -203,24 +210,22 @@ impl<'a> Session<'a> {
         self.parked_after = positions.min().unwrap_or(Position::MAX);
     }
 
-    /// Applies items and advances the position to `through`. `replay_through` is given for items
-    /// that were parked.
+    /// Applies items and advances the position to `through`.
     pub(super) async fn apply(
         &mut self,
         items: Vec<&Item>,
         through: Position,
-        replay_through: Option<Position>,
     ) -> Result<(), SinkError> {
         let count = items.len() as u64;
         let erases = items.iter().any(|it| it.erased.is_some());
         let guard = self.handled.lock().await;
-        let replay_through = replay_through.unwrap_or(*guard);
-        let guard = (through > *guard).then_some(guard);
+        let replays: Vec<_> = items.iter().map(|it| guard.covers(&it.record)).collect();
+        let guard = (through > guard.through || replays.contains(&false)).then_some(guard);
         let is_upgrading = self.shared.mixed_versions.load(Relaxed);
-        let batch = RawBatch { after: self.at, through, items, replay_through, is_upgrading };
+        let batch = RawBatch { after: self.at, through, items: &items, replays, is_upgrading };
         self.plan.sink.apply(batch, self.worker).await?;
         if let Some(mut handled) = guard {
-            *handled = through;
+            handled.advance(&items, through);
         }
         self.at = through;
         if erases {
@@ -238,11 +243,6 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Returns the position up to which events count as replays.
-    pub(super) async fn replay_through(&self) -> Position {
-        *self.handled.lock().await
-    }
-
     /// Makes the position durable.
     pub(super) async fn save(&mut self) -> Result<(), BoxError> {
         if self.save_at.take().is_none() && self.saved == self.at {
@@ -258,7 +258,7 @@ impl<'a> Session<'a> {
         }
         self.saved = self.at;
         self.report(|_| {});
-        Ok(())
+        self.save_exceptions().await
     }
 
     /// Records that a local sink has flushed everything up to a position.
@@ -286,7 +286,7 @@ impl<'a> Session<'a> {
     }
 }
 
-const FENCED: &str = "another worker has claimed the dead-letter queue";
+pub(super) const FENCED: &str = "another worker has claimed the dead-letter queue";
 
 /// Returns where a worker resumes, and whether the read model stores that position.
 ///

@@ -2,7 +2,7 @@
 
 use std::{
     future::{Future, ready},
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
 
@@ -11,7 +11,7 @@ use duractor_journal::{
     encryption::{KeyUsage, Keyring},
 };
 
-use super::api::Resume;
+use super::{api::Resume, files};
 use crate::{
     cluster::model::lineage::Lineage,
     entity::{erased_effect::BoxError, error::AskError, event_sourced::EventSourced},
@@ -259,6 +259,14 @@ impl Worker {
     #[must_use]
     pub fn data_dir(&self) -> &Path {
         &self.site.data_dir
+    }
+
+    /// Returns the directory for the files of a local sink, which the sink must create. Name them
+    /// `vVERSION.ENDING`. An erasure removes those of versions that are no longer registered,
+    /// except for the endings `active` and `lock`.
+    #[must_use]
+    pub fn local_dir(&self) -> PathBuf {
+        files::dir_of(self.data_dir(), self.name)
     }
 
     /// Returns the [id](duractor_journal::Journal::storage_id) of the node's journal. A local sink

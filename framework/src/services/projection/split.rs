@@ -10,11 +10,13 @@ use duractor_journal::{Position, ShardId};
 use tokio::time::sleep;
 
 use super::{
-    cursor::{Names, reach},
+    cursor::Names,
     parked::{Digest, Record, Step},
     session::{Session, ask_queue, queue_of, reset_mark},
 };
-use crate::{AskError, BoxError, runtime::node_context::NodeContext};
+use crate::{
+    AskError, BoxError, runtime::node_context::NodeContext, services::query::progress::reach,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -23,7 +25,7 @@ const USED: Position = Position::MAX;
 
 /// Returns the name of the cursor that stores where a new shard's worker starts.
 fn start_cursor(names: &Names) -> String {
-    format!("{:016x}~start", xxhash_rust::xxh3::xxh3_64(names.own.as_bytes()))
+    names.derived("start")
 }
 
 /// Waits for the parent's worker, and returns the position at which a new shard's worker starts.
@@ -48,7 +50,7 @@ impl Session<'_> {
     /// Moves the read model to the inherited position. If it is cleared later, it starts over.
     pub(super) async fn inherit(&mut self, position: Position) -> Result<(), BoxError> {
         if position > self.at.max(reset_mark()) && !planted!(SplitRepeatsEvents) {
-            self.apply(Vec::new(), position, None).await?;
+            self.apply(Vec::new(), position).await?;
             self.save().await?;
         }
         reach(self.shared, &start_cursor(&self.names), self.worker.shard(), USED).await?;
@@ -68,20 +70,20 @@ impl Session<'_> {
             }
             // The child passes on those that later splits have moved again.
             let at_split = map.prefix(child.0 + 1);
-            for (entity, entry) in
-                self.queue.entries.iter().filter(|it| at_split.of_hash(hash(it.0)) == child)
-            {
+            let was_moved = |entity: &Digest| at_split.of_hash(hash(entity)) == child;
+            for (entity, entry) in self.queue.entries.iter().filter(|it| was_moved(it.0)) {
                 let record =
                     Record { turn: 0, step: Step::Park { entity: *entity, entry: entry.clone() } };
-                ask_queue(shared, &queue_of(&self.names, child, &map)?, &record).await?;
+                ask_queue(shared, &queue_of(&self.names.own, child, &map)?, &record).await?;
             }
             if !self.plan.reader.is_local && self.has_short_name() {
                 let split = at_split.splits().last().map_or(Position::ZERO, |it| it.position());
-                let handled = self.replay_through().await.min(split);
+                let handled = self.handled.lock().await.through.min(split);
                 // Only the first version hands this over. Afterwards, it omits the moved entities.
                 if reach(shared, &self.names.handled, child, Position::ZERO).await?
                     == Position::ZERO
                 {
+                    self.hand_over_exceptions(child, was_moved).await?;
                     reach(shared, &self.names.handled, child, handled.max(reset_mark())).await?;
                 }
             }

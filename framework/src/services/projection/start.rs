@@ -11,7 +11,6 @@ use futures_util::FutureExt;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    cursor::cursor_of,
     monitor,
     plan::Plan,
     sink::Site,
@@ -21,8 +20,11 @@ use super::{
 use crate::{
     cluster::Cluster,
     runtime::{error::NodeError, kind::Retention, node_context::NodeContext},
-    services::singleton::{
-        BusyGuard, RESTART_MAX, RESTART_MIN, Singleton, SingletonSpec, erased, supervise_all,
+    services::{
+        query::progress::cursor_of,
+        singleton::{
+            BusyGuard, RESTART_MAX, RESTART_MIN, Singleton, SingletonSpec, erased, supervise_all,
+        },
     },
     support::task::{AbortOnDrop, spawn},
 };
@@ -97,12 +99,10 @@ pub(crate) fn start(
             let is_wanted = |kind: &&str| kinds.get(kind).is_some_and(|it| wanted.contains(it));
             plan.reader.kinds.iter().copied().filter(is_wanted).collect()
         };
-        let complete_kinds = [
-            having(&[Retention::KeepsEvents]),
-            having(&[Retention::KeepsEvents, Retention::DeletesEvents]),
-        ];
-        holds_deletions |=
-            plan.reader.is_local && complete_kinds[0].len() < plan.reader.kinds.len();
+        let event_kinds = having(&[Retention::KeepsEvents, Retention::DeletesEvents]);
+        let deleting_kinds = having(&[Retention::DeletesEvents]);
+        holds_deletions |= plan.reader.is_local
+            && having(&[Retention::KeepsEvents]).len() < plan.reader.kinds.len();
         let handled =
             handled.entry(plan.reader.name).or_insert_with(Arc::<PerShard<_>>::default).clone();
         let site = site.clone();
@@ -112,7 +112,8 @@ pub(crate) fn start(
             site,
             cluster,
             handled,
-            complete_kinds,
+            event_kinds,
+            deleting_kinds,
             running: Default::default(),
         });
         teams.push(team.clone());

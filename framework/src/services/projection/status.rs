@@ -60,6 +60,8 @@ pub struct WorkerStatus {
     pub parked: u64,
     /// Why the worker is failing, if it is.
     pub error: Option<String>,
+    /// Whether events were deleted that the read model may not have received.
+    pub is_incomplete: bool,
 }
 
 impl ProjectionStatus {
@@ -80,6 +82,12 @@ impl ProjectionStatus {
     #[must_use]
     pub fn parked(&self) -> u64 {
         self.sum(|worker| worker.parked)
+    }
+
+    /// Returns whether [any worker](WorkerStatus::is_incomplete) may have missed deleted events.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        self.workers.iter().any(|worker| worker.is_incomplete)
     }
 
     fn sum(&self, figure: fn(&WorkerStatus) -> u64) -> u64 {
@@ -131,6 +139,7 @@ impl ProjectionStatus {
                 lag: report.lag.oldest.map_or(Duration::ZERO, |oldest| now.since(oldest)),
                 parked: report.parked,
                 error: report.error.clone(),
+                is_incomplete: report.is_incomplete,
             };
         Self {
             name: reader.name.to_owned(),

@@ -20,7 +20,7 @@ use tokio::{
 use super::{
     controls::control,
     cursor::{Names, own_node},
-    missed::warn_if_missed,
+    handled::Handled,
     owner,
     plan::Plan,
     session::Session,
@@ -60,9 +60,10 @@ pub(super) struct Team {
     pub(super) site: Arc<Site>,
     pub(super) cluster: Option<Cluster>,
     /// See [`Session`]. There is one per shard, and all versions share them.
-    pub(super) handled: Arc<PerShard<Mutex<Position>>>,
-    /// The kinds that should not have deleted events, when resuming and when starting over.
-    pub(super) complete_kinds: [Vec<&'static str>; 2],
+    pub(super) handled: Arc<PerShard<Mutex<Handled>>>,
+    /// The kinds of which the read model needs every event, and those of them that delete events.
+    pub(super) event_kinds: Vec<&'static str>,
+    pub(super) deleting_kinds: Vec<&'static str>,
     /// Each worker holds a read lock, so that the sink is closed only after them.
     pub(super) running: RwLock<()>,
 }
@@ -182,21 +183,19 @@ impl Run<'_> {
                 session.inherit(position).await?;
             }
             session.hand_over().await?;
+            let is_incomplete = tokio::select! {
+                biased;
+                checked = session.is_incomplete(&self.team.event_kinds) => checked?,
+                () = self.ending() => return Ok(()),
+            };
             let end = self.end().await;
-            if let Some(end) = end.filter(|end| session.at > *end && session.at.index() > 0) {
-                return Err(format!(
-                    "the read model has the position {} for {shard}, which ends at {end}; it was \
-                     built from another cluster's events, so reset the projection",
-                    session.at
-                )
-                .into());
-            }
             if shard.0 == 0 && !plan.reader.is_local {
                 in_sink = plan.sink.active_version(&self.worker).await?;
             }
             session.report(|report| {
                 (report.has_started, report.is_retired, report.is_caught_up) = (true, false, false);
                 (report.token, report.revision) = (self.worker.token(), revision);
+                report.is_incomplete = is_incomplete;
             });
             let followed = match orders.switches.paused {
                 true => {
@@ -206,6 +205,10 @@ impl Run<'_> {
                 }
                 false => self.follow(&mut session, (orders, &mut changes), (end, in_sink)).await,
             };
+            if followed.as_ref().is_ok_and(|again| !again || self.orders().0.switches.paused) {
+                // A failure costs at most a needless warning.
+                let _ = session.pass_deleted(&self.team.deleting_kinds).await;
+            }
             // Save after a failure too. Otherwise a projection that fails more often than it saves
             // would never make progress. A retired version's data may be gone.
             let saved = session
@@ -315,16 +318,11 @@ impl Run<'_> {
         (end, in_sink): (Option<Position>, Option<u32>),
     ) -> Result<bool, BoxError> {
         let shared = self.shared;
-        let Team { plan, cluster, complete_kinds, .. } = &**self.team;
+        let Team { plan, cluster, deleting_kinds, .. } = &**self.team;
         let shard = self.worker.shard();
         let cluster = cluster.as_ref();
         let stream = pages(shared, (shard, &session.map), plan.reader.filter.clone(), session.at);
         let mut feed = Feed { stream, ahead: VecDeque::new() };
-        // The check reads the index of the whole shard, so the events do not wait for it.
-        let kinds = &complete_kinds[usize::from(session.at == Position::ZERO)];
-        let mut check = pin!(
-            warn_if_missed(&*shared.journal, (plan.reader.name, kinds), shard, session.at).fuse()
-        );
         let mut takeover = pin!(match shard.0 {
             0 => takeover::due(shared, cluster, plan, in_sink).fuse(),
             _ => Fuse::terminated(),
@@ -355,8 +353,10 @@ impl Run<'_> {
                 (recheck_at, checked) = (Instant::now() + RECHECK_INTERVAL, session.at);
             }
             let save_at = session.save_at.filter(|_| flushing.is_terminated());
-            let needs_recheck =
-                session.is_exact || !session.queue.entries.is_empty() || goal.is_some();
+            let needs_recheck = session.is_exact
+                || !session.queue.entries.is_empty()
+                || goal.is_some()
+                || !deleting_kinds.is_empty();
             let handled = tokio::select! {
                 biased;
                 () = self.ending() => return Ok(false),
@@ -380,9 +380,9 @@ impl Run<'_> {
                     if !session.is_in_step().await? {
                         return Ok(true);
                     }
+                    session.pass_deleted(deleting_kinds).await?;
                     session.read_due().await
                 }
-                () = &mut check => Ok(()),
                 () = &mut takeover => {
                     // The versions take turns, so that an older one cannot undo the switch.
                     let _turn = self.team.handled[ShardId(0)].lock().await;

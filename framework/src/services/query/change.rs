@@ -23,7 +23,8 @@ pub struct Change<V> {
     /// The metadata of the command that caused it.
     pub metadata: Metadata,
     /// Whether the projection has already handled it, before a reset, a restore or in another
-    /// version. Skip external effects such as emails if so. Always `false` in a query.
+    /// version. Skip external effects such as emails if so. A parked event is not handled until
+    /// it is applied or discarded. Always `false` in a query.
     pub is_replay: bool,
     /// What happened.
     pub action: Action<V>,

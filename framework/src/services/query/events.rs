@@ -43,6 +43,7 @@ pub struct Events<V> {
     merge: Merge,
     /// The changes of the last record that are not yet yielded.
     rest: VecDeque<Change<V>>,
+    has_warned: bool,
 }
 
 /// What [`Events::next_update`] returns.
@@ -58,7 +59,8 @@ pub enum Update<V> {
 
 impl<V> Events<V> {
     pub(crate) fn new(source: Source, query: EventQuery<V>) -> Self {
-        Self { merge: Merge::new(source, query.filter()), query, rest: VecDeque::new() }
+        let merge = Merge::new(source, query.filter());
+        Self { merge, query, rest: VecDeque::new(), has_warned: false }
     }
 
     /// Makes the stream wait for new events instead of ending. A shard that is slow or unavailable
@@ -68,7 +70,8 @@ impl<V> Events<V> {
         self.restart()
     }
 
-    /// Resumes after a cursor. With the same query, no event is skipped or repeated.
+    /// Resumes after a cursor. With the same query, no event is repeated, and none is skipped
+    /// unless it was [deleted](Self::has_gap).
     ///
     /// The stream fails with [`QueryError::OtherLineage`], [`QueryError::OtherShardCount`] or
     /// [`QueryError::CursorAhead`] if the cursor is not from this data.
@@ -121,6 +124,16 @@ impl<V> Events<V> {
         self.merge.is_caught_up()
     }
 
+    /// Returns whether selected events after the [cursor](Self::after) may have been deleted before
+    /// the stream started. This is known once it has [started](Self::started) or ended. The stream
+    /// yields the remaining events, and logs a warning.
+    ///
+    /// It can be `true` although the deleted events do not meet a condition on the key, tag or time.
+    #[must_use]
+    pub fn has_gap(&self) -> bool {
+        self.merge.has_gap
+    }
+
     /// Waits for the next item like `StreamExt::next`, but also returns when the stream advances
     /// without one. Use it to save the cursor of a live query that rarely matches.
     pub async fn next_update(&mut self) -> Option<Result<Update<V>, QueryError>> {
@@ -139,7 +152,7 @@ impl<V> Stream for Events<V> {
     type Item = Result<Change<V>, QueryError>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { query, merge, rest } = self.get_mut();
+        let Self { query, merge, rest, has_warned } = self.get_mut();
         loop {
             if let Some(change) = rest.pop_front() {
                 if rest.is_empty() {
@@ -152,7 +165,14 @@ impl<V> Stream for Events<V> {
                 }
                 return Poll::Ready(Some(Ok(change)));
             }
-            let Some(record) = ready!(merge.poll_record(cx)?) else { return Poll::Ready(None) };
+            let polled = merge.poll_record(cx);
+            if merge.has_gap && !mem::replace(has_warned, true) {
+                tracing::warn!(
+                    kinds = ?query.conditions.kinds,
+                    "a query's results may be incomplete: events after its cursor were deleted"
+                );
+            }
+            let Some(record) = ready!(polled?) else { return Poll::Ready(None) };
             if query.selects(&record) {
                 let mut changes = Vec::from(mem::take(rest));
                 if let Err(error) = query.decode(&record, &mut changes) {

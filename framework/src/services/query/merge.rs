@@ -53,6 +53,8 @@ pub(crate) struct Merge {
     current: Option<(usize, Mark)>,
     /// Whether the cursor has advanced since this was cleared.
     pub(super) has_advanced: bool,
+    /// Whether selected events after the cursor that the merge resumed from may be deleted.
+    pub(crate) has_gap: bool,
     has_failed: bool,
 }
 
@@ -71,6 +73,7 @@ struct Lane {
 struct Delivery {
     lineage: u64,
     end: Position,
+    has_gap: bool,
     page: Page,
 }
 
@@ -104,6 +107,7 @@ impl Merge {
             lanes: Vec::new(),
             current: None,
             has_advanced: false,
+            has_gap: false,
             has_failed: false,
         }
     }
@@ -132,6 +136,7 @@ impl Merge {
     pub(crate) fn seek(&mut self, cursor: EventCursor) {
         self.restart();
         (self.place, self.lookup) = (cursor.0, None);
+        self.has_gap = false;
         if self.place == Place::Now && Handle::try_current().is_ok() {
             let lookup = self.look_up();
             // Ask at once, so that the caller's next command comes later.
@@ -301,6 +306,7 @@ impl Merge {
                 let delivery = delivery.unwrap_or(Err(AskError::ShuttingDown.into()))?;
                 let known = *self.lineage.get_or_insert(delivery.lineage);
                 check_lineage(Some(known), delivery.lineage)?;
+                self.has_gap |= delivery.has_gap;
                 lane.accept(delivery);
                 self.has_advanced = true;
             }
@@ -390,6 +396,9 @@ async fn read(
         return Err(QueryError::CursorAhead { shard });
     }
     let mut end = found.acknowledged.max(mark.position);
+    // Only a cursor has a lineage. Without one, the stream starts at the oldest remaining event.
+    let has_gap =
+        lineage.is_some() && mark.complete() < end && reader.has_gap().await.map_err(failed)?;
     let mut extensions = if mark.complete() < end { 0 } else { MAX_EXTENSIONS };
     let mut page = Page { records: Vec::new(), through: mark.complete() };
     loop {
@@ -398,7 +407,7 @@ async fn read(
             page.records.retain(|record| record.position <= end);
             page.through = end;
         }
-        let delivery = Delivery { lineage: reader.lineage, end, page };
+        let delivery = Delivery { lineage: reader.lineage, end, has_gap, page };
         if sender.send(Ok(delivery)).await.is_err() || is_last {
             return Ok(());
         }

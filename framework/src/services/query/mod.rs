@@ -5,9 +5,11 @@ pub(crate) mod cursor;
 pub(crate) mod entity;
 pub(crate) mod error;
 pub(crate) mod events;
+pub(crate) mod gaps;
 pub(crate) mod keys;
 pub(crate) mod merge;
 pub(crate) mod owner;
+pub(crate) mod progress;
 pub(crate) mod reader;
 pub(crate) mod selection;
 pub(crate) mod source;
@@ -20,6 +22,7 @@ use self::wire::{ClientRead, NodeRead};
 use crate::{
     codec::command::Command,
     runtime::{
+        actor::unread::DeletionRecorder,
         inbound::RateLimit,
         metrics::names,
         service::{Declarations, Service},
@@ -47,6 +50,7 @@ impl Service for QueryService {
         }
         node.command(ClientAccess::AllEntities, RateLimit::Counted, keys::inbound);
         node.state(QueryCounters::default());
+        node.state(DeletionRecorder(gaps::record));
         node.metrics.push(|out, shared| {
             let counters = shared.state::<QueryCounters>();
             out.counter(names::QUERY_YIELDED, counters.yielded.load(Relaxed));

@@ -12,10 +12,10 @@ use duractor_journal::{
     follow::{Filter, Page},
 };
 use futures_util::{FutureExt, TryStreamExt};
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use super::{
-    QueryCounters, states,
+    QueryCounters, gaps, states,
     wire::{Body, ClientRead, End, NodeRead, Reply, Request, StateImage, size},
 };
 use crate::{
@@ -39,6 +39,8 @@ pub(super) const LONG_POLL: Duration = Duration::from_secs(2);
 const GATHER: Duration = Duration::from_millis(50);
 /// The size at which a page is not extended further.
 const PAGE_BYTES: usize = 256 << 10;
+/// How long the owner tries to rule out that a deletion concerns a query.
+const GAP_SEARCH: Duration = Duration::from_millis(500);
 
 /// Handles a query for a shard that this node owns.
 pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
@@ -64,7 +66,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
 }
 
 async fn answer(
-    shared: &NodeContext,
+    shared: &Arc<NodeContext>,
     shard: ShardId,
     request: Request,
     is_client: bool,
@@ -105,6 +107,7 @@ async fn answer(
             send(Page { records, through: Position::ZERO })
         }
         Request::State { entity, point } => Body::State(state(shared, &entity, point).await?),
+        Request::Gap { filter, after } => Body::Gap(has_gap(shared, shard, filter, after).await?),
     };
     Ok(Reply { lineage: shared.current_lineage().number(), body })
 }
@@ -116,6 +119,22 @@ async fn end(shared: &NodeContext, hold: &ShardOwnership) -> Result<End, AskErro
     let committed = shared.journal.end(shard).await.map_err(AskError::journal)?;
     let was_owner = epoch.is_some_and(|epoch| hold.is_held(epoch));
     Ok(End { acknowledged: if was_owner { first } else { committed }, committed })
+}
+
+async fn has_gap(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    mut filter: Filter,
+    after: Position,
+) -> Result<bool, AskError> {
+    let all = shared.all_kinds().ok_or(AskError::ShuttingDown)?;
+    let mut kinds: Vec<_> = all.iter().map(|it| it.name()).filter(|it| !is_reserved(it)).collect();
+    kinds.retain(|kind| filter.kinds.is_empty() || filter.kinds.iter().any(|it| it == kind));
+    filter.kinds = gaps::deleting_after(shared, &kinds, shard, after).await?;
+    match timeout(GAP_SEARCH, gaps::find_entity(&*shared.journal, &filter, shard, after)).await {
+        Ok(found) => Ok(found.map_err(AskError::journal)?.is_some()),
+        Err(_) => Ok(true),
+    }
 }
 
 /// Reads a page, waiting for a commit if there is nothing after `after`.

@@ -119,6 +119,18 @@ impl Reader {
         }
     }
 
+    /// Returns whether selected events that are still to be read may have been deleted.
+    pub(super) async fn has_gap(&mut self) -> Result<bool, AskError> {
+        let request = Request::Gap { filter: self.filter.clone(), after: self.after };
+        match self.ask(request, REQUEST_TIMEOUT).await {
+            Ok(Body::Gap(has_gap)) => Ok(has_gap),
+            Ok(_) => Err(unexpected(self.shard)),
+            Err(error) if error.is_transient() => Err(error),
+            // The owner runs a release that does not record deletions.
+            Err(_) => Ok(false),
+        }
+    }
+
     /// Waits for the next page.
     pub(super) async fn next(&mut self) -> Result<Page, AskError> {
         loop {

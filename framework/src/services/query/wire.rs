@@ -48,6 +48,8 @@ pub(crate) enum Request {
     History { entity: EntityId, from: Seq },
     /// Replies with [`Body::State`].
     State { entity: EntityId, point: AsOf },
+    /// Replies with [`Body::Gap`]. A release that does not know this replies with an error.
+    Gap { filter: Filter, after: Position },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -64,6 +66,8 @@ pub(super) enum Body {
     /// The position up to which a reader must continue, if it may have missed a state.
     Extended(Option<Position>),
     State(Result<StateImage, NoState>),
+    /// Whether selected events after the position may have been deleted.
+    Gap(bool),
 }
 
 /// The end of a shard.
@@ -167,6 +171,8 @@ mod tests {
         );
         assert_eq!(serde_json::from_str::<Vec<Request>>(requests).unwrap().len(), 7);
 
+        serde_json::from_str::<Request>(r#"{"gap":{"filter":{},"after":7}}"#).unwrap();
+
         let (at, bytes) = (Position::from_u64, Bytes::from_static(b"p"));
         let record = Record {
             entity: EntityId::new("k", "1").unwrap(),
@@ -187,6 +193,7 @@ mod tests {
             (Body::End(End { acknowledged: at(1), committed: at(2) }), &b"\x09\x00\x01\x02"[..]),
             (Body::Page(vec![record], at(6)), &page[..]),
             (Body::Extended(Some(at(7))), b"\x09\x02\x01\x07"),
+            (Body::Gap(true), b"\x09\x04\x01"),
             (Body::State(Ok(image)), b"\x09\x03\x00\x01\x00\x02\x01p"),
             (Body::State(Err(NoState::Deleted(Seq(8)))), b"\x09\x03\x01\x00\x08"),
             (Body::State(Err(NoState::Unreadable("x".into()))), b"\x09\x03\x01\x01\x01x"),

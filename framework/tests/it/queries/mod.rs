@@ -225,3 +225,38 @@ async fn foreign_cursors_are_rejected() {
     assert!(matches!("junk".parse::<EventCursor>(), Err(QueryError::InvalidCursor)));
     finish(node).await;
 }
+
+// A query read past deleted events as if its cursor had covered them. It now reports the gap.
+#[tokio::test(start_paused = true)]
+async fn resumed_query_reports_deleted_events_after_its_cursor() {
+    let world = World::with(1, Limits::default());
+    let settings = EntitySettings::default().snapshot_every(2).keep_snapshots(1);
+    let node = world.start_with(settings.delete_events(true)).await;
+    let add = async |key: &str, times: usize| {
+        for _ in 0..times {
+            account(&node, key).ask(Add { by: 1 }).await.unwrap();
+            sleep(SECOND).await;
+        }
+    };
+    let read = async |query: EventQuery<Moved>, cursor: &EventCursor| {
+        let mut events = node.events_of(query).after(cursor.clone()).started().await.unwrap();
+        let has_gap = events.has_gap();
+        (has_gap, all(&mut events).await.len(), events.cursor())
+    };
+    let accounts = EventQuery::of::<Account>;
+    add("a", 3).await;
+    let (has_gap, count, first) = read(accounts(), &EventCursor::default()).await;
+    assert_eq!((has_gap, count), (false, 1));
+
+    add("b", 1).await;
+    let (has_gap, count, second) = read(accounts(), &first).await;
+    assert_eq!((has_gap, count), (false, 1), "the cursor covers the deleted events");
+
+    add("a", 2).await;
+    let (warnings, _guard) = Warnings::capture();
+    assert!(matches!(read(accounts().key("b"), &second).await, (false, 0, _)));
+    assert!(warnings.lines.lock().unwrap().is_empty());
+    assert!(matches!(read(accounts(), &second).await, (true, 1, _)));
+    assert_mentions(&warnings.lines.lock().unwrap()[0], &["may be incomplete"]);
+    finish(node).await;
+}

@@ -2,6 +2,9 @@
 
 mod dead_letters;
 mod operations;
+mod replays;
+mod retired;
+mod skips;
 mod versions;
 
 use duractor::{

@@ -87,7 +87,9 @@ async fn effects_stay_in_the_tenant_across_a_restart() {
     let start = || world.builder().env(env.clone()).register(Notebook).start();
     let node = start().await.unwrap();
     let sender = node.tenant(tenant("acme")).entity::<Notebook>("from").unwrap();
-    assert_err!(sender.ask(Spread("acme2\u{1f}to".into())).await, AskError::InvalidId(_));
+    let stored_key = Spread("acme2\u{1f}to".into());
+    let error = assert_err!(sender.ask(stored_key).await, AskError::InvalidId(_));
+    assert_mentions(&error.to_string(), &["use `local_key`"]);
     sender.ask(Spread("to".into())).await.unwrap();
     sleep(millis(100)).await;
     node.kill().await;

@@ -16,6 +16,7 @@ pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Operator, routes!(pause_projection));
     registry.add(Access::Operator, routes!(resume_projection));
     registry.add(Access::Admin, routes!(reset_projection));
+    registry.add(Access::Admin, routes!(forget_projection));
     registry.add(Access::Viewer, routes!(dead_letters));
     registry.add(Access::Operator, routes!(retry_dead_letters));
     registry.add_for_tenants(Access::Operator, routes!(retry_dead_letter));
@@ -104,6 +105,22 @@ async fn reset_projection(
 ) -> ApiResult<Done> {
     context.node()?.projections().reset(target(&name, request.version)).await?;
     done(format!("the projection {name} is reset, and starts again from the first event"))
+}
+
+/// Records that a retired version's read model was removed, so that erasures no longer list it.
+#[utoipa::path(post, path = "/api/v1/projections/{name}/forget", tag = "projections",
+    params(NamePath), request_body = ProjectionRequest,
+    responses((status = OK, description = "The version is forgotten", body = Done)))]
+async fn forget_projection(
+    State(context): State<Shared>,
+    Path(NamePath { name }): Path<NamePath>,
+    JsonBody(ProjectionRequest { version, .. }): JsonBody<ProjectionRequest>,
+) -> ApiResult<Done> {
+    let projections = context.node()?.projections();
+    let missing = || ErrorCode::InvalidRequest.because("the field `version` is missing");
+    let version = version.ok_or_else(missing)?;
+    projections.forget(&name, version).await?;
+    done(format!("version {version} of the projection {name} is forgotten"))
 }
 
 /// Lists the entities whose events a projection has parked.
@@ -195,6 +212,7 @@ fn info(status: ProjectionStatus, user: &User) -> ProjectionInfo {
         lag_events: status.lag_events(),
         lag_ms: status.lag().as_millis() as u64,
         parked: status.parked(),
+        incomplete: status.is_incomplete(),
         workers: status.workers.iter().map(worker).collect(),
         missing_workers: status.missing_workers as u64,
         name: status.name,

@@ -152,7 +152,12 @@ async fn respond(
         tags: found.tags,
     };
     let events = page.events.into_iter().map(queried).collect();
-    Ok(Json(QueryPage { events, cursor: page.cursor.to_string(), more: page.has_more }))
+    Ok(Json(QueryPage {
+        events,
+        cursor: page.cursor.to_string(),
+        more: page.has_more,
+        gap: page.has_gap,
+    }))
 }
 
 impl From<QueryError> for ApiError {

@@ -109,6 +109,20 @@ async fn erased_entity_leaves_no_bytes() {
 }
 
 #[tokio::test]
+async fn erasure_removes_the_file_of_a_projection_that_is_not_registered() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    run(dir, BY_SUM, &[("someone-erased", 1), ("kept", 2)]).await;
+    let node = Node::builder(dir).shards(3).register(Tally).start().await.unwrap();
+    assert!(contains(dir, "someone-erased"));
+    node.erase(&id("someone-erased")).await.unwrap();
+    let erased = node.wait_erased(&id("someone-erased")).await.unwrap().unwrap();
+    assert!(!file(dir).exists() && erased.missed_projections.is_empty());
+    node.shutdown().await;
+    assert_eq!(run(dir, BY_SUM, &[]).await, ("kept".into(), 1));
+}
+
+#[tokio::test]
 async fn file_follows_the_nodes_keys() {
     let (home, env) = (tempfile::tempdir().unwrap(), Env::production());
     let (dir, keys) = (home.path().join("data"), home.path().join("keys"));

@@ -1,0 +1,85 @@
+//! Checking that the position which a read model stores is from this log's history.
+//!
+//! An earlier copy of a data directory reuses positions for other events. A worker that continued
+//! at the read model's position would skip those.
+
+use duractor_journal::{Position, Term, follow::Filter};
+use futures_util::TryStreamExt;
+
+use super::{owner, session::Session};
+use crate::{
+    entity::{erased_effect::BoxError, error::AskError},
+    services::query::progress::reach,
+};
+
+/// The number of log entries before the position that are searched for a record.
+const LOOK_BACK: u64 = 64;
+
+impl Session<'_> {
+    /// Fails if the read model's position is from another history. `recorded` is a position that
+    /// this history is known to have delivered.
+    pub(super) async fn check_history(&self, recorded: Position) -> Result<(), BoxError> {
+        let shared = self.shared;
+        let shard = self.worker.shard();
+        let at = self.at;
+        let refused = self.names.derived("refused");
+        let last_run = self.names.derived("epoch");
+        // In a cluster, a deposed worker may still deliver the records of a later epoch.
+        let is_sole_writer = shared.router.is_none() && !self.plan.reader.is_local;
+        let epoch = shared.shard(shard).and_then(|it| it.hold.epoch()).filter(|_| is_sole_writer);
+        if at.index() > 0 {
+            let mut is_foreign = self.is_beyond_end().await;
+            if !is_foreign && !planted!(SinkHistoryUnchecked) {
+                // The log grows past a position that was beyond its end.
+                is_foreign = reach(shared, &refused, shard, Position::ZERO).await? == at;
+                if epoch.is_some() && !is_foreign && at > recorded {
+                    let ran = reach(shared, &last_run, shard, Position::ZERO).await?.to_u64();
+                    is_foreign = ran > 0 && self.covers_epoch_after(Term(ran)).await?;
+                }
+            }
+            if is_foreign {
+                reach(shared, &refused, shard, at).await?;
+                let name = self.worker.name();
+                return Err(format!(
+                    "the read model's position {at} for {shard} is from another history: it was \
+                     built from another cluster's events, or the data directory was replaced with \
+                     an earlier copy; run `duractor projections reset {name}`"
+                )
+                .into());
+            }
+        }
+        if let Some(epoch) = epoch {
+            reach(shared, &last_run, shard, Position::from_u64(epoch.0)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the position is known to be after everything that the shard has committed.
+    async fn is_beyond_end(&self) -> bool {
+        let shard = self.worker.shard();
+        // This node's replica may be behind, so only the owner can confirm that.
+        !self.shared.journal.end(shard).await.is_ok_and(|end| self.at <= end)
+            && owner::end(self.shared, shard).await.is_ok_and(|(end, _)| self.at > end)
+    }
+
+    /// Returns whether the position covers a record that was written after the last epoch in which
+    /// a worker ran. No worker of this history can have delivered that record.
+    async fn covers_epoch_after(&self, ran: Term) -> Result<bool, AskError> {
+        let journal = &self.shared.journal;
+        let shard = self.worker.shard();
+        if !journal.end(shard).await.is_ok_and(|end| self.at <= end) {
+            return Ok(false);
+        }
+        let mut read = Position::new(self.at.index().saturating_sub(LOOK_BACK), 0);
+        let mut pages = journal.follow(shard, Filter::default(), read);
+        while read < self.at {
+            let page = pages.try_next().await.map_err(AskError::journal)?;
+            let page = page.ok_or(AskError::ShuttingDown)?;
+            if page.records.iter().any(|it| it.position <= self.at && it.epoch > ran) {
+                return Ok(true);
+            }
+            read = page.through;
+        }
+        Ok(false)
+    }
+}
