@@ -21,12 +21,16 @@ use super::{
     wire::Stream,
 };
 use crate::{
-    entity::error::AskError,
+    entity::{
+        error::AskError,
+        state_machine::image,
+        system_state::{SystemState, is_reserved},
+    },
     runtime::{
         mailbox::Suspension,
         node_context::{NodeContext, OwnershipGuard},
     },
-    services::inspect::system_state,
+    services::{inspect::system_state, query::gaps},
 };
 
 /// How long an entity has to finish the commands in flight.
@@ -76,21 +80,6 @@ pub(super) async fn check(
     Ok(report)
 }
 
-/// Warns if snapshots stand in for events that a projection would need.
-fn warn_of_gaps(shared: &NodeContext, snapshots: &[(Snapshot, Seq)]) {
-    let needs_events = |kind: &str| {
-        shared.observed.readers.follows(kind)
-            && shared.registry(kind).is_some_and(|it| !it.rules.entity.is_whole_state())
-    };
-    if let Some((snapshot, _)) = snapshots.iter().find(|it| needs_events(it.0.entity.kind())) {
-        tracing::warn!(
-            example = %snapshot.entity,
-            "the read model may be incomplete: an import has snapshots instead of deleted events, \
-             which no projection receives"
-        );
-    }
-}
-
 /// Writes the lines that are new, unless any line conflicts.
 ///
 /// The entities are suspended from the comparison until the commit, so no command can write in
@@ -117,7 +106,6 @@ pub(super) async fn write(
     if !owned.hold.is_held(epoch) {
         return Err(AskError::NotOwner { shard, leader: None });
     }
-    warn_of_gaps(shared, &snapshots);
     // Older snapshots stay until the entity's next one, because they are needed if this fails.
     install(shared, (shard, epoch), snapshots, 0).await?;
     if !records.is_empty() {
@@ -149,7 +137,7 @@ async fn suspend(
 /// Saves snapshots on a quorum, and then moves their entities' streams past the deleted events.
 /// Each entity keeps its newest `keep` snapshots, or all if that is 0.
 pub(crate) async fn install(
-    shared: &NodeContext,
+    shared: &Arc<NodeContext>,
     owner: (ShardId, Term),
     snapshots: Vec<(Snapshot, Seq)>,
     keep: usize,
@@ -157,6 +145,7 @@ pub(crate) async fn install(
     if snapshots.is_empty() {
         return Ok(());
     }
+    record_gaps(shared, owner.0, &snapshots).await?;
     let images = snapshots.iter().map(|(snapshot, _)| snapshot.clone()).collect();
     let saved = shared.snapshots.save(images, Retention::newest(keep)).await;
     saved.map_err(|error| {
@@ -167,6 +156,33 @@ pub(crate) async fn install(
     let at_once = if shared.replicator.is_some() { SNAPSHOTS_AT_ONCE } else { skips.len() };
     let results: Vec<_> = stream::iter(skips).buffered(at_once).boxed().collect().await;
     results.into_iter().collect()
+}
+
+/// Records the kinds in which a snapshot stands in for events that no reader has received.
+async fn record_gaps(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    snapshots: &[(Snapshot, Seq)],
+) -> Result<(), AskError> {
+    let mut recorded = Vec::new();
+    for (Snapshot { entity, state, .. }, to) in snapshots {
+        let kind = entity.kind();
+        // Readers need no event that a later state or deletion supersedes.
+        let is_superseded = || {
+            let parts = image::split(image::generation(state).1).ok();
+            let system = parts.and_then(|it| SystemState::unpack(it.system).ok());
+            system.and_then(|it| it.obsolete_to()) >= Some(*to)
+                || shared.registry(kind).is_some_and(|it| it.rules.entity.is_whole_state())
+        };
+        if is_reserved(kind) || recorded.contains(&kind) || is_superseded() {
+            continue;
+        }
+        if shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq < *to {
+            gaps::record_skip(shared, kind, shard).await?;
+            recorded.push(kind);
+        }
+    }
+    Ok(())
 }
 
 async fn skip_to(

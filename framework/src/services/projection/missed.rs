@@ -3,13 +3,46 @@
 //! Deletion waits for projections. A kind may still have deleted events before a projection was
 //! added or reset, or on a node without it, so each worker checks when it starts.
 
+use std::{mem, sync::Arc};
+
 use duractor_journal::Position;
 
 use super::session::{Session, reset_mark};
 use crate::{
     entity::erased_effect::BoxError,
+    runtime::node_context::NodeContext,
     services::query::{gaps, progress::reach},
 };
+
+/// Marks the workers whose kinds have skipped events, in an import or on a standby that was behind.
+/// That happens while they run, so it is checked periodically.
+pub(super) async fn mark_skipped(shared: &Arc<NodeContext>) {
+    let readers = &shared.observed.readers;
+    let workers = shared.projection_workers();
+    for own in workers.chunk_by(|a, b| std::ptr::eq(a.0, b.0)) {
+        let reader = own[0].0;
+        for kind in &reader.kinds {
+            if !gaps::has_skipped(shared, kind).await.unwrap_or(false) {
+                continue;
+            }
+            let mut was_marked = true;
+            for (_, shard) in own {
+                readers.update(reader, *shard, |it| {
+                    was_marked &= mem::replace(&mut it.is_incomplete, true);
+                });
+            }
+            if !was_marked {
+                tracing::warn!(
+                    projection = reader.name,
+                    version = reader.version,
+                    kind,
+                    "the read model may be incomplete: entities have arrived as snapshots, without \
+                     their deleted events"
+                );
+            }
+        }
+    }
+}
 
 impl Session<'_> {
     /// Returns whether the read model may lack deleted events of these kinds. The first worker that

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     controls::control,
-    inventory, owner,
+    inventory, missed, owner,
     wire::{Gather, Gathered},
 };
 use crate::{
@@ -94,6 +94,7 @@ async fn measure(shared: &Arc<NodeContext>) {
         }
     };
     join_all(shared.projection_workers().into_iter().map(measure)).await;
+    missed::mark_skipped(shared).await;
 }
 
 /// Keeps the node's view current until it stops. `holds_deletions` says whether a local sink follows

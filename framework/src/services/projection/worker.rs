@@ -195,7 +195,7 @@ impl Run<'_> {
             session.report(|report| {
                 (report.has_started, report.is_retired, report.is_caught_up) = (true, false, false);
                 (report.token, report.revision) = (self.worker.token(), revision);
-                report.is_incomplete = is_incomplete;
+                report.is_incomplete |= is_incomplete;
             });
             let followed = match orders.switches.paused {
                 true => {

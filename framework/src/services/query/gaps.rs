@@ -20,6 +20,10 @@ fn name(kind: &str) -> String {
     format!("~deleted~{kind}")
 }
 
+fn skipped(kind: &str) -> String {
+    format!("~skipped~{kind}")
+}
+
 /// Records that an entity's events up to a position are about to be deleted.
 pub(super) fn record<'a>(
     shared: &'a Arc<NodeContext>,
@@ -29,6 +33,22 @@ pub(super) fn record<'a>(
     Box::pin(async move {
         reach(shared, &name(entity.kind()), shared.map.of(entity), position).await.map(drop)
     })
+}
+
+/// Records that a kind's entities in a shard are about to skip events that this log never had.
+pub(crate) async fn record_skip(
+    shared: &Arc<NodeContext>,
+    kind: &str,
+    shard: ShardId,
+) -> Result<(), AskError> {
+    let end = shared.journal.end(shard).await.map_err(AskError::journal)?;
+    reach(shared, &name(kind), shard, Position::from_u64(end.to_u64() + 1)).await?;
+    reach(shared, &skipped(kind), ShardId(0), Position::MAX).await.map(drop)
+}
+
+/// Returns whether an entity of a kind has skipped events, which no reader can have received.
+pub(crate) async fn has_skipped(shared: &Arc<NodeContext>, kind: &str) -> Result<bool, AskError> {
+    Ok(reach(shared, &skipped(kind), ShardId(0), Position::ZERO).await? != Position::ZERO)
 }
 
 /// Returns those of the kinds that have deleted an event after a position.
@@ -43,7 +63,7 @@ pub(crate) async fn deleting_after(
     for kind in kinds {
         // A shard that was split off has its parent's events up to the split.
         let mut source = Some((shard, Position::MAX));
-        while let Some((shard, end)) = source.filter(|(_, end)| *end > after) {
+        while let Some((shard, _)) = source.filter(|(_, end)| *end > after) {
             if reach(shared, &name(kind), shard, Position::ZERO).await? > after {
                 found.push((*kind).to_owned());
                 break;

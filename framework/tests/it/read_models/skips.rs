@@ -60,6 +60,27 @@ async fn deletion_of_events_that_were_not_selected_is_not_reported() {
     finish(node).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn import_of_a_snapshot_is_reported_to_projections_and_queries() {
+    let source = deleting(&World::new()).start().await.unwrap();
+    add_all(&source, &[("a", 1), ("a", 2), ("a", 3)]).await;
+    let chunks = source.export(Selection::default()).await.unwrap();
+    let lines = chunks.try_collect::<Vec<_>>().await.unwrap().concat();
+
+    let model = Model::default();
+    let node = deleting(&World::new()).project(model.spec()).start().await.unwrap();
+    add_all(&node, &[("b", 1)]).await;
+    assert!(!status(&node, 1).await.is_incomplete());
+    let events = || node.events_of(EventQuery::of::<Account>());
+    let cursor = events().starting_now().started().await.unwrap().cursor();
+    let import = Import::read(&lines[..], || Ok(Cursor::new(Vec::new()))).unwrap();
+    assert_eq!(node.import(import).await.unwrap().snapshots, 1);
+    sleep(LONG).await;
+    assert_eq!((model.of("a"), status(&node, 1).await.is_incomplete()), (vec![3], true));
+    assert!(events().after(cursor).started().await.unwrap().has_gap());
+    finish_all([source, node]).await;
+}
+
 /// Returns a node whose log is an earlier copy of the one that `model` was built from, and has
 /// since grown beyond the model's position. With `sees_short_log`, a worker ran before that.
 async fn rolled_back(model: &Model, sees_short_log: bool) -> Node {
