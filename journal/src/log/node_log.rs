@@ -114,6 +114,9 @@ impl NodeLog {
         let groups = groups.into_iter().enumerate().map(group).collect();
         let preallocated = PreallocatedSegments::new(next_segment, spare);
         let shared = Arc::new(LogContext::new(config, env, meta.log_id, files.into(), groups));
+        let (context, held) = (shared.clone(), lock.clone());
+        let job = move || context.load_format().map(|()| drop(held));
+        shared.env.offload(job).await.ok_or_else(open_cancelled)??;
         let (queue, tasks) = mpsc::unbounded_channel();
         let (requests, wanted) = mpsc::unbounded_channel();
         let (log_requests, log_request_rx) = mpsc::unbounded_channel();

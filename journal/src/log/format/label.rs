@@ -40,8 +40,8 @@ impl Label {
 
 /// The parts of a batch's payload that a filter examines, read without allocating.
 pub(crate) struct Outline<'a> {
-    kind: &'a [u8],
-    key: &'a [u8],
+    pub kind: &'a [u8],
+    pub key: &'a [u8],
     pub count: u32,
     pub timestamp: u64,
     events: Reader<'a>,

@@ -5,6 +5,7 @@
 //! META                          format version, log id, number of shards
 //! SPLITS-13                     the shard map with 13 shards (see `splits`); only after a split
 //! SCRUB                         how far the scrub has got (see `progress`); optional
+//! PEERS                         the framework's counters, by which it detects an old copy
 //! 0000000000000007.log          segment 7: frames in write order
 //! 0000000000000001-0000000000000006.g2.sealed
 //!                               segments 1 to 6 merged: frames sorted by entity, then an index
@@ -18,7 +19,8 @@
 //!  0         8         12    16     24     32       36    40     48        60    64
 //!  | magic   | version | kind| first| last | gener. | enc.| salt | log id  |  0  | crc |
 //! ```
-//! An unencrypted, uncompressed file has version 2, and any other has version 3.
+//! An unencrypted, uncompressed file has version 2, and any other has version 3. `META` has version
+//! 2 until the log stores [later data](super::later_data).
 
 use std::{
     io,
@@ -43,6 +45,8 @@ pub(crate) const SYNC_BYTES: u64 = 1 << 20;
 pub(crate) const FORMAT_VERSION: u32 = 3;
 /// The first released format version. It and all later ones are read.
 const OLDEST_VERSION: u32 = 2;
+/// The version of `META` in a log with later data. Every release after 0.1.0 reads it.
+const RAISED_VERSION: u32 = 3;
 const MAGIC: &[u8; 8] = b"DURALOG\n";
 
 /// The type of a log file.
@@ -87,6 +91,10 @@ impl FileHeader {
     pub(crate) fn to_bytes_as(self, encoding: Encoding) -> [u8; FILE_HEADER_BYTES as usize] {
         // Earlier releases must still read the files that use nothing new.
         let version = if encoding == Encoding::Plain { OLDEST_VERSION } else { FORMAT_VERSION };
+        self.encode(version, encoding)
+    }
+
+    fn encode(self, version: u32, encoding: Encoding) -> [u8; FILE_HEADER_BYTES as usize] {
         let mut bytes = [0; FILE_HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(MAGIC);
         bytes[8..12].copy_from_slice(&version.to_le_bytes());
@@ -279,16 +287,46 @@ impl Meta {
 
     /// Writes `META`, replacing any existing file.
     pub(crate) fn create(disk: &dyn Disk, dir: &Path, new: Meta) -> io::Result<Meta> {
-        let header = FileHeader {
+        create_atomically(disk, dir, "META", |file| file.write_at(0, &new.header().to_bytes()))?;
+        Ok(new)
+    }
+
+    fn header(self) -> FileHeader {
+        FileHeader {
             kind: FileKind::Meta,
-            first: u64::from(new.shards),
+            first: u64::from(self.shards),
             last: 0,
             generation: 0,
             salt: 0,
-            log_id: new.log_id,
+            log_id: self.log_id,
+        }
+    }
+
+    /// Returns whether `META`, which must have been verified, has a version that 0.1.0 rejects.
+    pub(crate) fn is_raised(disk: &dyn Disk, dir: &Path) -> Result<bool, JournalError> {
+        let path = Meta::path(dir);
+        let mut version = [0; 4];
+        let read = disk.open(&path).and_then(|file| file.read_exact_at(8, &mut version));
+        read.map_err(|error| JournalError::read(&path, &error))?;
+        Ok(u32::from_le_bytes(version) > OLDEST_VERSION)
+    }
+
+    /// Replaces `META` with one that has such a version.
+    pub(crate) fn raise(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let bytes = self.header().encode(RAISED_VERSION, Encoding::Plain);
+        let write = |file: std::sync::Arc<dyn DiskFile>| {
+            file.write_at(0, &bytes)?;
+            file.sync_data()
         };
-        create_atomically(disk, dir, "META", |file| file.write_at(0, &header.to_bytes()))?;
-        Ok(new)
+        let path = Meta::path(dir);
+        let temporary = dir.join("META.raised.tmp");
+        // A failed attempt may have left this file, and creating it again would fail.
+        let _ = disk.remove(&temporary);
+        match disk.create(&temporary).and_then(write) {
+            Ok(()) => disk.rename(&temporary, &path).and_then(|()| disk.sync_dir(dir)),
+            // Deleting data must work on a full disk. The header lies within one sector.
+            Err(_) => disk.open(&path).and_then(write),
+        }
     }
 }
 

@@ -33,6 +33,7 @@ use crate::{
         codec::BatchHead,
         entry::LogId,
         frame::{HEADER_BYTES, Header, Kind},
+        later_data::{is_later_batch, is_later_term},
         layout::{Encoding, FileHeader, FileKind, sealed_name},
     },
     shard_map::ShardMap,
@@ -68,6 +69,7 @@ pub(crate) struct CheckpointReceiver {
     /// The end of a gap in the current entity's events. Its deletion point must turn out to cover
     /// the gap.
     missing_to: Seq,
+    has_later_data: bool,
 }
 
 impl CheckpointReceiver {
@@ -107,6 +109,7 @@ impl CheckpointReceiver {
             frame: Vec::new(),
             last_seq: Seq::ZERO,
             missing_to: Seq::ZERO,
+            has_later_data: is_later_term(at.term),
             destination,
         })
     }
@@ -164,6 +167,7 @@ impl CheckpointReceiver {
                     return Err(damaged("a batch has a later epoch than the checkpoint"));
                 }
                 self.check_batch(&head, position)?;
+                self.has_later_data = self.has_later_data || is_later_batch(payload);
                 self.frame.clear();
                 self.frame.resize(HEADER_BYTES, 0);
                 self.frame.extend_from_slice(payload);
@@ -293,7 +297,8 @@ impl CheckpointReceiver {
             .and_then(|()| self.temporary.file.sync_data());
         written.map_err(|e| failed(&self.temporary.path, &e))?;
         let (cut, header, temporary) = (self.cut, self.header, self.temporary);
-        Ok(Staged { cut, membership, base, header, encoding, keyring, temporary })
+        let has_later_data = self.has_later_data;
+        Ok(Staged { cut, membership, base, has_later_data, header, encoding, keyring, temporary })
     }
 }
 
@@ -306,6 +311,8 @@ pub(crate) struct Staged {
     pub cut: Cut,
     pub membership: Option<(LogId, Bytes)>,
     pub base: Base,
+    /// See [`later_data`](crate::log::format::later_data).
+    pub has_later_data: bool,
     header: FileHeader,
     encoding: Encoding,
     keyring: Option<Keyring>,
