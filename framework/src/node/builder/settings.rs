@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use super::NodeBuilder;
 use crate::{
-    config::{ErasureSection, SiteSection},
+    cluster::ClusterError,
+    config::{
+        ErasureSection, SiteSection,
+        ignored::{Applied, check_environment},
+    },
     services::{
         coordination::{CoordinationService, SessionOptions},
         erasure::ErasureService,
@@ -51,5 +55,19 @@ impl NodeBuilder {
     pub fn erasure(mut self, settings: ErasureSection) -> Self {
         self.services.get_mut::<ErasureService>().settings = Some(settings);
         self
+    }
+
+    /// Rejects safety settings in the environment that the node would otherwise ignore.
+    pub(super) fn check_environment(&self) -> Result<(), ClusterError> {
+        let config = self.config().or(self.storage.config.as_ref());
+        if self.config().is_none() && self.journal.is_some() && self.snapshots.is_some() {
+            return Ok(());
+        }
+        let site = self.services.get::<SiteService>().settings.as_ref();
+        let applied = Applied {
+            encryption: self.storage.encryption.is_enabled(),
+            site: site.is_some_and(|site| !site.name.is_empty()),
+        };
+        Ok(check_environment(config, applied)?)
     }
 }
