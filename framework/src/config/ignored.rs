@@ -58,6 +58,16 @@ pub(crate) fn check_environment(
     if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
 }
 
+/// Returns a configuration with only the environment's `backup.url`, if that is set. The node is
+/// not refused for it, because the application may attach an archiver itself.
+pub(crate) fn backup_settings() -> Option<Config> {
+    let sources = Some(environment(None)).filter(|it| !it.variables.is_empty())?;
+    let url = sources.merge(&mut Vec::new()).get("backup.url")?.raw.text();
+    let mut config = Config::default();
+    config.backup.url = url;
+    Some(config).filter(|config| !config.backup.url.is_empty())
+}
+
 /// Returns the process's variables, and the file that they name unless `config` has another.
 fn environment(config: Option<&Config>) -> Sources {
     let ours = std::env::vars_os().filter_map(|(name, value)| {

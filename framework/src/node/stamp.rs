@@ -20,7 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, Env, Journal, Seq, ShardId, disk::Disk};
-use duractor_snapshot::{Criteria, Retention, Snapshot, SnapshotStore};
+use duractor_snapshot::{Criteria, Retention, Snapshot, SnapshotError, SnapshotStore};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use tokio::time::timeout;
 
@@ -109,7 +109,7 @@ impl Stamp {
             return Ok(());
         };
         if found.as_ref().is_some_and(|found| found.state != self.log_id) {
-            return Err(NodeError::ForeignSnapshots { path });
+            return Err(SnapshotError::Foreign { path }.into());
         }
         let number = found.map_or(0, |found| found.seq.0);
         self.number.fetch_max(number, Ordering::Relaxed);
@@ -123,7 +123,7 @@ impl Stamp {
             && let Some(entity) = self.first_uncovered(journal).await
         {
             if !is_accepted {
-                return Err(NodeError::SnapshotsLost { path, entity });
+                return Err(SnapshotError::Outdated { path, entity }.into());
             }
             let line = format!("starting without the snapshots of {SNAPSHOTS}, as {ACCEPT} asks");
             tracing::error!("{line}; the entities that need them will be quarantined");

@@ -10,6 +10,7 @@ use crate::{
         ignored::{Applied, check_environment},
     },
     services::{
+        backup::configure_from_environment,
         coordination::{CoordinationService, SessionOptions},
         erasure::ErasureService,
         leader::{Forward, LeaderService},
@@ -58,7 +59,7 @@ impl NodeBuilder {
     }
 
     /// Rejects safety settings in the environment that the node would otherwise ignore.
-    pub(super) fn check_environment(&self) -> Result<(), ClusterError> {
+    pub(super) fn check_environment(&mut self) -> Result<(), ClusterError> {
         let config = self.config().or(self.storage.config.as_ref());
         if self.config().is_none() && self.journal.is_some() && self.snapshots.is_some() {
             return Ok(());
@@ -68,6 +69,10 @@ impl NodeBuilder {
             encryption: self.storage.encryption.is_enabled(),
             site: site.is_some_and(|site| !site.name.is_empty()),
         };
-        Ok(check_environment(config, applied)?)
+        check_environment(config, applied)?;
+        if config.is_none() {
+            configure_from_environment(&mut self.services);
+        }
+        Ok(())
     }
 }

@@ -45,7 +45,10 @@ async fn missing_store_is_refused_until_it_returns_or_its_loss_is_accepted() {
     // Earlier releases did not write this file.
     fs::remove_file(dir.join("snapshots-stamp")).unwrap();
     for _ in 0..2 {
-        let error = assert_err!(standalone(dir).start().await, NodeError::SnapshotsLost { .. });
+        let error = assert_err!(
+            standalone(dir).start().await,
+            NodeError::Snapshots(SnapshotError::Outdated { .. })
+        );
         assert_mentions(&error.to_string(), &["account/one", "accept-lost-snapshots"]);
     }
     fs::write(dir.join(STORE), store).unwrap();
@@ -80,7 +83,10 @@ async fn older_store_is_refused() {
     add_until_deleted(&node).await;
     node.shutdown().await;
     fs::write(dir.join(STORE), copy).unwrap();
-    assert_err!(standalone(dir).start().await, NodeError::SnapshotsLost { .. });
+    assert_err!(
+        standalone(dir).start().await,
+        NodeError::Snapshots(SnapshotError::Outdated { .. })
+    );
 
     plant_defect(Some(Defect::LostSnapshotsAccepted));
     assert_err!(total_in(dir).await, AskError::Quarantined { .. });
@@ -94,5 +100,8 @@ async fn store_of_another_log_is_refused() {
     let (other, _) = used_directory().await;
     fs::copy(other.path().join(STORE), mine.path().join(STORE)).unwrap();
     fs::write(mine.path().join("accept-lost-snapshots"), "").unwrap();
-    assert_err!(standalone(mine.path()).start().await, NodeError::ForeignSnapshots { .. });
+    assert_err!(
+        standalone(mine.path()).start().await,
+        NodeError::Snapshots(SnapshotError::Foreign { .. })
+    );
 }
