@@ -94,7 +94,7 @@ pub(super) use bugs;
 #[cfg(feature = "planted")]
 pub(super) mod inside {
     #[cfg(feature = "tools")]
-    pub(crate) use duractor_backup::planted as backup;
+    pub(crate) use {duractor_backup::planted as backup, duractor_postgres::planted as postgres};
 
     pub(crate) mod journal {
         pub(crate) use duractor_journal::planted::{Planted as Bug, plant};

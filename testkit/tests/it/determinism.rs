@@ -46,6 +46,11 @@ fn projection_runs_of_a_seed_are_equal() {
     assert_repeatable(What::Projections, 0..1);
 }
 
+#[test]
+fn runs_of_a_seed_with_many_features_are_equal() {
+    assert_repeatable(What::Everything, 0..1);
+}
+
 /// The trace does not depend on the thread or on earlier runs on it.
 #[test]
 fn trace_is_independent_of_thread() {

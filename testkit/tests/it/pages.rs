@@ -281,7 +281,7 @@ fn fault_table_lists_exposed_bugs() {
             named.insert(bug.to_owned());
         }
     }
-    for scenario in ["bootstrap", "backup", "projections", "sites"] {
+    for scenario in ["bootstrap", "backup", "projections", "sites", "everything"] {
         let heading = format!("Faults in the `{scenario}` scenario");
         for row in table("docs/internals/how-tested.md", &heading) {
             for bug in code(&row[1]) {

@@ -53,9 +53,10 @@ scenarios! {
     cluster: What::Cluster, 8;
     app: What::App, 8;
     bootstrap: What::Bootstrap, 16;
-    backup: What::Backup, 4;
+    backup: What::Backup, 2;
     projections: What::Projections, 4;
-    sites: What::Sites, 4;
+    sites: What::Sites, 1;
+    everything: What::Everything, 6;
 }
 
 /// Runs seeds without a bug, asserts that none has a violation, and returns their sum.

@@ -1,6 +1,9 @@
 //! Long runs of the scenarios, which also check that the seeds reach the important faults.
 
-use duractor_testkit::consistency::{Report, Scenario};
+use duractor_testkit::{
+    consistency::{Report, Scenario},
+    everything::Pair,
+};
 
 use crate::{seeds::run_clean, what::What};
 
@@ -75,7 +78,7 @@ fn at_most_one_cluster_is_formed() {
 fn restored_points_are_consistent() {
     let sum = run_clean(What::Backup, 0..20);
     assert_injected(&sum, &["crash", "partition", "store_outage", "store_write_late"]);
-    assert_counted(&sum, &["archiver_failovers", "restores_to_a_time", "restores_without_healing"]);
+    assert_counted(&sum, &["archiver_failovers", "restores_to_a_time", "copies_without_healing"]);
 }
 
 #[test]
@@ -93,4 +96,21 @@ fn read_models_equal_the_journal() {
 fn switchovers_and_promotions_keep_the_data_consistent() {
     let sum = run_clean(What::Sites, 0..20);
     assert_counted(&sum, &["migrations", "promotions", "sites_rebuilt", "concurrent_events"]);
+}
+
+#[test]
+#[ignore = "slow; .ci/full runs it"]
+fn every_supported_pair_of_features_acts_together() {
+    let mut sum = Report::default();
+    let untested = |sum: &Report| {
+        let supported = Pair::all().iter().filter(|pair| !pair.is_refused());
+        supported.map(Pair::counter).filter(|it| !sum.counts.contains_key(it)).collect::<Vec<_>>()
+    };
+    for seed in 0..300 {
+        if untested(&sum).is_empty() {
+            return;
+        }
+        sum.add(&run_clean(What::Everything, seed..seed + 1));
+    }
+    assert_eq!(untested(&sum), [""; 0]);
 }

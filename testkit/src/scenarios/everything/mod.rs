@@ -19,7 +19,6 @@ mod plan;
 mod planted;
 mod prelude;
 mod run;
-mod shim; //TEMP
 mod store;
 mod swarm;
 

@@ -12,27 +12,27 @@ bugs! {
     #[non_exhaustive]
     pub enum Defect {
         /// A commit is acknowledged although its wait for PostgreSQL's standby was cancelled.
-        CancelledWaitAcknowledged = "cancelled-wait-acked"/*NEW, plants postgres::CancelledWaitAcknowledged*/;
+        CancelledWaitAcknowledged = "cancelled-wait-acked", plants postgres::CancelledWaitAcknowledged;
         /// A restore of the database begins no lineage.
-        RestoreUnnoticed = "restore-unnoticed"/*NEW, plants postgres::RestoreUnnoticed*/;
+        RestoreUnnoticed = "restore-unnoticed", plants postgres::RestoreUnnoticed;
         /// A node continues a backup without proof that its log continues it.
-        UnprovenHistory = "unproven-history"/*NEW, plants backup::UnprovenHistory*/;
+        UnprovenHistory = "unproven-history", plants backup::UnprovenHistory;
         /// A primary serves before it has asked the other sites.
-        ServesUnasked = "serves-unasked"/*NEW, plants backup::ServesUnasked*/;
+        ServesUnasked = "serves-unasked", plants backup::ServesUnasked;
         /// A standby follows a source that has gone back to an earlier state.
-        FollowsRollback = "follows-rollback"/*NEW, plants backup::FollowsRollback*/;
+        FollowsRollback = "follows-rollback", plants backup::FollowsRollback;
         /// A cluster accepts a node that started from an old copy of its directory.
-        OldCopyAccepted = "old-copy-accepted"/*NEW, plants node_defect::OldCopyAccepted*/;
+        OldCopyAccepted = "old-copy-accepted", plants node_defect::OldCopyAccepted;
         /// The archiver reports its health without reading anything back.
-        UnreadHealth = "unread-health"/*NEW, plants backup::UnreadHealth*/;
+        UnreadHealth = "unread-health", plants backup::UnreadHealth;
         /// An erasure completes without the other sites.
-        ErasureIgnoresSites = "erasure-ignores-sites"/*NEW, plants backup::ErasureIgnoresSites*/;
+        ErasureIgnoresSites = "erasure-ignores-sites", plants backup::ErasureIgnoresSites;
         /// The status counts a full disk as a working replica.
-        FullDiskCounts = "full-disk-counts"/*NEW, plants node_defect::FullDiskCounts*/;
+        FullDiskCounts = "full-disk-counts", plants node_defect::FullDiskCounts;
         /// A reset marks parked events as replays.
-        ParkedEventsReplayed = "parked-replayed"/*NEW, plants node_defect::ParkedEventsReplayed*/;
+        ParkedEventsReplayed = "parked-replayed", plants node_defect::ParkedEventsReplayed;
         /// Events are deleted without a record for the projections and queries that lack them.
-        DeletionUnrecorded = "deletion-unrecorded"/*NEW, plants node_defect::DeletionUnrecorded*/;
+        DeletionUnrecorded = "deletion-unrecorded", plants node_defect::DeletionUnrecorded;
     }
     const ALL: &[Self];
 }

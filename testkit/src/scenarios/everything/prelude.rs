@@ -3,7 +3,6 @@
 pub(crate) use duractor::{config::Config, erasure::ErasureStatus};
 
 #[allow(unused_imports)]
-pub(crate) use super::shim::*;
 pub(crate) use super::{
     entities::{self, Entry},
     history::{Bounds, Contents, Write},

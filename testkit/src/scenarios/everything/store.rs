@@ -141,7 +141,9 @@ impl Client {
 const WRITES: [&str; 3] = ["put", "create", "delete"];
 
 impl Store for Client {
-    //NEW fn may_be_unmounted(&self) -> bool { self.bucket.state.lock().is_share }
+    fn may_be_unmounted(&self) -> bool {
+        self.bucket.state.lock().is_share
+    }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
         self.send(("get", name), |store, name| async move { store.get(&name).await }.boxed())

@@ -146,15 +146,12 @@ impl<'a> Truth<'a> {
         Ok(())
     }
 
-    /// Checks that each event was live at least once, unless it may have been parked.
+    /// Checks that each event was live at least once, unless it was discarded.
     fn check_live(&self) -> Checked {
         let (plan, tables) = (&self.world.run.plan, self.world.database.tables());
         for model in [Model::Table, Model::Tagged] {
             for (&entity, state) in self.states.iter().filter(|(entity, _)| entity.is_log()) {
-                let parks = model.is_main() && plan.on_failure != duractor::FailurePolicy::Retry;
-                let unparked =
-                    state.iter().take_while(|it| !(parks && plan.is_poison(entity, **it)));
-                let mut selected = unparked.filter(|it| plan.belongs_in(model, entity, **it));
+                let mut selected = state.iter().filter(|it| plan.belongs_in(model, entity, **it));
                 if let Some(number) = selected.find(|it| !tables.live.contains(&(model, **it))) {
                     return violated(format!(
                         "A: {number} of {entity:?} was never live in {model:?}"

@@ -6,7 +6,7 @@
 //!
 //! - **A**: each read model equals an order-sensitive fold over the committed events, without the
 //!   discarded ones. A rebuild may lack events that the journal has deleted.
-//! - **A**: each event is live at least once, unless it may have been parked.
+//! - **A**: each event is live at least once, unless it was discarded.
 //! - **A**: a query that is resumed from its cursor neither skips nor repeats an event.
 //! - **L**: after `wait_for`, readers see the write, also across a takeover, until a reset.
 //! - **V**: after healing, the newest versions are active and have no lag, errors or dead letters.

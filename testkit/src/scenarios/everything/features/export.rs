@@ -69,7 +69,7 @@ async fn check_export(swarm: &Swarm, lines: Vec<u8>, expected: Contents, mut rng
     match (&dry_run, &imported) {
         (Ok(()), Ok(())) => {}
         // Multi-site entities cannot be imported.
-        (dry, Err(_)) if swarm.has(Name::Sites) && (dry.is_err() || !NEW) => {
+        (dry, Err(_)) if swarm.has(Name::Sites) && dry.is_err() => {
             let is_wanted = |line: &&[u8]| {
                 let line: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
                 line["kind"] == "purse" || KINDS.iter().any(|kind| line["kind"] == *kind)

@@ -2,7 +2,7 @@
 //!
 //! A failover loses no acknowledged write, and a restore of the database begins a lineage.
 
-//NEW use duractor_postgres::simulated::SimulatedDatabase;
+use duractor_postgres::simulated::SimulatedDatabase;
 use futures_util::future::join;
 
 use super::super::prelude::*;
@@ -97,7 +97,7 @@ impl Feature for Postgres {
         layout.config.insert("journal.url", "postgres://simulated".into());
         layout.config.insert("journal.lease_ms", "1000".into());
         layout.config.insert("journal.timeout_ms", "2000".into());
-        //NEW layout.config.insert("journal.allow_plaintext", "true".into());
+        layout.config.insert("journal.allow_plaintext", "true".into());
     }
 
     fn configure(&self, world: &World, process: &Process, config: &mut Config, _: &Env) {

@@ -232,11 +232,8 @@ pub(crate) async fn restore(
             sim.disk().crash_at(1 + rng.below(most));
         }
         // A slow restore records its progress.
-        bucket.behave(
-            if crashes || fails { 1_500 } else { 2 },
-            if fails && NEW { 0.03 } else { 0.0 },
-        );
-        let outage = (has_faults && NEW && rng.chance(0.1)).then(|| rng.below(30));
+        bucket.behave(if crashes || fails { 1_500 } else { 2 }, if fails { 0.03 } else { 0.0 });
+        let outage = (has_faults && rng.chance(0.1)).then(|| rng.below(30));
         let outage = async {
             if let Some(after_ms) = outage {
                 wait(after_ms).await;
