@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        data_dir::identity::Identity,
+        data_dir::{counters::PeerCounters, identity::Identity},
         model::{
             error::RejectReason,
             event::{LEVEL, SPLIT_LEVEL},
@@ -40,6 +40,7 @@ use crate::{
             balance_status::BalanceStatus,
             moves::RunningStep,
             reachability::{complement, reached},
+            redundancy::{Replica, broken, lagging},
         },
         protocol::{
             connect::Connect,
@@ -77,6 +78,17 @@ pub(crate) struct Session {
     other_term: Option<Term>,
 }
 
+/// The state with which a node detects an [old copy](super::old_copy) of a data directory.
+#[derive(Default)]
+pub(crate) struct Witness {
+    /// The counters, of which this node's own are durable. `None` if it stores no log.
+    pub(crate) counters: Mutex<Option<PeerCounters>>,
+    /// Notified when the counters should be saved without delay.
+    pub(crate) changed: Notify,
+    /// Held while they are being saved.
+    pub(crate) saving: tokio::sync::Mutex<()>,
+}
+
 /// One node's view of its cluster.
 pub(crate) struct ClusterContext {
     /// The configuration at startup. See [`settings`](Self::settings) for keys that reload.
@@ -97,6 +109,7 @@ pub(crate) struct ClusterContext {
     /// The clients connected to this node.
     pub(crate) clients: ConnectedClients,
     pub(crate) queries: QueryHandlers,
+    pub(crate) witness: Witness,
     /// A shard map that a member has reported, and that this node has yet to adopt.
     pub(crate) reported_map: Mutex<Option<ShardMap>>,
     identity: Mutex<Identity>,
@@ -112,6 +125,8 @@ pub(crate) struct ClusterContext {
     executing: Mutex<BTreeMap<ShardId, Arc<Notify>>>,
     /// Each member's latest report, and when it arrived.
     about: Mutex<BTreeMap<Member, (MemberReport, Instant)>>,
+    /// The impaired replicas in each member's latest report, and when it arrived.
+    impaired: Mutex<BTreeMap<Member, (Vec<Replica>, Instant)>>,
     /// The load on each shard, as reported by its leader.
     loads: Mutex<BTreeMap<ShardId, (ShardLoad, Instant)>>,
     /// The term of shard 0 when the reports were last examined.
@@ -180,6 +195,7 @@ impl ClusterContext {
             hook_registry: HookRegistry::default(),
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
+            witness: Witness::default(),
             reported_map: Mutex::default(),
             identity: Mutex::new(identity),
             state: Mutex::default(),
@@ -189,6 +205,7 @@ impl ClusterContext {
             failed: Mutex::default(),
             executing: Mutex::default(),
             about: Mutex::default(),
+            impaired: Mutex::default(),
             loads: Mutex::default(),
             leading: Mutex::new(Term(0)),
             silent: Mutex::default(),
@@ -345,7 +362,37 @@ impl ClusterContext {
             is_compact.then(|| complement(&state, self.me, &std::mem::take(&mut about.reaches)));
         let map = Some(self.groups.shard_map().get())
             .filter(|map| map.count() > state.shards.max(map.initial()));
-        Message::Report(Report { groups: self.led(), about: Some(about), loads, map, misses })
+        let groups = self.led();
+        let impaired = self.impaired_here();
+        Message::Report(Report { groups, about: Some(about), loads, map, misses, impaired })
+    }
+
+    /// Returns the voters that are far behind in the groups that this node leads.
+    pub(crate) fn lagging(&self) -> Vec<Replica> {
+        lagging(&self.groups.stats().unwrap_or_default().replicas).collect()
+    }
+
+    /// Returns the replicas that this node knows at first hand to be unable to acknowledge writes.
+    pub(crate) fn impaired_here(&self) -> Vec<Replica> {
+        let groups = self.all_groups();
+        if self.storage.get().is_some_and(|storage| storage.leases.nodes().is_err()) {
+            return groups.iter().map(|group| (group.shard, self.me)).collect();
+        }
+        // A replica on a full disk soon falls behind, which would hide the planted bug.
+        broken(self.me, &groups)
+            .chain(self.lagging())
+            .filter(|_| !planted!(FullDiskCounts))
+            .collect()
+    }
+
+    pub(crate) fn record_impaired(&self, from: Member, replicas: Vec<Replica>) {
+        lock(&self.impaired).insert(from, (replicas, Instant::now()));
+    }
+
+    /// Returns the impaired replicas that this node knows of, or that others have reported to it.
+    pub(crate) fn impaired(&self) -> BTreeSet<Replica> {
+        let reported = unexpired(&self.impaired, Instant::now(), REPORT_TTL);
+        reported.into_values().flatten().chain(self.impaired_here()).collect()
     }
 
     /// Sends this node's report to all peers.

@@ -17,7 +17,9 @@ use ractor::ActorRef;
 
 use super::{
     context::ClusterContext,
-    handshake::{check_peer, client_connected, client_disconnected, reject_peer, send_hello},
+    handshake::{
+        admit_peer, check_peer, client_connected, client_disconnected, reject_peer, send_hello,
+    },
     manager::ManagerMessage,
     probe::handle_probe,
 };
@@ -66,7 +68,7 @@ impl Receiver for RequestHandler {
             }
             // Only members exchange cluster messages.
             Event::Frame { from, .. } if is_client(from) => {
-                tracing::warn!(%from, "ignoring a cluster message from a client");
+                tracing::debug!(%from, "ignoring a cluster message from a client");
             }
             Event::Up { peer, session } => {
                 shared.session_up(peer, session);
@@ -79,7 +81,8 @@ impl Receiver for RequestHandler {
             Event::Frame { from, session, frame } => match decode(&frame) {
                 Ok(message) => self.take(&shared, from, session, message),
                 Err(reason) => {
-                    tracing::warn!(%from, reason, "cannot decode a cluster message");
+                    // The incident is logged as a warning, unless it repeats.
+                    tracing::debug!(%from, reason, "cannot decode a cluster message");
                     shared.incident(&format!("node {}", from.node), Some(reason));
                 }
             },
@@ -93,16 +96,16 @@ impl RequestHandler {
         match message {
             // A node that was removed takes no part in handshakes.
             Message::Hello { .. } if shared.removal().is_some() => {}
-            Message::Hello { cluster_id, cluster, known, times, lineage_term } => {
+            Message::Hello { cluster_id, cluster, known, times, lineage_term, counters } => {
                 match check_peer(shared, from, cluster_id, &cluster, lineage_term) {
                     Ok(()) => {
                         shared.clear_rejection(from);
                         // Record the peer's timeouts before any of its messages can reach a local
                         // leader.
                         shared.record_timing(from, times);
-                        shared.gate.admit(from, session);
+                        let is_admitted = admit_peer(shared, (from, session), counters);
                         // The first hello may have arrived before the peer was listening.
-                        if !known {
+                        if is_admitted && !known {
                             send_hello(shared, from);
                         }
                     }
@@ -150,7 +153,9 @@ impl RequestHandler {
                 shared.calls.respond(from, id, Reply::Rejected { rejection });
             }
             Message::Response { id, reply } => shared.calls.on_response(from, id, reply),
-            Message::Report(Report { groups, mut about, loads, map, misses }) if known => {
+            Message::Report(Report { groups, mut about, loads, map, misses, impaired })
+                if known =>
+            {
                 if let (Some(about), Some(misses)) = (&mut about, misses) {
                     about.reaches = complement(&shared.state(), from, &misses);
                 }
@@ -158,6 +163,7 @@ impl RequestHandler {
                     *lock(&shared.reported_map) = map;
                 }
                 shared.reported(from, groups);
+                shared.record_impaired(from, impaired);
                 shared.record_status(from, about, loads);
             }
             Message::Overview(overview) if known => shared.take_overview(overview),
