@@ -78,7 +78,7 @@ fn tune(plan: &mut Plan) {
     let named = |list: String| {
         names::Name::optional().filter(move |it| list.split(',').any(|n| n == it.name()))
     };
-    var("OFF").into_iter().flat_map(named).for_each(|it| drop(plan.features.remove(&it)));
+    var("OFF").into_iter().flat_map(named).for_each(|it| plan.features.retain(|o| *o != it));
     var("ON").into_iter().flat_map(named).for_each(|it| plan.enable(it));
     if let Some(mistake) = var("MISTAKE") {
         plan.mistakes = usize::from(mistake != "none");
