@@ -18,7 +18,7 @@ pub use crate::{
     support::coverage::{Marks, mark, replace_marks},
 };
 use crate::{
-    codec::{CodecError, command::Command, event::Event},
+    codec::{CodecError, command::Command, event::Event, read_state},
     entity::{
         context::Context,
         effect::{Effect, Handle, ReplySource},
@@ -234,9 +234,6 @@ pub fn encode_state<E: EventSourced>(state: &E::State) -> Result<Bytes, CodecErr
 ///
 /// Returns an error if the bytes cannot be decoded.
 pub fn decode_state<E: EventSourced>(bytes: &[u8]) -> Result<E::State, CodecError> {
-    postcard::from_bytes(bytes).map_err(|error| CodecError::Malformed {
-        name: "state".to_owned(),
-        version: 0,
-        reason: error.to_string(),
-    })
+    let malformed = |reason| CodecError::Malformed { name: "state".to_owned(), version: 0, reason };
+    read_state(bytes).map(|(state, _)| state).map_err(malformed)
 }

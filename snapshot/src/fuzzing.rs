@@ -3,9 +3,18 @@
 //!
 //! `duractor_testkit::fuzz` lists all fuzz targets.
 
-use duractor_journal::{EntityId, Seq};
+use std::sync::LazyLock;
 
-use crate::value::{Compression, checksum, decode, encode, key, key_prefix, verify};
+use duractor_journal::{
+    EntityId, Seq,
+    disk::DiskFile,
+    fuzzing::{contents_of, damage, file_of, keyring},
+};
+
+use crate::{
+    store_file::{PAGE_BYTES, RECORD_BYTES, RECORDS, StoreFile},
+    value::{Compression, checksum, decode, encode, key, key_prefix, verify},
+};
 
 /// Decodes a snapshot value stored under the key for sequence number 258.
 ///
@@ -30,4 +39,31 @@ pub fn snapshot_value(data: &[u8]) {
             assert_eq!(read(&encode(&key, &snapshot, how, 16)).as_ref(), Ok(&snapshot));
         }
     }
+}
+
+/// Damages an encrypted store file and reads it. The input is [edits](damage), after which the first
+/// key record gets a valid checksum. Returns whether every page survived.
+#[must_use]
+pub fn store_file(edits: &[u8]) -> bool {
+    const PAGES: usize = 3;
+    static STORED: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let file = file_of(Vec::new());
+        let store = StoreFile::create(file.clone(), Some(keyring()));
+        let written = store.and_then(|store| store.write_at(0, &[7; PAGES * PAGE_BYTES]));
+        written.ok().and_then(|()| contents_of(&*file)).expect("the disk has no faults")
+    });
+    let mut stored = STORED.clone();
+    damage(&mut stored, edits);
+    let record = stored.get_mut(RECORDS[0]..RECORDS[0] + RECORD_BYTES);
+    if let Some((checked, crc)) = record.and_then(<[u8]>::split_last_chunk_mut) {
+        *crc = crc32c::crc32c(checked).to_le_bytes();
+    }
+    let store = StoreFile::open(file_of(stored), Some(keyring())).ok();
+    let Some(store) = store.filter(|store| store.master().is_some()) else { return false };
+    let read = contents_of(&*store).expect("a damaged page is not an error");
+    // The first page is not encrypted.
+    for page in read.chunks(PAGE_BYTES).skip(1) {
+        assert!(page == [7; PAGE_BYTES] || page == [0; PAGE_BYTES], "a page has changed");
+    }
+    read == [7; PAGES * PAGE_BYTES]
 }

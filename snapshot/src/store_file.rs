@@ -33,14 +33,14 @@ use crate::{
     tables::{self, catch_panic},
 };
 
-const PAGE_BYTES: usize = 4096;
+pub(crate) const PAGE_BYTES: usize = 4096;
 const PAGE: u64 = PAGE_BYTES as u64;
 const SLOT_BYTES: usize = PAGE_BYTES + TRAILER_BYTES;
 const SLOT: u64 = SLOT_BYTES as u64;
 const MAGIC: &[u8; 8] = b"DURAENC1";
 /// The offsets of the key records. They are in different sectors, which redb leaves unused.
-const RECORDS: [usize; 2] = [1024, 2048];
-const RECORD_BYTES: usize = 16 + WRAPPED_BYTES + 4;
+pub(crate) const RECORDS: [usize; 2] = [1024, 2048];
+pub(crate) const RECORD_BYTES: usize = 16 + WRAPPED_BYTES + 4;
 const READ_ATTEMPTS: usize = 4;
 /// The size of each step of a copy, after which it is synced so that the log's fsyncs stay fast.
 const COPY_BYTES: usize = 1 << 20;

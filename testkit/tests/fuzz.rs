@@ -8,7 +8,7 @@ use std::{
 
 use duractor_testkit::{
     Rng,
-    fuzz::{Target, targets},
+    fuzz::{GROUPS, Target, targets},
 };
 use peak_alloc::PeakAlloc;
 
@@ -101,6 +101,14 @@ fn mutate(rng: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
 /// This is a single test because allocations are counted across all threads.
 #[test]
 fn no_input_panics_or_overallocates() {
+    // Mutating only invalid inputs would test little.
+    for (target, decoders) in GROUPS {
+        let corpus = corpus(target);
+        for (decoder, index) in decoders.iter().zip(0..) {
+            let mut inputs = corpus.iter().filter_map(|bytes| bytes.strip_prefix(&[index]));
+            assert!(inputs.any(decoder), "decoder {index} of {} has no valid input", target.name);
+        }
+    }
     for (target, seed) in targets().collect::<Vec<_>>().iter().zip(1..) {
         let corpus = corpus(target);
         assert!(!corpus.is_empty(), "{} has no corpus", target.name);

@@ -1,13 +1,13 @@
-//! Postcard input and output that limit their stack usage.
+//! Postcard outputs that limit their stack usage.
 
 use bytes::Bytes;
-use postcard::{
-    de_flavors::{self, Slice},
-    ser_flavors::Flavor,
-};
-use serde::{Serialize, de::DeserializeOwned};
+use postcard::ser_flavors::Flavor;
+use serde::Serialize;
 
-use super::stack::{self, Stack};
+use super::{
+    nesting::{self, Stack},
+    shape::verify::is_deeper_than,
+};
 
 /// The error for excessive nesting. Postcard has no variant for it and reports every buffer failure
 /// as this one, which is unambiguous because buffers here never fill up.
@@ -15,49 +15,30 @@ pub(super) const TOO_DEEP: postcard::Error = postcard::Error::SerializeBufferFul
 
 /// Describes an error.
 pub(super) fn describe(error: &postcard::Error) -> String {
-    if *error == TOO_DEEP { stack::TOO_DEEP.to_owned() } else { error.to_string() }
+    if *error == TOO_DEEP { nesting::TOO_DEEP.to_owned() } else { error.to_string() }
 }
 
-/// Decodes a value, and returns it with the remaining bytes.
-pub(super) fn take<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<(T, &[u8])> {
-    let input = Input { bytes: Slice::new(bytes), stack: Stack::here() };
-    let mut input = postcard::Deserializer::from_flavor(input);
-    Ok((T::deserialize(&mut input)?, input.finalize()?))
+/// Appends a value. Its `depth` is checked only if it needs a larger stack, which bounds that stack.
+pub(super) fn append<T: Serialize + ?Sized>(
+    out: &mut postcard::Serializer<Buffer>,
+    value: &T,
+    depth: usize,
+) -> postcard::Result<()> {
+    let start = out.output.as_slice().len();
+    let mut written = Ok(());
+    nesting::retry(&mut |stack| {
+        out.output.truncate(start);
+        out.output.stack = stack;
+        written = value.serialize(&mut *out);
+        !matches!(written, Err(TOO_DEEP)) || is_deeper_than(value, depth)
+    });
+    out.output.stack = Stack::own();
+    written
 }
 
 #[inline]
 fn check(stack: Stack) -> postcard::Result<()> {
     if stack.is_exhausted() { Err(TOO_DEEP) } else { Ok(()) }
-}
-
-struct Input<'a> {
-    bytes: Slice<'a>,
-    stack: Stack,
-}
-
-impl<'a> de_flavors::Flavor<'a> for Input<'a> {
-    type Remainder = &'a [u8];
-    type Source = &'a [u8];
-
-    #[inline]
-    fn pop(&mut self) -> postcard::Result<u8> {
-        check(self.stack)?;
-        self.bytes.pop()
-    }
-
-    #[inline]
-    fn size_hint(&self) -> Option<usize> {
-        self.bytes.size_hint()
-    }
-
-    #[inline]
-    fn try_take_n(&mut self, count: usize) -> postcard::Result<&'a [u8]> {
-        self.bytes.try_take_n(count)
-    }
-
-    fn finalize(self) -> postcard::Result<&'a [u8]> {
-        self.bytes.finalize()
-    }
 }
 
 /// The inline buffer size. Most payloads fit, so encoding makes one allocation of the exact size.
@@ -73,7 +54,7 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub(super) fn new() -> Self {
-        Self { inline: [0; INLINE_BYTES], len: 0, heap: Vec::new(), stack: Stack::here() }
+        Self { inline: [0; INLINE_BYTES], len: 0, heap: Vec::new(), stack: Stack::own() }
     }
 
     pub(super) fn as_slice(&self) -> &[u8] {
@@ -128,9 +109,9 @@ impl Flavor for Buffer {
 }
 
 /// Returns whether a value's encoding has more than `limit` bytes. It stops at the limit, and
-/// allocates nothing.
+/// allocates nothing. It also stops, and returns `false`, where a value is nested deeply.
 pub(crate) fn is_longer_than<T: Serialize>(value: &T, limit: usize) -> bool {
-    let mut out = postcard::Serializer { output: Counter { len: 0, limit, stack: Stack::here() } };
+    let mut out = postcard::Serializer { output: Counter { len: 0, limit, stack: Stack::own() } };
     // Encoding the value reports any other error.
     let _ = value.serialize(&mut out);
     out.output.len > limit

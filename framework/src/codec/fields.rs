@@ -10,7 +10,9 @@ use super::{
     error::CodecError,
     escape::Encoding,
     json,
-    shape::verify::{Mismatch, verify},
+    nesting::{MAX_DEPTH, MAX_STORED_DEPTH, read_depth},
+    reader,
+    shape::verify::{Mismatch, is_deeper_than, verify},
 };
 
 /// The remedy for a type that postcard cannot represent.
@@ -45,13 +47,14 @@ impl Failure {
     }
 }
 
-/// Appends a value, and checks that no part of it would be read back as another variant or field.
-fn write<T>(out: &mut postcard::Serializer<Buffer>, value: &T) -> Result<(), Failure>
+/// Appends a value. Checks that it has at most `depth` levels, and that no part of it would be read
+/// back as another variant or field.
+fn write<T>(out: &mut postcard::Serializer<Buffer>, value: &T, depth: usize) -> Result<(), Failure>
 where
     T: Serialize + DeserializeOwned + 'static,
 {
     let start = out.output.as_slice().len();
-    let written = value.serialize(&mut *out);
+    let written = binary::append(out, value, depth);
     if written == Err(TOO_DEEP) {
         return Err(Failure::TooDeep);
     }
@@ -59,7 +62,8 @@ where
         return written.map_err(|error| Failure::Unwritable(error.to_string()));
     }
     let bytes = &out.output.as_slice()[start..];
-    let verified = verify(value, written.is_err(), || Some(binary::take(bytes).ok()?.0));
+    let read_back = || Some(reader::take(bytes, depth).ok()?.0);
+    let verified = verify(value, depth, written.is_err(), read_back);
     judge(written, verified)
 }
 
@@ -147,13 +151,16 @@ impl Encoder {
         self.out.output.extend(&encoding.prefix());
     }
 
-    /// Writes a field without checking it.
+    /// Writes a field, and checks only its depth.
     #[deprecated(note = "use `checked_field`")]
     pub fn field<T>(&mut self, field: &'static str, value: &T) -> Result<(), CodecError>
     where
         T: Serialize + ?Sized,
     {
-        let written = value.serialize(&mut self.out);
+        let written = match is_deeper_than(value, MAX_DEPTH) {
+            true => Err(TOO_DEEP),
+            false => binary::append(&mut self.out, value, MAX_DEPTH),
+        };
         written.map_err(|error| self.failed(field, Failure::Unwritable(binary::describe(&error))))
     }
 
@@ -164,11 +171,11 @@ impl Encoder {
         let start = self.out.output.as_slice().len();
         let written = match self.mode {
             Mode::Json => self.text(json::to_text(value)),
-            Mode::Event | Mode::Message => write(&mut self.out, value),
+            Mode::Event | Mode::Message => write(&mut self.out, value, MAX_DEPTH),
         };
         let written = written.and_then(|()| match self.mode {
             Mode::Message if !is_plain::<T>() => {
-                let read = binary::take::<T>(&self.out.output.as_slice()[start..]);
+                let read = reader::take::<T>(&self.out.output.as_slice()[start..], MAX_DEPTH);
                 all_read(read.map(|(_, rest)| rest))
             }
             _ => Ok(()),
@@ -183,7 +190,7 @@ impl Encoder {
     }
 
     fn text(&mut self, text: Result<String, String>) -> Result<(), Failure> {
-        write(&mut self.out, &text.map_err(Failure::Unwritable)?)
+        write(&mut self.out, &text.map_err(Failure::Unwritable)?, MAX_DEPTH)
     }
 
     #[cold]
@@ -243,14 +250,14 @@ impl<'a> Decoder<'a> {
             Encoding::Postcard => self.take(),
             Encoding::Json => self
                 .take::<String>()
-                .and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string())),
+                .and_then(|text| json::from_text(&text).map_err(|error| error.to_string())),
             Encoding::Unreadable => Err(String::from_utf8_lossy(self.rest).into_owned()),
         };
         read.map_err(|reason| self.malformed(format!("field `{field}`: {reason}")))
     }
 
     fn take<T: DeserializeOwned>(&mut self) -> Result<T, String> {
-        let (value, rest) = binary::take(self.rest).map_err(|error| binary::describe(&error))?;
+        let (value, rest) = read_state(self.rest)?;
         self.rest = rest;
         Ok(value)
     }
@@ -274,20 +281,23 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Encodes a state for a snapshot. Fails if the state is nested too deeply,
-/// or if a part of it would be read back as another variant or field.
+/// Encodes a state. Fails if a part of it would be read back as another variant or field.
+///
+/// The state may have as many levels as a stored one, so that an old state can be read through its
+/// encoding. Before storing the bytes, decode them in
+/// [`with_max_depth`](super::nesting::with_max_depth).
 pub(crate) fn write_state<S>(state: &S) -> Result<Bytes, String>
 where
     S: Serialize + DeserializeOwned + 'static,
 {
     let mut out = postcard::Serializer { output: Buffer::new() };
-    write(&mut out, state).map_err(|failure| failure.reason())?;
+    write(&mut out, state, MAX_STORED_DEPTH).map_err(|failure| failure.reason())?;
     Ok(out.output.into_bytes())
 }
 
 /// Decodes a state written by [`write_state`], and returns it with the remaining bytes.
 pub(crate) fn read_state<S: DeserializeOwned>(bytes: &[u8]) -> Result<(S, &[u8]), String> {
-    binary::take(bytes).map_err(|error| binary::describe(&error))
+    reader::take(bytes, read_depth()).map_err(|error| binary::describe(&error))
 }
 
 #[cfg(test)]

@@ -50,10 +50,14 @@ use serde::{
     ser,
 };
 
-use super::stack::{Stack, TOO_DEEP};
+use super::nesting::{self, Room, Stack, TOO_DEEP};
 
 /// The name of the newtype around the text, by which shapes recognize it.
 pub(super) const NEWTYPE: &str = "duractor::Json";
+/// The deepest nesting of arrays and objects that `serde_json` decodes.
+const MAX_DEPTH: usize = 127;
+/// The deepest nesting that is decoded on the caller's own stack.
+const SHALLOW: usize = 16;
 
 /// A value that is stored as JSON. See the [module documentation](self).
 ///
@@ -136,20 +140,55 @@ impl<'de, T: DeserializeOwned> Visitor<'de> for Text<T> {
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, text: D) -> Result<T, D::Error> {
-        serde_json::from_str(&String::deserialize(text)?).map_err(de::Error::custom)
+        from_text(&String::deserialize(text)?).map_err(de::Error::custom)
     }
 }
 
 /// Encodes a value as JSON, and checks that it can be read back.
 pub(super) fn to_text<T: Serialize + DeserializeOwned>(value: &T) -> Result<String, String> {
-    let mut out = Output { bytes: Vec::new(), stack: Stack::here() };
-    serde_json::to_writer(&mut out, value).map_err(|error| error.to_string())?;
+    let mut out = Output { bytes: Vec::new(), stack: Stack::own() };
+    let mut written = Ok(());
+    nesting::retry(&mut |stack| {
+        out = Output { bytes: Vec::new(), stack };
+        written = serde_json::to_writer(&mut out, value);
+        !written.as_ref().is_err_and(serde_json::Error::is_io) || depth(&out.bytes) > MAX_DEPTH
+    });
+    written.map_err(|error| error.to_string())?;
     let text = String::from_utf8(out.bytes).map_err(|error| error.to_string())?;
-    match serde_json::from_str::<T>(&text) {
+    match from_text::<T>(&text) {
         Ok(again) if discriminant(&again) == discriminant(value) => Ok(text),
         Ok(_) => Err("its JSON would be read back as another variant".to_owned()),
         Err(error) => Err(format!("its JSON cannot be read back: {error}")),
     }
+}
+
+/// Decodes JSON, on a larger stack if it is nested deeply.
+pub(super) fn from_text<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {
+    let room = if depth(text.as_bytes()) > SHALLOW { Room::JSON } else { Room::default() };
+    let mut value = None;
+    room.run(&mut || value = Some(serde_json::from_str(text)));
+    value.expect("the closure has run")
+}
+
+/// Returns the deepest nesting of arrays and objects in JSON, which may be incomplete.
+fn depth(json: &[u8]) -> usize {
+    let mut bytes = json.iter();
+    let mut is_in_string = false;
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b'[' | b'{' if !is_in_string => {
+                depth += 1;
+                deepest = deepest.max(depth);
+            }
+            b']' | b'}' if !is_in_string => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    deepest
 }
 
 /// An output that limits stack usage.

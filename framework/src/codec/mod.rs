@@ -22,8 +22,9 @@ mod escape;
 pub mod event;
 mod fields;
 pub mod json;
+pub(crate) mod nesting;
+mod reader;
 pub(crate) mod shape;
-mod stack;
 
 use std::fmt;
 

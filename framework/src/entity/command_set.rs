@@ -8,7 +8,12 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    codec::{CodecError, Schema, command::Command, declare::CommandLayout},
+    codec::{
+        CodecError, Schema,
+        command::Command,
+        declare::CommandLayout,
+        nesting::{MAX_DEPTH, MAX_STORED_DEPTH, with_max_depth},
+    },
     entity::{
         effect::Handle,
         envelope::{RemoteReply, remote},
@@ -33,8 +38,11 @@ pub(crate) type CommandDecoder = fn(RawCommand) -> Option<BoxEnvelope>;
 
 fn read<E: Handle<C>, C: Command>(raw: RawCommand) -> Option<BoxEnvelope> {
     let RawCommand { version, payload, options, reply } = raw;
+    // A command with an origin was stored, as a delivery or a reminder.
+    let depth = if options.origin.is_some() { MAX_STORED_DEPTH } else { MAX_DEPTH };
+    let decode = || with_max_depth(depth, || C::decode(version, &payload));
     // Decoding can run user code, such as an upcast, on the task that reads a link.
-    let decoded = catch_unwind(|| C::decode(version, &payload)).unwrap_or_else(|panic| {
+    let decoded = catch_unwind(decode).unwrap_or_else(|panic| {
         let name = C::NAME.to_owned();
         let reason = panic_text(panic.as_ref());
         Err(CodecError::Malformed { name, version, reason })

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use duractor_journal::Seq;
 
 use crate::{
-    codec::{CodecError, Schema, catalog::Declared, event::Event, read_state, write_state},
+    codec::{
+        CodecError, Schema, catalog::Declared, event::Event, nesting::Room, read_state, write_state,
+    },
     entity::{
         event_sourced::{CommandSet, EventSourced, Renumber},
         multi_site::stamp::EventOrigin,
@@ -49,13 +51,8 @@ pub(crate) trait DynEntity: Any + Send + Sync {
         self.is_whole_state() || self.renumber_event().is_some()
     }
 
-    /// Decodes a state and returns the remaining bytes. With `limit_depth`, rejects a state that is
-    /// nested too deeply, as [`read_state`] does.
-    fn decode_state<'a>(
-        &self,
-        bytes: &'a [u8],
-        limit_depth: bool,
-    ) -> Result<(BoxState, &'a [u8]), String>;
+    /// Decodes a state and returns the remaining bytes.
+    fn decode_state<'a>(&self, bytes: &'a [u8]) -> Result<(BoxState, &'a [u8]), String>;
 
     fn upgrade_state(&self, version: u16, bytes: &[u8]) -> Option<BoxState>;
 
@@ -90,14 +87,23 @@ pub(crate) trait DynState: Any + Send + Sync {
 
 struct TypedEntity<E>(Arc<E>);
 
-struct TypedState<E: EventSourced>(E::State);
+/// A state, and the stack for the stored values that it was recovered from.
+struct TypedState<E: EventSourced>(E::State, Room);
+
+impl<E: EventSourced> Drop for TypedState<E> {
+    fn drop(&mut self) {
+        if self.1.is_needed() {
+            self.1.run(&mut || self.0 = E::State::default());
+        }
+    }
+}
 
 pub(crate) fn erase<E: EventSourced>(entity: Arc<E>) -> BoxEntity {
     Box::new(TypedEntity(entity))
 }
 
 pub(crate) fn erase_state<E: EventSourced>(state: E::State) -> BoxState {
-    Box::new(TypedState::<E>(state))
+    Box::new(TypedState::<E>(state, Room::default()))
 }
 
 fn downcast<T: Any>(value: &dyn Any) -> &T {
@@ -151,16 +157,9 @@ impl<E: EventSourced> DynEntity for TypedEntity<E> {
         erase_state::<E>(E::State::default())
     }
 
-    fn decode_state<'a>(
-        &self,
-        bytes: &'a [u8],
-        limit_depth: bool,
-    ) -> Result<(BoxState, &'a [u8]), String> {
-        let (state, rest) = match limit_depth {
-            true => read_state(bytes)?,
-            false => postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?,
-        };
-        Ok((erase_state::<E>(state), rest))
+    fn decode_state<'a>(&self, bytes: &'a [u8]) -> Result<(BoxState, &'a [u8]), String> {
+        let (state, rest) = read_state(bytes)?;
+        Ok((Box::new(TypedState::<E>(state, Room::default().with_decoded())), rest))
     }
 
     fn upgrade_state(&self, version: u16, bytes: &[u8]) -> Option<BoxState> {
@@ -201,10 +200,15 @@ impl<E: EventSourced> DynState for TypedState<E> {
         origin: Option<&EventOrigin>,
     ) -> Result<bool, CodecError> {
         let mut wanted = false;
-        for event in &E::Event::decode(name, version, payload)? {
-            self.apply(event, origin);
-            wanted |= entity.typed::<E>().wants_snapshot(&self.0, event, revision);
-        }
+        let mut events = E::Event::decode(name, version, payload)?;
+        self.1 = self.1.with_decoded();
+        self.1.run(&mut || {
+            for event in &events {
+                self.apply(event, origin);
+                wanted |= entity.typed::<E>().wants_snapshot(&self.0, event, revision);
+            }
+            events.clear();
+        });
         Ok(wanted)
     }
 

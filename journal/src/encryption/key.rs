@@ -15,6 +15,9 @@ use crate::env::Env;
 
 /// A random key has fewer distinct bytes than this with a probability below 2^-120.
 const MIN_DISTINCT_BYTES: usize = 8;
+/// The maximum size of the contents that keys are parsed from.
+pub(super) const MAX_BYTES: usize = 64 << 10;
+pub(super) const TOO_LARGE: &str = "it has more than 64 KiB, which is too much for keys";
 
 /// A 256-bit master key. It is wiped from memory when it is dropped, and `Debug` shows only its id.
 #[derive(Clone)]
@@ -56,8 +59,12 @@ impl MasterKey {
     ///
     /// # Errors
     ///
-    /// Returns [`EncryptionError::InvalidKey`] if there is no key, or if any is malformed or weak.
+    /// Returns [`EncryptionError::InvalidKey`] if there is no key, if any is malformed or weak, or
+    /// if the contents have more than 64 KiB.
     pub fn parse(origin: &str, contents: &[u8]) -> Result<Vec<Self>, EncryptionError> {
+        if contents.len() > MAX_BYTES {
+            return Err(invalid(origin, TOO_LARGE.to_owned()));
+        }
         let keys = match text(contents) {
             Some(text) => Self::parse_text(&text),
             None => Self::parse_raw(contents).map(|key| vec![key]),

@@ -9,10 +9,10 @@ use std::{
 
 use zeroize::Zeroizing;
 
-use super::{error::EncryptionError, key::MasterKey};
-
-/// The maximum size of a key file or of a command's output.
-const MAX_BYTES: usize = 64 << 10;
+use super::{
+    error::EncryptionError,
+    key::{MAX_BYTES, MasterKey, TOO_LARGE},
+};
 
 /// A source of master keys. Implement it to attach a key management service, typically by asking
 /// the service to decrypt a stored key.
@@ -111,7 +111,7 @@ pub(super) fn read_limited(source: impl Read) -> io::Result<Zeroizing<Vec<u8>>> 
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_BYTES + 64));
     source.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_BYTES {
-        return Err(io::Error::other("it has more than 64 KiB, which is too much for keys"));
+        return Err(io::Error::other(TOO_LARGE));
     }
     Ok(bytes)
 }

@@ -8,7 +8,11 @@
 mod files;
 mod messages;
 mod payloads;
+mod protected;
 
 pub use files::{Files, SHARDS, sealed, segment};
 pub use messages::{checkpoint_chunk, group_message};
 pub use payloads::log_payload;
+pub use protected::{
+    contents_of, damage, file_of, key_envelope, key_file, keyring, packed_block, packed_file,
+};

@@ -1,4 +1,4 @@
-//! Fuzz targets for the core decoders of external or on-disk bytes.
+//! Fuzz targets for the decoders of external or on-disk bytes.
 //!
 //! Each target accepts arbitrary bytes. It must not panic, hang, or allocate much more than the
 //! size of its input; in particular, it must not trust a length declared in the input. Any value
@@ -8,15 +8,20 @@
 //! mutations of them. `testkit/fuzz` exposes the same functions to `cargo fuzz`.
 
 mod application;
+mod groups;
 mod log;
+mod target;
 
 use duractor::fuzzing as framework;
 use duractor_journal::fuzzing as journal;
 use duractor_snapshot::fuzzing as snapshot;
 
+use self::target::{LOG, SERDE, SMALL};
 pub use self::{
     application::{configuration, stored_event},
+    groups::{Decoder, GROUPS, database_value, protected_file, text_token, user_value},
     log::{checkpoint, log_segment, sealed_file},
+    target::Target,
 };
 pub use framework::{
     cluster_message, entity_image, framework_event, leader_message, link_certificate,
@@ -25,29 +30,10 @@ pub use framework::{
 pub use journal::{group_message, log_payload};
 pub use snapshot::snapshot_value;
 
-/// A fuzz target.
-#[derive(Debug, Clone, Copy)]
-pub struct Target {
-    /// Name of the decoded format, which is also the name of its corpus and its file in
-    /// `testkit/fuzz`.
-    pub name: &'static str,
-    /// Decodes the input.
-    pub read: fn(&[u8]),
-    /// Number of bytes that the target may allocate regardless of the input size.
-    pub room_bytes: usize,
-}
-
-/// Baseline allocation allowance of a decoder. Serde also preallocates up to 1 MiB for a declared
-/// length.
-const SMALL: usize = 64 << 10;
-const SERDE: usize = SMALL + (1 << 20);
-/// Allocation allowance of a node's log.
-const LOG: usize = 16 << 20;
-
 /// Returns all fuzz targets.
 pub fn targets() -> impl Iterator<Item = Target> {
     let later = [Target { name: "stored_shape", read: stored_shape, room_bytes: LOG }];
-    TARGETS.into_iter().chain(later)
+    TARGETS.into_iter().chain(later).chain(GROUPS.iter().map(|(target, _)| *target))
 }
 
 /// The fuzz targets of release 0.1.0. See [`targets`] for all of them.

@@ -37,6 +37,10 @@ mod sink;
 
 mod model;
 
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
+
 pub use self::{
     error::ReadError,
     model::ReadModel,

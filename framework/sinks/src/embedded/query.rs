@@ -20,6 +20,8 @@ use super::{
 };
 
 const DEFAULT_LIMIT: usize = 100;
+/// The longest text of a [`PageCursor`] that is parsed. It has two digits for each byte of a key.
+const MAX_CURSOR_BYTES: usize = 4 << 20;
 
 /// A type that can be stored as a row. Rows are encoded with postcard, so they cannot use
 /// `flatten`, `untagged`, `tag` or `skip_serializing_if`.
@@ -120,6 +122,9 @@ impl FromStr for PageCursor {
     type Err = ReadError;
 
     fn from_str(text: &str) -> Result<Self> {
+        if text.len() > MAX_CURSOR_BYTES {
+            return Err(ReadError::InvalidCursor);
+        }
         let digit = |byte: &u8| char::from(*byte).to_digit(16);
         let bytes = text.as_bytes().chunks(2).map(|pair| match pair {
             [high, low] => u8::try_from(digit(high)? << 4 | digit(low)?).ok(),

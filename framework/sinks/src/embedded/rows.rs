@@ -232,7 +232,8 @@ impl Transaction {
         let old: StoredSum = old.as_deref().map(layout::decode).transpose()?.unwrap_or_default();
         let sign = if is_added { 1 } else { -1 };
         let count = old.count.checked_add_signed(sign).ok_or_else(layout::malformed)?;
-        let sum = old.sum + i128::from(sign) * i128::from(*amount);
+        let change = i128::from(sign) * i128::from(*amount);
+        let sum = old.sum.checked_add(change).ok_or_else(layout::malformed)?;
         let value = (count > 0).then(|| layout::encode(&StoredSum { count, sum, label }));
         self.changes.insert(key, value.transpose()?.map(Into::into));
         Ok(())

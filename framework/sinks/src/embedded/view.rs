@@ -86,7 +86,8 @@ impl View {
                     let part: StoredSum = layout::decode(value)?;
                     match sums.last_mut().filter(|_| !is_new) {
                         Some((_, count, sum)) => {
-                            (*count, *sum) = (*count + part.count, *sum + part.sum)
+                            *count = count.checked_add(part.count).ok_or_else(layout::malformed)?;
+                            *sum = sum.checked_add(part.sum).ok_or_else(layout::malformed)?;
                         }
                         None => sums.push((part.label.to_vec(), part.count, part.sum)),
                     }

@@ -3,7 +3,7 @@
 //!
 //! Values stay text until their type is known, so no number passes through a float.
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{borrow::Cow, collections::BTreeSet, fmt, str::FromStr};
 
 use serde::{
     Deserialize, Deserializer, Serialize,
@@ -12,9 +12,14 @@ use serde::{
 use serde_json::value::RawValue;
 
 use super::model::{Member, Shape, Type};
+use crate::codec::nesting::TOO_DEEP;
 
 /// The deepest nesting that is encoded. Each level reads its text once more.
 const MAX_DEPTH: usize = 256;
+/// The most bytes of text that all levels together may read.
+const MAX_READ_BYTES: usize = 1 << 30;
+/// The largest result. Omitted fields take bytes too, so it can be much longer than the text.
+const MAX_WRITTEN_BYTES: usize = 64 << 20;
 /// The most characters of a value that an error quotes.
 const MAX_QUOTED: usize = 40;
 
@@ -55,7 +60,7 @@ type Written = Result<(), Mismatch>;
 impl Shape {
     /// Encodes the fields of an event from valid JSON without surrounding whitespace.
     pub(crate) fn fields_from_json(&self, json: &str) -> Result<Vec<u8>, Mismatch> {
-        let mut writer = Writer { shape: self, out: Vec::new(), depth: 0 };
+        let mut writer = Writer { shape: self, out: Vec::new(), depth: 0, read_bytes: 0 };
         let has_no_fields = match &self.root {
             Type::Tuple(items) => items.is_empty(),
             Type::Struct(fields) => fields.is_empty(),
@@ -120,6 +125,7 @@ struct Writer<'a> {
     shape: &'a Shape,
     out: Vec<u8>,
     depth: usize,
+    read_bytes: usize,
 }
 
 impl<'a> Writer<'a> {
@@ -131,7 +137,11 @@ impl<'a> Writer<'a> {
 
     fn value(&mut self, ty: &'a Type, json: &str) -> Written {
         if self.depth == MAX_DEPTH {
-            return Err(Mismatch::new("nested too deeply"));
+            return Err(Mismatch::new(TOO_DEEP));
+        }
+        self.read_bytes += json.len();
+        if self.read_bytes > MAX_READ_BYTES || self.out.len() > MAX_WRITTEN_BYTES {
+            return Err(Mismatch::new("too large"));
         }
         self.depth += 1;
         match self.shape.resolve(ty) {
@@ -208,12 +218,13 @@ impl<'a> Writer<'a> {
     }
 
     fn map(&mut self, key: &'a Type, value: &'a Type, json: &str) -> Written {
-        let entries: Vec<(String, &RawValue)> = if json.starts_with('[') {
+        let entries: Vec<(Cow<'_, str>, &RawValue)> = if json.starts_with('[') {
             let pairs: Vec<(&RawValue, &RawValue)> = read(json, "an object or an array of pairs")?;
-            pairs.into_iter().map(|(key, value)| (key.get().to_owned(), value)).collect()
+            pairs.into_iter().map(|(key, value)| (key.get().into(), value)).collect()
         } else {
             let Members(members) = read(json, "an object")?;
-            members.into_iter().map(|(name, value)| (self.key_json(key, name), value)).collect()
+            let entry = |(name, value)| (Cow::Owned(self.key_json(key, name)), value);
+            members.into_iter().map(entry).collect()
         };
         self.put(entries.len())?;
         let mut seen = BTreeSet::new();

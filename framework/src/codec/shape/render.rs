@@ -6,13 +6,16 @@ use serde_json::{Map, Value};
 use super::model::{Shape, Type};
 use crate::codec::{
     escape::Encoding,
-    stack::{Stack, TOO_DEEP},
+    nesting::{self, Stack, TOO_DEEP},
 };
 
 /// The most values that a payload may yield beyond a multiple of its length. Values of a unit type
 /// take no bytes, so a short payload could otherwise claim any number of them.
 const SPARE_VALUES: usize = 1 << 16;
 const VALUES_PER_BYTE: usize = 64;
+/// The deepest nesting that is rendered, counting structs and tuples too. Printing the result takes
+/// stack for each level.
+const MAX_DEPTH: usize = 1024;
 
 /// The reason why stored bytes cannot be rendered as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +50,8 @@ impl Shape {
     ///
     /// # Errors
     ///
-    /// Returns [`RenderError::Malformed`] unless the bytes are exactly one value of this shape.
+    /// Returns [`RenderError::Malformed`] unless the bytes are exactly one value of this shape, and
+    /// if that value is nested more than 1,024 times.
     pub fn to_json(&self, bytes: &[u8]) -> Rendered {
         self.render(Encoding::Postcard, bytes, Reader::value)
     }
@@ -66,12 +70,17 @@ impl Shape {
 
     fn render<'a>(&'a self, encoding: Encoding, rest: &'a [u8], read: Read<'a>) -> Rendered {
         let budget = rest.len().saturating_mul(VALUES_PER_BYTE).saturating_add(SPARE_VALUES);
-        let mut reader = Reader { shape: self, encoding, rest, budget, stack: Stack::here() };
-        let value = read(&mut reader, &self.root)?;
-        match reader.rest.len() {
-            0 => Ok(value),
-            rest => Err(malformed(format!("{rest} trailing bytes"))),
-        }
+        let mut rendered = Ok(Value::Null);
+        nesting::retry(&mut |stack| {
+            let mut reader =
+                Reader { shape: self, encoding, rest, budget, depth: 0, stack, had_stack: true };
+            rendered = read(&mut reader, &self.root).and_then(|value| match reader.rest.len() {
+                0 => Ok(value),
+                rest => Err(malformed(format!("{rest} trailing bytes"))),
+            });
+            reader.had_stack
+        });
+        rendered
     }
 }
 
@@ -80,7 +89,10 @@ struct Reader<'a> {
     encoding: Encoding,
     rest: &'a [u8],
     budget: usize,
+    depth: usize,
     stack: Stack,
+    /// Whether the stack was large enough.
+    had_stack: bool,
 }
 
 type Read<'a> = fn(&mut Reader<'a>, &'a Type) -> Rendered;
@@ -114,9 +126,17 @@ impl<'a> Reader<'a> {
 
     fn value(&mut self, ty: &'a Type) -> Rendered {
         self.budget = self.budget.checked_sub(1).ok_or_else(|| malformed("too many values"))?;
-        if self.stack.is_exhausted() {
+        self.had_stack = !self.stack.is_exhausted();
+        if self.depth == MAX_DEPTH || !self.had_stack {
             return Err(malformed(TOO_DEEP));
         }
+        self.depth += 1;
+        let value = self.contents(ty);
+        self.depth -= 1;
+        value
+    }
+
+    fn contents(&mut self, ty: &'a Type) -> Rendered {
         match self.shape.resolve(ty) {
             Type::Option(inner) if self.take::<bool>()? => self.value(inner),
             Type::Option(_) => Ok(Value::Null),

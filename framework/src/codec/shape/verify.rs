@@ -2,7 +2,7 @@
 //!
 //! Postcard stores positions. Serde's `skip` and related attributes make a type write other
 //! positions than it reads. This module compares the names that a value writes with the type's
-//! shape, which holds the names that it reads.
+//! shape, which holds the names that it reads. It also counts the value's [levels](nesting).
 
 use std::{any::TypeId, fmt, sync::LazyLock};
 
@@ -20,7 +20,7 @@ use super::{
     model::{Member, Shape, Type},
     probe::{Entry, entry},
 };
-use crate::codec::stack::{Stack, TOO_DEEP};
+use crate::codec::nesting::{self, Stack, TOO_DEEP};
 
 /// The reason why a value would not be read back.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub(crate) enum Mismatch {
     /// The value can be stored only as JSON.
     #[error("{0}")]
     NotSelfDescribing(String),
-    /// The value is nested too deeply to be checked.
+    /// The value has too many levels.
     #[error("{TOO_DEEP}")]
     TooDeep,
     #[error("{0}")]
@@ -46,10 +46,12 @@ type Started<'a> = Result<Parts<'a>, Mismatch>;
 /// The name of a type, variant or field.
 type Name = &'static str;
 
-/// Checks a value. `read_back` decodes it, and is called only if the names are inconclusive.
-/// `has_failed` means that the value could not be serialized, and that the cause is wanted.
+/// Checks a value that may have `depth` levels. `read_back` decodes it, and is called only if the
+/// names are inconclusive. `has_failed` means that the value could not be serialized, and that the
+/// cause is wanted.
 pub(crate) fn verify<T>(
     value: &T,
+    depth: usize,
     has_failed: bool,
     read_back: impl FnOnce() -> Option<T>,
 ) -> Checked
@@ -57,10 +59,7 @@ where
     T: Serialize + DeserializeOwned + 'static,
 {
     let Some(shape) = shape_to_check(TypeId::of::<T>(), entry::<T>) else { return Ok(()) };
-    let walk = |value: &T| {
-        let mut walk = Walk { shape, has_failed, stack: Stack::here(), foreign: Vec::new() };
-        walk.value(&shape.root, value).map(|()| walk.foreign)
-    };
+    let walk = |value: &T| walk(shape, value, depth, has_failed);
     // A variant that is unknown to the reader was either skipped, or renamed in one direction only.
     let mut foreign = walk(value)?;
     let Some(&first) = foreign.first() else { return Ok(()) };
@@ -73,6 +72,31 @@ where
     Err(Mismatch::Other(format!(
         "variant `{first}` would not be read back, because it is skipped when deserializing"
     )))
+}
+
+/// Returns whether a value has more than `depth` levels.
+pub(crate) fn is_deeper_than<T: Serialize + ?Sized>(value: &T, depth: usize) -> bool {
+    static UNKNOWN: LazyLock<Shape> = LazyLock::new(Shape::unknown);
+    matches!(walk(&UNKNOWN, value, depth, false), Err(Mismatch::TooDeep))
+}
+
+/// Checks a value against a shape. Returns the variants whose names the type does not read.
+fn walk<T: Serialize + ?Sized>(
+    shape: &'static Shape,
+    value: &T,
+    depth: usize,
+    has_failed: bool,
+) -> Result<Vec<Name>, Mismatch> {
+    let mut walked = Ok(Vec::new());
+    nesting::retry(&mut |stack| {
+        let mut walk = Walk { shape, has_failed, stack, had_stack: true, foreign: Vec::new() };
+        walked = match walk.value(&shape.root, depth, value) {
+            Ok(()) => Ok(walk.foreign),
+            Err(mismatch) => Err(mismatch),
+        };
+        walk.had_stack
+    });
+    walked
 }
 
 /// Returns the shape of a type, or `None` if no value of that type can fail the check.
@@ -92,18 +116,29 @@ struct Walk {
     shape: &'static Shape,
     has_failed: bool,
     stack: Stack,
+    /// Whether the stack was large enough.
+    had_stack: bool,
     /// The variants written whose names the type does not read.
     foreign: Vec<&'static str>,
 }
 
 impl Walk {
-    fn value<T: Serialize + ?Sized>(&mut self, ty: &'static Type, value: &T) -> Checked {
+    fn value<T>(&mut self, ty: &'static Type, levels: usize, value: &T) -> Checked
+    where
+        T: Serialize + ?Sized,
+    {
         match self.shape.resolve(ty) {
             Type::Any => Err(not_self_describing(std::any::type_name::<T>())),
             Type::Json if !self.has_failed => Ok(()),
-            _ if self.stack.is_exhausted() => Err(Mismatch::TooDeep),
-            ty => value.serialize(Value { walk: self, ty }),
+            _ if !self.has_stack() => Err(Mismatch::TooDeep),
+            ty => value.serialize(Value { walk: self, ty, levels }),
         }
+    }
+
+    #[inline]
+    fn has_stack(&mut self) -> bool {
+        self.had_stack &= !self.stack.is_exhausted();
+        self.had_stack
     }
 }
 
@@ -120,13 +155,22 @@ fn not_self_describing(ty: &str) -> Mismatch {
 struct Value<'a> {
     walk: &'a mut Walk,
     ty: &'static Type,
+    /// The most levels that the value may have.
+    levels: usize,
 }
 
 impl<'a> Value<'a> {
+    /// Enters a level.
+    #[inline]
+    fn enter(self) -> Result<Self, Mismatch> {
+        let Some(levels) = self.levels.checked_sub(1) else { return Err(Mismatch::TooDeep) };
+        Ok(Self { levels, ..self })
+    }
+
     /// Checks the name of a variant, and returns the serializer for its contents.
     fn variant(self, name: &str, index: u32, variant: &'static str) -> Result<Self, Mismatch> {
-        let Self { walk, ty } = self;
-        let Type::Enum(variants) = ty else { return Ok(Self { walk, ty: &Type::Unknown }) };
+        let Self { walk, ty, levels } = self.enter()?;
+        let Type::Enum(variants) = ty else { return Ok(Self { walk, ty: &Type::Unknown, levels }) };
         let read = variants.get(index as usize);
         match read {
             Some(read) if read.is_named(variant) => {}
@@ -140,11 +184,11 @@ impl<'a> Value<'a> {
             _ => walk.foreign.push(variant),
         }
         let ty = read.map_or(&Type::Unknown, |read| &read.ty);
-        Ok(Self { walk, ty })
+        Ok(Self { walk, ty, levels })
     }
 
     fn parts(self, name: &'static str) -> Parts<'a> {
-        Parts { walk: self.walk, ty: self.ty, name, at: 0 }
+        Parts { walk: self.walk, ty: self.ty, levels: self.levels, name, at: 0 }
     }
 }
 
@@ -192,11 +236,11 @@ impl<'a> Serializer for Value<'a> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Checked {
-        self.parts("").next(value)
+        self.enter()?.parts("").next(value)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Checked {
-        self.walk.value(self.ty, value)
+        self.walk.value(self.ty, self.levels, value)
     }
 
     fn serialize_unit_variant(self, name: Name, index: u32, variant: Name) -> Checked {
@@ -214,7 +258,7 @@ impl<'a> Serializer for Value<'a> {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Started<'a> {
-        Ok(self.parts(""))
+        Ok(self.enter()?.parts(""))
     }
 
     fn serialize_tuple(self, _: usize) -> Started<'a> {
@@ -236,7 +280,8 @@ impl<'a> Serializer for Value<'a> {
     }
 
     fn serialize_map(self, len: Option<usize>) -> Started<'a> {
-        len.map(|_| self.parts("")).ok_or_else(|| not_self_describing("#[serde(flatten)]"))
+        len.ok_or_else(|| not_self_describing("#[serde(flatten)]"))?;
+        Ok(self.enter()?.parts(""))
     }
 
     fn serialize_struct(self, name: Name, _: usize) -> Started<'a> {
@@ -258,6 +303,8 @@ impl<'a> Serializer for Value<'a> {
 struct Parts<'a> {
     walk: &'a mut Walk,
     ty: &'static Type,
+    /// The most levels that each part may have.
+    levels: usize,
     name: Name,
     at: usize,
 }
@@ -265,7 +312,7 @@ struct Parts<'a> {
 impl Parts<'_> {
     fn next<T: Serialize + ?Sized>(&mut self, value: &T) -> Checked {
         let ty = self.next_type();
-        self.walk.value(ty, value)
+        self.walk.value(ty, self.levels, value)
     }
 
     fn next_type(&mut self) -> &'static Type {

@@ -99,7 +99,7 @@ impl Clock {
     #[must_use]
     pub fn next(&self, replica: Replica, now: Timestamp) -> Stamp {
         let mut vector = self.vector.clone();
-        *vector.0.entry(replica.id).or_default() += 1;
+        vector.0.insert(replica.id, vector.get(replica.id).saturating_add(1));
         Stamp { replica, time: now.max(Timestamp(self.latest.0.0.saturating_add(1))), vector }
     }
 
@@ -112,7 +112,8 @@ impl Clock {
     /// Returns whether every event that an event's writer had seen has been applied.
     #[must_use]
     pub fn has_causes(&self, Stamp { replica, vector, .. }: &Stamp) -> bool {
-        vector.0.iter().all(|(id, n)| self.vector.get(*id) + u64::from(*id == replica.id) >= *n)
+        let causes = |id: u64, count: u64| count.saturating_sub(u64::from(id == replica.id));
+        vector.0.iter().all(|(id, count)| self.vector.get(*id) >= causes(*id, *count))
     }
 
     /// Returns whether an event is the last write.

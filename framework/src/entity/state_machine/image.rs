@@ -111,8 +111,7 @@ pub(crate) fn decode(
         return Err(format!("the state has version {version} and was written by a newer release"));
     }
     let state = if version == settings.state_version {
-        // The depth was limited when the snapshot was taken, which leaves a margin for this release.
-        whole_state(entity.decode_state(state, false))?
+        whole_state(entity.decode_state(state))?
     } else {
         let upgraded = entity.upgrade_state(version, state);
         upgraded.ok_or_else(|| format!("`upgrade_state` does not support version {version}"))?

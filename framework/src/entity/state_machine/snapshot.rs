@@ -5,9 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::{Rules, StateMachine, image};
-use crate::entity::{
-    erased::{BoxState, DynState},
-    erased_effect::panic_text,
+use crate::{
+    codec::nesting::{MAX_DEPTH, with_max_depth},
+    entity::{
+        erased::{BoxState, DynState},
+        erased_effect::panic_text,
+    },
 };
 
 impl StateMachine {
@@ -48,7 +51,8 @@ impl StateMachine {
     /// Encodes the state, and decodes it again.
     pub(super) fn round_trip(&self, rules: &Rules) -> Result<(Bytes, BoxState), String> {
         let bytes = self.state.encode()?;
-        let state = image::whole_state(rules.entity.decode_state(&bytes, true))?;
+        let state =
+            image::whole_state(with_max_depth(MAX_DEPTH, || rules.entity.decode_state(&bytes)))?;
         Ok((bytes, state))
     }
 

@@ -14,7 +14,10 @@ use super::{
     wire::{Entry, Query, Stream, ask, malformed},
 };
 use crate::{
-    entity::error::AskError, runtime::node_context::NodeContext, services::schemas::StoredSchemas,
+    codec::nesting::{MAX_DEPTH, with_max_depth},
+    entity::error::AskError,
+    runtime::node_context::NodeContext,
+    services::schemas::StoredSchemas,
 };
 
 /// How long a shard has to answer one query, which includes time for an election.
@@ -139,7 +142,7 @@ impl Splitter {
         self.previous = place;
         let entry = match batch.step {
             ImportStep::Wake => None,
-            _ => Some(self.preparer.prepare(&line, Seq(seq))?),
+            _ => Some(with_max_depth(MAX_DEPTH, || self.preparer.prepare(&line, Seq(seq)))?),
         };
         let parts = self.parts.entry(self.shards.of(&line.entity)).or_default();
         let has_space = |part: &mut Part| {

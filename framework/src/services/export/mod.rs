@@ -9,6 +9,8 @@
 
 mod batch;
 mod exporter;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod import;
 mod input;
 mod line;

@@ -5,6 +5,9 @@ use std::{fmt, str::FromStr};
 use duractor_journal::{EntityId, ShardId, ShardMap};
 use serde::{Deserialize, Serialize};
 
+/// The longest text that is parsed. An entity id has less than half of it.
+const MAX_TEXT_BYTES: usize = 1024;
+
 /// The position of a scan. The default is its start. It converts to and from text, and is valid on
 /// every node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +32,9 @@ impl Cursor {
     }
 
     fn parse(text: &str) -> Option<Self> {
+        if text.len() > MAX_TEXT_BYTES {
+            return None;
+        }
         let (numbers, entity) = match text.split_once('/') {
             None => (text, None),
             Some((numbers, entity)) => (numbers, Some(entity.parse().ok()?)),

@@ -7,7 +7,10 @@ use futures_util::{FutureExt, future::BoxFuture};
 
 use super::error::LeaderError;
 use crate::{
-    codec::command::{Command, encode_reply},
+    codec::{
+        command::{Command, encode_reply},
+        nesting::{MAX_DEPTH, with_max_depth},
+    },
     entity::erased_effect::panic_text,
     runtime::error::NodeError,
 };
@@ -55,7 +58,8 @@ impl Handlers {
         F: Future<Output = C::Reply> + Send + 'static,
     {
         let run: Arc<Run> = Arc::new(move |leadership, version, payload| {
-            let running = C::decode(version, &payload).map(|command| handler(leadership, command));
+            let command = with_max_depth(MAX_DEPTH, || C::decode(version, &payload));
+            let running = command.map(|command| handler(leadership, command));
             Box::pin(async move {
                 match AssertUnwindSafe(running?).catch_unwind().await {
                     Ok(reply) => encode_reply::<C>(&reply).map_err(LeaderError::reply::<C>),

@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::error::QueryError;
 
+/// The longest text that is parsed. A cursor for the most shards has about half of it.
+const MAX_TEXT_BYTES: usize = 64 << 10;
+
 /// How far a stream of [`Events`](crate::Events) has come. Any node or client of the same cluster
 /// can resume from it.
 ///
@@ -105,6 +108,7 @@ impl FromStr for EventCursor {
         match text.trim() {
             "start" => Ok(Self(Place::Start)),
             "now" => Ok(Self(Place::Now)),
+            text if text.len() > MAX_TEXT_BYTES => Err(QueryError::InvalidCursor),
             text => parse(text).map(Self).ok_or(QueryError::InvalidCursor),
         }
     }

@@ -12,6 +12,7 @@ use super::{
     wire::{Body, Request, StateImage},
 };
 use crate::{
+    codec::read_state,
     entity::{error::AskError, event_sourced::EventSourced, state_machine::image},
     runtime::{
         actor::past::{AsOf, NoState},
@@ -92,7 +93,7 @@ pub(crate) fn decode<S: DeserializeOwned>(
 ) -> Result<PastState<S>, QueryError> {
     let unreadable = |reason| QueryError::UnreadableState { entity: entity.clone(), reason };
     let parts = image::split(image::generation(&found.image).1).map_err(unreadable)?;
-    match postcard::take_from_bytes(parts.state) {
+    match read_state(parts.state) {
         Ok((state, [])) => {
             Ok(PastState { state, revision: found.revision, is_deleted: found.is_deleted })
         }

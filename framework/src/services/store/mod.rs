@@ -8,7 +8,7 @@
 pub(crate) mod backend;
 mod cache;
 mod chunks;
-mod commands;
+pub(crate) mod commands;
 mod entity;
 mod error;
 mod event;

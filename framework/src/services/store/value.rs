@@ -6,7 +6,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    codec::{CodecError, read_state, write_state},
+    codec::{
+        CodecError,
+        nesting::{MAX_DEPTH, with_max_depth},
+        read_state, write_state,
+    },
     entity::settings::EntitySettings,
 };
 
@@ -77,13 +81,19 @@ pub struct Versioned<T> {
 pub(super) fn encode<T: Storable>(value: &T) -> Result<Bytes, CodecError> {
     let failed = |reason| CodecError::Encode { name: T::KIND.to_owned(), reason };
     let bytes = write_state(value).map_err(failed)?;
-    decode::<T>(T::VERSION, &bytes).map_err(|error| failed(error.to_string()))?;
+    // A snapshot has the value in an `Option`, which is one more level.
+    let again = with_max_depth(MAX_DEPTH - 1, || decode::<T>(T::VERSION, &bytes));
+    again.map_err(|error| failed(error.to_string()))?;
     Ok(bytes)
 }
 
 /// Decodes a value that was encoded at this schema version.
 pub(super) fn decode<T: Storable>(version: u16, bytes: &[u8]) -> Result<T, CodecError> {
     let name = || T::KIND.to_owned();
+    if bytes.len() > MAX_VALUE_BYTES {
+        let reason = format!("it has more than {MAX_VALUE_BYTES} bytes");
+        return Err(CodecError::Malformed { name: name(), version, reason });
+    }
     if version != T::VERSION {
         let upgraded = if version < T::VERSION { T::upgrade(version, bytes) } else { None };
         let unknown = || CodecError::UnknownVersion { name: name(), version, newest: T::VERSION };

@@ -5,15 +5,20 @@
 //!
 //! `duractor_testkit::fuzz` lists these functions and contains their drivers.
 
+mod text;
+mod values;
+
 use std::{fmt::Debug, time::Duration};
 
+use self::values::command;
+pub use self::{
+    text::{consistency_token, event_cursor, import_file, scan_cursor, stamp, trace_context},
+    values::{json_payload, nested_value, store_command, store_event},
+};
 use crate::{
     Event,
     cluster::model::event::ClusterEvent,
-    codec::{
-        command::{Command, decode_reply, encode_reply},
-        shape::compare::Renames,
-    },
+    codec::shape::compare::Renames,
     entity::{
         settings::EntitySettings,
         state_machine::image,
@@ -68,21 +73,8 @@ pub fn transaction_step(data: &[u8]) {
         Some((3, payload)) => command::<Commit>(payload),
         Some((4, payload)) => command::<Resolve>(payload),
         Some((5, payload)) => command::<Inspect>(payload),
-        _ => {}
-    }
-}
-
-fn command<C: Command>(payload: &[u8]) {
-    if let Ok(command) = C::decode(C::VERSION, payload) {
-        let bytes = command.encode().expect("a decoded value can be encoded");
-        let again = C::decode(C::VERSION, &bytes).and_then(|command| command.encode());
-        assert_eq!(again, Ok(bytes));
-    }
-    if let Ok(reply) = decode_reply::<C>(payload) {
-        let bytes = encode_reply::<C>(&reply).expect("a decoded value can be encoded");
-        let again = decode_reply::<C>(&bytes).and_then(|reply| encode_reply::<C>(&reply));
-        assert_eq!(again, Ok(bytes));
-    }
+        _ => false,
+    };
 }
 
 /// Fuzzes the framework's own events, both in entity streams and in the cluster state. The first
@@ -118,10 +110,11 @@ pub fn entity_image(data: &[u8]) {
     }
 }
 
-/// Fuzzes recorded shapes and the rendering of values. A line of JSON precedes the value.
+/// Fuzzes recorded shapes and the conversion of values to and from JSON. A line of JSON precedes the value.
 pub fn stored_shape(data: &[u8]) {
     let Some(end) = data.iter().position(|byte| *byte == b'\n') else { return };
     let Ok(shape) = serde_json::from_slice::<crate::Shape>(&data[..end]) else { return };
     drop((shape.to_string(), shape.to_json(&data[end + 1..])));
+    drop(str::from_utf8(&data[end + 1..]).map(|json| shape.fields_from_json(json)));
     assert_eq!(shape.reads(&shape, Renames::Rejected), Ok(()));
 }
