@@ -7,7 +7,7 @@ if (($# != 1)) || ! [[ "$1" =~ ^[1-9][0-9]*$ ]]; then
     exit 2
 fi
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# Keep locals on the real stack, because nesting depth is measured by stack usage.
+# Keep locals on the real stack, because the codec measures how much of it is used.
 export ASAN_OPTIONS=detect_stack_use_after_return=0
 
 fuzzers=$(cargo +nightly fuzz list)

@@ -38,6 +38,7 @@ mod link_kit;
 mod link_peers;
 mod locks;
 mod metadata;
+mod nesting;
 mod ownership;
 mod pending_work;
 mod pipeline;
