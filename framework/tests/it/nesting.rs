@@ -212,6 +212,9 @@ async fn entity_recovers_from_an_event_of_an_earlier_release() {
 async fn state_beyond_the_limit_gets_no_snapshot() {
     let world = World::new();
     let (node, entity) = start_with_chain(&world, LIMIT - 1).await;
+    // No snapshot is taken while the one after recovery is being saved.
+    entity.ask(Measure).await.unwrap();
+    sleep(SECOND).await;
     for _ in 0..2 {
         entity.ask(Grow).await.unwrap();
         sleep(SECOND).await;
@@ -223,7 +226,8 @@ async fn state_beyond_the_limit_gets_no_snapshot() {
 
 #[tokio::test(start_paused = true)]
 async fn commands_that_arrive_are_new_values_but_reminders_are_stored_ones() {
-    let app = |node: NodeBuilder, _| node.register(Chains);
+    let env = env_with(WallClock::starting_at(1_000_000));
+    let app = |node: NodeBuilder, _| node.env(env.clone()).register(Chains);
     let cluster = MockCluster::start(2, millis(200), app).await.led().await;
     let entity = cluster.nodes[1].entity::<Chains>("a").unwrap();
     entity.ask(Unchecked(LIMIT)).await.unwrap();
