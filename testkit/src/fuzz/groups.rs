@@ -3,7 +3,9 @@
 //! The corpus depends on the order of the decoders, so add new ones at the end.
 
 use duractor::fuzzing as framework;
+use duractor_backup::fuzzing as backup;
 use duractor_journal::fuzzing as journal;
+use duractor_postgres::fuzzing as postgres;
 use duractor_sinks::embedded::fuzzing as embedded;
 use duractor_snapshot::fuzzing as snapshot;
 
@@ -34,6 +36,12 @@ fn select(decoders: &[Decoder], data: &[u8]) {
     }
 }
 
+/// Runs a decoder that does not tell whether it accepts its input.
+fn run(decoder: fn(&[u8]), data: &[u8]) -> bool {
+    decoder(data);
+    true
+}
+
 groups! {
     /// Fuzzes the cursors, tokens and stamps that are passed around as text.
     text_token, SMALL, [
@@ -59,6 +67,8 @@ groups! {
         embedded::sum,
         embedded::row_id,
         embedded::key_order,
+        postgres::row_decodes,
+        |data| run(postgres::postgres_address, data),
     ];
     /// Fuzzes keys, and files that are compressed or encrypted.
     protected_file, 2 * SERDE, [
@@ -67,5 +77,13 @@ groups! {
         journal::key_file,
         journal::key_envelope,
         snapshot::store_file,
+        |data| run(duractor_admin::audit::fuzz_encrypted, data),
     ];
+    /// Fuzzes the objects of a backup.
+    backup_object, 2 * SERDE, [
+        |data| run(backup::envelope, data),
+        |data| run(backup::data, data),
+    ];
+    /// Fuzzes the messages between sites.
+    site_message, 2 * SERDE, [|data| run(duractor_backup::site::fuzz_wire, data)];
 }

@@ -19,7 +19,10 @@ use duractor_snapshot::fuzzing as snapshot;
 use self::target::{LOG, SERDE, SMALL};
 pub use self::{
     application::{configuration, stored_event},
-    groups::{Decoder, GROUPS, database_value, protected_file, text_token, user_value},
+    groups::{
+        Decoder, GROUPS, backup_object, database_value, protected_file, site_message, text_token,
+        user_value,
+    },
     log::{checkpoint, log_segment, sealed_file},
     target::Target,
 };
