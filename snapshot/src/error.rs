@@ -96,6 +96,28 @@ pub enum SnapshotError {
         /// The problem with the key.
         error: EncryptionError,
     },
+    /// A standalone node's file is missing or is an old copy, and some states were only there.
+    #[error(
+        "{} is missing or is an old copy, but its snapshots replace the deleted events of {entity} \
+         and possibly of other entities. Put the current file back, or restore a backup. To start \
+         without those states, create the file `accept-lost-snapshots` next to it",
+        .path.display()
+    )]
+    Outdated {
+        /// The file.
+        path: PathBuf,
+        /// One of the entities that cannot be recovered.
+        entity: EntityId,
+    },
+    /// A standalone node's file was written together with another log.
+    #[error(
+        "{} belongs to another log than the one in log/. Put this node's own file or log back, or \
+         move the file away", .path.display()
+    )]
+    Foreign {
+        /// The file.
+        path: PathBuf,
+    },
 }
 
 impl SnapshotError {

@@ -22,6 +22,7 @@ use super::{
         founding,
         handoff_hooks::HandoffHooks,
         manager::{Manager, ManagerMessage},
+        old_copy,
         readiness::Readiness,
         request_handler::{Rejected, RequestHandler},
         state_store::StateStore,
@@ -44,9 +45,16 @@ use super::{
     status::{ClusterStatus, not_ready, status},
 };
 use crate::{
-    config::{Config, backend::SharedStorage},
+    config::{
+        Config,
+        backend::SharedStorage,
+        ignored::{Applied, check_environment},
+    },
     net::link::{Certificates, LinkTraffic},
-    support::task::{deadline, or_clean_up},
+    support::{
+        locks::lock,
+        task::{deadline, or_clean_up},
+    },
 };
 
 /// The polling interval while waiting for a condition.
@@ -106,7 +114,8 @@ impl Cluster {
     /// A [restored](crate::restore) directory forms a new cluster, and must be node 1's.
     ///
     /// If the log is damaged or missing and other nodes have its contents, the node sets its data
-    /// aside and rejoins.
+    /// aside and rejoins. It does the same if its previous run stopped with
+    /// [`RejectReason::OutdatedDirectory`].
     ///
     /// # Errors
     ///
@@ -190,6 +199,8 @@ impl Cluster {
         restorer: Option<Arc<dyn Restorer>>,
     ) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let run = async move {
+            // The node's builder may still supply the site, and checks that itself.
+            check_environment(Some(&parts.config), Applied { encryption: false, site: true })?;
             parts.load_keys().await?;
             let opened = if parts.config.journal.url.is_empty() {
                 parts.open(parts.establish(new, restorer.as_deref()).await?).await?
@@ -243,12 +254,17 @@ impl Cluster {
 
     async fn run(parts: ClusterComponents, opened: Opened) -> Result<Self, ClusterError> {
         let Opened { identity, address, gate, groups, storage } = opened;
+        let counters = match storage.is_none() && groups.log_id().is_some() {
+            true => Some(parts.read_counters(&identity).await?),
+            false => None,
+        };
         let ClusterComponents { config, env, connect, discovery, entities, rules, .. } = parts;
         let rules = rules.unwrap_or_else(|| Rules::of_margin(config.cluster.load_margin_percent));
         let records = StateStore::new(groups.clone(), env.clone())?;
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
         let shared = ClusterContext::new((config, env), identity, address, gate.clone(), groups);
         let _ = shared.connect.set(connect.clone());
+        *lock(&shared.witness.counters) = counters;
         if let Some(storage) = storage {
             shared.storage.get_or_init(|| storage);
         }
@@ -275,6 +291,7 @@ impl Cluster {
         shared.spawn(tick_on_change(shared.groups.clone(), manager.clone(), ticking));
         let dialled = Dialled(known.into_iter().collect());
         shared.spawn(find(shared.clone(), connect.clone(), discovery, dialled));
+        shared.spawn(old_copy::run(shared.clone()));
         shared.spawn(watch_certificate(shared.clone(), connect.clone()));
         shared.spawn(disconnect_on_log_stop(shared.groups.clone(), connect.clone()));
         tracing::info!(me = %shared.me, address = shared.address, "node started as a cluster member");
@@ -390,6 +407,12 @@ impl Cluster {
     /// Returns whether this node has the state of its own cluster, and so the current lineage.
     pub(crate) fn has_state(&self) -> bool {
         self.state().cluster_id == Some(self.shared.identity().cluster_id)
+    }
+
+    /// Returns the error if this node has stopped because its data directory is an old copy.
+    pub(crate) fn outdated(&self) -> Option<ClusterError> {
+        let is_outdated = |it: &&RejectReason| matches!(it, RejectReason::OutdatedDirectory { .. });
+        self.shared.removal().filter(is_outdated).cloned().map(ClusterError::Refused)
     }
 
     /// Returns a serializable status report of the cluster, as seen by this node.
@@ -510,7 +533,10 @@ impl Cluster {
         Boxed::new(async move {
             // An error means that the actor has already stopped.
             let _ = self.manager.stop_and_wait(None, None).await;
+            // A write that outlived this node could undo one of the next.
+            let saving = self.shared.witness.saving.lock().await;
             self.shared.abort_tasks();
+            drop(saving);
             self.shared.queries.clear();
             self.shared.groups.shutdown().await;
             self.connect.disconnect().await;

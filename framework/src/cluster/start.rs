@@ -8,11 +8,12 @@ use duractor_journal::{Env, JournalError, LogConfig, Member, Replication, Transp
 use super::{
     data_dir::{
         audit,
+        counters::PeerCounters,
         identity::{Identity, Stage, first_file, read_log_id, write_log_id},
         set_aside, standalone,
     },
     links,
-    model::error::ClusterError,
+    model::error::{ClusterError, RejectReason},
     planner::balance::Rules,
     protocol::{
         connect::{Connect, FileJournalOpener, OpenGroups},
@@ -192,10 +193,14 @@ impl ClusterComponents {
         chosen.unwrap_or_else(|| self.config.advertised().to_owned())
     }
 
-    /// Opens the journal. If it is damaged or missing and other nodes have its contents, the node
-    /// rejoins and sets the directory aside. Files move only after the cluster has agreed, so
-    /// nothing is set aside while there is no quorum.
+    /// Opens the journal. If it is damaged, missing or an old copy, and other nodes have its
+    /// contents, the node rejoins instead.
     pub(super) async fn open(&self, identity: Identity) -> Result<Opened, ClusterError> {
+        if let Some(by) = self.read_counters(&identity).await?.outdated_by {
+            let cause = RejectReason::OutdatedDirectory { member: identity.member(), by };
+            tracing::error!(%cause, "this node is asking to rejoin with an empty disk");
+            return self.rejoin(&identity, format!("node {by} has seen a later state")).await;
+        }
         let damage = match self.try_open(identity.clone()).await {
             Err(ClusterError::Journal(JournalError::Corrupt(damage))) => damage,
             other => return other,
@@ -206,11 +211,17 @@ impl ClusterComponents {
         }
         tracing::error!(%damage, "the log is damaged; this node is asking to rejoin with an \
                                   empty disk");
+        self.rejoin(&identity, damage.to_string()).await
+    }
+
+    /// Joins as the next incarnation, and sets the directory aside. Files move only after the
+    /// cluster has agreed, so nothing is set aside while there is no quorum.
+    async fn rejoin(&self, identity: &Identity, cause: String) -> Result<Opened, ClusterError> {
         let peers = identity.peers.iter().map(|(_, address)| address.clone());
         let next = self.join(Intent::Join, peers.collect()).await?;
         let aside = self.blocking(set_aside::set_aside).await?;
         let message = format!(
-            "{} was set aside as {}: {damage}; the node continues as {}",
+            "{} was set aside as {}: {cause}; the node continues as {}",
             self.config.node.data_dir.display(),
             aside.display(),
             next.member()
@@ -291,6 +302,14 @@ impl ClusterComponents {
 
     pub(super) async fn read_identity(&self) -> Result<Option<Identity>, ClusterError> {
         self.blocking(Identity::read).await
+    }
+
+    pub(super) async fn read_counters(
+        &self,
+        identity: &Identity,
+    ) -> Result<PeerCounters, ClusterError> {
+        let identity = identity.clone();
+        self.blocking(move |disk, dir| Ok(PeerCounters::read(disk, dir, &identity))).await
     }
 
     pub(super) async fn write_identity(&self, identity: &Identity) -> Result<(), ClusterError> {

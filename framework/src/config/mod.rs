@@ -36,6 +36,7 @@ mod error;
 mod file;
 #[cfg(feature = "cli")]
 mod flags;
+pub(crate) mod ignored;
 mod journal;
 pub mod keys;
 mod kind;

@@ -13,7 +13,12 @@ use duractor_journal::{Env, Journal, LogConfig, LogJournal, ShardId, encryption:
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
 use futures_util::future::join;
 
-use super::{Node, events::EventSource, parts::Lifecycle};
+use super::{
+    Node,
+    events::EventSource,
+    parts::Lifecycle,
+    stamp::{self, Stamp},
+};
 use crate::{
     cluster::{Cluster, HandoffHooks, SNAPSHOTS},
     entity::{context::Kinds, erased::erase},
@@ -37,14 +42,14 @@ use crate::{
 /// The interval between sweeps for idle entities. It is reduced if an idle timeout is short.
 const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Opens the stores that the application did not provide.
+/// Opens the stores that the application did not provide. Returns a stamp if it provided neither.
 pub(super) async fn stores(
     journal: Option<Arc<dyn Journal>>,
     snapshots: Option<Arc<dyn SnapshotStore>>,
     dir: &Path,
     env: &Env,
     config: LogConfig,
-) -> Result<(Arc<dyn Journal>, Arc<dyn SnapshotStore>), NodeError> {
+) -> Result<(Arc<dyn Journal>, Arc<dyn SnapshotStore>, Option<Stamp>), NodeError> {
     tracing::debug!(dir = %dir.display(), "opening");
     let keyring = config.keyring.clone();
     if journal.is_none() && keyring.is_some() {
@@ -52,10 +57,16 @@ pub(super) async fn stores(
         let (log, disk) = (config.clone(), env.disk.clone());
         env.offload(move || log.check_keys(&*disk)).await.transpose()?;
     }
+    let opens_both = journal.is_none() && snapshots.is_none();
+    let is_new = opens_both && stamp::is_missing(dir, env).await;
     let open_journal = async {
         match journal {
-            Some(journal) => Ok(journal),
-            None => Ok(LogJournal::open(config, env.clone()).await? as Arc<dyn Journal>),
+            Some(journal) => Ok((journal, None)),
+            None => {
+                let log = LogJournal::open(config, env.clone()).await?;
+                let id = opens_both.then(|| log.log_id());
+                Ok((log as Arc<dyn Journal>, id))
+            }
         }
     };
     let open_snapshots = async {
@@ -73,8 +84,15 @@ pub(super) async fn stores(
     // Open both concurrently, because each reads much of its data from disk, especially after a
     // crash.
     match join(open_journal, open_snapshots).await {
-        (Ok(journal), Ok(snapshots)) => Ok((journal, snapshots)),
-        (Ok(journal), Err(error)) => {
+        (Ok((journal, None)), Ok(snapshots)) => Ok((journal, snapshots, None)),
+        (Ok((journal, Some(id))), Ok(snapshots)) => {
+            let stamp = Stamp::check((&*journal, id), snapshots.clone(), (dir, is_new), env).await;
+            if stamp.is_err() {
+                journal.shutdown().await;
+            }
+            Ok((journal, snapshots, Some(stamp?)))
+        }
+        (Ok((journal, _)), Err(error)) => {
             journal.shutdown().await;
             Err(error)
         }

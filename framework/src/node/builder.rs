@@ -31,7 +31,7 @@ use crate::{
         error::NodeError,
         kind::{self, Kind},
         node_context::NodeContext,
-        service::{Declarations, Services, Startup},
+        service::{Declarations, Service, Services, Startup},
     },
     services,
     sharding::{
@@ -93,6 +93,11 @@ pub struct NodeBuilder {
     pub(crate) services: Services,
     tenants: Option<TenantsSection>,
     tracer: Option<Arc<dyn Tracer>>,
+}
+
+/// Returns the cause of a failed start, which may be that the cluster has stopped the log.
+fn explain(error: NodeError, cluster: Option<&Cluster>) -> NodeError {
+    cluster.and_then(Cluster::outdated).map_or(error, NodeError::Cluster)
 }
 
 impl NodeBuilder {
@@ -262,7 +267,8 @@ impl NodeBuilder {
     ///
     /// Returns a [`NodeError`] if the registered kinds or tasks are invalid, a type has changed in a
     /// way that would misread stored data, the data directory cannot be opened, or the cluster cannot
-    /// be started.
+    /// be started. Also fails if the process's environment sets `encryption.*`, `journal.url` or
+    /// `site.name`, and the node has not been given that setting.
     pub async fn start(self) -> Result<Node, NodeError> {
         self.boxed_start().await
     }
@@ -281,6 +287,7 @@ impl NodeBuilder {
         self.services.0.iter().for_each(|service| service.declare(&mut self.declared));
         // Validate before anything is written.
         self.check_storage()?;
+        self.check_environment()?;
         kind::check_all(&self.declared.kinds)?;
         self.services.0.iter_mut().try_for_each(|service| service.check(&self.declared))?;
         let Some(mut cluster_setup) = self.cluster_setup.take() else {
@@ -288,15 +295,26 @@ impl NodeBuilder {
                 let restored = restore_if_empty(&self.dir, &self.env, self.restorer.as_deref());
                 self.shards = restored.await?.unwrap_or(self.shards);
             }
-            return self.listen().begin().await;
+            let cluster = self.cluster.clone();
+            let started = self.listen().begin().await;
+            return started.map_err(|error| explain(error, cluster.as_ref()));
         };
         cluster_setup.inherit_keys(&self.storage.encryption);
-        let cluster = cluster_setup.join(self.env.clone(), self.restorer.take()).await?;
-        let builder = self.cluster(&cluster).listen();
-        let started = match wait_ready(&cluster).await {
-            Ok(()) => builder.begin().await,
-            Err(error) => Err(error.into()),
+        let mut may_retry = true;
+        let (cluster, started) = loop {
+            let cluster =
+                cluster_setup.clone().join(self.env.clone(), self.restorer.take()).await?;
+            self = Self { router: None, ..self }.cluster(&cluster).listen();
+            match wait_ready(&cluster).await {
+                Ok(()) => break (cluster, self.begin().await),
+                // The next attempt sets the directory aside, and joins as a new incarnation.
+                Err(_) if take(&mut may_retry) && cluster.outdated().is_some() => {
+                    cluster.shutdown().await
+                }
+                Err(error) => break (cluster, Err(error.into())),
+            }
         };
+        let started = started.map_err(|error| explain(error, Some(&cluster)));
         if started.is_err() {
             cluster.shutdown().await;
         }
@@ -322,8 +340,9 @@ impl NodeBuilder {
         let log = self.storage.log(&self.dir, self.shards, keyring.clone());
         let database = self.cluster.as_ref().and_then(Cluster::shared_storage);
         let snapshots = self.snapshots.or(database.map(|it| it.snapshots.clone()));
-        let (journal, snapshots) =
+        let (journal, snapshots, stamp) =
             stores(self.journal, snapshots, &self.dir, &self.env, log).await?;
+        self.services.0.extend(stamp.map(|stamp| Box::new(stamp) as Box<dyn Service>));
         let transport = self.replicas.as_ref().map(|(transport, _)| transport.clone());
         let (remote, listening) = match self.replicas {
             None => ((None, None), None),

@@ -7,6 +7,7 @@
 //! | `builder` | [`NodeBuilder`] and its options, including singletons and similar tasks, and joining a cluster |
 //! | `events` | the stream of cluster events |
 //! | `lineage` | the lineage of the node's data, and resuming paused work |
+//! | `stamp` | the check that a standalone node has its own, current snapshot store |
 
 mod assemble;
 mod builder;
@@ -18,6 +19,7 @@ mod lineage;
 mod parts;
 mod projections;
 mod query;
+mod stamp;
 mod storage;
 mod store;
 pub(crate) mod tenant;

@@ -17,20 +17,20 @@ use crate::{
 pub(super) struct Storage {
     pub(super) log: LogConfig,
     pub(super) encryption: EncryptionSection,
-    /// Whether the configuration asks for a database instead.
-    pub(super) has_url: bool,
+    /// The configuration that these settings were taken from, if any.
+    pub(super) config: Option<Config>,
 }
 
 impl Default for Storage {
     fn default() -> Self {
-        Self { log: LogConfig::new(""), encryption: EncryptionSection::default(), has_url: false }
+        Self { log: LogConfig::new(""), encryption: EncryptionSection::default(), config: None }
     }
 }
 
 impl Storage {
     pub(super) fn configure(&mut self, config: &Config) {
         self.log = config.log_config();
-        self.has_url = !config.journal.url.is_empty();
+        self.config = Some(config.clone());
         if config.encryption.is_enabled() && self.encryption.loaded().is_none() {
             self.encryption = config.encryption.clone();
         }

@@ -48,6 +48,13 @@ impl Service for BackupService {
     }
 }
 
+/// Makes a node without a configuration expect an archiver if the environment asks for backups.
+pub(crate) fn configure_from_environment(services: &mut crate::runtime::service::Services) {
+    if let Some(config) = crate::config::ignored::backup_settings() {
+        services.get_mut::<BackupService>().configure(&config);
+    }
+}
+
 fn archiver(shared: &NodeContext) -> Option<Arc<dyn BackupHooks>> {
     shared.state::<Archiver>().get()?.upgrade()
 }

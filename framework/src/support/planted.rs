@@ -58,6 +58,10 @@ duractor_journal::planted_bugs! {
         FormsWithMajority,
         /// A new cluster starts to serve before the other founders have joined it.
         FoundersNotAwaited,
+        /// A node whose data directory is an old copy votes like any other.
+        OldCopyAccepted,
+        /// A standalone node starts although its snapshot store is missing or older than its log.
+        LostSnapshotsAccepted,
         /// Events are deleted before the projections have read them.
         DeletionIgnoresProjections,
         /// Parked events are delivered again if a worker stops before it records their redelivery.

@@ -22,6 +22,7 @@ mod cluster_world;
 mod common;
 mod config_paths;
 mod config_values;
+mod data_dir;
 mod deleting;
 mod derive;
 mod derive_golden;

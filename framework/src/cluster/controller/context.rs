@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        data_dir::identity::Identity,
+        data_dir::{counters::PeerCounters, identity::Identity},
         model::{
             error::RejectReason,
             event::{LEVEL, SPLIT_LEVEL},
@@ -77,6 +77,17 @@ pub(crate) struct Session {
     other_term: Option<Term>,
 }
 
+/// The state with which a node detects an [old copy](super::old_copy) of a data directory.
+#[derive(Default)]
+pub(crate) struct Witness {
+    /// The counters, of which this node's own are durable. `None` if it stores no log.
+    pub(crate) counters: Mutex<Option<PeerCounters>>,
+    /// Notified when the counters should be saved without delay.
+    pub(crate) changed: Notify,
+    /// Held while they are being saved.
+    pub(crate) saving: tokio::sync::Mutex<()>,
+}
+
 /// One node's view of its cluster.
 pub(crate) struct ClusterContext {
     /// The configuration at startup. See [`settings`](Self::settings) for keys that reload.
@@ -97,6 +108,7 @@ pub(crate) struct ClusterContext {
     /// The clients connected to this node.
     pub(crate) clients: ConnectedClients,
     pub(crate) queries: QueryHandlers,
+    pub(crate) witness: Witness,
     /// A shard map that a member has reported, and that this node has yet to adopt.
     pub(crate) reported_map: Mutex<Option<ShardMap>>,
     identity: Mutex<Identity>,
@@ -180,6 +192,7 @@ impl ClusterContext {
             hook_registry: HookRegistry::default(),
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
+            witness: Witness::default(),
             reported_map: Mutex::default(),
             identity: Mutex::new(identity),
             state: Mutex::default(),

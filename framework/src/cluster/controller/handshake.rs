@@ -1,10 +1,11 @@
 //! The handshake in which peers identify themselves, and the rules for admitting them.
 
-use duractor_journal::{Member, Term};
+use duractor_journal::{Member, Term, Transport};
 
 use super::context::ClusterContext;
 use crate::{
     cluster::{
+        data_dir::counters::Counters,
         model::{
             error::RejectReason,
             properties::Times,
@@ -13,6 +14,7 @@ use crate::{
         protocol::wire::Message,
     },
     net::link::JOINING_INCARNATION,
+    support::locks::lock,
 };
 
 /// Sends this node's identity to a peer.
@@ -23,9 +25,33 @@ pub(crate) fn send_hello(shared: &ClusterContext, peer: Member) {
         let known = shared.gate.is_admitted(peer);
         let times = Some(Times::of(&shared.config));
         let lineage_term = shared.lineage_term();
-        let hello = Message::Hello { cluster_id, cluster, known, times, lineage_term };
+        let counters = lock(&shared.witness.counters).as_ref().map(|it| it.of(peer));
+        let hello = Message::Hello { cluster_id, cluster, known, times, lineage_term, counters };
         shared.calls.tell(peer, &hello);
     }
+}
+
+/// Admits a peer of this cluster. If this node's directory has turned out to be an old copy,
+/// expels all peers instead and returns `false`.
+pub(crate) fn admit_peer(
+    shared: &ClusterContext,
+    (peer, session): (Member, u64),
+    theirs: Option<Counters>,
+) -> bool {
+    let is_outdated = lock(&shared.witness.counters).as_mut().is_some_and(|ours| {
+        theirs.into_iter().for_each(|theirs| ours.receive(peer, theirs));
+        ours.outdated_by.is_some()
+    });
+    let is_news = is_outdated || !shared.gate.is_admitted(peer);
+    if is_outdated {
+        shared.gate.peers().into_iter().for_each(|peer| shared.gate.expel(peer));
+    } else {
+        shared.gate.admit(peer, session);
+    }
+    if is_news {
+        shared.witness.changed.notify_one();
+    }
+    !is_outdated
 }
 
 /// Expels a peer and sends it the rejection.

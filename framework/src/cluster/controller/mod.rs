@@ -11,6 +11,7 @@ pub(crate) mod handshake;
 mod leasing;
 pub(crate) mod lineage_store;
 pub(crate) mod manager;
+pub(crate) mod old_copy;
 pub(crate) mod probe;
 pub(crate) mod readiness;
 pub(crate) mod request_handler;

@@ -17,7 +17,9 @@ use ractor::ActorRef;
 
 use super::{
     context::ClusterContext,
-    handshake::{check_peer, client_connected, client_disconnected, reject_peer, send_hello},
+    handshake::{
+        admit_peer, check_peer, client_connected, client_disconnected, reject_peer, send_hello,
+    },
     manager::ManagerMessage,
     probe::handle_probe,
 };
@@ -93,16 +95,16 @@ impl RequestHandler {
         match message {
             // A node that was removed takes no part in handshakes.
             Message::Hello { .. } if shared.removal().is_some() => {}
-            Message::Hello { cluster_id, cluster, known, times, lineage_term } => {
+            Message::Hello { cluster_id, cluster, known, times, lineage_term, counters } => {
                 match check_peer(shared, from, cluster_id, &cluster, lineage_term) {
                     Ok(()) => {
                         shared.clear_rejection(from);
                         // Record the peer's timeouts before any of its messages can reach a local
                         // leader.
                         shared.record_timing(from, times);
-                        shared.gate.admit(from, session);
+                        let is_admitted = admit_peer(shared, (from, session), counters);
                         // The first hello may have arrived before the peer was listening.
-                        if !known {
+                        if is_admitted && !known {
                             send_hello(shared, from);
                         }
                     }

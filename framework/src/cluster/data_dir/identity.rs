@@ -168,18 +168,26 @@ impl Identity {
 /// Returns [`ClusterError::File`] if the file cannot be read or fails verification.
 pub(crate) fn read_log_id(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, ClusterError> {
     let path = dir.join(LOG_ID);
-    let read = read_file(disk, &path).map_err(|error| file_error(&path, &error))?;
-    let Some(bytes) = read else { return Ok(None) };
+    read_number(disk, &path).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => ClusterError::File {
+            path,
+            reason: format!(
+                "{error}. This file identifies the directory's log: delete it if log/ is \
+                 unchanged since this node last ran"
+            ),
+        },
+        _ => file_error(path, &error),
+    })
+}
+
+/// Reads a file with one number and its checksum, or returns `None` if it does not exist.
+pub(crate) fn read_number(disk: &dyn Disk, path: &Path) -> io::Result<Option<u64>> {
+    let Some(bytes) = read_file(disk, path)? else { return Ok(None) };
     let number = |line: &str| {
         line.parse::<u64>().map_err(|_| "the file does not contain a number".to_owned())
     };
-    verified(&bytes).and_then(number).map(Some).map_err(|reason| ClusterError::File {
-        path,
-        reason: format!(
-            "{reason}. This file identifies the directory's log: delete it if log/ is unchanged \
-             since this node last ran"
-        ),
-    })
+    let read = verified(&bytes).and_then(number);
+    read.map(Some).map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))
 }
 
 /// Writes the log id atomically and durably, like an [`Identity`].
@@ -222,7 +230,7 @@ fn sum_of(line: &str) -> String {
 }
 
 /// Atomically writes a line and its checksum.
-pub(super) fn write_atomically(
+pub(crate) fn write_atomically(
     disk: &dyn Disk,
     dir: &Path,
     name: &str,

@@ -186,6 +186,20 @@ pub enum RejectReason {
         /// The operation.
         operation: String,
     },
+    /// This node's data directory has gone back in time, so the node has stopped. Its next start
+    /// sets the directory aside and rejoins.
+    #[error(
+        "the data directory of node {member} is an old copy: node {by} has seen a later state of \
+         it. Restart the node, which then sets the directory aside and rejoins. If the other nodes \
+         have permanently lost their quorum, run `duractor force-new-cluster` on the newest \
+         directory"
+    )]
+    OutdatedDirectory {
+        /// This node.
+        member: Member,
+        /// The peer that has the evidence.
+        by: Member,
+    },
 }
 
 // The former name. A deprecated type alias would break `use Refusal::*`.
@@ -202,9 +216,12 @@ impl RejectReason {
         Self::NeedsEmbeddedJournal { operation: operation.into() }
     }
 
-    /// Returns whether the rejection is permanent because the member was removed or replaced.
+    /// Returns whether the rejection is permanent because the member is gone or must be replaced.
     pub(crate) fn is_final(&self) -> bool {
-        matches!(self, RejectReason::Removed { .. } | RejectReason::Replaced { .. })
+        matches!(
+            self,
+            Self::Removed { .. } | Self::Replaced { .. } | Self::OutdatedDirectory { .. }
+        )
     }
 
     /// Returns whether the request may have taken effect.

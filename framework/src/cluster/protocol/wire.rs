@@ -11,6 +11,7 @@ use duractor_journal::{GroupStatus, Member, NodeId, ShardId, ShardMap, Term, sha
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{
+    data_dir::counters::Counters,
     model::{
         error::RejectReason,
         load::ShardLoad,
@@ -32,7 +33,8 @@ pub(crate) const VERSION: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub(crate) enum Message {
-    /// Identifies the sender. Sent to each peer until that peer is admitted.
+    /// Identifies the sender. Sent to each peer until that peer is admitted, and again whenever the
+    /// sender has raised its counter.
     Hello {
         /// The cluster id stored in the sender's data directory.
         cluster_id: u64,
@@ -47,6 +49,9 @@ pub(crate) enum Message {
         /// The term of the sender's shard 0, which orders lineages. `None` in the original one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lineage_term: Option<Term>,
+        /// The sender's counters for the receiver. `None` from nodes that keep none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        counters: Option<Counters>,
     },
     /// The peer is not admitted. The cluster ids show which of the two nodes is in the wrong place.
     #[serde(rename = "refused")]
@@ -595,6 +600,7 @@ mod tests {
                 known: true,
                 times,
                 lineage_term: None,
+                counters: Some(Counters { own: 2, heard: 1 }),
             },
             Message::Ask {
                 id: 1,

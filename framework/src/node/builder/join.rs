@@ -76,6 +76,7 @@ fn is_catching_up(cluster: &Cluster) -> bool {
 }
 
 /// The cluster that a node starts and joins.
+#[derive(Clone)]
 pub(super) struct ClusterSetup {
     config: Config,
     bootstrap: bool,
@@ -150,13 +151,14 @@ impl NodeBuilder {
 
     /// Rejects storage settings that the node would otherwise ignore.
     pub(super) fn check_storage(&self) -> Result<(), NodeError> {
-        let has_url = self.config().is_some_and(|config| !config.journal.url.is_empty());
+        let sets_url = |config: &Config| !config.journal.url.is_empty();
+        let has_url = self.config().is_some_and(sets_url);
         let reason = if self.cluster_setup.is_some() && self.journal.is_some() {
             "`Node::clustered` opens the cluster's own journal; remove the call to `journal`, or \
              set journal.url and call `backend`"
         } else if has_url && self.snapshots.is_some() {
             "with journal.url, snapshots are in the database; remove the call to `snapshots`"
-        } else if self.storage.has_url && !has_url {
+        } else if self.storage.config.as_ref().is_some_and(sets_url) && !has_url {
             "journal.url needs a cluster node, even if it is the only one; use `Node::clustered`"
         } else {
             return Ok(());

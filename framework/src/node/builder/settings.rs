@@ -4,8 +4,13 @@ use std::sync::Arc;
 
 use super::NodeBuilder;
 use crate::{
-    config::{ErasureSection, SiteSection},
+    cluster::ClusterError,
+    config::{
+        ErasureSection, SiteSection,
+        ignored::{Applied, check_environment},
+    },
     services::{
+        backup::configure_from_environment,
         coordination::{CoordinationService, SessionOptions},
         erasure::ErasureService,
         leader::{Forward, LeaderService},
@@ -51,5 +56,23 @@ impl NodeBuilder {
     pub fn erasure(mut self, settings: ErasureSection) -> Self {
         self.services.get_mut::<ErasureService>().settings = Some(settings);
         self
+    }
+
+    /// Rejects safety settings in the environment that the node would otherwise ignore.
+    pub(super) fn check_environment(&mut self) -> Result<(), ClusterError> {
+        let config = self.config().or(self.storage.config.as_ref());
+        if self.config().is_none() && self.journal.is_some() && self.snapshots.is_some() {
+            return Ok(());
+        }
+        let site = self.services.get::<SiteService>().settings.as_ref();
+        let applied = Applied {
+            encryption: self.storage.encryption.is_enabled(),
+            site: site.is_some_and(|site| !site.name.is_empty()),
+        };
+        check_environment(config, applied)?;
+        if config.is_none() {
+            configure_from_environment(&mut self.services);
+        }
+        Ok(())
     }
 }
