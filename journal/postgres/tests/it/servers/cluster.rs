@@ -195,11 +195,14 @@ async fn a_node_that_reaches_only_the_database_gives_its_shards_away() {
     let server = PostgresServer::start().await;
     let site = Site::new(server.url());
     let nodes = site.start_three().await;
+    let survived = |node: &Node| node.cluster().unwrap().status().failures_survived;
+    eventually("all nodes count", async || (survived(&nodes[1]) == 2).then_some(())).await;
     for other in [2, 3] {
         site.network.cut(Member::new(1, 1), Member::new(other, 1));
     }
     wait_owned(&nodes, &[0, 3, 3]).await;
     assert!(nodes[0].readiness().is_err());
+    eventually("two nodes count", async || (survived(&nodes[1]) == 1).then_some(())).await;
     count_to(&nodes[1], 1).await;
     site.network.restore_links();
     wait_owned(&nodes, &[2, 2, 2]).await;
