@@ -1,0 +1,183 @@
+//! An object store that is slow and fails. A failed write may take effect, also much later.
+
+use bytes::Bytes;
+use duractor_backup::{
+    Location,
+    store::{MemoryStore, Store, StoreError, StoreFuture},
+};
+use futures_util::{
+    TryFutureExt,
+    stream::{self, BoxStream},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::run::Run;
+use crate::scenarios::prelude::*;
+
+/// The longest delay of a write that takes effect after it has failed.
+const LATEST_MS: u64 = 1_500;
+
+pub(crate) struct Bucket {
+    run: Arc<Run>,
+    objects: MemoryStore,
+    state: Lock<State>,
+}
+
+struct State {
+    rng: Rng,
+    latency_ms: u64,
+    failure_rate: f64,
+    down_until: Instant,
+    /// Whether this is a shared directory, which looks empty while it is not mounted.
+    is_share: bool,
+}
+
+impl Bucket {
+    /// Creates an empty bucket that answers quickly.
+    pub(crate) fn new(run: &Arc<Run>, rng: &mut Rng) -> Arc<Self> {
+        let down_until = Instant::now();
+        let state = State {
+            rng: rng.fork(),
+            latency_ms: 2,
+            failure_rate: 0.0,
+            down_until,
+            is_share: false,
+        };
+        let objects = MemoryStore::default();
+        Arc::new(Self { run: run.clone(), objects, state: Lock::new(state) })
+    }
+
+    /// Returns a new bucket with the objects that this one has now.
+    pub(crate) fn copy(&self, rng: &mut Rng) -> Arc<Self> {
+        let copy = Self::new(&self.run, rng);
+        copy.objects.objects().clone_from(&self.objects.objects());
+        copy
+    }
+
+    /// Sets the longest time that a request takes, and the fraction that fails. Ends an outage.
+    pub(crate) fn behave(&self, latency_ms: u64, failure_rate: f64) {
+        let mut state = self.state.lock();
+        (state.latency_ms, state.failure_rate) = (latency_ms, failure_rate);
+        state.down_until = Instant::now();
+    }
+
+    pub(crate) fn fail_for(&self, time: Duration) {
+        self.state.lock().down_until = Instant::now() + time;
+    }
+
+    pub(crate) fn make_share(&self) {
+        self.state.lock().is_share = true;
+    }
+
+    /// Returns the objects, which an operator can read and change behind the nodes' backs.
+    pub(crate) fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
+        self.objects.objects()
+    }
+
+    /// Returns a location for a tool, which has the operator's keys.
+    pub(crate) fn for_tool(self: &Arc<Self>, env: Env) -> Location {
+        let client = Arc::new(Client { bucket: self.clone(), process: None });
+        Location::new("simulated", client, self.run.keyring(&env), env)
+    }
+
+    /// Returns a location for a node. It sends no more requests once the process has ended.
+    pub(crate) fn for_node(self: &Arc<Self>, process: &Arc<Process>, node: &Node) -> Location {
+        let client = Arc::new(Client { bucket: self.clone(), process: Some(process.clone()) });
+        Location::new("simulated", client, node.keyring(), node.env().clone())
+    }
+}
+
+struct Client {
+    bucket: Arc<Bucket>,
+    process: Option<Arc<Process>>,
+}
+
+impl Client {
+    /// Sends a request, which proceeds even if the caller stops waiting for it.
+    fn send<T: Send + 'static>(
+        &self,
+        (verb, name): (&'static str, &str),
+        serve: impl FnOnce(MemoryStore, String) -> BoxFuture<'static, Result<T, StoreError>>
+        + Send
+        + 'static,
+    ) -> StoreFuture<'static, T> {
+        let (bucket, process, name) = (self.bucket.clone(), self.process.clone(), name.to_owned());
+        Box::pin(async move {
+            let failed = || StoreError("an injected failure".into());
+            if process.is_some_and(|process| process.is_dead()) {
+                return std::future::pending().await;
+            }
+            let (mut rng, latency_ms, failure_rate, is_down) = {
+                let mut state = bucket.state.lock();
+                let is_down = Instant::now() < state.down_until;
+                (state.rng.fork(), state.latency_ms, state.failure_rate, is_down)
+            };
+            let (fails, run) = (is_down || rng.chance(failure_rate), bucket.run.clone());
+            let (arrives, is_late) = (!fails || (!is_down && rng.chance(0.6)), rng.chance(0.5));
+            let taken_ms = 1 + rng.below(latency_ms);
+            let applied_ms = rng.below(if fails && is_late { LATEST_MS } else { taken_ms });
+            let served = arrives.then(|| {
+                tokio::spawn(async move {
+                    sleep(Duration::from_millis(applied_ms)).await;
+                    let outcome = if fails { ", which the sender sees fail" } else { "" };
+                    let text = || format!("store: {verb} {name}{outcome}");
+                    bucket.run.recorder.log_step(xxh3_64(name.as_bytes()), text);
+                    serve(bucket.objects.clone(), name).await
+                })
+            });
+            sleep(Duration::from_millis(taken_ms)).await;
+            if fails {
+                run.recorder.fault(match (arrives && WRITES.contains(&verb), is_late) {
+                    (false, _) => "store_error",
+                    (true, false) => "store_reply_lost",
+                    (true, true) => "store_write_late",
+                });
+            }
+            served.filter(|_| !fails).ok_or_else(failed)?.await.map_err(|_| failed())?
+        })
+    }
+}
+
+const WRITES: [&str; 3] = ["put", "create", "delete"];
+
+impl Store for Client {
+    //NEW fn may_be_unmounted(&self) -> bool { self.bucket.state.lock().is_share }
+
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+        self.send(("get", name), |store, name| async move { store.get(&name).await }.boxed())
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
+        self.send(("size", name), |store, name| async move { store.size(&name).await }.boxed())
+    }
+
+    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
+        self.send(("put", name), |store, name| {
+            async move { store.put(&name, contents).await }.boxed()
+        })
+    }
+
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
+        self.send(("create", name), |store, name| {
+            async move { store.create(&name, contents).await }.boxed()
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
+        self.send(("delete", names.join(" ").as_str()), |store, _| {
+            async move { store.delete(names).await }.boxed()
+        })
+    }
+
+    fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
+        let after = after.to_owned();
+        let listed = self.send(("list", dir), move |store, dir| {
+            store.list(&dir, &after).try_collect::<Vec<_>>().boxed()
+        });
+        // The order of a listing is unspecified.
+        listed
+            .map_ok(|names| stream::iter(names.into_iter().rev()).map(Ok))
+            .try_flatten_stream()
+            .boxed()
+    }
+}
