@@ -16,16 +16,21 @@ use tokio::{
 use super::{
     Transfers,
     plan::{self, Plan},
+    prepare::check_kind,
     report::ImportReport,
     wire::Stream,
 };
 use crate::{
-    entity::error::AskError,
+    entity::{
+        error::AskError,
+        state_machine::image,
+        system_state::{SystemState, is_reserved},
+    },
     runtime::{
         mailbox::Suspension,
         node_context::{NodeContext, OwnershipGuard},
     },
-    services::inspect::system_state,
+    services::{inspect::system_state, query::gaps},
 };
 
 /// How long an entity has to finish the commands in flight.
@@ -47,6 +52,34 @@ fn failed(shared: &NodeContext, shard: ShardId, error: JournalError) -> AskError
     }
 }
 
+/// Checks that this node may write the streams. Both a check and a write start with this.
+fn admit(shared: &NodeContext, shard: ShardId, streams: &[Stream]) -> Result<(), AskError> {
+    shared.admission.check_active(shard)?;
+    for Stream { entity, .. } in streams {
+        // The caller's node may have other settings.
+        shared.registry(entity.kind()).map_or(Ok(()), |kind| check_kind(&kind, entity))?;
+        if shared.map.of(entity) != shard {
+            return Err(AskError::unavailable(shard, "it was split during the import"));
+        }
+    }
+    Ok(())
+}
+
+/// Reports what a write would do, and fails if it would.
+pub(super) async fn check(
+    shared: &NodeContext,
+    shard: ShardId,
+    streams: Vec<Stream>,
+) -> Result<ImportReport, AskError> {
+    admit(shared, shard, &streams)?;
+    let report = plan::all(shared, streams, true).await?.report;
+    let is_full = shared.journal.shortage(shard).is_some_and(|it| it.is_disk_full());
+    if is_full && report.events + report.snapshots > 0 {
+        return Err(AskError::unavailable(shard, "its owner's disk is full"));
+    }
+    Ok(report)
+}
+
 /// Writes the lines that are new, unless any line conflicts.
 ///
 /// The entities are suspended from the comparison until the commit, so no command can write in
@@ -62,15 +95,7 @@ pub(super) async fn write(
     // Two imports could each suspend an entity that the other waits for.
     let _turn = importing.ok_or(AskError::ShuttingDown)?.lock().await;
     let epoch = owned.hold.epoch().ok_or(AskError::NotOwner { shard, leader: None })?;
-    shared.admission.check_active(shard)?;
-    for Stream { entity, .. } in &streams {
-        if shared.registry(entity.kind()).is_some_and(|kind| kind.settings().multi_site) {
-            return Err(AskError::MultiSite { entity: entity.clone(), what: "be imported" });
-        }
-    }
-    if streams.iter().any(|stream| shared.map.of(&stream.entity) != shard) {
-        return Err(AskError::unavailable(shard, "it was split during the import"));
-    }
+    admit(shared, shard, &streams)?;
     let suspending: Vec<_> = streams.iter().map(|it| suspend(shared, shard, it).boxed()).collect();
     let _suspended = join_all(suspending).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let Plan { snapshots, records, report } = plan::all(shared, streams, false).await?;
@@ -112,7 +137,7 @@ async fn suspend(
 /// Saves snapshots on a quorum, and then moves their entities' streams past the deleted events.
 /// Each entity keeps its newest `keep` snapshots, or all if that is 0.
 pub(crate) async fn install(
-    shared: &NodeContext,
+    shared: &Arc<NodeContext>,
     owner: (ShardId, Term),
     snapshots: Vec<(Snapshot, Seq)>,
     keep: usize,
@@ -120,6 +145,7 @@ pub(crate) async fn install(
     if snapshots.is_empty() {
         return Ok(());
     }
+    record_gaps(shared, owner.0, &snapshots).await?;
     let images = snapshots.iter().map(|(snapshot, _)| snapshot.clone()).collect();
     let saved = shared.snapshots.save(images, Retention::newest(keep)).await;
     saved.map_err(|error| {
@@ -130,6 +156,33 @@ pub(crate) async fn install(
     let at_once = if shared.replicator.is_some() { SNAPSHOTS_AT_ONCE } else { skips.len() };
     let results: Vec<_> = stream::iter(skips).buffered(at_once).boxed().collect().await;
     results.into_iter().collect()
+}
+
+/// Records the kinds in which a snapshot stands in for events that no reader has received.
+async fn record_gaps(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    snapshots: &[(Snapshot, Seq)],
+) -> Result<(), AskError> {
+    let mut recorded = Vec::new();
+    for (Snapshot { entity, state, .. }, to) in snapshots {
+        let kind = entity.kind();
+        // Readers need no event that a later state or deletion supersedes.
+        let is_superseded = || {
+            let parts = image::split(image::generation(state).1).ok();
+            let system = parts.and_then(|it| SystemState::unpack(it.system).ok());
+            system.and_then(|it| it.obsolete_to()) >= Some(*to)
+                || shared.registry(kind).is_some_and(|it| it.rules.entity.is_whole_state())
+        };
+        if is_reserved(kind) || recorded.contains(&kind) || is_superseded() {
+            continue;
+        }
+        if shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq < *to {
+            gaps::record_skip(shared, kind, shard).await?;
+            recorded.push(kind);
+        }
+    }
+    Ok(())
 }
 
 async fn skip_to(
