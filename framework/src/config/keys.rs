@@ -283,6 +283,12 @@ pub const KEYS: &[Key] = &[
         Number(100, 600_000),
         "Time limit of one request to the database",
     ),
+    key(
+        "journal.allow_plaintext",
+        "false",
+        Switch,
+        "Accept encryption keys for backups and local files, although the database is not encrypted",
+    ),
     key("backup.url", "", Path, "Where backups are written; enables continuous backup"),
     key("backup.interval_ms", "1000", Number(50, 3_600_000), "Time between two restore points"),
     key(
@@ -418,6 +424,13 @@ pub const KEYS: &[Key] = &[
         Number(500, 60_000),
         "How long a primary stays paused for a switchover",
     ),
+    key(
+        "site.startup_wait_ms",
+        "3000",
+        Number(0, 86_400_000),
+        "How long a starting primary waits for silent peers",
+    ),
+    key("site.allow_plaintext", "false", Switch, "Store an encrypted site's data without a key"),
     key("site.token", "", Path, "Bearer token for the other sites"),
     key("site.tls_ca", "", Path, "PEM file with the CA of the other sites' admin servers"),
     key("site.tls_cert", "", Path, "PEM file with the client certificate for the other sites"),
