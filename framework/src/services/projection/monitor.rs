@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     controls::control,
-    owner,
+    inventory, missed, owner,
     wire::{Gather, Gathered},
 };
 use crate::{
@@ -94,6 +94,7 @@ async fn measure(shared: &Arc<NodeContext>) {
         }
     };
     join_all(shared.projection_workers().into_iter().map(measure)).await;
+    missed::mark_skipped(shared).await;
 }
 
 /// Keeps the node's view current until it stops. `holds_deletions` says whether a local sink follows
@@ -111,6 +112,16 @@ pub(super) async fn run(
             let _ = control(shared, Vec::new()).await;
             measure(shared).await;
         }
+    };
+    let list = async {
+        let mut unlisted: Vec<_> = readers.all().iter().collect();
+        while let Some(reader) = unlisted.pop() {
+            if !inventory::add(shared, reader).await {
+                unlisted.insert(0, reader);
+                sleep(PEER_INTERVAL).await;
+            }
+        }
+        std::future::pending().await
     };
     let delete = async {
         loop {
@@ -141,6 +152,7 @@ pub(super) async fn run(
         biased;
         () = shared.closing() => {}
         () = refresh => {}
+        () = list => {}
         () = delete => {}
         () = follow_peers => {}
     }
