@@ -300,6 +300,7 @@ impl NodeBuilder {
             return started.map_err(|error| explain(error, cluster.as_ref()));
         };
         cluster_setup.inherit_keys(&self.storage.encryption);
+        let mut may_retry = true;
         let (cluster, started) = loop {
             let cluster =
                 cluster_setup.clone().join(self.env.clone(), self.restorer.take()).await?;
@@ -307,7 +308,9 @@ impl NodeBuilder {
             match wait_ready(&cluster).await {
                 Ok(()) => break (cluster, self.begin().await),
                 // The next attempt sets the directory aside, and joins as a new incarnation.
-                Err(_) if cluster.outdated().is_some() => cluster.shutdown().await,
+                Err(_) if take(&mut may_retry) && cluster.outdated().is_some() => {
+                    cluster.shutdown().await
+                }
                 Err(error) => break (cluster, Err(error.into())),
             }
         };

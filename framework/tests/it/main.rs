@@ -39,6 +39,7 @@ mod link_kit;
 mod link_peers;
 mod locks;
 mod metadata;
+mod nesting;
 mod ownership;
 mod pending_work;
 mod pipeline;
