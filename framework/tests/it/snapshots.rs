@@ -192,7 +192,8 @@ async fn no_event_is_deleted_if_snapshot_was_not_saved() {
 /// returned.
 fn slow(world: &World, read: Arc<Notify>) -> Arc<SlowSnapshots> {
     let store = world.snapshots.clone();
-    Arc::new(SlowSnapshots { store, load_time: |_| Some(millis(10)), read: Some(read) })
+    let load_time = |entity: &EntityId| (entity.kind() != "duractor.cursor").then_some(millis(10));
+    Arc::new(SlowSnapshots { store, load_time, read: Some(read) })
 }
 
 /// Cause: an entity can be passivated while its snapshot is being saved. If it was reactivated

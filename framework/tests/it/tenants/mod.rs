@@ -3,6 +3,7 @@
 mod data;
 mod isolation;
 mod limits;
+mod recipes;
 
 use duractor::TenantNode;
 
