@@ -2,12 +2,13 @@
 
 const projectionPath = (name) => `/projections/${encodeURIComponent(name)}`;
 
-function projectionState({ phase, paused, workers, missing_workers: absent }) {
+function projectionState({ phase, paused, incomplete, workers, missing_workers: absent }) {
   if (phase === "retired") return pill("", "retired");
   return [
     pill(phase === "active" ? "good" : "warn", phase),
     paused && pill("warn", "paused"),
     workers.some((it) => it.error != null) && pill("bad", "failing"),
+    incomplete && pill("warn", "incomplete"),
     absent > 0 && pill("warn", `${plural(absent, "worker")} missing`),
   ];
 }
@@ -42,7 +43,7 @@ function deadLetterCard([projection, { dead_letters: letters = [], more, error }
   return [
     error && notice("bad", error),
     card(`Dead letters of ${projection}`, [more && h("span.muted", null, `the first ${rows.length}`), retryAll],
-      table(["Entity", "Version", "Event", "Waiting", "Since", "Error", ""], rows, "None.")),
+      table(["Entity", "Version", "Event", "Waiting", "Since", "Error", ""], rows, ifComplete({ error }, "None."))),
   ];
 }
 

@@ -6,6 +6,7 @@
 
 mod admission;
 mod changes;
+mod erase;
 mod merge;
 mod role;
 mod runtime;
@@ -17,14 +18,8 @@ use std::sync::Arc;
 use duractor_journal::ShardId;
 
 use self::{role::SiteStream, watch::SiteWatch};
-pub use crate::{
-    cluster::model::site::SiteRole,
-    entity::multi_site::{
-        crdt::{Counter, OrSet, Register},
-        stamp::{EventOrigin, VersionVector},
-    },
-};
 use crate::{
+    cluster::model::readiness::NotReady,
     config::{Config, SiteSection},
     runtime::{
         error::NodeError,
@@ -34,7 +29,15 @@ use crate::{
         node_context::NodeContext,
         service::{Declarations, Service, Starting, Startup},
     },
+    services::erasure::state::ErasureState,
     sharding::router::ClientAccess,
+};
+pub use crate::{
+    cluster::model::site::SiteRole,
+    entity::multi_site::{
+        crdt::{Counter, OrSet, Register},
+        stamp::{EventOrigin, VersionVector},
+    },
 };
 
 /// The node's side of the replication, for `duractor-backup` and the test kit. Not public API.
@@ -70,7 +73,10 @@ impl Service for SiteService {
         node.command(ClientAccess::ApplicationEntities, RateLimit::Counted, stale_read::inbound);
         node.metrics.push(metrics);
         node.split.pinned.push(|shard, map| match shard {
-            ShardId(0) => SiteStream::ALL.iter().map(|stream| stream.entity(map)).collect(),
+            ShardId(0) => {
+                let streams = SiteStream::ALL.iter().map(|stream| stream.entity(map));
+                streams.chain([role::promotion_entity(map)]).collect()
+            }
             _ => Ok(Vec::new()),
         });
     }
@@ -82,8 +88,20 @@ impl Service for SiteService {
     }
 
     fn attach(&mut self, node: &Startup) {
+        let watch = self.watch.clone();
+        let erase = move |erasures| watch.erase(erasures);
+        node.shared.state::<ErasureState>().sites.get_or_init(|| Box::new(erase));
         let settings = self.settings.take().or_else(|| Some(node.config()?.site.clone()));
         self.watch.set_up(settings.unwrap_or_default());
+    }
+
+    fn check_attached(&self, _: &NodeContext) -> Result<(), NotReady> {
+        let is_attached = self.watch.hooks.get().is_some_and(|hooks| hooks.strong_count() > 0);
+        if !is_attached && !self.watch.settings().name.is_empty() {
+            let component = "the replication between sites";
+            return Err(NotReady::MissingComponent { setting: "site.name", component });
+        }
+        Ok(())
     }
 
     fn prepare<'a>(&'a mut self, node: &'a mut Startup) -> Starting<'a> {
