@@ -90,7 +90,10 @@ pub(crate) async fn check(
         }
     }
     let caller = Caller { session: session.id, timeline };
-    if !is_accepted && !session.database.accept_timeline(caller).await? {
+    if !is_accepted
+        && !session.database.accept_timeline(caller).await?
+        && !planted!(RestoreUnnoticed)
+    {
         let since = *session.view().unaccepted_since.get_or_insert_with(Instant::now);
         if since.elapsed() > patience(session) {
             return Err(stopped(session.lose("no running node can tell that none is missing")));

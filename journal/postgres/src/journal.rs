@@ -248,11 +248,7 @@ impl Journal for PostgresJournal {
 
     fn stopped(&self) -> BoxFuture<'static, JournalError> {
         let session = self.session.clone();
-        Box::pin(async move {
-            let reason = session.stopped().await;
-            history::report_loss(&session).await;
-            reason
-        })
+        Box::pin(async move { session.stopped().await })
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {

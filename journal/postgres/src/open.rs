@@ -34,6 +34,11 @@ pub(crate) async fn open(
     let session = Session::new(database.clone(), settings, env);
     let journal = Arc::new(PostgresJournal::new(session.clone()));
     history::enter(&session, &*journal).await?;
+    let watched = session.clone();
+    tokio::spawn(async move {
+        watched.stopped().await;
+        history::report_loss(&watched).await;
+    });
     session.spawn(compact::run(session.clone()));
     if session.settings.notify {
         session.spawn(notify::run(session.clone()));

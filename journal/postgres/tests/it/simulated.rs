@@ -31,7 +31,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     Add, Counter,
-    common::{SHARD, batch, claim, loader, nodes::*, seqs},
+    common::{SHARD, batch, claim, eventually, loader, nodes::*, seqs},
 };
 
 const URL: &str = "postgres://simulated";
@@ -164,11 +164,11 @@ async fn drill(seed: u64) -> Result<Vec<Duration>, String> {
             let id = RequestId::new(&total.to_string()).unwrap();
             let reply = loop {
                 sleep(SECOND / 10).await;
+                nodes[n % 3].check_running().map_err(|error| error.to_string())?;
                 match counter.ask(Add(1)).request_id(id.clone()).await {
                     Ok(reply) => break reply,
                     Err(error) if began.elapsed() > 40 * SECOND => {
-                        let states: Vec<_> = nodes.iter().map(Node::readiness).collect();
-                        return Err(format!("request {total} of client {n}: {error}; {states:?}"));
+                        return Err(format!("request {total} of client {n}: {error}"));
                     }
                     Err(_) => {}
                 }
@@ -200,7 +200,8 @@ fn nodes_lose_nothing_in_a_failover_and_a_seed_repeats_its_run() {
     let times = run(None, drill(1)).unwrap();
     assert_eq!(run(None, drill(1)).unwrap(), times);
     assert_ne!(run(None, drill(2)).unwrap(), times);
-    run(Some(Bug::CancelledWaitAcknowledged), drill(1)).unwrap_err();
+    let error = run(Some(Bug::CancelledWaitAcknowledged), drill(1)).unwrap_err();
+    assert!(error.contains("lost acknowledged writes"), "{error}");
 }
 
 /// Returns how many kinds of read show a commit that only the primary has.
@@ -260,7 +261,8 @@ async fn restore(while_running: bool) -> bool {
     if while_running {
         database.restore(&image);
         for node in &nodes {
-            assert!(node.journal().stopped().await.to_string().contains("lost acknowledged"));
+            let reason = eventually("the node stops", async || node.check_running().err()).await;
+            assert!(reason.to_string().contains("lost acknowledged writes"), "{reason}");
         }
         join_all(nodes.iter().map(stop)).await;
     } else {

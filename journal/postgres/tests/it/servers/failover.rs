@@ -11,6 +11,8 @@ use crate::{
     common::nodes::{Site, count_to, stop},
 };
 
+const VERSION_2: &str = "tests/golden/schema-2.sql";
+
 /// Stops the standby, interrupts the waiting commits, and promotes the standby. Returns whether the
 /// interrupted append was acknowledged.
 async fn drill(function: &str) -> bool {
@@ -106,6 +108,15 @@ async fn a_promotion_behind_a_hung_host_keeps_the_lineage() {
     stop(&node).await;
 }
 
+fn dump_of(server: &PostgresServer) -> String {
+    let mut dump = server.command("pg_dump");
+    dump.args(["--inserts", "--no-owner", "-n", "duractor", "-d", &server.url()]);
+    let dump = String::from_utf8(dump.output().unwrap().stdout).unwrap();
+    // Only psql understands its own commands.
+    let is_sql = |line: &&str| !line.trim().is_empty() && !line.starts_with(['\\', '-']);
+    dump.split_inclusive('\n').filter(is_sql).collect()
+}
+
 /// Adds an event, and returns the position and the epoch of every event.
 async fn add(node: &Node) -> Vec<(Position, Term)> {
     let counter = node.entity::<Counter>("a").unwrap();
@@ -129,11 +140,7 @@ async fn a_new_timeline_or_a_loaded_dump_begins_a_lineage() {
         (node.lineage().number(), events)
     };
     run(&server).await;
-    let mut dump = server.command("pg_dump");
-    let dump = dump.args(["--inserts", "-n", "duractor", "-d", &server.url()]).output().unwrap();
-    // Only psql understands its own commands.
-    let dump = String::from_utf8(dump.stdout).unwrap();
-    let dump: Vec<_> = dump.lines().filter(|line| !line.starts_with('\\')).collect();
+    let dump = dump_of(&server);
     copy.kill();
     execute(&server, "ALTER SYSTEM SET synchronous_standby_names = ''").await;
     execute(&server, "SELECT pg_reload_conf()").await;
@@ -147,7 +154,7 @@ async fn a_new_timeline_or_a_loaded_dump_begins_a_lineage() {
     let other = PostgresServer::start().await;
     execute(&server, "DROP SCHEMA duractor CASCADE").await;
     for target in [&server, &other] {
-        execute(target, &dump.join("\n")).await;
+        execute(target, &dump).await;
     }
     for restored in [&copy, &other, &server] {
         let (lineage, events) = run(restored).await;
@@ -156,4 +163,22 @@ async fn a_new_timeline_or_a_loaded_dump_begins_a_lineage() {
         assert_eq!(count(restored, "duractor.migrations WHERE version = 2").await, 1);
         assert_eq!(run(restored).await.0, lineage);
     }
+    if std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some() {
+        std::fs::write(VERSION_2, dump_of(&other)).unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn version_2_opens() {
+    let server = PostgresServer::start().await;
+    execute(&server, &std::fs::read_to_string(VERSION_2).unwrap()).await;
+    let site = Site::new(server.url());
+    let node = site.start(1).await;
+    // The dump has one event of the original lineage and two of the next. This is the third.
+    let events = add(&node).await;
+    let lineages: Vec<_> = events.iter().map(|(position, _)| position.index() >> 16).collect();
+    assert_eq!(lineages, [0, lineages[1], lineages[1], node.lineage().number()]);
+    assert!(0 < lineages[1] && lineages[1] < lineages[3], "{lineages:?}");
+    stop(&node).await;
 }
