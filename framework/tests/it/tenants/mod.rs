@@ -3,7 +3,6 @@
 mod data;
 mod isolation;
 mod limits;
-mod recipes;
 
 use duractor::TenantNode;
 
