@@ -300,19 +300,11 @@ impl NodeBuilder {
             return started.map_err(|error| explain(error, cluster.as_ref()));
         };
         cluster_setup.inherit_keys(&self.storage.encryption);
-        let mut may_retry = true;
-        let (cluster, started) = loop {
-            let cluster =
-                cluster_setup.clone().join(self.env.clone(), self.restorer.take()).await?;
-            self = Self { router: None, ..self }.cluster(&cluster).listen();
-            match wait_ready(&cluster).await {
-                Ok(()) => break (cluster, self.begin().await),
-                // The next attempt sets the directory aside, and joins as a new incarnation.
-                Err(_) if take(&mut may_retry) && cluster.outdated().is_some() => {
-                    cluster.shutdown().await
-                }
-                Err(error) => break (cluster, Err(error.into())),
-            }
+        let cluster = cluster_setup.join(self.env.clone(), self.restorer.take()).await?;
+        let builder = self.cluster(&cluster).listen();
+        let started = match wait_ready(&cluster).await {
+            Ok(()) => builder.begin().await,
+            Err(error) => Err(error.into()),
         };
         let started = started.map_err(|error| explain(error, Some(&cluster)));
         if started.is_err() {

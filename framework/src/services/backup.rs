@@ -10,12 +10,12 @@ use futures_util::future::BoxFuture;
 
 use crate::{
     cluster::model::readiness::NotReady,
-    config::Config,
+    config::{Config, ignored::backup_settings},
     runtime::{
         backup_hooks::{BackupHooks, sessions_entity},
         metrics::{collect::Collected, names, series::Value},
         node_context::NodeContext,
-        service::{Declarations, Service, Starting, Startup},
+        service::{Declarations, Service, Services, Starting, Startup},
         supervisor::Root,
     },
 };
@@ -70,8 +70,8 @@ impl Service for BackupService {
 }
 
 /// Makes a node without a configuration expect an archiver if the environment asks for backups.
-pub(crate) fn configure_from_environment(services: &mut crate::runtime::service::Services) {
-    if let Some(config) = crate::config::ignored::backup_settings() {
+pub(crate) fn configure_from_environment(services: &mut Services) {
+    if let Some(config) = backup_settings() {
         services.get_mut::<BackupService>().configure(&config);
     }
 }

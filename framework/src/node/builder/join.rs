@@ -76,7 +76,6 @@ fn is_catching_up(cluster: &Cluster) -> bool {
 }
 
 /// The cluster that a node starts and joins.
-#[derive(Clone)]
 pub(super) struct ClusterSetup {
     config: Config,
     bootstrap: bool,

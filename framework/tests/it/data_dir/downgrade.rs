@@ -120,21 +120,3 @@ async fn erasure_by_an_earlier_release_raises_the_version_at_startup() {
     LogJournal::open(config, Env::production()).await.unwrap().shutdown().await;
     assert_eq!(version(&dir.path().join("log")), 3);
 }
-
-#[tokio::test]
-async fn tmp_keep() {
-    let Ok(to) = std::env::var("KEEP") else { return };
-    let erase = async |node: &Node| drop(node.erase(account(node, "one").id()).await.unwrap());
-    for (name, erases) in [("plain", false), ("erased", true)] {
-        let node = Node::builder(Path::new(&to).join(name))
-            .register(Account { settings: EntitySettings::default() })
-            .start()
-            .await
-            .unwrap();
-        account(&node, "one").ask(Add { by: 1 }).await.unwrap();
-        if erases {
-            erase(&node).await;
-        }
-        node.shutdown().await;
-    }
-}

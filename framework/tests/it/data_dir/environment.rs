@@ -25,6 +25,7 @@ async fn ignored_safety_setting_prevents_the_start() {
         ("DURACTOR_ENCRYPTION_KEY", KEY, "DURACTOR_ENCRYPTION_KEY"),
         ("DURACTOR_JOURNAL_URL", "postgres://127.0.0.1/orders", "journal.url"),
         ("DURACTOR_SITE_NAME", "east", "site.name"),
+        ("DURACTOR_BACKUP_URL", "file:///backups", "backup.url"),
         ("DURACTOR_ENCRYPTION_KEY_FILE", "", "none"),
     ] {
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
@@ -39,6 +40,16 @@ async fn child(expected: &str) {
     let dir = tempfile::tempdir().unwrap();
     if expected == "none" {
         return standalone(dir.path()).start().await.unwrap().shutdown().await;
+    }
+    // The application may still attach an archiver, so the node starts.
+    if expected == "backup.url" {
+        let node = Node::builder(dir.path()).start().await.unwrap();
+        node.readiness().unwrap();
+        tokio::time::pause();
+        tokio::time::advance(secs(60)).await;
+        tokio::time::resume();
+        assert_err_contains(node.readiness(), expected);
+        return node.shutdown().await;
     }
     let mut config = Config::default();
     config.node.data_dir = dir.path().into();

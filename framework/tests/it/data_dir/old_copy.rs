@@ -202,19 +202,19 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "slow; .ci/full runs it"]
-    async fn clustered_node_replaces_its_old_copy_in_one_start() {
+    async fn node_fails_on_an_old_copy_and_serves_again_after_a_restart() {
         let place = Place::new(1);
         let ca = DevCa::create(place.dir.path().join("ca"), "test").unwrap();
         let start = async |node: u32, seeds: &str| {
             let settings = loopback_settings(&ca.node(node).unwrap(), 1, seeds);
             let settings = settings.set("log.segment_bytes", "65536");
             let builder = Node::clustered(node_config(settings, node, &place.data(node)));
-            builder.bootstrap(node == 1).register(Counter).start().await.unwrap()
+            builder.bootstrap(node == 1).register(Counter).start().await
         };
-        let first = start(1, "").await;
+        let first = start(1, "").await.unwrap();
         let seed = first.cluster().unwrap().address().to_owned();
-        let second = start(2, &seed).await;
-        let third = start(3, &seed).await;
+        let second = start(2, &seed).await.unwrap();
+        let third = start(3, &seed).await.unwrap();
         place.until("three voters", || second.readiness().and(third.readiness()).is_ok()).await;
         let old = place.dir.path().join("copy");
         copy(&place.data(2), &old);
@@ -225,7 +225,15 @@ mod slow {
         witnessed(&place, known).await;
         second.shutdown().await;
         put_back(&old, &place.data(2));
-        let second = start(2, &seed).await;
+        // The start may finish before the first peer is linked.
+        match start(2, &seed).await {
+            Ok(node) => {
+                place.until("the node to fail", || node.readiness() == Err(NotReady::Failed)).await;
+                node.shutdown().await;
+            }
+            Err(error) => assert_mentions(&error.to_string(), &["is an old copy"]),
+        }
+        let second = start(2, &seed).await.unwrap();
         assert_eq!(second.cluster().unwrap().me(), Member::new(2, 2));
         assert_eq!(add(&second).await.unwrap(), 2);
         for node in [first, second, third] {

@@ -68,7 +68,6 @@ async fn missing_store_is_harmless_without_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let node = standalone(dir.path()).start().await.unwrap();
     account(&node, "one").ask(Add { by: 7 }).await.unwrap();
-    node.kill().await;
     node.shutdown().await;
     fs::remove_file(dir.path().join(STORE)).unwrap();
     assert_eq!(total_in(dir.path()).await.unwrap(), 7);
