@@ -38,7 +38,7 @@ mod tests {
             let mut state = seed;
             let mut text = parts[seed as usize % 2].to_owned();
             for _ in 0..seed % 11 {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1 << 40 | 1);
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add((1 << 40) | 1);
                 text += parts[(state >> 33) as usize % parts.len()];
             }
             let checked = std::panic::catch_unwind(|| super::postgres_address(text.as_bytes()));
