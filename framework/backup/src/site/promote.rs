@@ -117,12 +117,12 @@ pub(super) async fn switch_over(context: &Context, verified: bool) -> Result<Pro
     let catch_up = async {
         loop {
             follow::hurry(context, &mut inbox).await?;
+            // The round trips of the comparison are not lag.
+            let is_close = inbox.time().is_some_and(|it| context.now().since(it) < CAUGHT_UP);
             if verified && inbox.is_at_cursor() {
                 verify::require(context, &inbox, false).await?;
             }
-            if inbox.is_at_cursor()
-                && inbox.time().is_some_and(|it| context.now().since(it) < CAUGHT_UP)
-            {
+            if inbox.is_at_cursor() && is_close {
                 return Ok::<_, SiteError>(());
             }
             sleep(RETRY_DELAY).await;
