@@ -32,9 +32,9 @@ impl Session<'_> {
             if !is_foreign && !planted!(SinkHistoryUnchecked) {
                 // The log grows past a position that was beyond its end.
                 is_foreign = reach(shared, &refused, shard, Position::ZERO).await? == at;
-                if epoch.is_some() && !is_foreign && at > recorded {
+                if epoch.is_some() && !is_foreign && at > recorded && self.has_short_name() {
                     let ran = reach(shared, &last_run, shard, Position::ZERO).await?.to_u64();
-                    is_foreign = ran > 0 && self.covers_epoch_after(Term(ran)).await?;
+                    is_foreign = ran > 0 && self.is_after_epoch(Term(ran)).await?;
                 }
             }
             if is_foreign {
@@ -62,24 +62,32 @@ impl Session<'_> {
             && owner::end(self.shared, shard).await.is_ok_and(|(end, _)| self.at > end)
     }
 
-    /// Returns whether the position covers a record that was written after the last epoch in which
-    /// a worker ran. No worker of this history can have delivered that record.
-    async fn covers_epoch_after(&self, ran: Term) -> Result<bool, AskError> {
+    /// Returns whether the position is in a part of the log that was written after the last epoch in
+    /// which a worker ran. No worker of this history can have reached it.
+    async fn is_after_epoch(&self, ran: Term) -> Result<bool, AskError> {
         let journal = &self.shared.journal;
         let shard = self.worker.shard();
-        if !journal.end(shard).await.is_ok_and(|end| self.at <= end) {
+        let at = self.at;
+        let Some(end) = journal.end(shard).await.ok().filter(|end| at <= *end) else {
             return Ok(false);
-        }
-        let mut read = Position::new(self.at.index().saturating_sub(LOOK_BACK), 0);
+        };
+        // Any position but the end of an entry was that of a record. If that record has been deleted
+        // or erased, a later one of the same epoch remains. An entry such as a claim has none.
+        let had_record = at.offset() != u16::MAX;
+        let mut read = Position::new(at.index().saturating_sub(LOOK_BACK), 0);
         let mut pages = journal.follow(shard, Filter::default(), read);
-        while read < self.at {
+        while read < if had_record { end } else { at } {
             let page = pages.try_next().await.map_err(AskError::journal)?;
             let page = page.ok_or(AskError::ShuttingDown)?;
-            if page.records.iter().any(|it| it.position <= self.at && it.epoch > ran) {
-                return Ok(true);
+            for record in &page.records {
+                if record.epoch > ran {
+                    return Ok(had_record || record.position <= at);
+                } else if record.position >= at {
+                    return Ok(false);
+                }
             }
             read = page.through;
         }
-        Ok(false)
+        Ok(had_record)
     }
 }

@@ -83,9 +83,9 @@ async fn import_of_a_snapshot_is_reported_to_projections_and_queries() {
 
 /// Returns a node whose log is an earlier copy of the one that `model` was built from, and has
 /// since grown beyond the model's position. With `sees_short_log`, a worker ran before that.
-async fn rolled_back(model: &Model, sees_short_log: bool) -> Node {
+async fn rolled_back(model: &Model, undone: usize, sees_short_log: bool) -> Node {
     let [original, copy] = [(); 2].map(|()| World::with(1, Limits::default()));
-    for (world, model, undone) in [(&original, model, 20), (&copy, &Model::default(), 0)] {
+    for (world, model, undone) in [(&original, model, undone), (&copy, &Model::default(), 0)] {
         let node = builder(world).project(model.spec()).start().await.unwrap();
         add_all(&node, &[("a", 1)]).await;
         add_all(&node, &vec![("a", 2); undone]).await;
@@ -108,9 +108,10 @@ async fn rolled_back(model: &Model, sees_short_log: bool) -> Node {
 // worker continued and skipped the events before the position. The refusal now lasts.
 #[tokio::test(start_paused = true)]
 async fn read_model_from_before_a_rollback_is_refused_until_it_is_reset() {
-    for sees_short_log in [false, true] {
+    // The restart's own log entries take the place of a single undone write.
+    for (undone, sees_short_log) in [(20, false), (20, true), (1, false), (1, true)] {
         let model = Model::default();
-        let node = rolled_back(&model, sees_short_log).await;
+        let node = rolled_back(&model, undone, sees_short_log).await;
         let error = status(&node, 1).await.workers.into_iter().find_map(|it| it.error).unwrap();
         assert_mentions(&error, &["earlier copy", "duractor projections reset amounts"]);
         assert!(!model.of("a").contains(&3));
@@ -128,7 +129,7 @@ async fn read_model_from_before_a_rollback_is_refused_until_it_is_reset() {
 async fn planted_bug_skips_the_events_after_a_rollback() {
     plant_defect(Some(Defect::SinkHistoryUnchecked));
     let model = Model::default();
-    let _node = rolled_back(&model, false).await;
+    let _node = rolled_back(&model, 20, false).await;
     plant_defect(None);
     let delivered = model.of("a").iter().filter(|by| **by == 3).count();
     assert!((1..60).contains(&delivered), "{delivered}");
