@@ -56,7 +56,6 @@ pub(crate) fn simulate(
     simulate_with_marks(seed, async |rng| {
         let mut plan = Plan::draw(preset, rng);
         adjust(&mut plan);
-        tune(&mut plan); //TEMP
         let run = Run::new(plan, trace);
         let features = run.plan.features.iter();
         let features = features.map(|name| (*name, features::create(*name, &run, rng))).collect();
@@ -71,26 +70,6 @@ pub(crate) fn simulate(
         (run.report(), checked)
     })
 }
-
-//TEMP{
-fn tune(plan: &mut Plan) {
-    let var = |name| std::env::var(name).ok();
-    let named = |list: String| {
-        names::Name::optional().filter(move |it| list.split(',').any(|n| n == it.name()))
-    };
-    var("OFF").into_iter().flat_map(named).for_each(|it| plan.features.retain(|o| *o != it));
-    var("ON").into_iter().flat_map(named).for_each(|it| plan.enable(it));
-    if let Some(mistake) = var("MISTAKE") {
-        plan.mistakes = usize::from(mistake != "none");
-        plan.first_mistake = Some(mistake.leak());
-    }
-    match var("SIZE").as_deref() {
-        Some("0") => plan.sizes = &[0],
-        Some("3") => plan.sizes = &[3],
-        _ => {}
-    }
-}
-//TEMP}
 
 async fn play(swarm: &Swarm, rng: &mut Rng) -> Checked {
     let world = swarm.add_world(swarm.layout(rng), rng);

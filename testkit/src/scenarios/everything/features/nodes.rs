@@ -10,6 +10,9 @@ use crate::scenarios::deployment::NodeFault;
 
 /// How long the status may take to notice a fault.
 const STATUS_DELAY_MS: u64 = 5_000;
+/// The writes to each of a few diaries that an old directory takes back. A projection does not notice
+/// the loss of only one or two, because the restart's own log entries take their positions.
+const UNDONE_WRITES: usize = 4;
 
 pub(crate) struct Nodes;
 
@@ -168,7 +171,7 @@ async fn put_back_directory(swarm: &Swarm, mut rng: Rng) -> Checked {
     let copy = world.place(FIRST).sim().disk().fork(0);
     let copied = swarm.run.now();
     wait(1).await;
-    swarm.write(&[0, 3, 6], &mut rng).await?;
+    swarm.write(&[0, 3, 6].repeat(UNDONE_WRITES), &mut rng).await?;
     // The outside systems receive the writes.
     wait(1_500).await;
     world.halt();

@@ -192,6 +192,9 @@ impl World {
         self.halt();
         leave_out(true);
         self.resume().await?;
+        // A program has some time to start its components after the first probe.
+        let _ = self.ask(async |node| node.readiness()).await;
+        sleep(Duration::from_secs(10)).await;
         let is_ready = self.ask(async |node| node.readiness()).await.is_ok();
         self.halt();
         leave_out(false);
