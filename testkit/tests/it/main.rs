@@ -20,6 +20,7 @@ mod failover;
 mod growing;
 mod handoff;
 mod impaired_disk;
+mod input_limits;
 mod layers;
 mod nodes;
 mod outside;
