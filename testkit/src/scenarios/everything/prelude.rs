@@ -12,7 +12,7 @@ pub(crate) use super::{
     store::Bucket,
     swarm::{Client, FIRST, Feature, Layout, Mistake, Step, Swarm, World, mistake},
 };
-pub(crate) use crate::scenarios::{deployment::Deployment, prelude::*}; //TEMP
+pub(crate) use crate::scenarios::{deployment::Deployment, prelude::*};
 
 /// Sleeps for a number of milliseconds.
 pub(crate) async fn wait(ms: u64) {

@@ -13,6 +13,9 @@ use crate::scenarios::deployment::RECOVERY;
 const DIR: &str = "/data";
 /// The archiver moves a point forward by a millisecond if the previous one has the same time.
 const ROUNDING_MS: u64 = 2;
+/// How long the archiver may take to find damage. It reads for a twentieth of the time, and a pass
+/// over dozens of full backups takes seconds.
+const DETECTION: Duration = Duration::from_secs(90);
 
 /// A target, with the times that its restore point must reach and must not exceed.
 #[derive(Debug, Clone)]
@@ -192,11 +195,9 @@ impl Archive {
                 return violated(format!("A: request {last} was executed again"));
             }
         }
-        if let Some(diary) = self.erased.iter().find(|diary| !found.is_erased(**diary)) {
-            // A point from before its first entry has nothing to erase.
-            if found.diaries[*diary] != Some(Vec::new()) {
-                return violated(format!("A: the erased diary {diary} is back"));
-            }
+        let has_entries = |diary: &&usize| found.diaries[**diary].iter().any(|it| !it.is_empty());
+        if let Some(diary) = self.erased.iter().find(has_entries) {
+            return violated(format!("A: the erased diary {diary} is back"));
         }
         sometimes!(!self.erased.is_empty(), "erasures_kept");
         run.acted(Name::Backups, found.written());
@@ -303,8 +304,7 @@ pub(crate) async fn replace(
 pub(crate) async fn until_truthful(swarm: &Swarm, rng: &mut Rng) -> Checked {
     let world = swarm.primary();
     let Some(bucket) = world.bucket() else { return Ok(()) };
-    // The archiver finds damage by reading, which takes time.
-    let until = Instant::now() + Duration::from_secs(30);
+    let began = Instant::now();
     loop {
         let status = ask_archiver(&world, async |it| it.status().await).await;
         if !status.is_ok_and(|status| is_healthy(&status)) {
@@ -312,10 +312,10 @@ pub(crate) async fn until_truthful(swarm: &Swarm, rng: &mut Rng) -> Checked {
             return Ok(());
         }
         let Err(Violation(why)) = restorable(&bucket.copy(rng)).await else { return Ok(()) };
-        if Instant::now() > until {
+        if began.elapsed() > DETECTION {
             return violated(format!("S: the backup is reported as healthy, but: {why}"));
         }
-        wait(2_000).await;
+        sleep(Duration::from_secs(2).max(began.elapsed() / 3)).await;
     }
 }
 

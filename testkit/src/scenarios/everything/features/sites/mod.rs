@@ -132,7 +132,8 @@ impl Sites {
             operator.switch_to(swarm, &standby, rng.chance(0.5)).await?;
         }
         let is_wanted = [RESTARTED, RESTORED].map(Some).contains(&plan.first_mistake);
-        if !is_first || !(is_wanted || rng.chance(if is_preset { 0.7 } else { 0.4 })) {
+        let promotes = is_first && (is_wanted || rng.chance(if is_preset { 0.7 } else { 0.4 }));
+        if !promotes {
             return Ok(());
         }
         let (former, successor) = (site_of(&swarm.primary()), any_standby(&mut rng)?);
