@@ -294,6 +294,12 @@ impl Site for World {
     }
 
     fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
+        if self.has(Name::Postgres) && self.is_released() && !process.is_dead() {
+            // A start fails while the database is down, and a supervisor repeats it.
+            self.log_step(3, || what);
+            self.stop(process.node, Stop::Killed);
+            return self.restart_after(process.node, 200);
+        }
         match &mut *self.refusals.lock() {
             _ if process.is_dead() => {}
             Some(refusals) => refusals.push(what),
