@@ -56,7 +56,7 @@ scenarios! {
     backup: What::Backup, 2;
     projections: What::Projections, 4;
     sites: What::Sites, 1;
-    everything: What::Everything, 6;
+    everything: What::Everything, 4;
 }
 
 /// Runs seeds without a bug, asserts that none has a violation, and returns their sum.

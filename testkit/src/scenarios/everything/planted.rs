@@ -38,7 +38,7 @@ bugs! {
 }
 
 impl Defect {
-    /// Adds the features and the mistake that expose the bug to those that the seed has drawn.
+    /// Gives a plan the features and the mistake that expose the bug.
     pub(crate) fn expose(self, plan: &mut Plan) {
         use Name::{Backups, Erasure, Postgres, ReadModels, Sites};
         let (features, mistake): (&[Name], _) = match self {
@@ -54,8 +54,10 @@ impl Defect {
             Self::ParkedEventsReplayed => (&[ReadModels], "reset_while_parked"),
             Self::DeletionUnrecorded => (&[ReadModels], "release_without_projection"),
         };
-        // These two would turn the standalone node into a cluster, or the replicas into a database.
-        plan.features.retain(|name| !matches!(name, Name::Splits | Postgres));
+        // The features that change the machines or the history would hide some bugs.
+        plan.features.retain(|name| {
+            matches!(name, Name::Nodes | Name::Tenants | Name::Transactions | Name::Deliveries)
+        });
         features.iter().for_each(|name| plan.enable(*name));
         plan.sizes = if features.is_empty() { &[3] } else { &[STANDALONE] };
         (plan.mistakes, plan.first_mistake) = (1, Some(mistake));

@@ -107,10 +107,16 @@ async fn check_claim(swarm: &Swarm, victim: NodeId, rng: &mut Rng) -> Checked {
         return Ok(());
     }
     world.stop(victim, Stop::Crashed);
-    for number in 0..32 {
-        let fill = async |node: &Node| entities::fill(node, number).await;
-        world.retry("writes after a failure that the status claimed to survive", fill).await?;
-    }
+    let writes = async {
+        for number in 0..32 {
+            world.retry("a write", async |node| entities::fill(node, number).await).await?;
+        }
+        Checked::Ok(())
+    };
+    let Ok(written) = timeout(Duration::from_secs(15), writes).await else {
+        return violated("S: writes stopped after a failure that the status claimed to survive");
+    };
+    written?;
     world.count("claims_confirmed");
     world.heal();
     world.until_whole().await?;
@@ -176,6 +182,10 @@ async fn put_back_directory(swarm: &Swarm, mut rng: Rng) -> Checked {
     wait(1_500).await;
     world.halt();
     world.place(FIRST).put_back(&copy);
+    if let Some(bucket) = world.bucket().filter(|_| rng.chance(0.7)) {
+        // The log then grows past the backup before the archiver compares the two.
+        bucket.fail_for(Duration::from_secs(1));
+    }
     world.resume().await?;
     swarm.fork(&world, Bounds { acked_before: copied, begun_by: copied }).await?;
     swarm.recover(&mut rng).await

@@ -216,7 +216,7 @@ impl ReadModels {
             return Ok(());
         };
         self.outside.lock().poisoned = Some(diary);
-        swarm.write(&[diary, diary, 1, 4], &mut rng).await?;
+        swarm.write(&[diary, diary, 1, 3, 4, 6, 7], &mut rng).await?;
         let is_parked = async |node: &Node| match self.status(node, false).await? {
             status if status.parked() > 0 && status.lag_events() == 0 => Ok(()),
             status => Err(format!("{status:?}")),

@@ -330,7 +330,7 @@ impl Swarm {
 
     /// Follows a [`fork`](Self::fork): callers write again before the operator sees to the rest.
     pub(crate) async fn recover(&self, rng: &mut Rng) -> Checked {
-        self.write(&[0, 1, 2, 3, 4, 5].repeat(3), rng).await?;
+        self.write(&[0, 1, 2, 3, 6].repeat(8), rng).await?;
         for (_, feature) in &self.features {
             feature.recover(self, rng.fork()).await?;
         }
