@@ -13,12 +13,6 @@ duractor_journal::planted_bugs! {
         EagerRetention,
         /// A standby applies the changes of a cut before it has received all of them.
         PartialCuts,
-        /// A primary serves after its start before it has asked the other sites.
-        ServesUnasked,
-        /// An erasure completes without the other sites.
-        ErasureIgnoresSites,
-        /// A source does not check that it continues what its reader has received.
-        FollowsRollback,
         /// A switchover does not wait for the writes that precede the pause.
         HastySwitchover,
         /// A primary ignores the promotion of another site.
@@ -27,5 +21,11 @@ duractor_journal::planted_bugs! {
         UnprovenHistory,
         /// The archiver never reads the location back.
         UnreadHealth,
+        /// A primary serves after its start before it has asked the other sites.
+        ServesUnasked,
+        /// An erasure completes without the other sites.
+        ErasureIgnoresSites,
+        /// A source does not check that it continues what its reader has received.
+        FollowsRollback,
     }
 }

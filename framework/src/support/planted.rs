@@ -52,18 +52,12 @@ duractor_journal::planted_bugs! {
     enum Defect, set by plant_defect {
         /// The outbox limit also applies to work that was already accepted.
         OutboxBlocksWork,
-        /// A replica on a full disk counts toward the failures that the cluster survives.
-        FullDiskCounts,
         /// Any `cluster.bootstrap_expect` empty nodes that see each other form a cluster.
         FormsWithAnyNodes,
         /// Node 1 forms a cluster once a majority of the founders are empty.
         FormsWithMajority,
         /// A new cluster starts to serve before the other founders have joined it.
         FoundersNotAwaited,
-        /// A node whose data directory is an old copy votes like any other.
-        OldCopyAccepted,
-        /// A standalone node starts although its snapshot store is missing or older than its log.
-        LostSnapshotsAccepted,
         /// Events are deleted before the projections have read them.
         DeletionIgnoresProjections,
         /// Parked events are delivered again if a worker stops before it records their redelivery.
@@ -92,5 +86,11 @@ duractor_journal::planted_bugs! {
         SinkHistoryUnchecked,
         /// An erasure neither lists nor removes the read models of versions that no longer run.
         RetiredModelsIgnored,
+        /// A replica on a full disk counts toward the failures that the cluster survives.
+        FullDiskCounts,
+        /// A node whose data directory is an old copy votes like any other.
+        OldCopyAccepted,
+        /// A standalone node starts although its snapshot store is missing or older than its log.
+        LostSnapshotsAccepted,
     }
 }

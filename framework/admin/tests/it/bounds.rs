@@ -50,7 +50,7 @@ async fn idle_and_slow_clients_block_neither_probes_nor_users() {
         b"GET /livez HTTP/1.1\r\ncontent-length: 9\r\n\r\n",
     ];
     let checks = async {
-        let mut crowds = vec![crowd(&served, &texts[..2]).await];
+        let mut crowds = [crowd(&served, &texts[..2]).await];
         assert_eq!(served.get_as(None, "/livez").await.status, 200);
         crowds[0] = crowd(&served, &texts[2..]).await;
         let other = client(&ClientTls::default()).unwrap();
