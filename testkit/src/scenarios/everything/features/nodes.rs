@@ -10,9 +10,6 @@ use crate::scenarios::deployment::NodeFault;
 
 /// How long the status may take to notice a fault.
 const STATUS_DELAY_MS: u64 = 5_000;
-/// The writes to each of a few diaries that an old directory takes back. A projection does not notice
-/// the loss of only one or two, because the restart's own log entries take their positions.
-const UNDONE_WRITES: usize = 4;
 
 pub(crate) struct Nodes;
 
@@ -177,7 +174,9 @@ async fn put_back_directory(swarm: &Swarm, mut rng: Rng) -> Checked {
     let copy = world.place(FIRST).sim().disk().fork(0);
     let copied = swarm.run.now();
     wait(1).await;
-    swarm.write(&[0, 3, 6].repeat(UNDONE_WRITES), &mut rng).await?;
+    // The restart's own log entries take the positions of only one or two undone writes.
+    let undone = [0, 3, 6].repeat(1 + rng.index(4));
+    swarm.write(&undone, &mut rng).await?;
     // The outside systems receive the writes.
     wait(1_500).await;
     world.halt();
