@@ -49,7 +49,7 @@ impl Handle<Hold> for Seats {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), duractor::BoxError> {
+async fn run() -> Result<(), duractor::BoxError> {
     let dir = tempfile::tempdir()?;
     let node = Node::builder(dir.path()).shards(1).register(Seats).start().await?;
     let seat = node.tenant(Tenant::new("acme")?).entity::<Seats>("17")?;

@@ -118,7 +118,7 @@ impl Handle<OldCharged> for Order {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), duractor::BoxError> {
+async fn run() -> Result<(), duractor::BoxError> {
     let dir = tempfile::tempdir()?;
     let node = Node::builder(dir.path()).shards(1).register(Order).register(Wallet).start().await?;
     let acme = node.tenant(Tenant::new("acme")?);
