@@ -217,7 +217,8 @@ pub(crate) fn leader_alone<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
     let alone = leader(world, rng);
     let others: Vec<_> = all(world).into_iter().filter(|id| *id != alone).collect();
     let links = others.iter().flat_map(|id| [(alone, *id), (*id, alone)]).collect();
-    cut_for(world, links, world.size().election_ms + downtime_ms(rng));
+    // A restarted node waits for a lease and then an election timeout before it stands.
+    cut_for(world, links, 2 * world.size().election_ms + downtime_ms(rng));
     for id in others {
         down(world, id, Stop::Crashed, 1 + rng.below(10));
     }
