@@ -30,11 +30,6 @@ section_with_defaults! {
         pub compress: bool = true,
         /// How long a primary waits for a switchover to complete before it accepts writes again.
         pub max_pause_ms: u64 = 5_000,
-        /// How long a primary that has just started waits for peers that do not respond, before it
-        /// accepts writes.
-        pub startup_wait_ms: u64 = 3_000,
-        /// Whether this site may store an encrypted site's data although it has no key.
-        pub allow_plaintext: bool,
         /// The bearer token for the peers.
         #[serde(skip_serializing)]
         pub token: Secret,
@@ -44,6 +39,11 @@ section_with_defaults! {
         pub tls_cert: PathBuf,
         /// That certificate's private key.
         pub tls_key: PathBuf,
+        /// How long a primary that has just started waits for peers that do not respond, before it
+        /// accepts writes.
+        pub startup_wait_ms: u64 = 3_000,
+        /// Whether this site may store an encrypted site's data although it has no key.
+        pub allow_plaintext: bool,
     }
 }
 

@@ -146,6 +146,12 @@ pub enum NodeError {
         /// The conflict and its remedy.
         reason: &'static str,
     },
+    /// An event-sourced kind has both `multi_site` and `delete_events`.
+    #[error("the multi-site kind {kind:?} cannot delete its events, because other sites need them")]
+    MultiSiteDeletesEvents {
+        /// The entity kind.
+        kind: &'static str,
+    },
     /// A kind's `multi_site` setting differs from the one with which its data was written.
     #[error(
         "the kind {kind:?} was stored with multi_site({was_multi_site}), and changing that would \
@@ -156,12 +162,6 @@ pub enum NodeError {
         kind: &'static str,
         /// The earlier setting.
         was_multi_site: bool,
-    },
-    /// An event-sourced kind has both `multi_site` and `delete_events`.
-    #[error("the multi-site kind {kind:?} cannot delete its events, because other sites need them")]
-    MultiSiteDeletesEvents {
-        /// The entity kind.
-        kind: &'static str,
     },
 }
 

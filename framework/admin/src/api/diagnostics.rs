@@ -30,11 +30,11 @@ pub struct NodeDiagnostics {
     pub open_files: Option<u64>,
     /// The `timing.*` settings, by key.
     pub timings: BTreeMap<String, u64>,
+    /// The measurements that failed, with their causes.
+    pub errors: Vec<String>,
     /// The value of `site.delay_ms`.
     #[serde(default)]
     pub site_delay_ms: u64,
-    /// The measurements that failed, with their causes.
-    pub errors: Vec<String>,
 }
 
 /// The difference between two nodes' clocks.

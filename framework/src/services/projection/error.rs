@@ -41,6 +41,9 @@ pub enum ProjectionError {
         /// The entity.
         entity: EntityId,
     },
+    /// A request within the cluster failed.
+    #[error(transparent)]
+    Ask(#[from] AskError),
     /// The version cannot be forgotten, because it is registered and not retired.
     #[error("version {version} of the projection {name:?} still runs; replace or remove it first")]
     StillRuns {
@@ -49,7 +52,4 @@ pub enum ProjectionError {
         /// The version.
         version: u32,
     },
-    /// A request within the cluster failed.
-    #[error(transparent)]
-    Ask(#[from] AskError),
 }
