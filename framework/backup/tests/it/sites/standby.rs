@@ -93,6 +93,38 @@ async fn a_standby_follows_backups_and_takes_its_own_once_promoted() {
     stop([a, b, restored]).await;
 }
 
+/// Cause: an emptied location reuses the numbers of its manifests. Consequence: a standby continued
+/// at its old number, and silently lacked the events before it. Fix: each chain has a random id.
+#[tokio::test]
+async fn a_standby_starts_over_if_its_backups_were_emptied() {
+    let (net, disks) = setup();
+    let a = disks.node("a").await;
+    let backup = disks.back_up(&a);
+    let archive = async |key: &str| {
+        note::<PRIVATE>(&a, key, "1").await;
+        backup.flush().await.unwrap();
+    };
+    let standby = || net.start_with(disks.builder("b"), settings("b", "a"), Some(disks.location()));
+    archive("first").await;
+    let (b, _site) = standby().await;
+    archive("second").await;
+    eventually(async || stale::<PRIVATE>(&b, "second").await == ["1"]).await;
+    b.shutdown().await;
+
+    let manifests = disks.count("manifests");
+    note::<PRIVATE>(&a, "missed", "1").await;
+    disks.store.objects().clear();
+    backup.create().await.unwrap();
+    for _ in 0..manifests {
+        archive("filler").await;
+    }
+    archive("last").await;
+    let (b, _site) = standby().await;
+    eventually(async || stale::<PRIVATE>(&b, "last").await == ["1"]).await;
+    assert_eq!(stale::<PRIVATE>(&b, "missed").await, ["1"]);
+    stop([a, b]).await;
+}
+
 #[tokio::test]
 async fn a_standby_changes_its_source_and_is_fenced_if_it_is_ahead_of_the_new_primary() {
     let (net, disks) = setup();
