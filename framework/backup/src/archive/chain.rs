@@ -83,6 +83,7 @@ impl<'a> Chain<'a> {
         let mut last = Manifest { number: latest.highest, writer, ..kept.unwrap_or_default() };
         if claim != Claim::Continue {
             (last.chain, last.points, last.restorable) = (last.number + 1, Vec::new(), false);
+            last.chain_id = Some(location.env.entropy.next_u64());
         }
         Ok(Self { session, last, erasures, compacted_at: None })
     }

@@ -97,6 +97,10 @@ pub(crate) struct Manifest {
     pub(crate) writer: Writer,
     /// The first of the consecutive manifests that continue each other's positions.
     pub(crate) chain: u64,
+    /// A random number for the chain, because a location that has lost manifests reuses their
+    /// numbers. Earlier releases wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) chain_id: Option<u64>,
     /// The cuts since the previous manifest, oldest first. Never empty.
     pub(crate) points: Vec<Point>,
     /// The changes since the previous manifest, up to the last point.

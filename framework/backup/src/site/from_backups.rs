@@ -25,6 +25,7 @@ pub(super) async fn fetch(
     let (_, newest, keys) = location.latest_with_erasures().await?;
     let family = newest.writer.family;
     let chain = newest.chain;
+    let chain_id = newest.chain_id;
     if newest.writer.lineage != lineage {
         return Ok(None);
     }
@@ -44,7 +45,8 @@ pub(super) async fn fetch(
     let is_retained = |at: &BackupCursor| {
         let has =
             |full: &&Full| at.full.as_ref().map_or(full.after < at.manifest, |it| *it == full.dir);
-        at.chain == chain && fulls.iter().any(has)
+        let is_same_chain = (at.chain, at.chain_id) == (chain, chain_id);
+        is_same_chain && at.manifest <= newest.number + 1 && fulls.iter().any(has)
     };
     let mut at = match (feed.backups.clone().filter(is_retained), fulls.last()) {
         (Some(at), _) => at,
@@ -52,13 +54,13 @@ pub(super) async fn fetch(
             if feed.backups.is_some() {
                 tracing::warn!(
                     location = location.name(),
-                    "the backups that this standby was reading have expired, so it starts over; if \
+                    "the backups that this standby was reading have expired or are lost, so it starts over; if \
                      this repeats, raise the primary's backup.keep_ms or this site's site.bytes_per_s"
                 );
             }
             let full = Some(dir.clone());
             let first = first.manifest;
-            BackupCursor { family, chain, full, manifest: after + 1, first, objects: 0 }
+            BackupCursor { family, chain, chain_id, full, manifest: after + 1, first, objects: 0 }
         }
         (None, None) => return Err(location.empty().into()),
     };

@@ -66,6 +66,8 @@ pub(super) struct Round {
 pub(super) struct BackupCursor {
     pub(super) family: u64,
     pub(super) chain: u64,
+    #[serde(default)]
+    pub(super) chain_id: Option<u64>,
     /// The directory of the full backup that is being read.
     pub(super) full: Option<String>,
     /// The next manifest, and the first one that completes the full backup.
