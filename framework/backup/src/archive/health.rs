@@ -88,7 +88,7 @@ impl Session {
             return Ok(if is_newest { Err(error) } else { Ok(()) });
         }
         if let Err(error) = finding(location.check(&manifest.erasures).await)? {
-            // Whoever wrote a later manifest may have removed them to destroy a key.
+            // The writer of a later manifest may have removed them to destroy a key.
             let newest = location.newest_after(manifest.number).await?.last().copied();
             if current().is_some_and(|now| {
                 now.0.erasures == manifest.erasures && newest <= Some(now.0.number)

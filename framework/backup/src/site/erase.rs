@@ -43,7 +43,7 @@ async fn ask(context: &Context, site: &str, erasures: Erasures) -> Option<String
     match context.ask_site::<Option<String>>(site, PeerRequest::Erase(erasures), TIMEOUT).await {
         Ok(reason) => reason.map(|reason| format!("the site {site}: {reason}")),
         Err(error) => Some(format!(
-            "the site {site}: {error} (if it is gone for good, remove it from site.peers)"
+            "the site {site}: {error} (if it will not recover, remove it from site.peers)"
         )),
     }
 }

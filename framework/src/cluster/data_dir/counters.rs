@@ -3,7 +3,7 @@
 //!
 //! A node has a counter for each peer. It raises the counter durably while its log changes, and then
 //! sends it to that peer, which remembers it. A peer can therefore know a higher counter than the
-//! node only if the node's directory has gone back in time. A counter stands still while its peer is
+//! node only if the node's directory has gone back in time. A counter is not raised while its peer is
 //! not linked, so an old copy cannot catch up with the evidence against it.
 //!
 //! The file has the format of the [identity](super::identity). It is in `log/`, because that can be

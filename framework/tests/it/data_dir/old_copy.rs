@@ -32,7 +32,7 @@ fn counter(place: &Place, (node, peer): (u32, u32), which: &str) -> u64 {
 
 /// Waits until node 3 has stored a counter of node 2 above `known`.
 async fn witnessed(place: &Place, known: u64) {
-    place.until("node 3 to hear of node 2", || counter(place, (3, 2), "heard") > known).await;
+    place.until("node 2's next counter", || counter(place, (3, 2), "heard") > known).await;
 }
 
 /// Starts node 2, and expects that it does not take part.
