@@ -100,7 +100,9 @@ pub(crate) async fn initialize(
         Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
             Err(membership_error(replica.shard, "the group is already initialized"))
         }
-        Err(error) => Err(membership_error(replica.shard, error)),
+        Err(RaftError::APIError(error)) => Err(membership_error(replica.shard, error)),
+        // The first vote or entry could not be written.
+        Err(RaftError::Fatal(fatal)) => Err(JournalError::Failed { cause: fatal.to_string() }),
     }
 }
 
