@@ -3,11 +3,19 @@
 //! An upload writes `NAME#N` and then renames it. `object_store` hides such files, so one that a
 //! killed process left would keep its data and keys forever. This store lists and deletes them like
 //! objects.
+//!
+//! A share that is unmounted leaves an empty directory on the local disk. Every request fails until
+//! it is mounted again, so that the store is not taken for one that was emptied.
 
 use std::{
     fs,
     io::{self, ErrorKind},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -21,9 +29,28 @@ use super::{Store, StoreError, StoreFuture, objects::Objects};
 use crate::format::names;
 
 pub(super) struct Directory {
-    pub(super) objects: Objects,
-    pub(super) root: PathBuf,
-    pub(super) env: Env,
+    objects: Objects,
+    root: PathBuf,
+    env: Env,
+    /// The greatest [`mount_depth`] that the root has had.
+    mount_depth: Arc<AtomicUsize>,
+}
+
+/// Returns the number of components in the path at which the file system of `root` begins. Unlike
+/// the device number, this is the same after a share has been mounted again.
+fn mount_depth(root: &Path) -> io::Result<usize> {
+    let mut found = None;
+    for dir in root.ancestors() {
+        let device = match fs::metadata(dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            metadata => metadata?.dev(),
+        };
+        if found.is_some_and(|(below, _)| below != device) {
+            break;
+        }
+        found = Some((device, dir.components().count()));
+    }
+    Ok(found.map_or(0, |(_, depth)| depth))
 }
 
 fn is_temporary(name: &str) -> bool {
@@ -57,6 +84,34 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 impl Directory {
+    pub(super) fn new(objects: Objects, root: PathBuf, env: Env) -> Self {
+        Self { objects, root, env, mount_depth: Arc::default() }
+    }
+
+    /// Fails if the root is no longer on the file system that it was on.
+    fn check_mounted(&self) -> StoreFuture<'static, ()> {
+        let greatest = self.mount_depth.clone();
+        self.blocking(move |root| {
+            let depth = mount_depth(root)?;
+            let expected = greatest.fetch_max(depth, Relaxed);
+            if depth >= expected {
+                return Ok(());
+            }
+            let mount_point: PathBuf = root.components().take(expected).collect();
+            Err(io::Error::other(format!("{} is no longer mounted", mount_point.display())))
+        })
+    }
+
+    /// Runs a request. Its result counts only if the share was mounted before and after it.
+    fn mounted<'a, T: Send + 'a>(&'a self, request: StoreFuture<'a, T>) -> StoreFuture<'a, T> {
+        Box::pin(async move {
+            self.check_mounted().await?;
+            let result = request.await;
+            self.check_mounted().await?;
+            result
+        })
+    }
+
     fn blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -73,30 +128,31 @@ impl Directory {
 
 impl Store for Directory {
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
-        self.objects.get(name)
+        self.mounted(self.objects.get(name))
     }
 
     fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
-        self.objects.size(name)
+        self.mounted(self.objects.size(name))
     }
 
     fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
-        self.objects.put(name, contents)
+        self.mounted(self.objects.put(name, contents))
     }
 
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
-        self.objects.create(name, contents)
+        self.mounted(self.objects.create(name, contents))
     }
 
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
         let (files, objects): (Vec<_>, _) = names.into_iter().partition(|name| is_temporary(name));
         let removed =
             self.blocking(move |root| files.iter().try_for_each(|it| remove(&root.join(it))));
-        Box::pin(removed.and_then(move |()| self.objects.delete(objects)))
+        self.mounted(Box::pin(removed.and_then(move |()| self.objects.delete(objects))))
     }
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
         let objects = self.objects.list(dir, after);
+        let objects = self.check_mounted().map_ok(|()| objects).try_flatten_stream().boxed();
         // Manifests have neither data nor keys, and are listed often.
         if dir == names::MANIFESTS {
             return objects;

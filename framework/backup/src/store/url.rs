@@ -59,9 +59,7 @@ pub(crate) fn open(text: &str, env: &Env) -> Result<Arc<dyn Store>, BackupError>
     };
     let objects = Objects(PrefixStore::new(store, prefix));
     Ok(match url.to_file_path() {
-        Ok(root) if url.scheme() == "file" => {
-            Arc::new(Directory { objects, root, env: env.clone() })
-        }
+        Ok(root) if url.scheme() == "file" => Arc::new(Directory::new(objects, root, env.clone())),
         _ => Arc::new(objects),
     })
 }

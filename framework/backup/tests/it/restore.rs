@@ -145,6 +145,29 @@ async fn restore_at_startup_needs_a_marked_directory() {
     start().await.unwrap().shutdown().await;
 }
 
+/// An unmounted share looked emptied, so backups began again on the local disk.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn unmounted_share_is_not_written() {
+    let site = Site::new();
+    // A link to another file system stands for the mount.
+    let (share, mount_point) = (tempfile::tempdir_in("/dev/shm").unwrap(), site.path("share"));
+    let mount = || std::os::unix::fs::symlink(&share, &mount_point).unwrap();
+    let url = format!("file://{}/orders", mount_point.display());
+    let location = duractor_backup::Location::open(&url, None, Env::production()).unwrap();
+    mount();
+    location.init().await.unwrap();
+
+    fs::remove_file(&mount_point).unwrap();
+    fs::create_dir(&mount_point).unwrap();
+    let error = location.init().await.unwrap_err().to_string();
+    assert!(error.contains("share is no longer mounted"), "{error}");
+    fs::remove_dir(&mount_point).expect("nothing is written to the mount point");
+
+    mount();
+    location.init().await.unwrap();
+}
+
 #[tokio::test]
 async fn retention_removes_old_backups_and_keeps_the_rest_whole() {
     let mut site = Site::new();
