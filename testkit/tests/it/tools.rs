@@ -322,7 +322,7 @@ mod slow {
     fn sim_results_are_independent_of_process_count() {
         let [one, several] = ["--twice", "--per-process 2"].map(|how| {
             let (mut rows, good) = sim(&format!("--seed 5 --seeds 3 --hashes --json {how}"));
-            assert!(good && rows.len() == 10, "{rows:?}");
+            assert!(good && rows.len() == crate::what::What::all().count(), "{rows:?}");
             rows.iter_mut().for_each(|row| drop(row["seeds_per_s"].take()));
             rows
         });
