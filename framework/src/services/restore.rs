@@ -102,6 +102,8 @@ impl RestorePlan {
         (config.segment_bytes, config.keyring) = (self.segment_bytes, self.keyring.clone());
         // No replica reads the entries, so their segments can be sealed early.
         (config.unsealed_segments, config.recent_bytes) = (2, 4 << 20);
+        // A restore that fails can be resumed, whereas nobody would learn why one waits.
+        config.waits_for_space = false;
         config
     }
 }

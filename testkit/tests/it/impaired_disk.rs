@@ -5,7 +5,10 @@ use duractor::{
     NotReady,
     cluster::DrainMode,
     planted::{Defect, plant_defect},
+    restore::{RestorePlan, RestoreTarget},
 };
+use duractor_journal::{AppendBatch, EntityId, NewEvent, Timestamp};
+use duractor_testkit::SimEnv;
 
 use crate::common::*;
 
@@ -266,4 +269,25 @@ fn voters_that_do_not_reach_each_other_survive_no_failure() {
         world.heal();
         await_claims(&world, 1).await;
     });
+}
+
+// The restore's writes waited for disk space indefinitely.
+#[tokio::test(start_paused = true)]
+async fn restore_onto_a_full_disk_fails() {
+    let sim = SimEnv::new(1);
+    let mut plan = RestorePlan::new("test", 1, Timestamp(0));
+    plan.segment_bytes = 64 << 10;
+    let target = RestoreTarget::open(Path::new("/data"), sim.env(), plan).await.unwrap();
+    sim.disk().set_capacity(Some(sim.disk().used_bytes()));
+    let batch = AppendBatch {
+        entity: EntityId::new("diary", "1").unwrap(),
+        epoch: target.epoch(ShardId(0)),
+        expected_seq: Seq::ZERO,
+        timestamp: Timestamp(0),
+        request: None,
+        events: vec![NewEvent::new("Noted", 1, vec![0; 256 << 10])],
+    };
+    let written = tokio::time::timeout(secs(60), target.journal().append(batch)).await.unwrap();
+    let error = written.unwrap_err().to_string();
+    assert!(error.contains("space"), "{error}");
 }

@@ -103,6 +103,9 @@ pub struct LogConfig {
     /// Whether new sealed files are compressed with lz4, which earlier releases cannot read.
     /// Defaults to `None`, which compresses them if they are encrypted.
     pub compress: Option<bool>,
+    /// Whether accepted writes wait for disk space. Otherwise the log fails when it cannot grow.
+    /// Defaults to `true`.
+    pub waits_for_space: bool,
 }
 
 impl LogConfig {
@@ -127,6 +130,7 @@ impl LogConfig {
             scrub_bytes_per_s: 8 << 20,
             keyring: None,
             compress: None,
+            waits_for_space: true,
         }
     }
 

@@ -300,6 +300,9 @@ impl Writer {
         };
         let done: Flushed = Box::new(move |result| done(result.map_err(in_flight)));
         let task = Task::Append { shard, entries, bytes, done };
+        if !self.shared.config.waits_for_space && self.shared.check_not_failed().is_ok() {
+            self.fail(&io::Error::other(error.to_string()));
+        }
         if self.shared.check_not_failed().is_err() {
             return self.reject(task, &error);
         }
