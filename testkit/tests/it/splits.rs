@@ -4,6 +4,7 @@ use std::io::Cursor;
 
 use duractor::{
     EntityId,
+    erasure::ErasureStage,
     export::{Import, Selection},
 };
 use futures_util::{StreamExt, future::join};
@@ -69,6 +70,32 @@ async fn during_splits(world: &World, shards: [u16; 2], mut operation: impl Asyn
         }
     };
     join(splits, repeat).await;
+}
+
+// A request to a shard that was split waited for its timeout of 30 s, and the pause after that was
+// three times as long.
+#[test]
+fn erasures_do_not_wait_for_requests_that_a_split_interrupted() {
+    for seed in 0..3 {
+        passes(sim(1).shards(2), seed, async move |world: World| {
+            let node = world.node(1).unwrap();
+            // The cluster records its level.
+            world.advance(secs(2)).await;
+            let counters = (0..).map(|key| node.entity::<Counter>(&key.to_string()).unwrap());
+            let counters = counters.filter(|it| it.id().shard(2) == ShardId(0));
+            for (step, counter) in (0..8).zip(counters) {
+                counter.ask(Count).await.unwrap();
+                let erase = async {
+                    world.advance(millis(25 * step + 8 * seed)).await;
+                    counter.erase().await.unwrap();
+                };
+                join(split(&world, 1, step as u16 + 1), erase).await;
+                world.advance(secs(5)).await;
+                let status = node.erasure_status(counter.id()).await.unwrap().unwrap();
+                assert_ne!(status.stage, ErasureStage::Preparing, "{status:?}");
+            }
+        });
+    }
 }
 
 // A query that a split interrupted failed the whole import or export. It is now divided between

@@ -34,17 +34,21 @@ impl<E: EventSourced> EntityRef<E> {
     }
 }
 
-/// Sends a request to a shard's owner. Every request can be repeated.
+/// Sends a request to a shard's owner. Every request can be repeated. It fails if the shard is split
+/// meanwhile, because no owner would accept it.
 pub(super) async fn ask(
     shared: &Arc<NodeContext>,
     shard: ShardId,
     request: Request,
     timeout: Duration,
 ) -> Result<Response, AskError> {
-    let index = shard_address(&duractor_journal::Tenant::DEFAULT, shard, &shared.map.get())?;
+    let map = shared.map.get();
+    let index = shard_address(&duractor_journal::Tenant::DEFAULT, shard, &map)?;
     let command = AskErasure { request: Json(request) };
     let tries = (true, deadline(timeout));
-    match dispatch::ask(shared, &index, &command, tries).await {
+    let asked = dispatch::ask(shared, &index, &command, tries);
+    let reply = shared.map.unless_split(shard, &map, asked).await;
+    match reply.ok_or_else(|| AskError::unavailable(shard, "it was split"))? {
         Ok(Json(response)) => Ok(response),
         Err(AskError::UnknownCommand { .. }) => Ok(Response::Unsupported(format!(
             "the owner of {shard} runs a release without erasure; finish the upgrade"

@@ -37,15 +37,19 @@ pub(crate) async fn erase(
     shared.check_level(TENANT_LEVEL)?;
     let mut all = TenantErasure { erased: 0, is_finished: false, committed: Timestamp(0) };
     for _ in 0..MAX_PASSES {
-        let shards = (0..shared.journal.shards()).map(ShardId);
+        let count = shared.map.count();
+        let sweeps = (0..count).map(|shard| sweep(shared, ShardId(shard), tenant, until));
+        let sweeps = join_all(sweeps).await;
+        // After a split, the next pass covers both halves.
+        let was_split = shared.map.count() > count;
         let mut found = 0;
-        for swept in join_all(shards.map(|shard| sweep(shared, shard, tenant, until))).await {
+        for swept in sweeps.into_iter().filter(|swept| swept.is_ok() || !was_split) {
             let swept = swept?;
             found += swept.found;
             all.erased += swept.erased;
             all.committed = all.committed.max(swept.at);
         }
-        all.is_finished = found == 0;
+        all.is_finished = found == 0 && !was_split;
         if all.is_finished || (all.erased > 0 && is_past(until)) {
             return Ok(all);
         }
