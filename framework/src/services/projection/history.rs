@@ -71,9 +71,9 @@ impl Session<'_> {
         let Some(end) = journal.end(shard).await.ok().filter(|end| at <= *end) else {
             return Ok(false);
         };
-        // Any position but the end of an entry was that of a record. If that record has been deleted
-        // or erased, a later one of the same epoch remains. An entry such as a claim has none.
-        let had_record = at.offset() != u16::MAX;
+        // Any position but the end of an entry was that of a record. An entry such as a claim has
+        // none. If the record was erased, the erasure is usually of the same epoch.
+        let had_record = at.offset() != u16::MAX && !self.may_be_deleted(ran).await;
         let mut read = Position::new(at.index().saturating_sub(LOOK_BACK), 0);
         let mut pages = journal.follow(shard, Filter::default(), read);
         while read < if had_record { end } else { at } {
@@ -89,5 +89,13 @@ impl Session<'_> {
             read = page.through;
         }
         Ok(had_record)
+    }
+
+    /// Returns whether the position may be that of a record up to this epoch which no reader gets,
+    /// for example because a release without the projection has deleted it.
+    async fn may_be_deleted(&self, epoch: Term) -> bool {
+        let before = Position::from_u64(self.at.to_u64() - 1);
+        let changes = self.shared.journal.changes(self.worker.shard(), before, self.at, 1).await;
+        changes.is_ok_and(|it| it.compacted || it.records.iter().any(|it| it.epoch <= epoch))
     }
 }

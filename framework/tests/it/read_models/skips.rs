@@ -148,3 +148,30 @@ async fn position_that_a_crash_left_unrecorded_is_accepted() {
     }
     assert_eq!(model.of("a"), [1, -1, 2, -2, 3]);
 }
+
+// The deleted record at the read model's position was taken for one that never existed.
+#[tokio::test]
+async fn position_whose_record_was_deleted_in_a_later_run_is_accepted() {
+    let (dir, model) = (tempfile::tempdir().unwrap(), Model::default());
+    let settings = EntitySettings::default().snapshot_every(2).keep_snapshots(1);
+    let account = || Account { settings: settings.clone().delete_events(true) };
+    let builder = || Node::builder(dir.path()).shards(1).register(account());
+    let kill = async |node: Node| {
+        node.kill().await;
+        node.journal().shutdown().await;
+        node.snapshots().shutdown().await;
+    };
+    let project = async |by| {
+        let node = builder().project(model.spec()).start().await.unwrap();
+        node.projections().wait_for(NAME, &add(&node, "a", by).await, LONG).await.unwrap();
+        kill(node).await;
+    };
+    project(1).await;
+    let node = builder().start().await.unwrap();
+    while node.journal().head(&id("a")).await.unwrap().deleted_to == Seq::ZERO {
+        add(&node, "a", 2).await;
+    }
+    kill(node).await;
+    project(3).await;
+    assert_eq!(model.of("a").last(), Some(&3));
+}
