@@ -101,3 +101,24 @@ async fn erasure_removes_the_temporary_files_of_a_killed_process() {
     assert!(!left.exists());
     node.shutdown().await;
 }
+
+/// An entity was erased before its newest events were archived. The next restore point had its
+/// older events and not the erasure, which was a state that never existed.
+#[tokio::test]
+async fn point_before_an_erasure_has_no_partial_entity() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    note::<KEPT>(&node, "a", "first").await;
+    backup.create().await.unwrap();
+
+    site.link.lock().unwrap().is_down = true;
+    note::<KEPT>(&node, "a", "second").await;
+    wait_for_problem(&backup, "cannot archive new events").await;
+    node.erase(&EntityId::new("kept", "a").unwrap()).await.unwrap();
+    *site.link.lock().unwrap() = Link { manifests_left: Some(1), ..Link::default() };
+    wait_for_problem(&backup, "no more manifests").await;
+
+    let restored = site.restored(Target::Latest, "restored").await;
+    assert_erased::<KEPT>(&restored, "a").await;
+}

@@ -91,6 +91,8 @@ pub(crate) struct Link {
     pub(crate) is_down: bool,
     /// The name of each object that was written.
     pub(crate) puts: Vec<String>,
+    /// The number of further manifests that can be created, if that is limited.
+    pub(crate) manifests_left: Option<usize>,
 }
 
 struct Remote(MemoryStore, Arc<Mutex<Link>>);
@@ -119,6 +121,11 @@ impl Store for Remote {
     }
 
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
+        match &mut self.1.lock().unwrap().manifests_left {
+            Some(0) => return Box::pin(async { Err(StoreError("no more manifests".into())) }),
+            Some(left) => *left -= 1,
+            None => {}
+        }
         self.send(|| self.0.create(name, contents))
     }
 
