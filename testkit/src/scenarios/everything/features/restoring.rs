@@ -79,7 +79,7 @@ pub(crate) fn is_healthy(status: &BackupStatus) -> bool {
 
 /// Waits until the primary's status is healthy and has a restore point for the present. Returns a
 /// copy of its bucket. The operator takes the location over if that `is_expected` and the status
-/// asks for it.
+/// asks for it, or if the location has no readable manifest left.
 pub(crate) async fn archived(
     swarm: &Swarm,
     is_expected: bool,
@@ -92,7 +92,8 @@ pub(crate) async fn archived(
         if is_healthy(&status) && status.catalog.newest() >= Some(wanted) {
             return world.bucket().ok_or_else(|| "it has no bucket".to_owned());
         }
-        if is_expected && status.problems.iter().any(|it| it.contains("take-over")) {
+        let advice = if is_expected { "take-over" } else { "take-over` to discard" };
+        if status.problems.iter().any(|it| it.contains(advice)) {
             ask_archiver(&world, async |it| it.take_over().await).await?;
             world.count("locations_taken_over");
         }

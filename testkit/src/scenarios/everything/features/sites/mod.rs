@@ -177,7 +177,18 @@ impl Sites {
             futures_util::future::try_join(former.resume(), operator.check_rejects(swarm, &former))
                 .await?;
         }
-        operator.check_fenced(swarm, &former).await
+        operator.check_fenced(swarm, &former).await?;
+        // A site that had no role yet may have followed the restored one before that was fenced.
+        let stale = NAMES[site_of(&former)];
+        for world in standbys(swarm) {
+            let is_settled = |it: &site::SiteStatus| {
+                it.primary != stale || it.problems.iter().any(|it| it.contains("unrelated"))
+            };
+            if operator.until(&world, is_settled).await?.primary == stale {
+                operator.rebuild(swarm, site_of(&world), rng).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Replaces a standby with one that is set up wrongly, and then with a proper one.

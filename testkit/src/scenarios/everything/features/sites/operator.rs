@@ -61,9 +61,12 @@ impl Operator {
         layout.config.insert("site.follow", NAMES[site_of(source)].to_owned());
         let reads_backups =
             source.number == 0 && site + 1 == self.count && swarm.forks() == 0 && rng.chance(0.5);
-        let backups = source.bucket().filter(|_| reads_backups);
-        // With a rate limit, a standby could never read backups that expire within seconds.
-        if backups.is_some() && swarm.run.plan.backup.keep_ms < 10_000 {
+        // With a rate limit or a failing store, a standby could never read backups that expire
+        // within seconds.
+        let expire = swarm.run.plan.backup.keep_ms < 10_000;
+        let is_too_slow = expire && swarm.run.plan.faults.contains(&Fault::StoreError);
+        let backups = source.bucket().filter(|_| reads_backups && !is_too_slow);
+        if backups.is_some() && expire {
             layout.config.remove("site.bytes_per_s");
         }
         adjust(&mut layout);
