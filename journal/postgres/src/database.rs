@@ -271,7 +271,7 @@ pub(crate) trait Events {
     /// Returns the deletions in a span whose events are still stored, except of erased entities.
     fn deletions(&self, shard: ShardId, span: Span) -> Reply<'_, Seen<Listed>>;
 
-    /// Returns whether the events of a deletion after a position have been removed.
+    /// Returns whether the events of a deletion after a position have been removed, or were skipped.
     fn is_compacted(&self, shard: ShardId, after: Position) -> Reply<'_, bool>;
 
     /// Lists entities in the order of their digests: all, or those with a later deletion.

@@ -172,7 +172,13 @@ impl Events for Connection {
     }
 
     fn is_compacted(&self, shard: ShardId, after: Position) -> Reply<'_, bool> {
-        self.read(Use::Read, move |tables, _| tables.shard(shard).compacted > after)
+        self.read(Use::Read, move |tables, _| {
+            let is_skip = |(last, it): (&(EntityId, Seq), &Deletion)| {
+                let is_later = it.shard == shard && it.position > after;
+                is_later && last.1 != Seq::MAX && !tables.streams.contains_key(last)
+            };
+            tables.shard(shard).compacted > after || tables.deletions.iter().any(is_skip)
+        })
     }
 
     fn entities(

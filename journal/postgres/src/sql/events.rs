@@ -203,9 +203,13 @@ impl Events for Sql {
     }
 
     fn is_compacted(&self, shard: ShardId, after: Position) -> Reply<'_, bool> {
-        const COMPACTED: &str = "SELECT FROM $s.compactions WHERE shard = $1 AND position > $2";
+        const COMPACTED: &str = "SELECT FROM $s.compactions WHERE shard = $1 AND position > $2
+            UNION ALL SELECT FROM $s.deletions d WHERE shard = $1 AND position > $2 AND seq <> $3
+                AND NOT EXISTS (SELECT FROM $s.events WHERE key = d.key AND kind = d.kind AND seq = d.seq)
+            LIMIT 1";
         Box::pin(async move {
-            let values: [&dyn Parameter; 2] = [&i32::from(shard.0), &bound(after.to_u64())];
+            let values: [&dyn Parameter; 3] =
+                [&i32::from(shard.0), &bound(after.to_u64()), &ERASURE];
             Ok(!self.query(Use::Read, COMPACTED, &values).await?.is_empty())
         })
     }

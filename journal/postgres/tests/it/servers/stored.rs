@@ -98,6 +98,23 @@ async fn deleted_events_stay_for_replays_and_backups_until_they_are_compacted() 
     assert_eq!(count(&server, "duractor.events").await, 1);
 }
 
+/// A skip looked like a deletion of events that readers already had. Backups and standbys therefore
+/// ignored the snapshot that stood in for them.
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn skipped_events_are_reported_as_missing() {
+    let (_server, storage) = one_node(loader).await;
+    let (journal, epoch) = (&storage.journal, claim(&storage).await);
+    journal.append(batch(epoch, 0)).await.unwrap();
+    for (to, is_missing) in [(1, false), (5, true)] {
+        let before = journal.end(SHARD).await.unwrap();
+        journal.skip_to(&entity(), Seq(to), epoch).await.unwrap();
+        let end = journal.end(SHARD).await.unwrap();
+        let changes = journal.changes(SHARD, before, end, 1 << 20).await.unwrap();
+        assert_eq!((changes.deleted, changes.compacted), (vec![(entity(), Seq(to))], is_missing));
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_hold_separates_earlier_writes_from_later_ones() {
