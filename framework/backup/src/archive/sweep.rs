@@ -16,8 +16,23 @@ pub(super) async fn erasures(location: &Location, manifest: &Manifest) -> Result
     let is_listed = |name: &str| {
         name == manifest.erasures || manifest.retired.iter().any(|it| it.erasures == name)
     };
-    let is_old = |name: &str, number| number <= manifest.number && !is_listed(name);
-    remove(location, names::ERASURES, is_old).await
+    // A writer stores erasures only for the next manifest. Later ones were written after the
+    // location was emptied, for manifests that never followed. The manifests are listed last,
+    // because a writer may advance meanwhile.
+    let mut later = Vec::new();
+    let is_old = |name: &str, number| {
+        later.extend((number > manifest.number + 1).then(|| (name.to_owned(), number)));
+        number <= manifest.number && !is_listed(name)
+    };
+    remove(location, names::ERASURES, is_old).await?;
+    if !later.is_empty()
+        && let Some(newest) = location.newest_after(0).await?.last()
+    {
+        let orphans = later.into_iter().filter(|(_, number)| *number > newest + 1);
+        let orphans = orphans.map(|(name, _)| name).collect();
+        request(names::ERASURES, location.store.delete(orphans)).await?;
+    }
+    Ok(())
 }
 
 /// Removes what `manifest` no longer lists, and what interrupted uploads left. `running` is the
@@ -41,7 +56,7 @@ pub(super) async fn expired(
 async fn remove(
     location: &Location,
     dir: &str,
-    is_unneeded: impl Fn(&str, u64) -> bool,
+    mut is_unneeded: impl FnMut(&str, u64) -> bool,
 ) -> Result<()> {
     let mut listed = location.store.list(dir, "");
     let mut unneeded = Vec::new();

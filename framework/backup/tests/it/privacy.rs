@@ -122,3 +122,20 @@ async fn point_before_an_erasure_has_no_partial_entity() {
     let restored = site.restored(Target::Latest, "restored").await;
     assert_erased::<KEPT>(&restored, "a").await;
 }
+
+/// The archiver stored its erasures just after the location was emptied. The new backups were
+/// numbered from 1, so that object stayed, with the keys of entities that were erased later.
+#[tokio::test]
+async fn keys_from_before_the_location_was_emptied_are_removed() {
+    let site = Site::new();
+    let orphan = "erasures/000000000900-0000000000000000";
+    site.store.objects().insert(orphan.into(), Bytes::from("keys"));
+    let node = site.node("source").await;
+    let id = EntityId::new("private", "a").unwrap();
+    note::<PRIVATE>(&node, "a", "secret").await;
+    let backup = site.back_up(&node);
+    backup.create().await.unwrap();
+    node.erase(&id).await.unwrap();
+    eventually(async || backup.check_erased(std::slice::from_ref(&id)).await.is_ok()).await;
+    assert_eq!(site.count(orphan), 0);
+}
