@@ -8,8 +8,9 @@ if (($# < 1)) || ! [[ "$1" =~ ^[1-9][0-9]*$ ]]; then
     exit 2
 fi
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# Keep locals on the real stack, because the codec measures how much of it is used.
-export ASAN_OPTIONS=detect_stack_use_after_return=0
+# Keep locals on the real stack, because the codec measures how much of it is used. The second
+# option is one that `cargo fuzz run` sets.
+export ASAN_OPTIONS=detect_stack_use_after_return=0:detect_odr_violation=0
 
 cargo +nightly fuzz build "${@:2}"
 export PROGRAMS="${CARGO_TARGET_DIR:-fuzz/target}/$(rustc +nightly --print host-tuple)/release"
