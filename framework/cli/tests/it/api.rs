@@ -124,12 +124,13 @@ async fn every_operation_of_the_api_has_a_working_command() {
     for (command, code, text) in COMMANDS {
         first.run(command).await.exits(*code).says(text);
     }
-    let event = timeout(PATIENCE, events.wait_with_output()).await.unwrap().unwrap();
-    assert_eq!(serde_json::from_slice::<Value>(&event.stdout).unwrap()["cluster"], "shop");
 
     drop(guard);
     check_diagnostics(first).await;
     nodes[2].kill().await;
+    // The drain may have been too short to be observed, but this failure is always an event.
+    let event = timeout(PATIENCE, events.wait_with_output()).await.unwrap().unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&event.stdout).unwrap()["cluster"], "shop");
     first.until(|status| status["nodes"][2]["up"] == false).await;
     first.run("doctor").await.exits(7).says("unreachable from node 1").says("not all nodes are up");
     first.run("audit verify").await.exits(7).says("not verified");
