@@ -1,4 +1,4 @@
-//! Node assembly: opens the stores, and starts the shard actors, the root actor, the ownership
+//! Node assembly: opens the stores, and starts the supervisor, the root actor, the ownership
 //! watcher and the services.
 
 use std::{
@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Env, Journal, LogConfig, LogJournal, ShardId, encryption::Keyring};
+use duractor_journal::{
+    Env, Journal, LogConfig, LogJournal, ShardId, encryption::Keyring, shard_map::PerShard,
+};
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
 use futures_util::future::join;
 
@@ -28,11 +30,11 @@ use crate::{
         inbound::CommandDispatcher,
         mailbox::EntityRegistry,
         metrics::Metrics,
-        node_context::{AllKinds, DynRegistry, NodeContext, Shard},
+        node_context::{AllKinds, DynRegistry, NodeContext},
         ownership_watcher::OwnershipWatcher,
         service::{Declarations, Services, Startup},
         split::SplitRules,
-        supervisor::{Root, keep, start_root, start_shard},
+        supervisor::{Root, keep, start_root, start_supervisor},
         wakeups::{WakeupIndex, Wakeups, empty_index_epoch, run_wakeups},
     },
     sharding::router::Host,
@@ -235,18 +237,15 @@ fn occupy(cluster: &Cluster, shared: &Arc<NodeContext>, split: SplitRules) {
     let _ = shared.handoff_hooks.set(hooks);
 }
 
-/// Starts the shard actors, and claims the shards that this node leads.
+/// Starts the entities' supervisor, and claims the shards that this node leads.
 async fn follow(
     shared: &Arc<NodeContext>,
     root: &Root,
     kinds: &AllKinds,
 ) -> Result<OwnershipWatcher, NodeError> {
-    let mut shards = Vec::new();
-    for shard in (0..shared.map.initial()).map(ShardId) {
-        shards.push(Shard::new(shard, start_shard(root).await?));
-    }
     // These are set only here.
-    let _ = shared.shards.set(shards.into_iter().collect());
+    let _ = shared.supervisor.set(start_supervisor(root).await?);
+    let _ = shared.shards.set(PerShard::default());
     shared.journal.enable_early_elections();
     Ok(OwnershipWatcher::start(shared.clone(), kinds.clone()).await?)
 }

@@ -50,12 +50,15 @@ impl Entities {
     /// Asks the next owner to preload the most-used entities, so that they start quickly there.
     async fn preload(&self, shared: &NodeContext, shard: ShardId, to: Member) {
         let (Some(router), Some(kinds)) = (&shared.router, shared.all_kinds()) else { return };
+        if to == router.me() {
+            return;
+        }
         let millis = shared.millis(Instant::now());
         let hottest = kinds.iter().map(|kind| kind.hottest(shard, millis, MAX_PRELOAD));
         let mut hottest: Vec<_> = hottest.flatten().collect();
         hottest.sort_by_key(|hot| std::cmp::Reverse(hot.0));
         let hottest: Vec<_> = hottest.into_iter().take(MAX_PRELOAD).map(|(_, id)| id).collect();
-        if !hottest.is_empty() && to != router.me() {
+        if !hottest.is_empty() {
             router.ready(to, &hottest).await;
         }
     }

@@ -1,8 +1,8 @@
 //! Layer 8: running entities.
 //!
-//! A command waits in a `mailbox` until the entity's `actor` handles it. Each shard's `supervisor`
-//! spawns and passivates these actors, and the `ownership_watcher` stops them when the node loses
-//! the shard. Features plug in as a `service`, and no module of this layer imports one.
+//! A command waits in a `mailbox` until the entity's `actor` handles it. The `supervisor` spawns
+//! these actors and passivates entities, and the `ownership_watcher` stops them when the node loses
+//! their shard. Features plug in as a `service`, and no module of this layer imports one.
 
 pub(crate) mod actor;
 pub(crate) mod all_voters;

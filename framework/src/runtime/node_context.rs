@@ -19,7 +19,7 @@ use duractor_journal::{
 };
 use duractor_snapshot::SnapshotStore;
 use futures_util::future::BoxFuture;
-use ractor::{ActorCell, ActorRef};
+use ractor::{ActorCell, ActorId, ActorRef};
 use tokio::{
     runtime::Handle,
     sync::{Notify, Semaphore, mpsc, oneshot},
@@ -73,23 +73,19 @@ pub(crate) fn not_claimed(shard: ShardId) -> AskError {
     AskError::Unavailable { shard, reason }
 }
 
-/// A message to a shard's actor.
-pub(crate) enum ShardMessage {
-    /// Spawn the actor of this entity.
-    Start(Arc<dyn Startable>),
-}
+/// Asks the entities' supervisor to spawn an actor.
+pub(crate) struct Spawn(pub(crate) Arc<dyn Supervised>);
 
 // Local only: never sent to another node.
-impl ractor::Message for ShardMessage {}
+impl ractor::Message for Spawn {}
 
-/// A type-erased entity, which its shard's actor spawns and notifies when the entity's actor stops.
-pub(crate) trait Startable: Send + Sync {
-    /// Spawns the entity's actor, linked to the shard's actor. Does not wait for recovery.
-    fn spawn(self: Arc<Self>, shard: ActorCell) -> BoxFuture<'static, Option<Spawned>>;
+/// A type-erased actor for entities, which the supervisor spawns and notifies when it stops.
+pub(crate) trait Supervised: Send + Sync {
+    /// Spawns the actor, linked to the supervisor. Does not wait for its entity's recovery.
+    fn spawn(self: Arc<Self>, supervisor: ActorCell) -> BoxFuture<'static, Option<ActorId>>;
 
-    /// Reports that the actor of this generation stopped. `failure` is the cause, if the stop was
-    /// unexpected.
-    fn ended(self: Arc<Self>, generation: u32, failure: String);
+    /// Reports that the actor stopped. `failure` is the cause, if the stop was unexpected.
+    fn ended(&self, failure: &str);
 }
 
 /// A type-erased registry of one entity kind.
@@ -141,9 +137,6 @@ pub(crate) trait DynRegistry: Send + Sync {
     /// rejected with `reject` if it is given, and are otherwise left for the next incarnations.
     fn stop_working(&self, shard: ShardId, reject: Option<&AskError>);
 
-    /// Like `stop_working`, but for every entity of the shard, including idle ones.
-    fn evict(&self, shard: ShardId, reject: Option<&AskError>);
-
     /// Evicts a shard's entities a few at a time, without rejecting commands. Evicting an entity
     /// that remembers many requests takes some tenths of a millisecond, so evicting all at once
     /// would stall the node's other work.
@@ -189,22 +182,15 @@ pub(crate) trait WakeupScheduler: Send + Sync {
     fn crashes(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32;
 }
 
-/// A spawned entity actor.
-pub(crate) struct Spawned {
-    pub(crate) actor: ractor::ActorId,
-    pub(crate) generation: u32,
-}
-
-/// A shard's actor and this node's ownership state for the shard.
+/// This node's ownership state for a shard.
 pub(crate) struct Shard {
-    pub(crate) actor: ActorRef<ShardMessage>,
     pub(crate) hold: ShardOwnership,
     pub(crate) runs: Arc<SingletonTracker>,
 }
 
 impl Shard {
-    pub(crate) fn new(shard: ShardId, actor: ActorRef<ShardMessage>) -> Self {
-        Self { actor, hold: ShardOwnership::new(shard), runs: Arc::default() }
+    pub(crate) fn new(shard: ShardId) -> Self {
+        Self { hold: ShardOwnership::new(shard), runs: Arc::default() }
     }
 }
 
@@ -296,6 +282,7 @@ pub(crate) struct NodeContext {
     pub(crate) start: Instant,
     pub(crate) clock_watch: ClockWatch,
     pub(crate) shards: OnceLock<PerShard<Shard>>,
+    pub(crate) supervisor: OnceLock<ActorRef<Spawn>>,
     /// The channel to the ownership watcher.
     pub(crate) watcher: OnceLock<mpsc::UnboundedSender<OwnershipMessage>>,
     pub(crate) kinds: OnceLock<Weak<Kinds>>,
@@ -368,6 +355,7 @@ impl NodeContext {
             start: Instant::now(),
             clock_watch,
             shards: OnceLock::new(),
+            supervisor: OnceLock::new(),
             watcher: OnceLock::new(),
             kinds: OnceLock::new(),
             all_kinds: OnceLock::new(),
@@ -402,10 +390,7 @@ impl NodeContext {
 
     /// Returns a shard, or `None` before the node has started.
     pub(crate) fn shard(&self, shard: ShardId) -> Option<&Shard> {
-        let shards = self.shards.get()?;
-        // A shard that was split off shares the actor of its root.
-        let new = |shard| Shard::new(shard, shards[self.map.get().root(shard)].actor.clone());
-        shards.get_or_grow(shard, || self.map.count(), new)
+        self.shards.get()?.get_or_grow(shard, || self.map.count(), Shard::new)
     }
 
     /// Calls `start` for every shard, now and whenever a split creates one. Dropping the returned

@@ -221,10 +221,14 @@ impl OwnershipWatcher {
         let (shared, kinds, eviction_lock) =
             (self.shared.clone(), self.kinds.clone(), self.eviction_lock.clone());
         tokio::spawn(async move {
-            let _guard = eviction_lock.lock().await;
+            let guard = eviction_lock.lock().await;
             // If the shard was regained meanwhile, keep queued commands for the next incarnations.
             let reject = shared.shard(shard).and_then(|shard| shard.hold.check().err());
-            kinds.iter().for_each(|kind| kind.evict(shard, reject.as_ref()));
+            kinds.iter().for_each(|kind| kind.stop_working(shard, reject.as_ref()));
+            drop(guard);
+            for kind in kinds.iter() {
+                kind.evict_gradually(shard).await;
+            }
         });
         self.expect_outcomes(shard, epoch);
     }

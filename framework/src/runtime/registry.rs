@@ -96,12 +96,12 @@ impl EntityRegistry {
         }
     }
 
-    /// Returns the mailboxes that match the predicate, ordered by entity id.
+    /// Returns the mailboxes that match the predicate, in an order that depends only on their ids.
     fn all(&self, wanted: impl Fn(&Mailbox) -> bool) -> Vec<Arc<Mailbox>> {
         let wanted = self.mailboxes.iter().filter(|mailbox| wanted(mailbox));
-        let mut ids: Vec<EntityId> = wanted.map(|mailbox| mailbox.id.clone()).collect();
-        ids.sort_unstable();
-        ids.iter().filter_map(|id| self.find(id)).collect()
+        let mut all: Vec<_> = wanted.map(|mailbox| mailbox.clone()).collect();
+        all.sort_by_cached_key(|mailbox| mailbox.id.hash64());
+        all
     }
 
     /// Returns how many entities in memory exceed the limit. Remembered entities are exempt from
@@ -288,7 +288,7 @@ impl DynRegistry for EntityRegistry {
 
     fn sweep(&self, now: u64) {
         self.shadows.sweep(now);
-        self.actors.sweep(now);
+        self.spares.sweep();
         // At least 1, so that an entity reinserted at `now` is not found again immediately.
         let timeout = (self.settings().idle_timeout.as_millis() as u64).max(1);
         if let Some(limit) = now.checked_sub(timeout) {
@@ -314,7 +314,8 @@ impl DynRegistry for EntityRegistry {
     fn forget_all(&self) {
         // Drop the mailboxes outside the locks, because that drops their queued commands and
         // notifies the callers.
-        let _mailboxes = self.all(|_| true);
+        let mailboxes = self.all(|_| true);
+        mailboxes.iter().for_each(|mailbox| mailbox.abandon());
         self.mailboxes.clear();
         *self.idle() = IdleTracker::new();
     }
@@ -322,12 +323,6 @@ impl DynRegistry for EntityRegistry {
     fn stop_working(&self, shard: ShardId, reject: Option<&AskError>) {
         let works = |mailbox: &Mailbox| mailbox.working.load(SeqCst) || mailbox.is_busy();
         for mailbox in self.all(|mailbox| mailbox.shard() == shard && works(mailbox)) {
-            mailbox.evict(reject);
-        }
-    }
-
-    fn evict(&self, shard: ShardId, reject: Option<&AskError>) {
-        for mailbox in self.all(|mailbox| mailbox.shard() == shard) {
             mailbox.evict(reject);
         }
     }

@@ -1,7 +1,7 @@
-//! The supervision tree: one actor per shard, under the node's root actor.
+//! The supervision tree: the node's root actor, the entities' supervisor, and their actors.
 //!
-//! A shard's actor spawns the actors of its entities and is notified when they stop. The root actor
-//! sweeps for idle entities, and stops the node if its journal fails.
+//! The supervisor spawns the entities' actors and is notified when they stop. The root actor sweeps
+//! for idle entities, and stops the node if its journal fails.
 
 use std::{
     collections::HashMap,
@@ -18,7 +18,7 @@ use crate::{
     runtime::{
         error::NodeError,
         metrics::Metrics,
-        node_context::{DynRegistry, NodeContext, ShardMessage, Spawned, Startable},
+        node_context::{DynRegistry, NodeContext, Spawn, Supervised},
         watchdog::WatchdogWorker,
     },
     support::task::AbortOnDrop,
@@ -28,41 +28,36 @@ use crate::{
 /// run a little early.
 const METRICS_INTERVAL_MS: u64 = 900;
 
-/// The supervisor that spawns and restarts the actors of a shard's entities.
-struct ShardActor;
+/// The supervisor that spawns the entities' actors, and restarts an entity whose actor fails.
+struct EntitySupervisor;
 
-/// The entities by actor id. Used for lookups only, never iterated.
-type Children = HashMap<ActorId, (Arc<dyn Startable>, u32)>;
+/// The actors by id. Used for lookups only, never iterated.
+type Children = HashMap<ActorId, Arc<dyn Supervised>>;
 
-impl Actor for ShardActor {
-    type Msg = ShardMessage;
+impl Actor for EntitySupervisor {
+    type Msg = Spawn;
     type State = Children;
     type Arguments = ();
 
-    async fn pre_start(
-        &self,
-        _: ActorRef<ShardMessage>,
-        (): (),
-    ) -> Result<Children, ActorProcessingErr> {
+    async fn pre_start(&self, _: ActorRef<Spawn>, (): ()) -> Result<Children, ActorProcessingErr> {
         Ok(HashMap::new())
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<ShardMessage>,
-        message: ShardMessage,
+        myself: ActorRef<Spawn>,
+        Spawn(child): Spawn,
         children: &mut Children,
     ) -> Result<(), ActorProcessingErr> {
-        let ShardMessage::Start(entity) = message;
-        if let Some(Spawned { actor, generation }) = entity.clone().spawn(myself.get_cell()).await {
-            children.insert(actor, (entity, generation));
+        if let Some(actor) = child.clone().spawn(myself.get_cell()).await {
+            children.insert(actor, child);
         }
         Ok(())
     }
 
     async fn handle_supervisor_evt(
         &self,
-        _: ActorRef<ShardMessage>,
+        _: ActorRef<Spawn>,
         event: SupervisionEvent,
         children: &mut Children,
     ) -> Result<(), ActorProcessingErr> {
@@ -73,8 +68,8 @@ impl Actor for ShardActor {
             }
             _ => return Ok(()),
         };
-        if let Some((entity, generation)) = children.remove(&actor.get_id()) {
-            entity.ended(generation, failure);
+        if let Some(child) = children.remove(&actor.get_id()) {
+            child.ended(&failure);
         }
         Ok(())
     }
@@ -157,7 +152,7 @@ impl Actor for RootActor {
         _: &mut Vec<AbortOnDrop>,
     ) -> Result<(), ActorProcessingErr> {
         if let SupervisionEvent::ActorFailed(_, error) = event {
-            self.shared.fail(&format!("a shard's actor failed: {error}"));
+            self.shared.fail(&format!("the entities' supervisor failed: {error}"));
         }
         Ok(())
     }
@@ -181,9 +176,9 @@ pub(crate) fn keep(root: &Root, task: AbortOnDrop) -> Result<(), NodeError> {
     root.cast(RootMessage::Keep(task)).map_err(actor_error)
 }
 
-/// Starts a shard's actor, supervised by the root actor.
-pub(crate) async fn start_shard(root: &Root) -> Result<ActorRef<ShardMessage>, NodeError> {
-    let spawned = Actor::spawn_linked(None, ShardActor, (), root.get_cell()).await;
+/// Starts the entities' supervisor under the root actor.
+pub(crate) async fn start_supervisor(root: &Root) -> Result<ActorRef<Spawn>, NodeError> {
+    let spawned = Actor::spawn_linked(None, EntitySupervisor, (), root.get_cell()).await;
     Ok(spawned.map_err(spawn_error)?.0)
 }
 

@@ -198,7 +198,7 @@ impl Incarnation {
 
     /// Returns whether the entity has never had background work, so that nothing needs to be done
     /// when it leaves memory.
-    pub(super) fn can_end_without_actor(&self) -> bool {
+    pub(super) fn has_never_had_work(&self) -> bool {
         let meta = self.core.as_ref().map(|core| core.meta());
         self.background_work
             .inner

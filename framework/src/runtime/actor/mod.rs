@@ -6,8 +6,8 @@
 //!                                 fetch
 //! ```
 //!
-//! This file contains the actor, which receives [`Signal`]s from ractor and dispatches them to the
-//! phases. All decisions are made in [`core`](crate::entity::state_machine), and the phases carry
+//! This file contains the actor, which runs the phases of one entity at a time when ractor wakes
+//! it. All decisions are made in [`core`](crate::entity::state_machine), and the phases carry
 //! them out.
 
 mod await_ownership;
@@ -17,7 +17,6 @@ pub(crate) mod deferred;
 mod deletion;
 pub(crate) mod detached;
 mod fetch;
-mod hibernation;
 mod newest_state;
 pub(crate) mod past;
 mod permit;
@@ -38,24 +37,24 @@ use std::sync::Arc;
 
 use duractor_journal::{Seq, Term, buggify::buggify};
 use futures_util::future::BoxFuture;
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
+use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef};
 use tokio::{task::yield_now, time::Instant};
 
 use self::{background::BackgroundWork, post_commit::Timer, txn_lock::DecisionWatcher};
 use crate::{
     entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::StateMachine},
     runtime::{
-        mailbox::{Mailbox, Signal},
-        node_context::{OwnershipGuard, Spawned, Startable},
+        mailbox::{Mailbox, Resident, Seat, Turn, Wake},
+        node_context::{OwnershipGuard, Supervised},
         replica_cache::ReplicaRead,
     },
     sharding::ownership::OwnershipEpoch,
 };
 
-/// The actor of one entity. One type serves all kinds.
-struct EntityActor;
+/// The actor of the entity in its seat. One type serves all kinds.
+struct EntityActor(Arc<Seat>);
 
-/// One incarnation of an entity, from spawn to termination.
+/// One incarnation of an entity, from its recovery to its end.
 struct Incarnation {
     mailbox: Arc<Mailbox>,
     generation: u32,
@@ -108,53 +107,91 @@ enum Halt {
 }
 
 impl Actor for EntityActor {
-    type Msg = Signal;
-    type State = Box<Incarnation>;
-    type Arguments = Box<Incarnation>;
+    type Msg = Wake;
+    type State = Option<Box<dyn Resident>>;
+    type Arguments = ();
 
     async fn pre_start(
         &self,
-        _: ActorRef<Signal>,
-        incarnation: Box<Incarnation>,
-    ) -> Result<Box<Incarnation>, ActorProcessingErr> {
-        Ok(incarnation)
-    }
-
-    /// Recovers the entity. The shard's actor does not wait for this.
-    async fn post_start(
-        &self,
-        myself: ActorRef<Signal>,
-        incarnation: &mut Box<Incarnation>,
-    ) -> Result<(), ActorProcessingErr> {
-        if incarnation.core.is_none() {
-            // Boxed, so that the actor's future stays small.
-            return Box::pin(incarnation.begin(myself)).await;
-        }
-        incarnation.mailbox.open(myself);
-        incarnation.count_actor();
-        Ok(())
+        myself: ActorRef<Wake>,
+        (): (),
+    ) -> Result<Self::State, ActorProcessingErr> {
+        myself.cast(Wake)?;
+        Ok(None)
     }
 
     async fn handle(
         &self,
-        myself: ActorRef<Signal>,
-        note: Signal,
-        incarnation: &mut Box<Incarnation>,
+        myself: ActorRef<Wake>,
+        _: Wake,
+        resident: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        if incarnation.handle_note(note, &myself)? {
-            // Otherwise ractor would take the next message immediately, and Tokio would let it
-            // process 128 before yielding.
-            yield_now().await;
+        let Some((mailbox, generation)) = self.0.occupant() else { return Ok(()) };
+        let running = match resident.take().or_else(|| mailbox.resume(&myself)) {
+            Some(running) => running,
+            // Boxed, so that the actor's future stays small.
+            None => Box::pin(Incarnation::recover(&mailbox, generation, &myself)).await?,
+        };
+        match resident.insert(running).run()? {
+            Turn::Unfinished => {
+                // The mailbox still considers the actor awake, so nothing else sends this.
+                myself.cast(Wake)?;
+                // Otherwise ractor would take that message immediately, and Tokio would let it
+                // process 128 before yielding.
+                yield_now().await;
+            }
+            Turn::Idle if !buggify("actor_kept") => mailbox.hibernate(resident),
+            Turn::Idle | Turn::Waiting => {}
+            Turn::Ended => *resident = None,
+        }
+        if resident.is_none() {
+            self.0.vacate();
+            mailbox.kind.spares.add(myself, self.0.clone());
         }
         Ok(())
     }
 }
 
+impl Supervised for Seat {
+    fn spawn(self: Arc<Self>, supervisor: ActorCell) -> BoxFuture<'static, Option<ActorId>> {
+        Box::pin(async move {
+            let spawned = Actor::spawn_linked(None, EntityActor(self.clone()), (), supervisor);
+            let failed = |error| self.ended(&duractor_journal::spawn::spawn_failure(&error));
+            spawned.await.map(|(actor, _)| actor.get_id()).map_err(failed).ok()
+        })
+    }
+
+    fn ended(&self, failure: &str) {
+        if let Some((mailbox, generation)) = self.vacate() {
+            stopping::ended(&mailbox, generation, failure);
+        }
+    }
+}
+
+impl Resident for Incarnation {
+    fn run(&mut self) -> Result<Turn, ActorProcessingErr> {
+        self.process_mailbox()
+    }
+
+    fn can_end_without_actor(&self) -> bool {
+        self.has_never_had_work() && self.core.as_ref().is_some_and(|core| !core.is_saving())
+    }
+
+    fn is_owner(&self) -> bool {
+        Incarnation::is_owner(self)
+    }
+}
+
 impl Incarnation {
-    fn new(mailbox: Arc<Mailbox>) -> Box<Self> {
-        Box::new(Self {
-            generation: mailbox.generation(),
-            mailbox,
+    /// Recovers the entity. The result has already ended if the entity cannot run here.
+    async fn recover(
+        mailbox: &Arc<Mailbox>,
+        generation: u32,
+        actor: &ActorRef<Wake>,
+    ) -> Result<Box<dyn Resident>, ActorProcessingErr> {
+        let mut incarnation = Box::new(Self {
+            generation,
+            mailbox: mailbox.clone(),
             core: None,
             timers: Vec::new(),
             next_timer: 0,
@@ -164,19 +201,9 @@ impl Incarnation {
             ownership_guard: None,
             watch: None,
             unproven: true,
-        })
-    }
-
-    /// Spawns the incarnation's actor.
-    async fn spawn(self: Box<Self>, shard: ActorCell) -> Option<Spawned> {
-        let (mailbox, generation) = (self.mailbox.clone(), self.generation);
-        match Actor::spawn_linked(None, EntityActor, self, shard).await {
-            Ok((actor, _)) => Some(Spawned { actor: actor.get_id(), generation }),
-            Err(error) => {
-                mailbox.ended(generation, duractor_journal::spawn::spawn_failure(&error));
-                None
-            }
-        }
+        });
+        incarnation.begin(actor).await?;
+        Ok(incarnation)
     }
 
     /// Runs the recovery phases.
@@ -204,13 +231,7 @@ impl Incarnation {
         self.mailbox.hold().is_some_and(|hold| hold.is_held(self.ownership_epoch.epoch))
     }
 
-    fn deposed(&self, myself: &ActorRef<Signal>) -> Result<(), ActorProcessingErr> {
-        self.mailbox.vacate_deposed();
-        myself.stop(None);
-        Ok(())
-    }
-
-    async fn begin(&mut self, myself: ActorRef<Signal>) -> Result<(), ActorProcessingErr> {
+    async fn begin(&mut self, actor: &ActorRef<Wake>) -> Result<(), ActorProcessingErr> {
         let started = Instant::now();
         match self.read().await {
             Ok(mut core) => {
@@ -228,24 +249,22 @@ impl Incarnation {
                 self.core = Some(core);
                 self.watch(true);
                 let now = self.mailbox.kind.shared.millis(Instant::now());
-                self.mailbox.open(myself);
+                self.mailbox.open(actor);
                 self.mailbox.kind.activated(&self.mailbox, now);
-                self.count_actor();
                 self.enter_shard();
                 if self.is_owner() {
                     self.resume_background_work();
                     self.save_snapshot_after_replay();
                 }
-                Ok(())
             }
             // The failure is not conclusive, because another owner may have written in the
             // meantime.
             Err(Halt::Quarantine(_) | Halt::Missing { .. } | Halt::Retry(_))
                 if !self.is_owner() =>
             {
-                self.deposed(&myself)
+                self.mailbox.vacate_deposed();
             }
-            Err(Halt::Deposed) => self.deposed(&myself),
+            Err(Halt::Deposed) => self.mailbox.vacate_deposed(),
             Err(Halt::Refuse(error)) => {
                 if self.mailbox.vacate_rejecting(&error)
                     && !matches!(error, AskError::Erased { .. })
@@ -254,39 +273,19 @@ impl Incarnation {
                     // awake.
                     self.wake_again();
                 }
-                myself.stop(None);
-                Ok(())
             }
             Err(Halt::Quarantine(reason) | Halt::Missing { reason, .. }) => {
                 tracing::error!(entity = %self.mailbox.id, reason, "quarantined");
                 self.mailbox.kind.shared.quarantine_log.push(&self.mailbox.id);
                 self.mailbox.quarantine(&reason);
-                myself.stop(None);
-                Ok(())
             }
-            Err(Halt::Retry(reason)) => Err(reason.into()),
+            Err(Halt::Retry(reason)) => return Err(reason.into()),
             Err(Halt::NodeFailed(cause)) => {
                 self.mailbox.kind.shared.fail(&cause);
-                Err(cause.into())
+                return Err(cause.into());
             }
         }
-    }
-
-    /// Handles a message. Returns true if it stopped early and the actor should yield.
-    fn handle_note(
-        &mut self,
-        note: Signal,
-        myself: &ActorRef<Signal>,
-    ) -> Result<bool, ActorProcessingErr> {
-        match note {
-            Signal::Wake => return self.run(myself),
-            Signal::Passivate => self.passivate(myself),
-            Signal::Hibernate if self.core.is_none() || self.hibernate(myself) => {}
-            Signal::Hibernate => self.mailbox.kind.actors.add(&self.mailbox, self.generation),
-            Signal::Timer(number) => self.timer_fired(number),
-            Signal::Saved => self.snapshot_saved(),
-        }
-        Ok(false)
+        Ok(())
     }
 }
 
@@ -346,19 +345,6 @@ impl Drop for Incarnation {
         for envelope in core.pipeline().drain().filter_map(|held| held.envelope) {
             self.mailbox.reject(envelope, lost());
         }
-    }
-}
-
-impl Startable for Mailbox {
-    fn spawn(self: Arc<Self>, shard: ActorCell) -> BoxFuture<'static, Option<Spawned>> {
-        match self.take_hibernated() {
-            Some(hibernated) => hibernated.resume(self, shard),
-            None => Box::pin(Incarnation::new(self).spawn(shard)),
-        }
-    }
-
-    fn ended(self: Arc<Self>, generation: u32, failure: String) {
-        stopping::ended(&self, generation, &failure);
     }
 }
 

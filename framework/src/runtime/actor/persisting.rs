@@ -64,6 +64,7 @@ impl Incarnation {
 
     /// Processes notices from the journal and from background tasks.
     pub(super) fn resolve(&mut self, notices: Vec<Notice>) {
+        let mut passivates = false;
         for notice in notices {
             let Some(core) = &mut self.core else { return };
             match notice {
@@ -85,7 +86,14 @@ impl Incarnation {
                 Notice::Settled(settled) => self.settled(settled),
                 Notice::Erased if matches!(self.end, End::Deposed | End::Crash(_)) => {}
                 Notice::Erased => self.end = End::Erased,
+                Notice::Passivate => passivates = true,
+                Notice::Timer(number) => self.timer_fired(number),
+                Notice::Saved => self.snapshot_saved(),
             }
+        }
+        // This goes last, because it would discard the remaining notices.
+        if passivates {
+            self.passivate();
         }
     }
 

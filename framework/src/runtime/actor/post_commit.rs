@@ -24,7 +24,7 @@ use crate::{
         erased_effect::{BoxEnvelope, PostCommit, SideEffect, TimerChange, panic_text},
     },
     runtime::{
-        mailbox::{Mailbox, RejectedCommand, Signal},
+        mailbox::{Mailbox, Notice, RejectedCommand},
         watchdog::Activity,
     },
     sharding::obsolete::is_obsolete,
@@ -138,7 +138,7 @@ impl Incarnation {
         self.next_timer += 1;
         let fire = async move {
             tokio::time::sleep(after).await;
-            mailbox.tell(generation, Signal::Timer(number));
+            mailbox.notice(generation, Notice::Timer(number));
         };
         let task = AbortOnDrop::new(&spawn(Box::pin(fire)));
         self.timers.push(Timer { number, name, command, _task: task });
@@ -199,7 +199,7 @@ impl Incarnation {
                     tracing::warn!(entity = %mailbox.id, %seq, %error, "failed to save a snapshot")
                 }
             }
-            mailbox.tell(generation, Signal::Saved);
+            mailbox.notice(generation, Notice::Saved);
             drop(task_guard);
         }));
     }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use duractor_journal::{RequestId, Timestamp};
-use ractor::{ActorProcessingErr, ActorRef};
+use ractor::ActorProcessingErr;
 use tokio::time::Instant;
 
 use super::{End, Incarnation, command_span};
@@ -15,7 +15,7 @@ use crate::{
         erased_effect::BoxEnvelope, error::AskError, metadata::Metadata, state_machine::Decision,
     },
     runtime::{
-        mailbox::{Signal, Work},
+        mailbox::{Turn, Work},
         watchdog::Activity,
     },
 };
@@ -25,16 +25,15 @@ const BURST: usize = 64;
 const TIME_SLICE: Duration = Duration::from_millis(1);
 
 impl Incarnation {
-    /// Processes the mailbox. Returns true if more work may remain.
-    pub(super) fn run(&mut self, myself: &ActorRef<Signal>) -> Result<bool, ActorProcessingErr> {
+    pub(super) fn process_mailbox(&mut self) -> Result<Turn, ActorProcessingErr> {
+        if self.core.is_none() {
+            return Ok(Turn::Ended);
+        }
         let shared = self.mailbox.kind.shared.clone();
         let now = Instant::now();
         let wall = shared.env.clock.now();
         self.enter_shard();
         for _ in 0..BURST {
-            if self.core.is_none() {
-                return Ok(false);
-            }
             self.check_ownership();
             match self.mailbox.next(self.admission()) {
                 Work::Notices(notices) => self.resolve(notices),
@@ -55,19 +54,32 @@ impl Incarnation {
                 Work::Nothing if self.check_ownership() => {}
                 Work::Nothing => {
                     self.confirm_reads();
-                    return self.on_idle(myself).map(|()| false);
+                    self.on_idle()?;
+                    return Ok(self.waiting_turn());
                 }
             }
             self.release();
+            if self.core.is_none() {
+                return Ok(Turn::Ended);
+            }
             // Handlers may be slow, and `now` is used to detect expired commands.
             if now.elapsed() >= TIME_SLICE {
                 break;
             }
         }
         self.confirm_reads();
-        // The mailbox still considers the actor awake, so nothing else sends this.
-        myself.cast(Signal::Wake)?;
-        Ok(true)
+        Ok(Turn::Unfinished)
+    }
+
+    fn waiting_turn(&self) -> Turn {
+        match self.core {
+            None => Turn::Ended,
+            // The guard is released only when the incarnation is idle.
+            Some(_) if self.is_idle() && self.ownership_guard.is_none() && self.watch.is_none() => {
+                Turn::Idle
+            }
+            Some(_) => Turn::Waiting,
+        }
     }
 
     fn command(&mut self, envelope: BoxEnvelope, now: Instant, wall: Timestamp) {

@@ -11,13 +11,13 @@ use std::{
 };
 
 use duractor_journal::{JournalError, Term, buggify::buggify};
-use ractor::{ActorProcessingErr, ActorRef};
+use ractor::ActorProcessingErr;
 use tokio::time::{Instant, timeout};
 
 use super::{End, Incarnation};
 use crate::{
     entity::{error::AskError, settings::EntitySettings},
-    runtime::mailbox::{Mailbox, Signal},
+    runtime::mailbox::Mailbox,
     support::task::spawn,
 };
 
@@ -28,7 +28,7 @@ const OWNERSHIP_NOTICE_TIMEOUT: Duration = Duration::from_millis(50);
 impl Incarnation {
     /// Handles an empty mailbox. If the incarnation is due to end, it does so once nothing is in
     /// flight.
-    pub(super) fn on_idle(&mut self, myself: &ActorRef<Signal>) -> Result<(), ActorProcessingErr> {
+    pub(super) fn on_idle(&mut self) -> Result<(), ActorProcessingErr> {
         let Some(core) = &mut self.core else { return Ok(()) };
         // A tentative transaction batch may be about to reach the journal, so wait for its outcome
         // before ending.
@@ -56,36 +56,33 @@ impl Incarnation {
         match end {
             End::No if is_ending => {
                 self.wake_if_work_pending();
-                self.leave(myself);
+                self.leave();
                 self.mailbox.vacate();
             }
             End::No => {
                 if let Some(error) = self.mailbox.kind.shared.closed_error() {
-                    self.close(&error, myself);
+                    self.close(&error);
                 } else if buggify("early_passivation") {
-                    self.passivate(myself);
+                    self.passivate();
                 } else if self.is_idle() {
                     self.leave_shard();
-                    if buggify("early_hibernation") {
-                        self.hibernate(myself);
-                    }
                 }
             }
             End::Passivate => {
                 self.save_deferred_snapshot();
                 self.update_wakeup_index(true);
-                self.leave(myself);
+                self.leave();
                 self.mailbox.vacate();
             }
             End::Erased => {
-                self.leave(myself);
+                self.leave();
                 self.mailbox.vacate();
             }
             End::Deposed => {
                 // If only the journal knows of the change so far, delay the restart. The next
                 // incarnation would otherwise get the same error immediately, in an endless loop.
                 let notice_pending = self.is_owner() && self.mailbox.died(self.generation);
-                self.leave(myself);
+                self.leave();
                 if notice_pending {
                     restart_after_ownership_notice(&self.mailbox, self.ownership_epoch.epoch);
                 } else {
@@ -106,7 +103,7 @@ impl Incarnation {
 
     /// Passivates the entity if it is idle. Triggered by the idle timeout or the limit on active
     /// entities.
-    pub(super) fn passivate(&mut self, myself: &ActorRef<Signal>) {
+    pub(super) fn passivate(&mut self) {
         let expired = self.core.as_mut().map(|core| core.take_expired(Instant::now()));
         for stashed in expired.into_iter().flatten() {
             self.mailbox.reject(stashed, AskError::Expired { entity: self.mailbox.id.clone() });
@@ -128,7 +125,7 @@ impl Incarnation {
         self.update_wakeup_index(false);
         if self.mailbox.vacate_if_idle() {
             tracing::debug!(entity = %self.mailbox.id, "passivated");
-            self.leave(myself);
+            self.leave();
         } else {
             self.background_work.forget_registration();
         }
@@ -147,7 +144,7 @@ impl Incarnation {
     }
 
     /// Stops the incarnation once its queue is empty, because the node accepts no more commands.
-    fn close(&mut self, error: &AskError, myself: &ActorRef<Signal>) {
+    fn close(&mut self, error: &AskError) {
         self.save_deferred_snapshot();
         let Some(core) = &mut self.core else { return };
         for envelope in core.take_stash() {
@@ -158,18 +155,17 @@ impl Incarnation {
             self.mailbox.reject_queued(error);
         }
         if self.mailbox.vacate_if_empty() {
-            self.leave(myself);
+            self.leave();
         }
     }
 
-    /// Stops the actor. The mailbox no longer belongs to this incarnation.
-    fn leave(&mut self, myself: &ActorRef<Signal>) {
+    /// Ends the incarnation, to which the mailbox no longer belongs.
+    fn leave(&mut self) {
         self.core = None;
         self.timers.clear();
         self.background_work.clear();
         self.watch = None;
         self.leave_shard();
-        myself.stop(None);
     }
 }
 
@@ -187,9 +183,10 @@ fn is_about_shard(error: &JournalError) -> bool {
 /// Handles the end of this generation's actor. If the end was unexpected, restarts the entity after
 /// a backoff.
 pub(super) fn ended(mailbox: &Arc<Mailbox>, generation: u32, failure: &str) {
-    if mailbox.ended_by_hibernation(generation) || !mailbox.died(generation) {
+    if !mailbox.died(generation) {
         return;
     }
+    mailbox.abandon();
     let shared = &mailbox.kind.shared;
     if shared.closed_error().is_some() {
         return mailbox.close(true);

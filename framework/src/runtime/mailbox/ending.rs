@@ -186,9 +186,9 @@ impl Mailbox {
     }
 
     /// Handles a change of the shard's owner or epoch. The actor works out the consequences itself.
-    /// See [`Kind::evict`](crate::runtime::node_context::DynRegistry::evict) for `reject`.
+    /// See [`stop_working`](crate::runtime::node_context::DynRegistry::stop_working) for `reject`.
     pub(crate) fn evict(self: &Arc<Self>, reject: Option<&AskError>) {
-        if self.drop_if_hibernated() {
+        if self.is_hibernated_as_owner() || self.drop_if_hibernated() {
             return;
         }
         let mut inner = self.lock();

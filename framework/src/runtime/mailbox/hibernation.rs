@@ -1,140 +1,171 @@
-//! Hibernation: stopping the actor of a rarely used entity while its state stays in memory.
+//! Hibernation: an idle entity keeps its state in memory, but gives up its actor.
 //!
-//! An actor takes several times as much memory as a small entity. A hibernated entity still counts as
-//! active and needs no recovery: the next signal spawns a new actor for the same incarnation.
+//! An actor takes several times as much memory as a small entity, and spawning one costs more than
+//! a command. The actor of an idle entity therefore becomes a spare, and the next entity of that
+//! kind that has work takes it. A hibernated entity still counts as active and needs no recovery.
 
 use std::{
-    collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex},
 };
 
-use futures_util::future::BoxFuture;
-use ractor::ActorCell;
+use ractor::{ActorProcessingErr, ActorRef};
 
-use super::{Inner, Mailbox, Phase, Signal};
-use crate::{
-    runtime::node_context::{ShardMessage, Spawned},
-    support::locks::lock,
-};
+use super::{Inner, Mailbox, Phase, Wake};
+use crate::{runtime::node_context::Spawn, support::locks::lock};
 
-/// The number of actors per kind up to which none is hibernated.
-const KEPT_ACTORS: usize = 1024;
-/// An entity with more recent uses than this keeps its actor, because spawning one costs about as
-/// much as a command.
-const MAX_COLD_USES: u64 = 2;
-/// Each sweep examines this fraction of the actors.
-const SWEEPS_PER_ROUND: usize = 8;
+/// The number of spare actors per kind that are kept although they are not used.
+const KEPT_SPARES: usize = 16;
 
-/// The state of a hibernated incarnation.
-pub(crate) trait Hibernated: Send {
+/// An incarnation that has recovered its state. Its actor owns it, or its mailbox if it has none.
+pub(crate) trait Resident: Send {
+    /// Processes the mailbox for a limited time.
+    fn run(&mut self) -> Result<Turn, ActorProcessingErr>;
+
     /// Returns whether the incarnation can end without an actor.
     fn can_end_without_actor(&self) -> bool;
 
-    /// Spawns an actor that continues the incarnation.
-    fn resume(
-        self: Box<Self>,
-        mailbox: Arc<Mailbox>,
-        shard: ActorCell,
-    ) -> BoxFuture<'static, Option<Spawned>>;
+    /// Returns whether this node still owns the shard under the incarnation's epoch.
+    fn is_owner(&self) -> bool;
 }
 
-/// The entities of one kind that have an actor, with their generations, in the order in which they
-/// are examined. Entries of actors that have stopped are dropped when they are examined.
-///
-/// Never lock a mailbox while holding this lock.
+/// The state of an incarnation after it has processed its mailbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Turn {
+    /// More work may be queued.
+    Unfinished,
+    /// It waits for something, such as a commit or a timer.
+    Waiting,
+    /// Nothing is in flight, so it can hibernate.
+    Idle,
+    Ended,
+}
+
+/// The entity that an actor runs, and its generation. Nothing else is locked under this lock.
 #[derive(Default)]
-pub(crate) struct Actors(Mutex<VecDeque<(Weak<Mailbox>, u32)>>);
+pub(crate) struct Seat(Mutex<Option<(Arc<Mailbox>, u32)>>);
 
-impl Actors {
-    /// Records an actor.
-    pub(crate) fn add(&self, mailbox: &Arc<Mailbox>, generation: u32) {
-        lock(&self.0).push_back((Arc::downgrade(mailbox), generation));
+impl Seat {
+    pub(crate) fn occupant(&self) -> Option<(Arc<Mailbox>, u32)> {
+        lock(&self.0).clone()
     }
 
-    /// Examines a part of the actors.
-    pub(crate) fn sweep(&self, now: u64) {
-        let count = lock(&self.0).len() / SWEEPS_PER_ROUND;
-        self.examine(count, now);
+    pub(crate) fn vacate(&self) -> Option<(Arc<Mailbox>, u32)> {
+        lock(&self.0).take()
+    }
+}
+
+/// The actors of one kind that have no entity. Nothing else is locked under this lock.
+#[derive(Default)]
+pub(crate) struct SpareActors(Mutex<Spares>);
+
+#[derive(Default)]
+struct Spares {
+    /// The most recently used one is last, and is used next because it is still in the CPU's cache.
+    stack: Vec<(ActorRef<Wake>, Arc<Seat>)>,
+    /// The number of actors that have not been used since the last sweep.
+    unused: usize,
+}
+
+impl SpareActors {
+    pub(crate) fn add(&self, actor: ActorRef<Wake>, seat: Arc<Seat>) {
+        lock(&self.0).stack.push((actor, seat));
     }
 
-    /// Asks the cold entities among the next `count` to hibernate, while there are too many actors.
-    pub(crate) fn examine(&self, count: usize, now: u64) {
-        for _ in 0..count {
-            let next = Some(lock(&self.0)).filter(|all| all.len() > KEPT_ACTORS);
-            let Some((mailbox, generation)) = next.and_then(|mut all| all.pop_front()) else {
-                return;
-            };
-            let Some(mailbox) = mailbox.upgrade() else { continue };
-            let inner = mailbox.lock();
-            match &inner.phase {
-                Phase::Active(actor) if inner.generation == generation => {
-                    if mailbox.usage.heat(now) <= MAX_COLD_USES {
-                        // An actor that declines records itself again.
-                        let _ = actor.cast(Signal::Hibernate);
-                    } else {
-                        drop(inner);
-                        self.add(&mailbox, generation);
-                    }
-                }
-                _ => {}
-            }
-        }
+    fn take(&self) -> Option<(ActorRef<Wake>, Arc<Seat>)> {
+        let mut spares = lock(&self.0);
+        let spare = spares.stack.pop();
+        spares.unused = spares.unused.min(spares.stack.len());
+        spare
+    }
+
+    /// Stops the actors that have not been used since the last sweep.
+    pub(crate) fn sweep(&self) {
+        let mut spares = lock(&self.0);
+        let excess = spares.unused.saturating_sub(KEPT_SPARES);
+        spares.stack.drain(..excess).for_each(|(actor, _)| actor.stop(None));
+        spares.unused = spares.stack.len();
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        lock(&self.0).stack.len()
     }
 }
 
 impl Mailbox {
-    /// Hibernates the incarnation if it has no work at all. Its actor must then stop.
-    pub(crate) fn hibernate(self: &Arc<Self>, state: impl FnOnce() -> Box<dyn Hibernated>) -> bool {
-        let mut inner = self.lock();
-        if self.is_busy() || inner.awake || !inner.notices.is_empty() || self.is_suspending() {
-            return false;
+    /// Makes a spare or a new actor run this generation.
+    pub(super) fn assign_actor(self: Arc<Self>, generation: u32) {
+        let Some((actor, seat)) = self.kind.spares.take() else {
+            let Some(supervisor) = self.kind.shared.supervisor.get().cloned() else { return };
+            let seat = Seat(Mutex::new(Some((self, generation))));
+            // This fails only if the supervisor has stopped, which means that the node has too.
+            return drop(supervisor.cast(Spawn(Arc::new(seat))));
+        };
+        *lock(&seat.0) = Some((self, generation));
+        // A spare actor also dies only with the node.
+        if actor.cast(Wake).is_err() {
+            seat.vacate();
         }
-        inner.phase = Phase::Hibernated(Arc::downgrade(self));
-        inner.hibernated = Some(state());
-        inner.hibernated_actors += 1;
-        true
+    }
+
+    /// Takes the incarnation from its actor, unless more work has arrived.
+    pub(crate) fn hibernate(self: &Arc<Self>, resident: &mut Option<Box<dyn Resident>>) {
+        let mut inner = self.lock();
+        if !inner.awake {
+            inner.phase = Phase::Hibernated(Arc::downgrade(self));
+            inner.hibernated = resident.take();
+        }
+    }
+
+    /// Gives a hibernated incarnation to an actor, which must process the mailbox next.
+    pub(crate) fn resume(&self, actor: &ActorRef<Wake>) -> Option<Box<dyn Resident>> {
+        let mut inner = self.lock();
+        let resident = inner.hibernated.take()?;
+        inner.activate(actor);
+        Some(resident)
+    }
+
+    /// Returns whether the entity is hibernated under an epoch that has not ended.
+    pub(super) fn is_hibernated_as_owner(&self) -> bool {
+        let inner = self.lock();
+        matches!(inner.phase, Phase::Hibernated(_))
+            && inner.hibernated.as_ref().is_some_and(|it| it.is_owner())
     }
 
     /// Passivates a hibernated entity, unless that needs an actor. Returns whether it did.
     pub(super) fn drop_if_hibernated(self: &Arc<Self>) -> bool {
         let mut inner = self.lock();
         let is_idle = matches!(inner.phase, Phase::Hibernated(_)) && !self.is_busy();
-        let Some(state) = inner.hibernated.take_if(|it| is_idle && it.can_end_without_actor())
-        else {
+        if !is_idle || !inner.hibernated.as_ref().is_some_and(|it| it.can_end_without_actor()) {
             return false;
-        };
+        }
+        let resident = inner.hibernated.take();
         self.unregister(&mut inner);
         drop(inner);
-        // The application's state may panic when it is dropped, and no actor would contain that.
-        let _ = catch_unwind(AssertUnwindSafe(|| drop(state)));
+        drop_without_actor(resident);
         tracing::debug!(entity = %self.id, "passivated");
         true
     }
 
-    /// Returns the state for the actor that is being spawned, if the incarnation was hibernated.
-    pub(crate) fn take_hibernated(&self) -> Option<Box<dyn Hibernated>> {
-        self.lock().hibernated.take()
-    }
-
-    /// Returns whether the end of one of this generation's actors is explained by hibernation.
-    pub(crate) fn ended_by_hibernation(&self, generation: u32) -> bool {
-        let mut inner = self.lock();
-        let is_explained = inner.generation == generation && inner.hibernated_actors > 0;
-        inner.hibernated_actors -= u32::from(is_explained);
-        is_explained
+    /// Drops a hibernated incarnation, which refers to this mailbox, because no actor will take it.
+    pub(crate) fn abandon(&self) {
+        let resident = self.lock().hibernated.take();
+        drop_without_actor(resident);
     }
 }
 
+/// The application's state may panic when it is dropped, and no actor would contain that.
+fn drop_without_actor(resident: Option<Box<dyn Resident>>) {
+    let _ = catch_unwind(AssertUnwindSafe(|| drop(resident)));
+}
+
 impl Inner {
-    /// Has an actor spawned if the incarnation is hibernated.
-    pub(super) fn resume(&mut self) {
+    /// Requests an actor if the incarnation is hibernated.
+    pub(super) fn end_hibernation(&mut self) {
         let Phase::Hibernated(mailbox) = &self.phase else { return };
         let Some(mailbox) = mailbox.upgrade() else { return };
         self.phase = Phase::Resuming;
-        if let Some(shard) = mailbox.kind.shared.shard(mailbox.shard()) {
-            // This fails only if the shard's actor has stopped, which means that the node has too.
-            let _ = shard.actor.cast(ShardMessage::Start(mailbox.clone()));
-        }
+        mailbox.assign_actor(self.generation);
     }
 }

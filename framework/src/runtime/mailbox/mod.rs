@@ -8,7 +8,7 @@
 //!                    Quarantined           Gone (unregistered; a sender creates a new mailbox)
 //! ```
 //!
-//! The actor's ractor channel carries only [`Signal`]s. Commands stay in this mailbox's queue, so
+//! The actor's ractor channel carries only [`Wake`]. Commands stay in this mailbox's queue, so
 //! an actor that stops or crashes loses none: whether it may stop is decided under the mailbox's
 //! lock, and the next incarnation continues with the same queue. A mailbox has at most one wakeup
 //! in flight. An active entity may also be [hibernated](hibernation).
@@ -36,8 +36,11 @@ use duractor_journal::{EntityId, JournalError, Seq, ShardId};
 use ractor::ActorRef;
 use tokio::sync::Notify;
 
-use self::hibernation::Actors;
-pub(crate) use self::{hibernation::Hibernated, suspension::Suspension};
+use self::hibernation::SpareActors;
+pub(crate) use self::{
+    hibernation::{Resident, Seat, Turn},
+    suspension::Suspension,
+};
 use crate::{
     entity::{
         erased::BoxEntity,
@@ -50,7 +53,7 @@ use crate::{
     },
     runtime::{
         idle_tracker::{IdleTracker, Usage, Used},
-        node_context::{NodeContext, ShardMessage},
+        node_context::NodeContext,
         observed::QuarantineGuard,
         replica_cache::ReplicaCache,
         watchdog::{Activity, Watched},
@@ -62,23 +65,13 @@ use crate::{
 /// The queue capacity that an idle entity retains.
 const IDLE_CAPACITY: usize = 4;
 
-/// A signal to an entity's actor. It is small, because the data is in the mailbox.
+/// Makes an actor check the mailbox of its entity. A surplus one is harmless, so one that was meant
+/// for the actor's previous entity is too.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Signal {
-    /// Check the mailbox.
-    Wake,
-    /// Passivate if idle.
-    Passivate,
-    /// Hibernate if idle.
-    Hibernate,
-    /// The timer with this number is due.
-    Timer(u64),
-    /// Saving the snapshot has succeeded or failed.
-    Saved,
-}
+pub(crate) struct Wake;
 
 // This message is never sent to another node.
-impl ractor::Message for Signal {}
+impl ractor::Message for Wake {}
 
 /// The outcome of a background work item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +97,12 @@ pub(crate) enum Notice {
     Settled(Settled),
     /// The entity was erased.
     Erased,
+    /// The entity should passivate if it is idle.
+    Passivate,
+    /// The timer with this number is due.
+    Timer(u64),
+    /// Saving the snapshot has succeeded or failed.
+    Saved,
 }
 
 /// Which commands an actor can take from its mailbox.
@@ -147,11 +146,11 @@ impl From<RejectedCommand> for AskError {
 pub(crate) struct EntityRegistry {
     pub(crate) rules: Rules,
     pub(crate) shared: Arc<NodeContext>,
-    /// Used for lookups. It is iterated only to close all mailboxes, and then in id order.
+    /// Used for lookups. Its own order is random, so it is sorted whenever it is iterated.
     pub(crate) mailboxes: DashMap<EntityId, Arc<Mailbox>>,
     pub(crate) active: AtomicUsize,
     pub(crate) shadows: ReplicaCache,
-    pub(crate) actors: Actors,
+    pub(crate) spares: SpareActors,
     idle: Mutex<IdleTracker<Mailbox>>,
 }
 
@@ -186,7 +185,7 @@ struct Inner {
     phase: Phase,
     /// The incarnation counter.
     generation: u32,
-    /// Whether a [`Signal::Wake`] is in flight or the actor is processing the mailbox.
+    /// Whether a [`Wake`] is in flight or the actor is processing the mailbox.
     awake: bool,
     queue: VecDeque<BoxEnvelope>,
     notices: Vec<Notice>,
@@ -194,12 +193,8 @@ struct Inner {
     crowding: BTreeSet<(EntityId, u64)>,
     /// Set while a [`Suspension`] exists, and notified once it is in effect.
     suspension: Option<Arc<Notify>>,
-    /// The state of a hibernated incarnation, until its next actor is spawned.
-    hibernated: Option<Box<dyn Hibernated>>,
-    /// The number of this incarnation's actors that have hibernated, but are not known to have ended.
-    hibernated_actors: u32,
-    /// Whether the next actor is to passivate the entity if it is idle.
-    passivates: bool,
+    /// A hibernated incarnation, until an actor takes it.
+    hibernated: Option<Box<dyn Resident>>,
 }
 
 #[derive(Default)]
@@ -207,10 +202,10 @@ enum Phase {
     #[default]
     Vacant,
     Starting,
-    Active(ActorRef<Signal>),
+    Active(ActorRef<Wake>),
     /// Active, but without an actor.
     Hibernated(Weak<Mailbox>),
-    /// Active, and an actor is being spawned.
+    /// Active, and an actor is about to take it.
     Resuming,
     Restarting,
     /// No incarnation may start. See [`Suspension`].
@@ -236,7 +231,7 @@ impl EntityRegistry {
             mailboxes: DashMap::new(),
             active: AtomicUsize::new(0),
             shadows: ReplicaCache::default(),
-            actors: Actors::default(),
+            spares: SpareActors::default(),
             idle: Mutex::new(IdleTracker::new()),
         })
     }
@@ -407,31 +402,17 @@ impl Mailbox {
         }
         inner.phase = Phase::Starting;
         inner.generation += 1;
-        (inner.hibernated, inner.hibernated_actors, inner.passivates) = (None, 0, false);
         inner.awake = false;
         inner.notices.clear();
-        if let Some(shard) = self.kind.shared.shard(self.shard()) {
-            // This fails only if the shard's actor has stopped, which means that the node has too.
-            let _ = shard.actor.cast(ShardMessage::Start(self.clone()));
-        }
+        self.clone().assign_actor(inner.generation);
     }
 }
 
 /// Operations for the current incarnation's actor.
 impl Mailbox {
-    pub(crate) fn generation(&self) -> u32 {
-        self.lock().generation
-    }
-
-    /// Marks recovery as complete. Senders wake this actor from now on.
-    pub(crate) fn open(&self, actor: ActorRef<Signal>) {
-        let mut inner = self.lock();
-        inner.phase = Phase::Active(actor.clone());
-        inner.wake();
-        if mem::take(&mut inner.passivates) {
-            // This fails only if the actor has died.
-            let _ = actor.cast(Signal::Passivate);
-        }
+    /// Marks recovery as complete. The actor must process the mailbox next.
+    pub(crate) fn open(&self, actor: &ActorRef<Wake>) {
+        self.lock().activate(actor);
     }
 
     /// Returns the next piece of work. Commands are returned only if the actor has capacity for
@@ -520,15 +501,6 @@ impl Mailbox {
 
 /// Signals to the entity from outside its actor.
 impl Mailbox {
-    /// Signals the actor if it belongs to this generation.
-    pub(crate) fn tell(&self, generation: u32, signal: Signal) -> bool {
-        let inner = self.lock();
-        match &inner.phase {
-            Phase::Active(actor) if inner.generation == generation => actor.cast(signal).is_ok(),
-            _ => false,
-        }
-    }
-
     /// Returns whether an incarnation is running or starting.
     pub(crate) fn is_active(&self) -> bool {
         let phase = &self.lock().phase;
@@ -541,12 +513,9 @@ impl Mailbox {
             return;
         }
         let mut inner = self.lock();
-        if let Phase::Active(actor) = &inner.phase {
-            // This fails only if the actor has died.
-            let _ = actor.cast(Signal::Passivate);
-        } else if inner.phase.has_state() {
-            inner.passivates = true;
-            inner.resume();
+        if inner.phase.has_state() {
+            inner.notices.push(Notice::Passivate);
+            inner.wake();
         }
     }
 }
@@ -593,15 +562,19 @@ impl Inner {
         self.queue.push_back(envelope);
     }
 
+    fn activate(&mut self, actor: &ActorRef<Wake>) {
+        (self.phase, self.awake) = (Phase::Active(actor.clone()), true);
+    }
+
     /// Wakes the actor unless a wakeup is in flight. If there is no actor yet, it checks the queue
     /// once it is ready.
     fn wake(&mut self) {
-        self.resume();
+        self.end_hibernation();
         if let Phase::Active(actor) = &self.phase
             && !self.awake
         {
             // This fails only if the actor has died, and then the next one checks the queue.
-            self.awake = actor.cast(Signal::Wake).is_ok();
+            self.awake = actor.cast(Wake).is_ok();
         }
     }
 }

@@ -129,7 +129,8 @@ async fn passivation_waits_for_later_commands() {
     let mut add = one.ask(Add(1)).into_future();
     settle().await;
     assert_eq!(journal.held(), 2);
-    mailbox.notice(mailbox.generation(), Notice::Batch { last: Seq(1), result: Ok(()) });
+    let generation = mailbox.lock().generation;
+    mailbox.notice(generation, Notice::Batch { last: Seq(1), result: Ok(()) });
     assert_eq!(leave.await.unwrap(), 1);
     settle().await;
     assert!(mailbox.is_active() && futures_util::poll!(&mut add).is_pending());
@@ -160,7 +161,7 @@ async fn forwarding_commands_does_not_wake_idle_entities() {
     follower.handle_message(OwnershipMessage::Handoff { number: 0, shard, to, done });
     let waits = one.ask(Get).into_future();
     follower.take(shard, Ownership::Other { leader: Some(to) });
-    assert!(mailbox.lock().awake && !idle.lock().awake);
+    assert!(!is_hibernated(&mailbox) && is_hibernated(&idle));
     let rejected = waits.await;
     assert!(matches!(rejected, Err(AskError::NotOwner { leader: Some(_), .. })), "{rejected:?}");
     node.kill().await;
@@ -176,10 +177,9 @@ async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
     let kind: Arc<dyn DynRegistry> = mailbox.kind.clone();
     let follower = OwnershipWatcher::start(mailbox.kind.shared.clone(), Arc::new(vec![kind])).await;
     let mut follower = follower.unwrap();
-    assert!(!mailbox.lock().awake);
     follower.take(mailbox.shard(), Ownership::Other { leader: None });
     assert!(mailbox.hold().unwrap().epoch().is_none(), "singletons are notified immediately");
-    assert!(!mailbox.lock().awake, "entities are notified later");
+    assert!(is_hibernated(&mailbox), "entities are notified later");
     settle().await;
     assert!(!mailbox.is_active());
     node.kill().await;
@@ -192,21 +192,18 @@ fn is_hibernated(mailbox: &Mailbox) -> bool {
 #[tokio::test(start_paused = true)]
 async fn hibernated_entity_continues_without_recovery() {
     let World { journal, node, one, mailbox } = world().await;
-    let generation = mailbox.generation();
+    let generation = mailbox.lock().generation;
     for total in 1..=3 {
         journal.hold();
         let ask = one.ask(Add(1)).into_future();
         settle().await;
-        assert!(mailbox.tell(generation, Signal::Hibernate));
-        settle().await;
         assert!(!is_hibernated(&mailbox), "a commit is in flight");
         journal.release();
         assert_eq!(ask.await.unwrap(), total);
-        assert!(mailbox.tell(generation, Signal::Hibernate));
         settle().await;
         assert!(is_hibernated(&mailbox) && mailbox.is_active());
     }
-    assert_eq!((mailbox.generation(), mailbox.failures.load(Relaxed)), (generation, 0));
+    assert_eq!((mailbox.lock().generation, mailbox.failures.load(Relaxed)), (generation, 0));
     mailbox.request_passivation();
     assert_eq!(node.active_entity_count::<Sum>().unwrap(), 0);
     assert_eq!(one.ask(Get).await.unwrap(), 3);
@@ -214,16 +211,25 @@ async fn hibernated_entity_continues_without_recovery() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_cold_entities_are_hibernated() {
-    let World { node, one, mailbox, .. } = world().await;
-    assert_eq!(one.ask(Add(1)).await.unwrap(), 1);
-    for key in 0..1_500 {
-        node.entity::<Sum>(&key.to_string()).unwrap().ask(Get).await.unwrap();
+async fn idle_entities_share_actors() {
+    let World { journal, node, one, .. } = world().await;
+    let entity = |key: usize| node.entity::<Sum>(&key.to_string()).unwrap();
+    for key in 0..100 {
+        assert_eq!(entity(key).ask(Add(1)).await.unwrap(), 1);
     }
+    assert_eq!((one.kind.spares.len(), one.kind.active()), (1, 101));
+
+    journal.hold();
+    let asks: Vec<_> = (0..100).map(|key| entity(key).ask(Add(1)).into_future()).collect();
     settle().await;
-    let hibernated = one.kind.mailboxes.iter().filter(|mailbox| is_hibernated(mailbox)).count();
-    assert_eq!((hibernated, is_hibernated(&mailbox)), (1_501 - 1_024, false));
-    assert_eq!(node.active_entity_count::<Sum>().unwrap(), 1_501);
+    assert_eq!((one.kind.spares.len(), journal.held()), (0, 100), "each has its own actor");
+    journal.release();
+    assert!(join_all(asks).await.into_iter().all(|reply| reply.unwrap() == 2));
+    let spares_after_sweep = || {
+        one.kind.spares.sweep();
+        one.kind.spares.len()
+    };
+    assert_eq!([spares_after_sweep(), spares_after_sweep()], [100, 16]);
     node.shutdown().await;
     assert!(one.kind.mailboxes.is_empty());
 }
