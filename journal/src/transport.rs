@@ -154,8 +154,10 @@ impl ProtocolVersion {
     pub const V4: Self = Self(4);
     /// Adds the compact forms of reachability in cluster reports.
     pub const V5: Self = Self(5);
+    /// Adds the frame that has several routed commands and replies.
+    pub const V6: Self = Self(6);
     /// The highest version that this release supports.
-    pub const CURRENT: Self = Self::V5;
+    pub const CURRENT: Self = Self::V6;
 }
 
 /// The reason that a frame was not accepted. The frame was not sent.

@@ -28,6 +28,8 @@ pub(crate) struct PendingRequest<'a, T> {
     pub(crate) id: u64,
     /// The response. Fails if the link to the peer is lost.
     pub(crate) response: oneshot::Receiver<T>,
+    /// Whether other requests were pending when this one was made.
+    pub(crate) has_company: bool,
     pending: &'a PendingRequests<T>,
 }
 
@@ -48,8 +50,9 @@ impl<T> PendingRequests<T> {
             return Err(waiting.len());
         }
         waiting.insert(id, (to, sender));
+        let has_company = waiting.len() > 1;
         drop(waiting);
-        Ok(PendingRequest { id, response, pending: self })
+        Ok(PendingRequest { id, response, has_company, pending: self })
     }
 
     /// Completes a request. The response is ignored unless it comes from the node that was asked.

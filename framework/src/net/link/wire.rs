@@ -366,8 +366,8 @@ mod tests {
         };
         let mut sent = Vec::new();
         send_message(&mut sent, &message).await.ok().unwrap();
-        assert_eq!(sent, golden(5), "{message:?}");
-        for (highest, agreed) in [(1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (9, 5)] {
+        assert_eq!(sent, golden(6), "{message:?}");
+        for (highest, agreed) in [(1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (6, 6), (9, 6)] {
             let read = read_message::<_, M>(&mut golden(highest).as_slice()).await.ok().unwrap();
             assert_eq!((&read.0, read.1), (&message, ProtocolVersion(agreed)));
         }
@@ -390,7 +390,7 @@ mod tests {
 
         let mut sent = Vec::new();
         send_rejection(&mut sent, &Rejection::new(Reason::Cluster, "no")).await;
-        assert_eq!(sent, b"DURALINK\x05\x01\x00\x05\x00\x04\x00\x09\x02no");
+        assert_eq!(sent, b"DURALINK\x05\x01\x00\x06\x00\x04\x00\x09\x02no");
     }
 
     #[test]

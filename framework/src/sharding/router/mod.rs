@@ -13,6 +13,7 @@
 //! [`RetryState`] decides whether to retry. It ensures that an error never claims that nothing
 //! happened if an earlier attempt may have taken effect.
 
+mod batches;
 mod client_access;
 mod deferred_replies;
 mod relay;
@@ -40,18 +41,22 @@ use duractor_journal::{
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, timeout, timeout_at};
-
-pub(crate) use self::{
-    client_access::{ClientAccess, ClientCommands},
-    deferred_replies::{DeferredReplies, class_of},
-    route::{Route, decode_remote_reply},
+use tokio::{
+    runtime::Handle,
+    time::{Instant, timeout, timeout_at},
 };
+
 use self::{
+    batches::{Batches, Purpose},
     deferred_replies::RETRY_INTERVAL,
     relay::{Relay, mark, unmark},
     retry::{Next, RetryState},
     wire::{Ask, ErrorDetail, Frame, Sender},
+};
+pub(crate) use self::{
+    client_access::{ClientAccess, ClientCommands},
+    deferred_replies::{DeferredReplies, class_of},
+    route::{Route, decode_remote_reply},
 };
 use crate::{
     codec::command::Command,
@@ -120,6 +125,11 @@ pub(crate) struct Router {
     host: OnceLock<Arc<dyn Host>>,
     pending: PendingRequests<Result<Bytes, Rejection>>,
     late: Arc<DeferredReplies>,
+    batches: Batches,
+    /// The node's runtime, which outlives that of a caller.
+    runtime: Handle,
+    /// The number of other nodes' commands that await their replies.
+    unanswered: AtomicUsize,
     /// Each shard's leader as last reported by other nodes, or 0 if unknown.
     leaders: Vec<AtomicU64>,
     /// The members on which each shard should be placed, its preferred leader first.
@@ -149,6 +159,9 @@ impl Router {
     ) -> Arc<Self> {
         let router = Arc::new(Self {
             late: DeferredReplies::new(transport.clone(), Channel::Entities),
+            batches: Batches::default(),
+            runtime: Handle::current(),
+            unanswered: AtomicUsize::new(0),
             transport,
             map,
             client_commands,
@@ -223,14 +236,13 @@ impl Router {
         hints: [Option<Member>; 2],
         tried: &mut TriedNodes,
     ) -> Option<Member> {
-        let mut hints: Vec<_> = hints.into_iter().chain([self.known(shard)]).flatten().collect();
-        if buggify("hints_unused") {
-            hints.clear();
-        }
+        let is_unused = buggify("hints_unused");
+        let hints = hints.into_iter().chain([self.known(shard)]).flatten().filter(|_| !is_unused);
         // The common case, which avoids iterating over all links.
-        if let Some(hint) = hints.iter().find(|hint| tried.is_new(self.me(), **hint)) {
-            return Some(*hint);
+        if let Some(hint) = hints.clone().find(|hint| tried.is_new(self.me(), *hint)) {
+            return Some(hint);
         }
+        let mut hints: Vec<_> = hints.collect();
         let peers = self.transport.peers();
         let replicas = lock(&self.replicas);
         let placed = replicas.get(usize::from(shard.0)).into_iter().flatten();
@@ -247,7 +259,7 @@ impl Router {
     /// by [`encode_reply`](crate::encode_reply). With `pass_on`, that node relays the command to
     /// the shard's leader unless it is the leader itself.
     async fn ask(
-        &self,
+        self: &Arc<Self>,
         to: Member,
         outgoing: &Outgoing<'_>,
         pass_on: bool,
@@ -309,8 +321,13 @@ impl Router {
         };
         let frame = frame.encode().map_err(unavailable)?;
         // Fire-and-forget commands must arrive in order, so they all use one lane.
-        let class = if options.reported { Priority::Data } else { class_of(&frame) };
-        match self.transport.send(to, Channel::Entities, class, frame) {
+        let sent = match options.reported || class_of(&frame) == Priority::Data {
+            true => {
+                self.send_batched(to, (frame, Purpose::Command(request.id)), request.has_company)
+            }
+            false => self.send_frame(to, &frame),
+        };
+        match sent {
             Ok(()) => {}
             // A retry would fail too.
             Err(error @ SendError::TooLarge { .. }) => {
@@ -341,18 +358,46 @@ impl Router {
     }
 
     /// Sends the result of a command to its remote caller, which waits until `until`.
-    fn reply(&self, (to, id, until): (Member, u64, Instant), reply: Result<Bytes, AskError>) {
-        let outcome = if reply.is_ok() { "executed" } else { "failed" };
+    fn reply(self: &Arc<Self>, back: (Member, u64, Instant), reply: Result<Bytes, AskError>) {
+        let ((to, id, until), is_executed) = (back, reply.is_ok());
         let reply = reply.map_err(|error| Rejection::from(&error));
-        let sent =
-            Frame::Reply { id, reply }.encode().map(|frame| (self.send_frame(to, &frame), frame));
-        let (is_transient, reason) = match sent {
-            // If the link is lost, the caller notices that itself.
-            Ok((Ok(()) | Err(SendError::NotConnected), _)) => return,
-            Ok((Err(SendError::Full), frame)) if self.late.send(to, frame.clone(), until) => return,
-            Ok((Err(error), _)) => (error == SendError::Full, error.to_string()),
-            Err(error) => (false, error),
+        let frame = match (Frame::Reply { id, reply }).encode() {
+            Ok(frame) => frame,
+            Err(error) => return self.reject_reply((to, id), is_executed, (false, error)),
         };
+        let (purpose, is_burst) =
+            (Purpose::Reply { id, until, is_executed }, self.unanswered.load(Relaxed) > 0);
+        let sent = match class_of(&frame) {
+            Priority::Data => self.send_batched(to, (frame.clone(), purpose), is_burst),
+            _ => self.send_frame(to, &frame),
+        };
+        sent.unwrap_or_else(|error| self.reply_not_sent(back, &frame, is_executed, error));
+    }
+
+    fn reply_not_sent(
+        &self,
+        (to, id, until): (Member, u64, Instant),
+        frame: &Bytes,
+        is_executed: bool,
+        error: SendError,
+    ) {
+        let is_full = error == SendError::Full;
+        // If the link is lost, the caller notices that itself.
+        if error != SendError::NotConnected
+            && !(is_full && self.late.send(to, frame.clone(), until))
+        {
+            self.reject_reply((to, id), is_executed, (is_full, error.to_string()));
+        }
+    }
+
+    /// Tells a remote caller that its reply cannot be sent.
+    fn reject_reply(
+        &self,
+        (to, id): (Member, u64),
+        is_executed: bool,
+        (is_transient, reason): (bool, String),
+    ) {
+        let outcome = if is_executed { "executed" } else { "failed" };
         tracing::warn!(%to, reason, "cannot send the reply to a remote command");
         let text = format!("{outcome}, and the reply cannot be sent: {reason}");
         let reply =
@@ -400,11 +445,13 @@ impl Router {
             let (entity, command, payload) = (entity.clone(), command.clone(), payload.clone());
             Relay { entity, command, version, payload, options: options.clone() }
         });
+        self.unanswered.fetch_add(1, Relaxed);
         let reply =
             RemoteReply::new(entity.clone(), move |reply_result: Result<Bytes, AskError>| {
                 let reported =
                     |error: AskError| if is_delivery { error.into_delivery(shard) } else { error };
                 let Some(router) = router.upgrade() else { return };
+                router.unanswered.fetch_sub(1, Relaxed);
                 match (reply_result, relay) {
                     (Err(AskError::NotOwner { leader: Some(leader), .. }), Some(relay))
                         if router.transport.peers().contains(&leader) =>
@@ -448,8 +495,8 @@ impl Router {
         });
     }
 
-    fn frame(self: &Arc<Self>, from: Member, frame: &Bytes) {
-        match Frame::decode(frame) {
+    fn frame(self: &Arc<Self>, from: Member, frame: Result<Frame, String>) {
+        match frame {
             Ok(Frame::Ask(ask)) => self.inbound(from, ask, None),
             Ok(Frame::Deliver { .. } | Frame::Ready { .. }) if is_client(from) => {
                 tracing::warn!(%from, "ignoring a delivery or preload request from a client, \
@@ -511,7 +558,9 @@ impl Receiver for EventReceiver {
         match event {
             Event::Up { .. } => drop(router.sessions.fetch_add(1, Relaxed)),
             Event::Down { peer, .. } => router.pending.lost(peer),
-            Event::Frame { from, frame, .. } => router.frame(from, &frame),
+            Event::Frame { from, frame, .. } => {
+                Frame::decode_each(&frame, |frame| router.frame(from, frame))
+            }
         }
     }
 }
@@ -532,7 +581,7 @@ mod tests {
 
         /// Sends a command with a payload of `bytes` bytes to [`PEER`], and expects an error.
         pub(super) async fn rejection(
-            &self,
+            self: &Arc<Self>,
             bytes: usize,
             options: Options,
             until: Instant,
@@ -558,8 +607,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn known_leader_is_targeted_without_listing_links() {
+    #[tokio::test]
+    async fn known_leader_is_targeted_without_listing_links() {
         let router = Router::for_test(Wire::new(RejectingTransport));
         let mut tried = TriedNodes::default();
         assert_eq!(router.target(ShardId(0), [None, Some(PEER)], &mut tried), Some(PEER));
@@ -626,8 +675,8 @@ mod tests {
 
     /// Cause: fire-and-forget commands to other nodes were unbounded. Consequence: a loop that sent
     /// them exhausted memory while a shard had no leader. Fix: they are counted and limited.
-    #[test]
-    fn fire_and_forget_commands_are_bounded() {
+    #[tokio::test]
+    async fn fire_and_forget_commands_are_bounded() {
         let router = Router::for_test(Arc::new(NoPeers(ME)));
         let mut open: Vec<_> =
             (0..MAX_WAITING).map(|_| router.unattended().expect("room")).collect();

@@ -26,6 +26,8 @@ const WITH_METADATA: u8 = 6;
 /// command's own kind and fields. They need protocol version 3.
 const ACK_LEADER: u8 = 7;
 const ACK_ALL: u8 = 8;
+/// The kind of a frame that has other frames, each after its length. Needs protocol version 6.
+const BATCH: u8 = 9;
 
 /// A message between nodes about commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -259,6 +261,32 @@ impl Frame {
         }
     }
 
+    /// Joins encoded frames, each of which must be shorter than 64 KiB.
+    pub(super) fn batch<'a>(frames: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
+        let mut batch =
+            Vec::with_capacity(2 + frames.clone().map(|it| 2 + it.len()).sum::<usize>());
+        batch.extend([VERSION, BATCH]);
+        for frame in frames {
+            batch.extend((frame.len() as u16).to_le_bytes());
+            batch.extend_from_slice(frame);
+        }
+        batch.into()
+    }
+
+    /// Decodes a frame, or each frame of a batch. The error text is intended for the log.
+    pub(super) fn decode_each(frame: &[u8], mut each: impl FnMut(Result<Self, String>)) {
+        let [VERSION, BATCH, frames @ ..] = frame else { return each(Self::decode(frame)) };
+        let mut frames = frames;
+        while !frames.is_empty() {
+            let split = frames.split_first_chunk().and_then(|(length, rest)| {
+                rest.split_at_checked(u16::from_le_bytes(*length).into())
+            });
+            let Some((frame, rest)) = split else { return each(Err("truncated batch".into())) };
+            each(Self::decode(frame));
+            frames = rest;
+        }
+    }
+
     /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
         let (ack, what, fields) = match open(VERSION, frame)? {
@@ -301,7 +329,11 @@ impl Frame {
 /// Fuzz target: any frame that decodes must survive a round trip.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn any_bytes(data: &[u8]) {
-    let Ok(frame) = Frame::decode(data) else { return };
+    Frame::decode_each(data, |frame| frame.into_iter().for_each(any_frame));
+}
+
+#[cfg(feature = "fuzzing")]
+fn any_frame(frame: Frame) {
     let again = frame.encode().and_then(|bytes| Frame::decode(&bytes));
     assert_eq!(again.as_ref(), Ok(&frame));
     match frame {
@@ -574,5 +606,20 @@ mod tests {
             );
             assert_eq!((received.commit_status(), received.is_transient()), (effect, is_transient));
         }
+    }
+
+    #[test]
+    fn a_batch_has_golden_bytes_and_cannot_nest() {
+        let decoded = |bytes: &[u8]| {
+            let mut frames = Vec::new();
+            Frame::decode_each(bytes, |frame| frames.push(frame.ok()));
+            frames
+        };
+        let frames = [7, 8].map(|id| Frame::Reply { id, reply: Ok(Bytes::new()) });
+        let batch = Frame::batch(frames.each_ref().map(|it| it.encode().unwrap()).iter());
+        assert_eq!(batch, &b"\x01\x09\x05\0\x01\x02\x07\0\0\x05\0\x01\x02\x08\0\0"[..]);
+        assert_eq!(decoded(&batch), frames.clone().map(Some));
+        assert_eq!(decoded(&batch[..batch.len() - 1]), [Some(frames[0].clone()), None]);
+        assert_eq!(decoded(&Frame::batch([batch].iter())), [None]);
     }
 }
