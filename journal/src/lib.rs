@@ -59,6 +59,7 @@ mod scrub;
 pub mod shard_map;
 #[doc(hidden)]
 pub mod spawn;
+mod spin;
 mod stats;
 pub mod tenant;
 pub mod transport;

@@ -6,6 +6,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use openraft::{
@@ -13,7 +14,7 @@ use openraft::{
 };
 use tokio::{
     sync::{Notify, oneshot},
-    time::Instant,
+    time::{Instant, timeout_at},
 };
 
 use super::{
@@ -53,6 +54,10 @@ const MAX_IN_FLIGHT: usize = 8;
 /// concurrent writers. An entry costs far more than a write in it. Yielding takes longer the busier
 /// the node is, so entries grow with the load, and no timer delays a lone write.
 const BATCHING_YIELDS: usize = 4;
+
+/// How long after an entry the next one waits for that entry's commit, while it collects writes.
+/// Where commits take longer, several entries are in flight.
+const COLLECTING_TIME: Duration = Duration::from_millis(4);
 
 /// A write that is waiting to be proposed.
 pub(crate) struct Write {
@@ -396,10 +401,18 @@ impl Proposals {
         let mut builder = OpsBuilder::new(self.shard);
         // Whether the previous entry met other writes.
         let mut is_shared = false;
+        let mut began = Instant::now();
         loop {
-            let is_ready = lock(&self.state).is_ready();
+            let (is_ready, may_collect) = {
+                let state = lock(&self.state);
+                (state.is_ready(), state.may_collect())
+            };
             if !is_ready {
                 self.work.notified().await;
+                continue;
+            }
+            if may_collect && began.elapsed() < COLLECTING_TIME {
+                let _ = timeout_at(began + COLLECTING_TIME, self.work.notified()).await;
                 continue;
             }
             sleep.wake_for_write(&raft).await;
@@ -411,7 +424,7 @@ impl Proposals {
             let Some((tag, ops)) = self.next_entry(&mut builder) else { continue };
             is_shared = ops.count() > 1 || self.all_waiting.load(Relaxed) > 0;
             let this = self.clone();
-            let began = Instant::now();
+            began = Instant::now();
             let reply = Reply::new(move |result: ClientWriteResult<Group>| {
                 if result.is_ok() {
                     this.commits.record(began.elapsed());
@@ -571,6 +584,13 @@ impl State {
     /// Returns whether an entry can be proposed.
     fn is_ready(&self) -> bool {
         !self.waiting.is_empty() && self.holds == 0 && self.proposed.len() < MAX_IN_FLIGHT
+    }
+
+    /// Returns whether the queued writes gain from waiting for the entries in flight.
+    fn may_collect(&self) -> bool {
+        !self.proposed.is_empty()
+            && self.waiting_bytes < MAX_BYTES / 4
+            && self.waiting.front().is_some_and(|(write, _)| write.ack != Ack::Leader)
     }
 
     /// Predicts the write's sequence number, and whether it may be acknowledged before it commits.
