@@ -21,7 +21,7 @@ pub const MAX_KEY_BYTES: usize = 255;
 pub const MAX_TENANT_BYTES: usize = 64;
 /// Maximum number of shards in a cluster.
 pub const MAX_SHARDS: u16 = 1024;
-/// Default number of shards in a new cluster.
+/// Default number of shards in a log that is opened directly, and in a database. A node has fewer.
 pub const DEFAULT_SHARDS: u16 = 12;
 
 /// Separates the tenant from the rest of a stored key. No other key can contain it.

@@ -86,9 +86,9 @@ pub use planner::{
     balance_status::BalanceStatus,
     dry_run::{RebalancePlan, WhatIf},
     safety_checks::DrainStatus,
+    split_advice::{SplitAdvice, SplitReason},
 };
 pub use protocol::{groups::Groups, queries::NodeQuery};
-pub use splitting::{SplitAdvice, SplitReason};
 pub use start::ClusterComponents;
 pub use status::ClusterStatus;
 

@@ -285,8 +285,7 @@ impl ClusterComponents {
     /// Returns the log configuration, with the data directory's shard count and log id.
     pub(super) async fn log_config(&self, identity: &Identity) -> Result<LogConfig, ClusterError> {
         let mut log = self.config.log_config();
-        if log.shards != identity.shards {
-            let configured = log.shards;
+        if let Some(configured) = self.config.chosen_shards().filter(|it| *it != identity.shards) {
             let shards = identity.shards;
             tracing::warn!(
                 configured,

@@ -72,9 +72,9 @@ pub const KEYS: &[Key] = &[
     key("cluster.name", "duractor", Name, "Cluster name; nodes of other clusters are rejected"),
     key(
         "cluster.shards",
-        "12",
+        "3",
         Number(1, 1024),
-        "Number of shards in a new cluster, which can split them later",
+        "Number of shards in a new cluster, which can split them later; 12 with journal.url",
     ),
     key(
         "cluster.replication",
@@ -243,6 +243,12 @@ pub const KEYS: &[Key] = &[
         "0",
         Number(0, 64),
         "Form a new cluster once nodes 1 to this number are empty and see each other; 0 disables",
+    ),
+    key(
+        "cluster.auto_split",
+        "true",
+        Switch,
+        "Split shards as nodes join; if unset, only a cluster with the default shards does",
     ),
     key("deny.nodes", "", Names, "Numbers of nodes whose certificates are rejected"),
     key("deny.certificates", "", Names, "SHA-256 fingerprints of certificates that are rejected"),

@@ -138,7 +138,7 @@ mod tests {
         let (wanted, restart) = apply_edits(&started, &new);
         assert_eq!((wanted.cluster.moves, wanted.origin("cluster.moves")), (2, Some("default")));
         assert_eq!(wanted.admin.token.expose(), "b");
-        assert_eq!((wanted.cluster.shards, &wanted.tls), (12, &started.tls));
+        assert_eq!((wanted.cluster.shards, &wanted.tls), (3, &started.tls));
         assert_eq!(
             restart,
             ["admin.webhook_token", "cluster.shards", "tls.ca", "tls.cert", "tls.key"]

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
-use duractor_journal::{Limits, LogConfig, NodeId, Timing};
+use duractor_journal::{Limits, LogConfig, NodeId, Timing, id::DEFAULT_SHARDS};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ use super::{
     keys::{KEYS, Key},
     projections::ProjectionsSection,
     site::SiteSection,
-    sources::{PROGRAM, Provenance},
+    sources::{DEFAULT, PROGRAM, Provenance},
     tenants::TenantsSection,
 };
 
@@ -85,6 +85,9 @@ pub struct Config {
     /// Settings of replication between clusters.
     #[serde(default)]
     pub site: SiteSection,
+    /// The value of `cluster.auto_split`. [`ClusterSection`] cannot gain fields.
+    #[serde(default)]
+    pub auto_split: bool,
 }
 
 /// An effective setting. Returned by [`Config::settings`].
@@ -286,13 +289,29 @@ impl Config {
             url: journal.url.clone(),
             schema: journal.schema.clone(),
             cluster: self.cluster.name.clone(),
-            shards: self.cluster.shards,
+            // A database cannot split shards, and has no cost per shard for a write.
+            shards: self.chosen_shards().unwrap_or(DEFAULT_SHARDS),
             limits: self.log_config().limits,
             lease: Duration::from_millis(journal.lease_ms),
             poll: Duration::from_millis(journal.poll_ms),
             notify: journal.notify,
             connections: journal.connections,
             timeout: Duration::from_millis(journal.timeout_ms),
+        }
+    }
+
+    /// Returns `cluster.shards`, unless it was left at its default.
+    pub(crate) fn chosen_shards(&self) -> Option<u16> {
+        let shards = self.cluster.shards;
+        (self.origin_of("cluster.shards", &shards.into()) != DEFAULT).then_some(shards)
+    }
+
+    /// Returns whether a cluster that was formed with this many shards splits them by itself. A
+    /// split cannot be undone, and an application that chose the number may depend on it.
+    pub(crate) fn splits_automatically(&self, initial_shards: u16) -> bool {
+        match self.origin_of("cluster.auto_split", &self.auto_split.into()) {
+            DEFAULT => self.chosen_shards().is_none() && initial_shards <= self.cluster.shards,
+            _ => self.auto_split,
         }
     }
 
@@ -322,7 +341,7 @@ impl Config {
     #[must_use]
     pub fn log_config(&self) -> LogConfig {
         let mut log = LogConfig::new(self.node.data_dir.join("log"));
-        log.shards = self.cluster.shards;
+        log.shards = self.chosen_shards().unwrap_or(log.shards);
         log.limits = Limits {
             max_payload_bytes: self.log.max_payload_bytes,
             max_batch_events: self.log.max_batch_events,
@@ -383,6 +402,7 @@ impl Config {
     pub(super) fn values(&self) -> Result<BTreeMap<&'static str, Value>, ConfigError> {
         let mut tree = serde_json::to_value(self).map_err(conversion_error)?;
         tree["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
+        tree["cluster"]["auto_split"] = self.auto_split.into();
         tree["log"]["compression"] = tree["log_compression"].take();
         tree["encryption"]["key_command"] = self.encryption.key_command.expose().into();
         tree["site"]["token"] = self.site.token.expose().into();
@@ -400,7 +420,9 @@ impl Config {
         let mut tree = Value::Null;
         for (key, value) in values {
             match key.split_once('.').unwrap_or_default() {
-                ("cluster", name @ "bootstrap_expect") => tree[name] = value.clone(),
+                ("cluster", name @ ("bootstrap_expect" | "auto_split")) => {
+                    tree[name] = value.clone();
+                }
                 ("log", "compression") => tree["log_compression"] = value.clone(),
                 (section, name) => tree[section][name] = value.clone(),
             }
@@ -423,5 +445,25 @@ impl fmt::Debug for Config {
 impl fmt::Display for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.explain())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Loader;
+
+    #[test]
+    fn only_default_shards_are_split_without_being_asked() {
+        // The file, the shards in a database, and whether clusters of 1, 3 and 12 shards split.
+        for (text, in_database, splits) in [
+            ("", 12, [true, true, false]),
+            ("cluster.shards = 3", 3, [false; 3]),
+            ("cluster.auto_split = false", 12, [false; 3]),
+            ("cluster.shards = 5\ncluster.auto_split = true", 5, [true; 3]),
+        ] {
+            let config = Loader::new().text("node.toml", text).load().expect("valid");
+            assert_eq!(config.backend_settings().shards, in_database, "{text}");
+            assert_eq!([1, 3, 12].map(|it| config.splits_automatically(it)), splits, "{text}");
+        }
     }
 }

@@ -7,9 +7,7 @@ mod tasks;
 use std::{collections::BTreeSet, mem::take, path::PathBuf, sync::Arc, time::Duration};
 
 use duractor_journal::{
-    Env, Journal, Member, ShardId, Transport,
-    encryption::Keyring,
-    id::{DEFAULT_SHARDS, MAX_SHARDS},
+    Env, Journal, Member, ShardId, Transport, encryption::Keyring, id::MAX_SHARDS,
 };
 use duractor_snapshot::SnapshotStore;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -53,7 +51,7 @@ impl Node {
             cluster: None,
             cluster_setup: None,
             restorer: None,
-            shards: DEFAULT_SHARDS,
+            shards: None,
             storage: Storage::default(),
             recoveries: 50,
             max_open: 1 << 18,
@@ -81,7 +79,7 @@ pub struct NodeBuilder {
     /// The cluster to start and shut down together with the node.
     cluster_setup: Option<ClusterSetup>,
     restorer: Option<Arc<dyn Restorer>>,
-    shards: u16,
+    shards: Option<u16>,
     storage: Storage,
     recoveries: usize,
     max_open: u64,
@@ -210,9 +208,9 @@ impl NodeBuilder {
     }
 
     /// Sets the number of shards, from 1 to 1,024. It is fixed when the data directory is first used,
-    /// and a restored directory keeps its own. Defaults to 12.
+    /// and a restored directory keeps its own. Defaults to the directory's number, or 1 in a new one.
     pub fn shards(self, shards: u16) -> Self {
-        Self { shards: shards.clamp(1, MAX_SHARDS), ..self }
+        Self { shards: Some(shards.clamp(1, MAX_SHARDS)), ..self }
     }
 
     /// Sets the maximum number of entities that recover concurrently. Defaults to 50.
@@ -293,7 +291,7 @@ impl NodeBuilder {
         let Some(mut cluster_setup) = self.cluster_setup.take() else {
             if self.journal.is_none() {
                 let restored = restore_if_empty(&self.dir, &self.env, self.restorer.as_deref());
-                self.shards = restored.await?.unwrap_or(self.shards);
+                self.shards = restored.await?.or(self.shards);
             }
             let cluster = self.cluster.clone();
             let started = self.listen().begin().await;
@@ -329,7 +327,13 @@ impl NodeBuilder {
 
     async fn begin(mut self) -> Result<Node, NodeError> {
         let keyring = self.storage.keyring(self.cluster.as_ref(), &self.env).await?;
-        let log = self.storage.log(&self.dir, self.shards, keyring.clone());
+        let mut log = self.storage.log(&self.dir, keyring.clone());
+        if self.journal.is_none() {
+            log.shards = match self.shards {
+                Some(shards) => shards,
+                None => super::storage::default_shards(&log, &self.env).await?,
+            };
+        }
         let database = self.cluster.as_ref().and_then(Cluster::shared_storage);
         let snapshots = self.snapshots.or(database.map(|it| it.snapshots.clone()));
         let (journal, snapshots, stamp) =

@@ -57,9 +57,17 @@ impl Storage {
     }
 
     /// Returns the settings of the log in a data directory.
-    pub(super) fn log(&self, dir: &Path, shards: u16, keyring: Option<Keyring>) -> LogConfig {
+    pub(super) fn log(&self, dir: &Path, keyring: Option<Keyring>) -> LogConfig {
         let mut log = self.log.clone();
-        (log.dir, log.shards, log.keyring) = (dir.join("log"), shards, keyring);
+        (log.dir, log.keyring) = (dir.join("log"), keyring);
         log
     }
+}
+
+/// Returns the number of shards that a standalone node's log has. A new log gets one, so that all
+/// writes can share an entry; a cluster that grows from it splits that shard.
+pub(super) async fn default_shards(log: &LogConfig, env: &Env) -> Result<u16, NodeError> {
+    let (log, disk) = (log.clone(), env.disk.clone());
+    let stored = env.offload(move || log.stored_shards(&*disk)).await.transpose()?;
+    Ok(stored.flatten().unwrap_or(1))
 }

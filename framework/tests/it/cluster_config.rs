@@ -9,7 +9,7 @@ fn load_error(loader: Loader) -> String {
 #[test]
 fn defaults_match_documentation() {
     let config = Config::default();
-    assert_eq!((config.cluster.shards, config.cluster.replication), (12, 3));
+    assert_eq!((config.cluster.shards, config.cluster.replication), (3, 3));
     assert_eq!(config.timing(), duractor_journal::Timing::default());
     let mut log = LogConfig::new("data/log");
     log.shards = 12;

@@ -717,3 +717,18 @@ async fn killed_node_leaks_nothing() {
     wait(1000).await;
     assert_eq!(Arc::strong_count(&world.snapshots), 1);
 }
+
+#[tokio::test]
+async fn standalone_node_has_one_shard_unless_its_directory_has_more() {
+    let (new, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let builders = [
+        (Node::builder(new.path()), 1),
+        (Node::builder(old.path()).shards(12), 12),
+        (Node::builder(old.path()), 12),
+    ];
+    for (builder, shards) in builders {
+        let node = builder.start().await.unwrap();
+        assert_eq!(node.journal().shards(), shards);
+        node.shutdown().await;
+    }
+}

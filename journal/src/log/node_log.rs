@@ -88,12 +88,13 @@ impl NodeLog {
     /// - [`JournalError::Incompatible`] if the log was created by another version or with a
     ///   different number of shards.
     pub(crate) async fn open(
-        config: LogConfig,
+        mut config: LogConfig,
         env: Env,
     ) -> Result<(Arc<NodeLog>, mpsc::UnboundedReceiver<LogRequest>), JournalError> {
         let (job_config, job_env) = (config.clone(), env.clone());
         let job = move || open(&job_config, &job_env);
         let mut opened = env.offload(job).await.ok_or_else(open_cancelled)??;
+        config.shards = opened.meta.shards;
         let groups = std::mem::take(&mut opened.groups);
         opened.groups = rebuild_indexes(&env, &opened.files.now(), groups).await?;
         let (job_config, job_env) = (config.clone(), env.clone());

@@ -533,7 +533,13 @@ impl World {
     /// Returns the total size in bytes of the frames sent by or to a node so far.
     #[must_use]
     pub fn traffic(&self, node: u32) -> u64 {
-        self.inner.machines.net.traffic(node)
+        self.inner.machines.net.traffic(node).1
+    }
+
+    /// Returns the number of frames sent by or to a node so far.
+    #[must_use]
+    pub fn frames_of(&self, node: u32) -> u64 {
+        self.inner.machines.net.traffic(node).0
     }
 
     /// Returns how often each kind of fault has been injected so far.

@@ -43,20 +43,54 @@ async fn check_idle_traffic(world: &World, nodes: u32) {
     assert!(most < 8_000 * u64::from(nodes), "{rates:?}");
 }
 
-/// Starts with the default number of shards, and follows the advice, which must lead to `shards`.
+/// Returns a cluster that starts with the default number of shards, and splits them by itself.
+fn growing(nodes: u32) -> Sim {
+    sim(nodes).shards(3).config("cluster.auto_split", true).zones(ZONES).ends_within(secs(3_600))
+}
+
+async fn grown(world: &World, shards: u16) {
+    let cluster = world.cluster(1).unwrap();
+    world.until("the shards are split", TIMEOUT, async || cluster.state().shards >= shards).await;
+    balanced(world).await;
+    assert_eq!((cluster.state().shards, cluster.split_advice()), (shards, Vec::new()));
+}
+
+/// Returns the mean and the most frames per second of a node that is not the cluster leader, and
+/// those of the cluster leader, while each node sends 50 commands per second.
+fn frames_under_load(nodes: u32, shards: u16) -> [u64; 3] {
+    const SECONDS: u64 = 4;
+    let result = Mutex::new([0; 3]);
+    passes(growing(nodes), 1, async |world: World| {
+        duractor_journal::buggify::end();
+        grown(&world, shards).await;
+        let send = async |node: u32| {
+            let (mut rng, node) = (world.rng(), world.node(node).unwrap());
+            let mut ticks = tokio::time::interval(millis(20));
+            for _ in 0..50 * SECONDS {
+                ticks.tick().await;
+                let key = rng.next_u64().to_string();
+                node.entity::<Counter>(&key).unwrap().ask(Count).await.unwrap();
+            }
+        };
+        let before: Vec<_> = (1..=nodes).map(|node| world.frames_of(node)).collect();
+        futures_util::future::join_all((1..=nodes).map(send)).await;
+        let rate = |(node, before)| (world.frames_of(node) - before) / SECONDS;
+        let mut rates: Vec<u64> = (1..).zip(before).map(rate).collect();
+        let leader = world.cluster(1).unwrap().groups().group(ShardId(0)).leader.unwrap();
+        let leader = rates.remove(leader.node.0 as usize - 1);
+        let mean = rates.iter().sum::<u64>() / rates.len() as u64;
+        *result.lock().unwrap() = [mean, rates.into_iter().max().unwrap(), leader];
+    });
+    let rates = result.into_inner().unwrap();
+    println!("{nodes} nodes, frames per second: {rates:?}");
+    rates
+}
+
 fn run(nodes: u32, shards: u16) {
-    let sim = sim(nodes).shards(12).zones(ZONES).ends_within(secs(3_600));
-    passes(sim, 1, async |world: World| {
-        balanced(&world).await;
+    passes(growing(nodes), 1, async |world: World| {
         count(&world, 1).await;
-
+        grown(&world, shards).await;
         let cluster = world.cluster(1).unwrap();
-        while let Some(advice) = cluster.split_advice().first() {
-            cluster.split(advice.shard, "a test").await.unwrap();
-        }
-        assert_eq!(cluster.state().shards, shards);
-        balanced(&world).await;
-
         check_idle_traffic(&world, nodes).await;
 
         cluster.set_replication(4, "a test").await.unwrap();
@@ -84,8 +118,8 @@ fn run(nodes: u32, shards: u16) {
 
 #[test]
 fn three_idle_nodes() {
-    passes(sim(3).shards(12), 1, async |world: World| {
-        balanced(&world).await;
+    passes(growing(3).shards(1), 1, async |world: World| {
+        grown(&world, 3).await;
         check_idle_traffic(&world, 3).await;
     });
 }
@@ -93,7 +127,7 @@ fn three_idle_nodes() {
 #[test]
 #[ignore = "takes a long time"]
 fn sixty_four_nodes() {
-    run(64, 98);
+    run(64, 101);
 }
 
 mod slow {
@@ -102,6 +136,13 @@ mod slow {
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn sixteen_nodes() {
-        run(16, 26);
+        run(16, 27);
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn a_nodes_messages_do_not_grow_with_the_cluster() {
+        let [small, large] = [(8, 14), (64, 101)].map(|it| frames_under_load(it.0, it.1));
+        assert!(large[0] * 10 <= small[0] * 11 && large[1] * 10 <= small[1] * 15);
     }
 }

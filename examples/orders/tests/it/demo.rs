@@ -151,7 +151,7 @@ fn server_shuts_node_down_if_port_is_taken() {
 fn piped_log_has_bare_identifiers_and_no_color_codes() {
     // The port is taken, so the server exits after its journal has elected itself in every shard.
     let (_, log) = serve_on_taken_port("duractor=debug");
-    assert!(log.contains("shard=7 ") && !log.contains("shard=shard"), "{log}");
+    assert!(log.contains("shard=0 ") && !log.contains("shard=shard"), "{log}");
     assert!(!log.contains('\x1b'), "{log}");
 }
 

@@ -54,7 +54,7 @@ async fn operator_sees_nodes_and_reasons_for_rejections() {
     let data_dir = tempfile::tempdir().unwrap();
     let (mut node, at) = start(data_dir.path()).await;
     let (shown, _) = run(0, &["nodes", "--at", &at]).await;
-    let line = "node 1: up, leads 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11\n";
+    let line = "node 1: up, leads 0, 1, 2\n";
     assert!(shown.starts_with(line), "{shown}");
 
     let rejected = [
@@ -82,7 +82,7 @@ async fn operator_pauses_rebalancing_and_chooses_leaders() {
     let at = ["--at", at.as_str()];
     let output = async |arguments: &[&str]| run(0, &[arguments, &at[..]].concat()).await.0;
     // The cluster is balanced.
-    let (nothing, held) = (": 0 of 12 shards move\n", "are executed: the night\n");
+    let (nothing, held) = (": 0 of 3 shards move\n", "are executed: the night\n");
     assert!(output(&["plan"]).await.ends_with(nothing));
     assert!(output(&["pause", "--reason", "the night"]).await.ends_with(held));
     let cancelled = output(&["cancel", "--reason", "again"]).await;
@@ -91,11 +91,11 @@ async fn operator_pauses_rebalancing_and_chooses_leaders() {
     assert!(output(&["unpause", "--reason", "morning"]).await.ends_with(nothing));
 
     let lead = ["move", "--reason", "it is hot", "--shard"];
-    assert!(output(&[&lead[..], &["3", "--node", "1"]].concat()).await.ends_with(nothing));
-    let cleared = output(&[&lead[..], &["3"]].concat()).await;
+    assert!(output(&[&lead[..], &["2", "--node", "1"]].concat()).await.ends_with(nothing));
+    let cleared = output(&[&lead[..], &["2"]].concat()).await;
     assert!(cleared.ends_with(nothing), "the preference can be cleared");
     for (shard, number, cause) in
-        [("3", "9", "node 9 is not a voter in shard 3"), ("99", "1", "the cluster has no shard 99")]
+        [("2", "9", "node 9 is not a voter in shard 2"), ("99", "1", "the cluster has no shard 99")]
     {
         let arguments = [&lead[..], &[shard, "--node", number], &at[..]].concat();
         fails(1, &arguments, cause).await;

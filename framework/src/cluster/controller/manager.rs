@@ -324,6 +324,7 @@ impl ManagerState {
         }
         recorded?;
         split::record(&self.shared, &mut self.decider.records).await?;
+        split::start_if_outgrown((&self.shared, &mut self.decider.records), &view).await?;
         let StateStore { state, splitting, .. } = &self.decider.records;
         if let Some(group) =
             splitting.and_then(|shard| view.groups.get(&shard)).filter(|it| !it.changing)

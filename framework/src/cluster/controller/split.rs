@@ -14,6 +14,11 @@ use crate::{
         error::{ClusterError, RejectReason},
         event::{LaterEvent, SPLIT_LEVEL, state_entity},
         lineage::lineage_entity,
+        view::View,
+    },
+    cluster::planner::{
+        balance_status::BalanceStatus,
+        split_advice::{SplitAdvice, advise},
     },
     support::locks::lock,
 };
@@ -43,6 +48,29 @@ pub(super) async fn start(
         return Err(RejectReason::OlderRelease { node: member.node }.into());
     }
     records.record(&LaterEvent::SplitStarted { shard, reason }).await
+}
+
+/// Starts the next split that the number of nodes calls for, if splits are automatic.
+pub(super) async fn start_if_outgrown(
+    (shared, records): (&ClusterContext, &mut StateStore),
+    view: &View,
+) -> Result<(), ClusterError> {
+    let state = &records.state;
+    // A database's cluster has a lower level.
+    if records.splitting.is_some()
+        || state.held_back().is_some()
+        || view.level(state) < SPLIT_LEVEL
+        || !shared.config.splits_automatically(records.map.initial())
+    {
+        return Ok(());
+    }
+    let is_settled = |member: &_| view.up.get(member).is_some_and(|ms| *ms >= view.settle_ms);
+    let nodes = state.placed().filter(|member| state.keeps(*member) && is_settled(member)).count();
+    // Load is left out, because a burst would cause a split that cannot be undone.
+    let advice =
+        advise(&records.map, (nodes as u64, state.replication.into()), &BalanceStatus::default());
+    let Some(SplitAdvice { shard, reason }) = advice.first() else { return Ok(()) };
+    records.record(&LaterEvent::SplitStarted { shard: *shard, reason: reason.to_string() }).await
 }
 
 /// Makes this node's journal adopt the splits that are recorded or were reported.

@@ -13,4 +13,5 @@ pub mod plan;
 pub mod reachability;
 pub(crate) mod redundancy;
 pub mod safety_checks;
+pub(crate) mod split_advice;
 pub(crate) mod spread;

@@ -19,7 +19,7 @@ use crate::{
     encryption::Keyring,
     env::Env,
     error::JournalError,
-    id::{MAX_SHARDS, ShardId, Term},
+    id::{DEFAULT_SHARDS, MAX_SHARDS, ShardId, Term},
     log::{
         format::{
             framing::{Framing, read_start},
@@ -70,7 +70,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
     disk.sync_dir(dir).map_err(|e| JournalError::io("syncing", dir, &e))?;
     let new = Meta { log_id: env.entropy.next_u64(), shards: config.shards };
     let meta = Meta::open_or_create(disk, dir, new, config.log_id)?;
-    if meta.shards != config.shards {
+    if meta.shards != config.shards && config.shards != DEFAULT_SHARDS {
         return Err(JournalError::Incompatible {
             path: Meta::path(dir),
             reason: format!(

@@ -27,7 +27,7 @@ pub struct LogConfig {
     /// The log's directory. It is created if necessary, and locked by one process at a time.
     pub dir: PathBuf,
     /// The number of shards in a new log, from 1 to 1024. Defaults to 12. An existing log keeps the
-    /// number that it was created with, and opening it with a different one fails.
+    /// number that it was created with, and fails to open unless this is that number or the default.
     pub shards: u16,
     /// The expected [id](crate::LogJournal::log_id) of the log in the directory.
     ///
@@ -176,7 +176,8 @@ impl LogConfig {
     /// Fails if the map's file is unreadable or damaged.
     pub fn shard_map(&self, disk: &dyn Disk) -> Result<ShardMap, JournalError> {
         let names = disk.list(&self.dir).unwrap_or_default();
-        splits::load(disk, &self.dir, &names, self.shards)
+        let stored = if self.shards == DEFAULT_SHARDS { self.stored_shards(disk)? } else { None };
+        splits::load(disk, &self.dir, &names, stored.unwrap_or(self.shards))
     }
 }
 

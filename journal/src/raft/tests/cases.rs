@@ -733,3 +733,32 @@ async fn forced_recovery_resets_shard_with_only_a_vote() {
         LogJournal::open(log_config(), env(&disk, 3)).await.expect("the node becomes leader");
     node.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_wait_briefly_for_the_entry_in_flight() {
+    let cluster = Cluster::on(&Default::default()).await;
+    let (owner, epoch) = cluster.claim().await;
+    settle().await;
+    let first = owner.group(SHARD).last_index.expect("a claim");
+    let entries = || owner.group(SHARD).last_index.expect("a claim") - first;
+    *lock(&cluster.net.drop_append_responses) = true;
+    for expected in 0..3 {
+        drop(owner.append(batch(epoch, expected, "x")));
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(entries(), 1, "only the first write is proposed at once");
+    }
+    sleep(Duration::from_millis(3)).await;
+    assert_eq!(entries(), 2, "the others share an entry, which does not wait for the commit");
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_number_of_shards_opens_any_log() {
+    let disk = CrashDisk::default();
+    for (seed, config) in (1..).zip([log_config(), LogConfig::new("/log")]) {
+        let node = LogJournal::open(config.clone(), env(&disk, seed)).await.expect("opens");
+        assert_eq!((node.shards(), config.shard_map(&disk).expect("a map").count()), (1, 1));
+        node.shutdown().await;
+    }
+    let other = LogJournal::open(LogConfig { shards: 2, ..log_config() }, env(&disk, 3)).await;
+    assert!(matches!(other.map(drop), Err(JournalError::Incompatible { .. })));
+}

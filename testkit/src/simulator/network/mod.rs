@@ -265,9 +265,9 @@ impl SimNetwork {
         self.shared.state.lock().counts.clone()
     }
 
-    /// Returns the bytes sent by or to a node so far.
-    pub(crate) fn traffic(&self, node: u32) -> u64 {
-        self.shared.state.lock().traffic.get(&NodeId(node)).copied().unwrap_or(0)
+    /// Returns the frames and bytes sent by or to a node so far.
+    pub(crate) fn traffic(&self, node: u32) -> (u64, u64) {
+        self.shared.state.lock().traffic.get(&NodeId(node)).copied().unwrap_or_default()
     }
 
     /// Returns a hash of every delivered frame and its arrival time.

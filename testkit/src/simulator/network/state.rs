@@ -76,8 +76,8 @@ pub(super) struct State {
     order: u64,
     sessions: u64,
     pub(super) counts: NetCounts,
-    /// The bytes sent by or to each node.
-    pub(super) traffic: BTreeMap<NodeId, u64>,
+    /// The frames and bytes sent by or to each node.
+    pub(super) traffic: BTreeMap<NodeId, (u64, u64)>,
     pub(super) hash: u64,
     /// The time until which the delivery task sleeps.
     pub(super) sleeps_until: u64,
@@ -383,7 +383,8 @@ impl State {
         }
         line.reserve(class, frame.len());
         for node in [from.node, to.node] {
-            *self.traffic.entry(node).or_default() += frame.len() as u64;
+            let (frames, bytes) = self.traffic.entry(node).or_default();
+            (*frames, *bytes) = (*frames + 1, *bytes + frame.len() as u64);
         }
         let sent = Sent { from, to, session, channel, class, frame, copy: false };
         match self.ends.get_mut(&from.node) {

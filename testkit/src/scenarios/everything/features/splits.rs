@@ -5,9 +5,10 @@ use super::super::prelude::*;
 pub(crate) struct Splits;
 
 impl Feature for Splits {
-    fn deploy(&self, layout: &mut Layout, _: &mut Rng) {
+    fn deploy(&self, layout: &mut Layout, rng: &mut Rng) {
         // A standalone node cannot split.
         layout.nodes = layout.nodes.max(1);
+        layout.config.insert("cluster.auto_split", rng.chance(0.5).to_string());
     }
 
     fn operate<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
