@@ -419,6 +419,16 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
+    fn commands() {
+        let line = "commands --entities 200 --callers 4 --keys zipf --features all --seconds 0.2 \
+                    --during compaction,split,full-backup";
+        for result in bench(line, 4, "commands_per_s p999_ms elections catch_up_ms") {
+            assert!(result["commands_per_s"].as_f64() > Some(0.0), "{result}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
     fn catchup() {
         let line = "catchup --events 300 --writers 2 --seconds 0.2 --shards 2";
         let results = bench(line, 2, "catch_up_s before_per_s meanwhile_per_s meanwhile_ratio");

@@ -115,7 +115,9 @@ fn storage(dir: &Path, args: &Append) -> Result<Config> {
 
 async fn journal(dir: &Path, args: &Append, writers: usize) -> Result<(usize, Measured)> {
     let load = Load::new(args, writers)?;
-    let config = storage(dir, args)?.log_config();
+    let mut config = storage(dir, args)?.log_config();
+    // As in a standalone node.
+    config.shards = 1;
     let log = Log::claim(LogJournal::open(config, Env::production()).await?).await?;
     let measured = load.run(&log).await?;
     log.journal.shutdown().await;

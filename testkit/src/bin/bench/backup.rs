@@ -8,7 +8,7 @@ use crate::{
     append::Load,
     entity::{self, Note, Notes},
     in_process,
-    load::{self, Events, Log},
+    load::{self, Events, Log, Payloads},
     prelude::*,
 };
 
@@ -16,21 +16,6 @@ const SETUPS: [&str; 3] = ["plain", "archived", "encrypted"];
 const ENTITIES: usize = 1000;
 /// The writers of the bare appends with which a restore is compared.
 const WRITERS: usize = 1024;
-const POOL_BYTES: usize = 16 << 20;
-
-/// Random payloads that do not repeat often enough to be compressed.
-#[derive(Clone)]
-struct Payloads {
-    pool: Bytes,
-    bytes: usize,
-}
-
-impl Payloads {
-    fn next(&self, rng: &mut Rng) -> Bytes {
-        let at = rng.index(POOL_BYTES);
-        self.pool.slice(at..at + self.bytes)
-    }
-}
 
 fn location(dir: &Path) -> Result<Location> {
     let url = format!("file://{}", std::path::absolute(dir.join("backups"))?.display());
@@ -38,8 +23,7 @@ fn location(dir: &Path) -> Result<Location> {
 }
 
 pub(crate) async fn run(run: &Run, args: &cli::Backup) -> Result {
-    let bytes = args.event_bytes;
-    let payloads = Payloads { pool: load::payload(POOL_BYTES + bytes), bytes };
+    let payloads = Payloads::new(args.event_bytes);
     compare_setups(run, args, &payloads).await?;
     for &events in &args.events {
         restore(run, args, events, &payloads).await?;

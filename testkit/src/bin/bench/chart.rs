@@ -52,6 +52,13 @@ const PICTURES: &[Picture] = &[
         of: ask_label,
     },
     Picture {
+        name: "commands",
+        title: "Durable writes per second on three nodes",
+        bench: "commands",
+        shape: Shape::Lines(CALLERS, ("commands_per_s", "writes/s")),
+        of: commands_label,
+    },
+    Picture {
         name: "replay",
         title: "Event replay throughput",
         bench: "replay",
@@ -104,6 +111,20 @@ fn ask_label(row: &Value) -> String {
     match row["what"].as_str() {
         None => "1 node, read".into(),
         Some(what) => format!("{} nodes, {what} {place}", row["nodes"]),
+    }
+}
+
+/// A result that was added for comparison has a label of its own.
+fn commands_label(row: &Value) -> String {
+    let text = |field: &str| row[field].as_str().unwrap_or_default();
+    match text("label") {
+        "" => format!(
+            "{} entities, {}, features: {}",
+            row["entities"],
+            text("keys"),
+            text("features")
+        ),
+        label => label.to_owned(),
     }
 }
 
@@ -182,6 +203,7 @@ impl Picture {
     fn add(&self, row: &Value, series: &mut Vec<Series>) {
         let number = |field: &str| row[field].as_f64().unwrap_or_default();
         match self.shape {
+            Shape::Lines(x, _) if row[x.0].is_null() => {}
             Shape::Lines(x, y) => {
                 let (name, point) = ((self.of)(row), (number(x.0), number(y.0)));
                 match series.iter_mut().find(|one| one.name == name) {

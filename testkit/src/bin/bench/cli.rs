@@ -53,6 +53,7 @@ pub(crate) enum Benchmark {
     Spawn(Spawn),
     Open(Open),
     Soak(Soak),
+    Commands(Commands),
     Compare(Compare),
     Failover(Failover),
     Handoff(Handoff),
@@ -145,7 +146,7 @@ pub(crate) struct ClusterArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GroupArgs {
     /// Number of shards (Raft groups) in a multi-node cluster.
-    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub shards: u16,
     /// Use plain TCP between nodes instead of mutual TLS.
     #[arg(long)]
@@ -154,6 +155,73 @@ pub(crate) struct GroupArgs {
     /// the benchmark, so by default the timeouts are much longer.
     #[arg(long)]
     pub default_timing: bool,
+}
+
+/// Durable commands on three nodes with the default settings and placement.
+///
+/// Each node is a separate process with mutual TLS, and has a third of the callers. Every entity
+/// first gets one event. Each command then goes to a random entity on any node, and persists 256
+/// random bytes. A node keeps 100,000 entities in memory, so with more of them most are recovered
+/// from the log. `cpu_us` covers all nodes. `catch_up_ms` is how long the backups and the read
+/// model still needed after the load; if it is long, they did not sustain the rate.
+///
+/// Each value of `--during` adds a result in which commands start at half of the peak rate,
+/// whether or not earlier ones have a reply. Latency then counts from the scheduled start, and
+/// includes up to 2 ms for the timer. `elections` counts the shards whose term has changed.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Commands {
+    /// Number of concurrent callers on all nodes together. Each value produces one result.
+    #[arg(long, value_delimiter = ',', default_value = "64,256", value_parser = count)]
+    pub callers: Vec<usize>,
+    /// Number of entities. Each value gets its own cluster.
+    #[arg(long, value_delimiter = ',', default_value = "100000", value_parser = count)]
+    pub entities: Vec<usize>,
+    /// How callers choose entities.
+    #[arg(long, value_delimiter = ',', default_value = "uniform")]
+    pub keys: Vec<Keys>,
+    /// The features that are enabled. Each value gets its own cluster.
+    #[arg(long, value_delimiter = ',', default_value = "none")]
+    pub features: Vec<Features>,
+    /// The operations during which latency is measured, in this order.
+    #[arg(long, value_delimiter = ',')]
+    pub during: Vec<During>,
+    /// Duration of each measurement, in seconds. An operation that takes longer extends it.
+    #[arg(long, default_value_t = 5.0, value_parser = seconds)]
+    pub seconds: f64,
+    #[command(flatten)]
+    pub groups: GroupArgs,
+}
+
+/// The distribution of commands over entities.
+#[derive(Debug, Clone, Copy, ValueEnum, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Keys {
+    Uniform,
+    /// The share of an entity falls with its rank to the power of 0.99.
+    Zipf,
+}
+
+/// The optional features of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Features {
+    None,
+    /// Continuous backup to a directory on the same disk.
+    Backups,
+    /// Encryption at rest.
+    Encryption,
+    /// An embedded read model on every node, in which each event changes a row and its index.
+    ReadModel,
+    All,
+}
+
+/// An operation that runs beside the load.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum During {
+    Nothing,
+    /// An erasure, for which all nodes seal their segments and rewrite files at once.
+    Compaction,
+    Split,
+    /// Needs the feature `backups`.
+    FullBackup,
 }
 
 /// Durable commands on three nodes, relative to PostgreSQL as an event store.
@@ -477,7 +545,7 @@ pub(crate) struct Catchup {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Idle {
     /// Number of groups. Each value produces one result.
-    #[arg(long, value_delimiter = ',', default_value = "12,64")]
+    #[arg(long, value_delimiter = ',', default_value = "3,64")]
     pub shards: Vec<u16>,
     /// Number of nodes: 1, or 3 to 7.
     #[arg(long, default_value_t = 3, value_parser = nodes)]

@@ -13,6 +13,9 @@ const PARTS: usize = 16;
 /// Upper bound to which latencies are clamped, in nanoseconds: 10 minutes.
 const LONGEST: u64 = 600_000_000_000;
 
+/// Latencies in nanoseconds, each with the number of its calls.
+pub(crate) type Counts = Vec<(u64, u64)>;
+
 /// A latency histogram, striped so that tasks can record independently.
 pub(crate) struct Latency {
     parts: Vec<Mutex<Histogram<u64>>>,
@@ -30,6 +33,23 @@ impl Latency {
         lock(&self.parts[task % PARTS]).saturating_record(nanos);
     }
 
+    /// Removes and returns what was recorded.
+    pub(crate) fn take(&self) -> Counts {
+        let mut counts = Counts::new();
+        for mut part in self.parts.iter().map(lock) {
+            counts.extend(
+                part.iter_recorded().map(|it| (it.value_iterated_to(), it.count_at_value())),
+            );
+            part.reset();
+        }
+        counts
+    }
+
+    pub(crate) fn add(&self, counts: &Counts) {
+        let mut part = lock(&self.parts[0]);
+        counts.iter().for_each(|(nanos, calls)| part.saturating_record_n(*nanos, *calls));
+    }
+
     /// Merges all stripes into a summary.
     pub(crate) fn total(&self) -> Summary {
         let mut all = lock(&self.parts[0]).clone();
@@ -38,7 +58,12 @@ impl Latency {
             let _ = all.add(&*lock(part));
         }
         let micros = |quantile| all.value_at_quantile(quantile) as f64 / 1000.0;
-        Summary { count: all.len(), p50_us: micros(0.5), p99_us: micros(0.99) }
+        Summary {
+            count: all.len(),
+            p50_us: micros(0.5),
+            p99_us: micros(0.99),
+            p999_us: micros(0.999),
+        }
     }
 }
 
@@ -48,6 +73,7 @@ pub(crate) struct Summary {
     pub count: u64,
     pub p50_us: f64,
     pub p99_us: f64,
+    pub p999_us: f64,
 }
 
 /// Locks a mutex, even a poisoned one.

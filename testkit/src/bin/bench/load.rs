@@ -79,6 +79,26 @@ pub(crate) fn payload(bytes: usize) -> Bytes {
     data.into()
 }
 
+/// Random payloads that do not repeat often enough to be compressed.
+#[derive(Clone)]
+pub(crate) struct Payloads {
+    pool: Bytes,
+    bytes: usize,
+}
+
+impl Payloads {
+    const POOL_BYTES: usize = 16 << 20;
+
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self { pool: payload(Self::POOL_BYTES + bytes), bytes }
+    }
+
+    pub(crate) fn next(&self, rng: &mut Rng) -> Bytes {
+        let at = rng.index(Self::POOL_BYTES);
+        self.pool.slice(at..at + self.bytes)
+    }
+}
+
 /// Returns the ids of entities `0..n` of a kind.
 pub(crate) fn entities(kind: &str, n: usize) -> Result<Vec<EntityId>> {
     (0..n).map(|i| Ok(EntityId::new(kind, &i.to_string())?)).collect()

@@ -4,13 +4,15 @@
 //! |---|---|
 //! | `node` | node process: generating load, filling and reading the log |
 //! | `whole` | complete node process: callers that send commands to entities |
+//! | `service` | complete node process: the load and the features of `commands` |
 //! | `start` | parent process: starting a cluster, and requests shared by all benchmarks |
 //! | `flow` | parent process: a continuous load and its rate |
-//! | `append`, `ask`, `compare`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle` | one benchmark each |
+//! | `append`, `ask`, `commands`, `compare`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle` | one benchmark each |
 
 pub(crate) mod append;
 pub(crate) mod ask;
 pub(crate) mod catchup;
+pub(crate) mod commands;
 pub(crate) mod compare;
 pub(crate) mod failover;
 mod flow;
@@ -19,6 +21,7 @@ pub(crate) mod idle;
 mod node;
 pub(crate) mod rebalance;
 pub(crate) mod replay;
+mod service;
 mod start;
 mod whole;
 
@@ -30,6 +33,9 @@ use crate::prelude::*;
 pub(crate) async fn node(config: &str) -> Result {
     match serde_json::from_str::<NodeConfig>(config)?.whole {
         None => node::run(config).await,
+        Some(whole) if whole.settings.iter().any(|(_, it)| it.starts_with(service::ROLE)) => {
+            service::run(config).await
+        }
         Some(_) => whole::run(config).await,
     }
 }

@@ -4,7 +4,7 @@ mod delay;
 mod history;
 mod postgres;
 mod query;
-mod tallies;
+pub(crate) mod tallies;
 
 use self::{
     history::{History, catch_up},

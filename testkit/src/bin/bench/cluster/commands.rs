@@ -1,0 +1,188 @@
+//! `commands`: a default cluster with callers on every node, at its peak and at a fixed rate.
+
+use std::{fs, os::unix::fs::PermissionsExt};
+
+use clap::ValueEnum;
+use futures_util::future::try_join_all;
+
+use super::{
+    service::{Arrivals, Load, Order, READER, ROLE, Seen},
+    start::{cluster_row, cpu_seconds, groups_of, setup, start_with},
+};
+use crate::{
+    cli::{Commands, Features},
+    prelude::*,
+};
+
+const NODES: u32 = 3;
+const EVENT_BYTES: usize = 256;
+/// Timeout for a request to a node, which may create a million entities.
+const LIMIT: Duration = Duration::from_secs(600);
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
+    for &features in &args.features {
+        for &entities in &args.entities {
+            let dir = run.new_dir()?;
+            let cluster = start(run, &dir, args, features).await?;
+            run.busy("creating the entities", on_all::<()>(&cluster, Order::Fill { entities }))
+                .await?;
+            on_all::<()>(&cluster, Order::CatchUp).await?;
+            let bench = Bench { run, args, cluster: &cluster, features };
+            for &keys in &args.keys {
+                let load = |arrivals| Load { entities, keys, arrivals };
+                let mut peak = 0.0_f64;
+                for &callers in &args.callers {
+                    peak = peak.max(bench.measure(load(Arrivals::Callers(callers)), None).await?);
+                }
+                let half = load(Arrivals::PerSecond(peak / 2.0));
+                for during in args.during.iter().copied() {
+                    bench.measure(half, Some(during)).await?;
+                }
+            }
+            cluster.shutdown().await?;
+            fs::remove_dir_all(&dir)?;
+        }
+    }
+    Ok(())
+}
+
+/// Starts the cluster, and waits until the leaderships are spread.
+async fn start(run: &Run, dir: &Path, args: &Commands, features: Features) -> Result<Arc<Cluster>> {
+    let dir = std::path::absolute(dir)?;
+    let has = |feature| features == feature || features == Features::All;
+    let roles = if has(Features::ReadModel) { format!("{ROLE},{READER}") } else { ROLE.into() };
+    let mut settings = vec![("node.roles".to_owned(), roles)];
+    if has(Features::Backups) {
+        settings.push(("backup.url".into(), format!("file://{}/backups", dir.display())));
+    }
+    if has(Features::Encryption) {
+        let (path, random) = (dir.join("key"), || format!("{:016x}", run.env.entropy.next_u64()));
+        fs::write(&path, [(); 4].map(|()| random()).concat())?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
+        settings.push(("encryption.key_file".into(), path.display().to_string()));
+    }
+    let mut setup = setup(&dir, NODES, &args.groups)?;
+    setup.whole = Some(settings);
+    let cluster = start_with(run, setup).await?;
+    let fair = usize::from(args.groups.shards).div_ceil(NODES as usize);
+    let spread = async {
+        for node in cluster.nodes() {
+            while groups_of(&cluster, node).await?.len() > fair {
+                sleep(Duration::from_millis(50)).await;
+            }
+        }
+        Ok::<_, Failure>(())
+    };
+    let spread = run.busy("spreading the leaderships", timeout(BALANCE_TIMEOUT, spread)).await;
+    spread.map_err(|_| "the leaderships were not spread")??;
+    Ok(cluster)
+}
+
+async fn on<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> Result<T> {
+    let request = Request::Own(serde_json::to_value(order)?);
+    Ok(cluster.running(node)?.call(&request, LIMIT).await?)
+}
+
+async fn on_all<T: DeserializeOwned>(cluster: &Cluster, order: Order) -> Result<Vec<T>> {
+    try_join_all(cluster.nodes().map(|node| on(cluster, node, order.clone()))).await
+}
+
+fn name(value: impl ValueEnum) -> String {
+    value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
+}
+
+struct Bench<'a> {
+    run: &'a Run,
+    args: &'a Commands,
+    cluster: &'a Cluster,
+    features: Features,
+}
+
+impl Bench<'_> {
+    /// Prints the result of one load, and returns its commands per second.
+    async fn measure(&self, load: Load, during: Option<cli::During>) -> Result<f64> {
+        let (Self { run, cluster, .. }, seconds) = (self, self.args.seconds);
+        let (time, before) =
+            (Duration::from_secs_f64(seconds), run.probes(EVENT_BYTES, NODES).await?);
+        for node in cluster.nodes() {
+            let arrivals = match load.arrivals {
+                Arrivals::Callers(all) => {
+                    Arrivals::Callers((all + (NODES - node) as usize) / NODES as usize)
+                }
+                Arrivals::PerSecond(all) => Arrivals::PerSecond(all / f64::from(NODES)),
+            };
+            on::<()>(cluster, node, Order::Drive(Some(Load { arrivals, ..load }))).await?;
+        }
+        sleep((time / 4).min(Duration::from_secs(1))).await;
+        let (terms, cpu) = (self.terms().await?, cpu_seconds(cluster)?);
+        on_all::<Seen>(cluster, Order::Look).await?;
+        let began = Instant::now();
+        let work = async {
+            sleep(time / 4).await;
+            let took = self.disturb(during).await?;
+            sleep_until((began + time).max(Instant::now() + time / 4)).await;
+            Ok::<_, Failure>(took)
+        };
+        let took = run.timed("commands", time, work).await?;
+        let (seconds, cpu) = (began.elapsed().as_secs_f64(), cpu_seconds(cluster)? - cpu);
+        let seen = on_all::<Seen>(cluster, Order::Look).await?;
+        on_all::<()>(cluster, Order::Drive(None)).await?;
+        let stopped = Instant::now();
+        on_all::<()>(cluster, Order::CatchUp).await?;
+        let catch_up = stopped.elapsed();
+
+        let (latency, mut errors) = (Latency::new()?, Vec::new());
+        for seen in seen {
+            latency.add(&seen.latencies);
+            errors.extend(seen.errors);
+        }
+        let calls = latency.total();
+        let rate = calls.count as f64 / seconds;
+        let elections = self.terms().await?.into_iter().zip(terms).filter(|(a, b)| a != b).count();
+        let row = cluster_row("commands", NODES, &self.args.groups)
+            .with("features", name(self.features))
+            .with("entities", load.entities)
+            .with("keys", name(load.keys));
+        let row = match (load.arrivals, during) {
+            (Arrivals::Callers(callers), _) => row.with("callers", callers),
+            (Arrivals::PerSecond(rate), during) => row
+                .number("offered_per_s", rate)
+                .with("during", during.map(name))
+                .number("took_ms", took.as_secs_f64() * 1e3),
+        };
+        let row = row
+            .number("commands_per_s", rate)
+            .number("p50_ms", calls.p50_us / 1e3)
+            .number("p99_ms", calls.p99_us / 1e3)
+            .number("p999_ms", calls.p999_us / 1e3)
+            .with("errors", errors.len())
+            .with("elections", elections)
+            .number("cpu_us", cpu * 1e6 / calls.count.max(1) as f64)
+            .number("catch_up_ms", catch_up.as_secs_f64() * 1e3);
+        let row = errors.pop().into_iter().fold(row, |row, error| row.with("error", error));
+        run.print(row, rate, before.and(run.probes(EVENT_BYTES, NODES).await?))?;
+        Ok(rate)
+    }
+
+    /// Performs the operation, and returns how long it took.
+    async fn disturb(&self, during: Option<cli::During>) -> Result<Duration> {
+        let (cluster, began) = (self.cluster, Instant::now());
+        match during {
+            None | Some(cli::During::Nothing) => {}
+            Some(cli::During::Compaction) => {
+                on::<()>(cluster, 1, Order::Erase).await?;
+                on_all::<()>(cluster, Order::Compact).await?;
+            }
+            Some(cli::During::Split) => {
+                on(cluster, 1, Order::Split(ShardId(self.args.groups.shards - 1))).await?
+            }
+            Some(cli::During::FullBackup) => on(cluster, 1, Order::FullBackup).await?,
+        }
+        Ok(began.elapsed())
+    }
+
+    async fn terms(&self) -> Result<Vec<u64>> {
+        Ok(self.cluster.status(1).await?.iter().map(|group| group.term).collect())
+    }
+}

@@ -1,0 +1,210 @@
+//! The node process of `commands`: a service whose callers write to entities on any node.
+
+use duractor_backup::{Backup, BackupSetup};
+use duractor_testkit::process::{Application, WholeNode};
+
+use crate::{
+    cli::Keys,
+    entity::{Note, Notes},
+    latency::Counts,
+    load::Payloads,
+    prelude::*,
+    project::tallies::{tally, with_tallies},
+};
+
+/// The role of every node of this benchmark.
+pub(super) const ROLE: &str = "commands";
+/// The role of a node that projects into a read model.
+pub(super) const READER: &str = "reader";
+
+const EVENT_BYTES: usize = 256;
+const ZIPF_EXPONENT: f64 = 0.99;
+/// The number of concurrent commands that create the entities.
+const FILL_CALLERS: usize = 256;
+/// The number of entities through which the read model's progress is checked.
+const SAMPLES: usize = 16;
+
+/// A request from the parent process.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Order {
+    /// Write one event to every entity of `0..entities` that this node runs.
+    Fill {
+        entities: usize,
+    },
+    /// Replace the load.
+    Drive(Option<Load>),
+    /// Respond with the [`Seen`] since the previous request.
+    Look,
+    /// Wait until the backups and the read model have all earlier writes.
+    CatchUp,
+    /// Erase an entity that is not part of the load.
+    Erase,
+    /// Seal the log, and rewrite the files that have the erased entity.
+    Compact,
+    Split(ShardId),
+    FullBackup,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Load {
+    pub entities: usize,
+    pub keys: Keys,
+    pub arrivals: Arrivals,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Arrivals {
+    /// Each of this many callers sends its next command when it has a reply.
+    Callers(usize),
+    /// This many commands start per second, regardless of the replies.
+    PerSecond(f64),
+}
+
+/// What the callers of a node have observed.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Seen {
+    pub latencies: Counts,
+    pub errors: Vec<String>,
+}
+
+pub(super) async fn run(config: &str) -> Result {
+    let service = Service {
+        model: OnceLock::new(),
+        backup: OnceLock::new(),
+        payloads: Payloads::new(EVENT_BYTES),
+        latency: Latency::new()?,
+        errors: Mutex::default(),
+        load: Mutex::default(),
+    };
+    process::whole::run(config, Arc::new(service)).await
+}
+
+struct Service {
+    model: OnceLock<ReadModel>,
+    backup: OnceLock<Option<Backup>>,
+    payloads: Payloads,
+    latency: Latency,
+    errors: Mutex<Vec<String>>,
+    load: Mutex<JoinSet<()>>,
+}
+
+impl Application for Service {
+    fn register(&self, builder: NodeBuilder) -> NodeBuilder {
+        let builder = builder.register(Notes::default());
+        match builder.config().is_some_and(|it| it.node.roles.iter().any(|role| role == READER)) {
+            true => with_tallies(builder, self.model.get_or_init(ReadModel::new)),
+            false => builder,
+        }
+    }
+
+    fn handle(
+        self: Arc<Self>,
+        node: Arc<WholeNode>,
+        request: Value,
+    ) -> BoxFuture<'static, Result<Value>> {
+        Box::pin(async move {
+            let configured = BackupSetup::new(node.cluster.config())?;
+            let backup = self.backup.get_or_init(|| configured.start(&node.node));
+            match serde_json::from_value(request)? {
+                Order::Fill { entities } => self.fill(&node, entities).await?,
+                Order::Drive(load) => self.drive(&node, load),
+                Order::Look => {
+                    let errors = std::mem::take(&mut *lock(&self.errors));
+                    let seen = Seen { latencies: self.latency.take(), errors };
+                    return Ok(serde_json::to_value(seen)?);
+                }
+                Order::CatchUp => self.catch_up(&node.node, backup.as_ref()).await?,
+                Order::Erase => drop(node.node.entity::<Notes>("erased")?.erase().await?),
+                Order::Compact => {
+                    let journal = node.node.journal();
+                    journal.purger().ok_or("the journal cannot purge")?.purge(Vec::new()).await?;
+                }
+                Order::Split(shard) => drop(node.cluster.split(shard, "a benchmark").await?),
+                Order::FullBackup => drop(backup.as_ref().ok_or("no backups")?.create().await?),
+            }
+            Ok(Value::Null)
+        })
+    }
+}
+
+impl Service {
+    async fn write(&self, node: &Node, key: &str, rng: &mut Rng) -> Result<u64> {
+        let note = Note { data: self.payloads.next(rng), times: 1 };
+        Ok(node.entity::<Notes>(key)?.ask(note).await?)
+    }
+
+    async fn fill(&self, whole: &WholeNode, entities: usize) -> Result {
+        let (node, me) = (&whole.node, Some(whole.cluster.me().node));
+        let keys = ["erased".to_owned()].into_iter().chain((0..entities).map(|n| n.to_string()));
+        let local = keys.filter(|key| node.entity::<Notes>(key).is_ok_and(|it| it.owner() == me));
+        let write = |(key, seed): (String, u64)| async move {
+            self.write(node, &key, &mut Rng::new(seed)).await.map(drop)
+        };
+        stream::iter(local.zip(0..)).map(write).buffer_unordered(FILL_CALLERS).try_collect().await
+    }
+
+    /// Sends one command, and records the time from `due` to its reply.
+    async fn call(&self, node: &Node, load: &Load, (task, due): (usize, Instant), rng: &mut Rng) {
+        let key = choose(load, rng).to_string();
+        match self.write(node, &key, rng).await {
+            Ok(_) => self.latency.record(task, due.elapsed()),
+            Err(error) => lock(&self.errors).push(error.to_string()),
+        }
+    }
+
+    fn drive(self: &Arc<Self>, whole: &Arc<WholeNode>, load: Option<Load>) {
+        let mut tasks = lock(&self.load);
+        *tasks = JoinSet::new();
+        let Some(load) = load else { return };
+        let count = if let Arrivals::Callers(callers) = load.arrivals { callers } else { 1 };
+        for task in 0..count {
+            let (this, whole) = (self.clone(), whole.clone());
+            let mut rng = Rng::new(Env::production().entropy.next_u64());
+            tasks.spawn(async move {
+                let began = Instant::now();
+                for number in 0.. {
+                    let Arrivals::PerSecond(rate) = load.arrivals else {
+                        this.call(&whole.node, &load, (task, Instant::now()), &mut rng).await;
+                        continue;
+                    };
+                    let due = began + Duration::from_secs_f64(number as f64 / rate);
+                    if due > Instant::now() {
+                        sleep_until(due).await;
+                    }
+                    let (this, whole) = (this.clone(), whole.clone());
+                    let mut rng = Rng::new(rng.next_u64());
+                    let call =
+                        async move { this.call(&whole.node, &load, (number, due), &mut rng).await };
+                    tokio::spawn(call);
+                }
+            });
+        }
+    }
+
+    async fn catch_up(&self, node: &Node, backup: Option<&Backup>) -> Result {
+        if let Some(backup) = backup {
+            backup.flush().await?;
+        }
+        let Some(model) = self.model.get() else { return Ok(()) };
+        for key in 0..SAMPLES {
+            let count = self.write(node, &key.to_string(), &mut Rng::new(0)).await?;
+            while tally(model, key).await? < count {
+                sleep(Duration::from_millis(1)).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of a random entity.
+fn choose(load: &Load, rng: &mut Rng) -> usize {
+    match load.keys {
+        Keys::Uniform => rng.index(load.entities),
+        // The inverse of the continuous distribution function.
+        Keys::Zipf => {
+            let (power, uniform) = (1.0 - ZIPF_EXPONENT, rng.next_u64() as f64 / u64::MAX as f64);
+            let scaled = ((load.entities + 1) as f64).powf(power) - 1.0;
+            ((uniform * scaled + 1.0).powf(power.recip()) as usize - 1).min(load.entities - 1)
+        }
+    }
+}
