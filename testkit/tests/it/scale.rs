@@ -45,7 +45,9 @@ async fn check_idle_traffic(world: &World, nodes: u32) {
 
 /// Returns a cluster that starts with the default number of shards, and splits them by itself.
 fn growing(nodes: u32) -> Sim {
-    sim(nodes).shards(3).config("cluster.auto_split", true).zones(ZONES).ends_within(secs(3_600))
+    let sim = sim(nodes).shards(3).zones(ZONES).ends_within(secs(3_600));
+    // The test begins once the cluster is at rest, so the splits must not start before that.
+    sim.config("cluster.auto_split", true).config("timing.settle_ms", 400 * nodes)
 }
 
 async fn grown(world: &World, shards: u16) {
@@ -130,6 +132,13 @@ fn sixty_four_nodes() {
     run(64, 101);
 }
 
+#[test]
+#[ignore = "takes a long time"]
+fn a_nodes_messages_do_not_grow_with_the_cluster() {
+    let [small, large] = [(8, 14), (64, 101)].map(|it| frames_under_load(it.0, it.1));
+    assert!(large[0] * 10 <= small[0] * 11 && large[1] * 10 <= small[1] * 15);
+}
+
 mod slow {
     use super::*;
 
@@ -137,12 +146,5 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     fn sixteen_nodes() {
         run(16, 27);
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn a_nodes_messages_do_not_grow_with_the_cluster() {
-        let [small, large] = [(8, 14), (64, 101)].map(|it| frames_under_load(it.0, it.1));
-        assert!(large[0] * 10 <= small[0] * 11 && large[1] * 10 <= small[1] * 15);
     }
 }

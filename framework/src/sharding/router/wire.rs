@@ -273,7 +273,7 @@ impl Frame {
         batch.into()
     }
 
-    /// Decodes a frame, or each frame of a batch. The error text is intended for the log.
+    /// Decodes a frame, or each frame of a batch up to the first error, whose text is for the log.
     pub(super) fn decode_each(frame: &[u8], mut each: impl FnMut(Result<Self, String>)) {
         let [VERSION, BATCH, frames @ ..] = frame else { return each(Self::decode(frame)) };
         let mut frames = frames;
@@ -282,8 +282,9 @@ impl Frame {
                 rest.split_at_checked(u16::from_le_bytes(*length).into())
             });
             let Some((frame, rest)) = split else { return each(Err("truncated batch".into())) };
-            each(Self::decode(frame));
-            frames = rest;
+            let decoded = Self::decode(frame);
+            frames = if decoded.is_ok() { rest } else { &[] };
+            each(decoded);
         }
     }
 
@@ -620,6 +621,6 @@ mod tests {
         assert_eq!(batch, &b"\x01\x09\x05\0\x01\x02\x07\0\0\x05\0\x01\x02\x08\0\0"[..]);
         assert_eq!(decoded(&batch), frames.clone().map(Some));
         assert_eq!(decoded(&batch[..batch.len() - 1]), [Some(frames[0].clone()), None]);
-        assert_eq!(decoded(&Frame::batch([batch].iter())), [None]);
+        assert_eq!(decoded(&Frame::batch([batch.clone(), batch].iter())), [None]);
     }
 }

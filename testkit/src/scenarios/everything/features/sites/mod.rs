@@ -140,6 +140,15 @@ impl Sites {
         operator.until(&successor, |it| it.primary == NAMES[former] && it.lag.is_some()).await?;
         let faults_ms = if is_preset { 1_500 } else { 600 };
         swarm.extend_faults(faults_ms);
+        if is_preset {
+            // A standby with a rate limit is then often in the middle of a cut.
+            let primary = swarm.primary();
+            let fill = |number| {
+                primary.ask(async move |node| super::super::entities::fill(node, number).await)
+            };
+            futures_util::future::join_all((0..16).map(fill)).await;
+            wait(500).await;
+        }
         wait(rng.below(faults_ms * 2 / 3)).await;
         operator.wan.state().isolated = Some(former);
         swarm.state().redirected = None;
