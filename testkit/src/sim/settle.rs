@@ -37,7 +37,9 @@ const INVARIANT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn await_replicated(inner: &Arc<Inner>) {
     let end = Instant::now() + REPLICATED_WITHIN;
     let shards = inner.setup.shards;
-    while !is_fully_replicated(&**inner, shards) && !inner.recorder.is_violated() {
+    let is_stopping = || inner.processes().iter().any(|process| process.is_stopping());
+    while (is_stopping() || !is_fully_replicated(&**inner, shards)) && !inner.recorder.is_violated()
+    {
         if Instant::now() > end {
             let problems: Vec<_> =
                 inner.clusters().map(|cluster| cluster.status().problems).collect();

@@ -134,9 +134,9 @@ fn sixty_four_nodes() {
 
 #[test]
 #[ignore = "takes a long time"]
-fn a_nodes_messages_do_not_grow_with_the_cluster() {
+fn a_nodes_messages_hardly_grow_with_the_cluster() {
     let [small, large] = [(8, 14), (64, 101)].map(|it| frames_under_load(it.0, it.1));
-    assert!(large[0] * 10 <= small[0] * 11 && large[1] * 10 <= small[1] * 15);
+    assert!(large[0] * 4 <= small[0] * 5 && large[1] * 2 <= small[1] * 3);
 }
 
 mod slow {

@@ -38,6 +38,8 @@ pub(crate) struct Process {
     pub(crate) boot: Boot,
     pub(super) wires: Arc<SimLinks>,
     pub(super) dead: AtomicBool,
+    /// Whether a graceful shutdown has begun.
+    pub(super) stopping: AtomicBool,
     pub(super) up: Lock<Up>,
 }
 
@@ -51,6 +53,10 @@ pub(crate) struct Up {
 impl Process {
     pub(crate) fn is_dead(&self) -> bool {
         self.dead.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
     }
 
     pub(crate) fn up(&self) -> Up {

@@ -154,6 +154,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             boot,
             wires: SimLinks::new(&self.machines().net, id),
             dead: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
             up: Lock::default(),
         });
         state.process = Some(process.clone());
@@ -192,6 +193,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
         async move {
             let Some((process, host)) = self.process(id) else { return };
             self.log_step(6, || format!("node {id}: process {} shuts down", process.boot));
+            process.stopping.store(true, Ordering::Relaxed);
             // Stop waiting if the process is killed in the meantime.
             if self.call(&process, LONGEST, host.shutdown()).await.is_none() {
                 return;
