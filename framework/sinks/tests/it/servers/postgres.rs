@@ -291,7 +291,7 @@ async fn schemas_are_created_once_and_keep_their_grants() {
     let (dir, sinks) = (tempfile::tempdir().unwrap(), &database.sinks);
     let builder = || {
         let sink = sinks.sink(Sums(Poison::default()));
-        project(Node::builder(dir.path()).register(Tally), "sales", 1, sink)
+        project(Node::builder(dir.path()).shards(12).register(Tally), "sales", 1, sink)
     };
     let node = builder().start().await.unwrap();
     let is_set_up = async || {
