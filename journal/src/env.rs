@@ -63,6 +63,12 @@ pub trait Offload: Send + Sync + 'static {
     /// Runs a long-lived worker whose future may block, until that future completes. It gets a
     /// dedicated thread in production and runs as a task in a simulation.
     fn worker(&self, name: &str, work: BoxFuture<'static, ()>);
+
+    /// Blocks the calling [worker](Self::worker), so that others can use the disk. The default
+    /// returns at once, as in a simulation.
+    fn pause(&self, time: Duration) {
+        let _ = time;
+    }
 }
 
 /// A node's injectable dependencies, shared by all of its components. Cheap to clone.
@@ -152,6 +158,11 @@ impl Offload for Threads {
         if let Err(error) = spawned {
             tracing::error!(%error, name, "failed to spawn a worker thread");
         }
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "this is the production `Offload`")]
+    fn pause(&self, time: Duration) {
+        std::thread::sleep(time);
     }
 }
 

@@ -50,7 +50,8 @@ impl Cluster {
         max: u64,
     ) -> Boxed<'_, Result<Vec<ClusterChange>, ClusterError>> {
         Boxed::new(async move {
-            let changes = changes(&*self.shared.groups, Seq(from.max(1)), max).await?;
+            let source = (&*self.shared.groups as _, &*self.shared.mirror);
+            let changes = changes(source, Seq(from.max(1)), max).await?;
             Ok(changes.iter().map(ClusterChange::of).collect())
         })
     }

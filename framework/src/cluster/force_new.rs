@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data_dir::{
         identity::{Identity, Stage},
+        mirror_file::MirrorFile,
         set_aside,
     },
     model::{error::ClusterError, lineage::next_number},
@@ -53,6 +54,11 @@ impl ClusterComponents {
         }
         self.blocking(expect_stopped).await?;
         let old = identity.cluster_id;
+        // Without the stored role, for example, a standby would accept writes.
+        let mirror = self.blocking(|disk, dir| Ok(MirrorFile::read(disk, dir))).await?;
+        if mirror.is_some_and(|it| it.cluster_id == old) {
+            return Err(ClusterError::NoStateReplica);
+        }
         if stage != Stage::Forcing {
             identity.cluster_id = self.env.entropy.next_u64();
         }

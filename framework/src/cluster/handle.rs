@@ -22,11 +22,13 @@ use super::{
         founding,
         handoff_hooks::HandoffHooks,
         manager::{Manager, ManagerMessage},
-        old_copy,
+        mirror::Mirror,
+        mirroring, old_copy,
         readiness::Readiness,
         request_handler::{Rejected, RequestHandler},
         state_store::StateStore,
     },
+    data_dir::{counters::PeerCounters, mirror_file::MirrorFile},
     links::watch_certificate,
     model::{
         error::{ClusterError, RejectReason},
@@ -254,15 +256,26 @@ impl Cluster {
 
     async fn run(parts: ClusterComponents, opened: Opened) -> Result<Self, ClusterError> {
         let Opened { identity, address, gate, groups, storage } = opened;
-        let counters = match storage.is_none() && groups.log_id().is_some() {
-            true => Some(parts.read_counters(&identity).await?),
-            false => None,
+        let has_log = storage.is_none() && groups.log_id().is_some();
+        let (counters, mirror) = match has_log {
+            true => {
+                let identity = identity.clone();
+                let read = parts.blocking(move |disk, dir| {
+                    let mirror = MirrorFile::read(disk, dir);
+                    let mirror = mirror.filter(|it| it.cluster_id == identity.cluster_id);
+                    Ok((Some(PeerCounters::read(disk, dir, &identity)), mirror))
+                });
+                read.await?
+            }
+            false => (None, None),
         };
+        let mirror = Arc::new(Mirror::new(mirror));
         let ClusterComponents { config, env, connect, discovery, entities, rules, .. } = parts;
         let rules = rules.unwrap_or_else(|| Rules::of_margin(config.cluster.load_margin_percent));
-        let records = StateStore::new(groups.clone(), env.clone())?;
+        let records = StateStore::new(groups.clone(), mirror.clone(), env.clone())?;
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
-        let shared = ClusterContext::new((config, env), identity, address, gate.clone(), groups);
+        let shared =
+            ClusterContext::new((config, env), identity, address, gate.clone(), (groups, mirror));
         let _ = shared.connect.set(connect.clone());
         *lock(&shared.witness.counters) = counters;
         if let Some(storage) = storage {
@@ -292,6 +305,7 @@ impl Cluster {
         let dialled = Dialled(known.into_iter().collect());
         shared.spawn(find(shared.clone(), connect.clone(), discovery, dialled));
         shared.spawn(old_copy::run(shared.clone()));
+        shared.spawn(mirroring::run(shared.clone()));
         shared.spawn(watch_certificate(shared.clone(), connect.clone()));
         shared.spawn(disconnect_on_log_stop(shared.groups.clone(), connect.clone()));
         tracing::info!(me = %shared.me, address = shared.address, "node started as a cluster member");
@@ -314,6 +328,10 @@ impl Cluster {
     /// Returns the database's stores, if `journal.url` is set.
     pub(crate) fn shared_storage(&self) -> Option<&SharedStorage> {
         self.shared.storage.get()
+    }
+
+    pub(crate) fn mirror(&self) -> Arc<Mirror> {
+        self.shared.mirror.clone()
     }
 
     /// Returns the journal with its Raft group operations.
@@ -576,7 +594,7 @@ impl Cluster {
                 // have missed that shard 0 moved on without it.
                 let peers = self.shared.gate.peers();
                 let other = peers.get(tries / 2 % peers.len().max(1)).copied();
-                let known = self.shared.groups.group(ShardId(0)).leader;
+                let known = self.shared.leader();
                 let leader = if tries % 2 == 0 { known.or(other) } else { other.or(known) };
                 tries += 1;
                 let response = match leader {

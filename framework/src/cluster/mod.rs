@@ -3,13 +3,13 @@
 //! The cluster state is an entity of shard 0, so it is ordered, durable and replicated like any
 //! other entity. Every change is an event with a reason and a timestamp. The leader of shard 0
 //! decides the next steps with a pure planner, and the groups' leaders execute
-//! them. Every node replicates shard 0, and therefore knows the members, their addresses, and which
-//! nodes were removed.
+//! them. Every node has a replica of shard 0 or a mirror of the state, and therefore knows the
+//! members, their addresses, and which nodes were removed.
 //!
 //! ```text
 //!             empty directory                              identity
 //!  bootstrap ───────────────► forming ─► sole voter of all groups ───► member
-//!  start ──► ask the seeds ─► joining: learner of shard 0 ─► caught up ─► joined: gets its share
+//!  start ──► ask the seeds ─► joining: gets the state ─────► caught up ─► joined: gets its share
 //!                                                                          │ leave, remove
 //!  removed permanently ◄──────── no group depends on it ◄─ replicas move ◄─┘
 //! ```

@@ -70,10 +70,8 @@ impl Cluster {
         if state.has_shared_storage() {
             return Vec::new();
         }
-        advise(
-            &self.shard_map(),
-            (state.placed_nodes().len() as u64, state.replication.into()),
-            &balance,
-        )
+        let nodes = state.placed_nodes().len() as u64;
+        let size = (nodes, state.replication.into(), self.shared.config.state_replicas);
+        advise(&self.shard_map(), size, &balance)
     }
 }

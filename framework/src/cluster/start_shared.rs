@@ -41,7 +41,8 @@ impl ClusterComponents {
     }
 
     async fn register(&self, storage: SharedStorage) -> Result<Opened, ClusterError> {
-        let mut records = StateStore::new(storage.journal.clone(), self.env.clone())?;
+        let mut records =
+            StateStore::new(storage.journal.clone(), Arc::default(), self.env.clone())?;
         records.refresh().await?;
         let state = records.state;
         let node = self.config.node_id();

@@ -250,6 +250,12 @@ pub const KEYS: &[Key] = &[
         Switch,
         "Split shards as nodes join; if unset, only a cluster with the default shards does",
     ),
+    key(
+        "cluster.state_replicas",
+        "5",
+        Number(1, 4096),
+        "Most replicas of shard 0, which has the cluster's state; at least the replication factor",
+    ),
     key("deny.nodes", "", Names, "Numbers of nodes whose certificates are rejected"),
     key("deny.certificates", "", Names, "SHA-256 fingerprints of certificates that are rejected"),
     key(

@@ -88,6 +88,13 @@ pub struct Config {
     /// The value of `cluster.auto_split`. [`ClusterSection`] cannot gain fields.
     #[serde(default)]
     pub auto_split: bool,
+    /// The value of `cluster.state_replicas`.
+    #[serde(default = "default_state_replicas")]
+    pub state_replicas: u16,
+}
+
+fn default_state_replicas() -> u16 {
+    Config::default().state_replicas
 }
 
 /// An effective setting. Returned by [`Config::settings`].
@@ -403,6 +410,7 @@ impl Config {
         let mut tree = serde_json::to_value(self).map_err(conversion_error)?;
         tree["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
         tree["cluster"]["auto_split"] = self.auto_split.into();
+        tree["cluster"]["state_replicas"] = self.state_replicas.into();
         tree["log"]["compression"] = tree["log_compression"].take();
         tree["encryption"]["key_command"] = self.encryption.key_command.expose().into();
         tree["site"]["token"] = self.site.token.expose().into();
@@ -420,7 +428,7 @@ impl Config {
         let mut tree = Value::Null;
         for (key, value) in values {
             match key.split_once('.').unwrap_or_default() {
-                ("cluster", name @ ("bootstrap_expect" | "auto_split")) => {
+                ("cluster", name @ ("bootstrap_expect" | "auto_split" | "state_replicas")) => {
                     tree[name] = value.clone();
                 }
                 ("log", "compression") => tree["log_compression"] = value.clone(),

@@ -329,10 +329,7 @@ impl NodeBuilder {
         let keyring = self.storage.keyring(self.cluster.as_ref(), &self.env).await?;
         let mut log = self.storage.log(&self.dir, keyring.clone());
         if self.journal.is_none() {
-            log.shards = match self.shards {
-                Some(shards) => shards,
-                None => super::storage::default_shards(&log, &self.env).await?,
-            };
+            log.shards = super::storage::shards(self.shards, &log, &self.env).await?;
         }
         let database = self.cluster.as_ref().and_then(Cluster::shared_storage);
         let snapshots = self.snapshots.or(database.map(|it| it.snapshots.clone()));
@@ -371,6 +368,9 @@ impl NodeBuilder {
         );
         if let Some(keyring) = keyring {
             shared.keyring.get_or_init(|| keyring);
+        }
+        if let Some(cluster) = &self.cluster {
+            shared.mirror.get_or_init(|| cluster.mirror());
         }
         if let Some(tracer) = self.tracer {
             shared.tracer.get_or_init(|| tracer);

@@ -170,7 +170,7 @@ impl Node {
     ///
     /// Returns [`AskError::Journal`] if the journal cannot be read.
     pub async fn stored_schemas(&self) -> Result<StoredSchemas, AskError> {
-        StoredSchemas::read(&*self.shared.journal).await
+        StoredSchemas::of(&self.shared).await
     }
 
     /// Returns the handle for inspecting entities by name, in the whole cluster.

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use duractor_journal::{
-    Env, LogConfig,
+    Env, JournalError, LogConfig,
     encryption::{EncryptionError, Keyring},
+    id::DEFAULT_SHARDS,
 };
 
 use crate::{
@@ -64,10 +65,25 @@ impl Storage {
     }
 }
 
-/// Returns the number of shards that a standalone node's log has. A new log gets one, so that all
-/// writes can share an entry; a cluster that grows from it splits that shard.
-pub(super) async fn default_shards(log: &LogConfig, env: &Env) -> Result<u16, NodeError> {
-    let (log, disk) = (log.clone(), env.disk.clone());
+/// Returns the number of shards that a standalone node's log has. By default, a new log gets one,
+/// so that all writes can share an entry; a cluster that grows from it splits that shard.
+pub(super) async fn shards(
+    chosen: Option<u16>,
+    log: &LogConfig,
+    env: &Env,
+) -> Result<u16, NodeError> {
+    // The log checks any other number itself, but takes its own default to mean "unset".
+    if let Some(chosen) = chosen.filter(|it| *it != DEFAULT_SHARDS) {
+        return Ok(chosen);
+    }
+    let (path, log, disk) = (log.dir.clone(), log.clone(), env.disk.clone());
     let stored = env.offload(move || log.stored_shards(&*disk)).await.transpose()?;
-    Ok(stored.flatten().unwrap_or(1))
+    match (stored.flatten(), chosen) {
+        (Some(stored), Some(chosen)) if stored != chosen => {
+            let reason =
+                format!("the log was created with {stored} shards, but {chosen} are configured");
+            Err(JournalError::Incompatible { path, reason }.into())
+        }
+        (stored, chosen) => Ok(stored.or(chosen).unwrap_or(1)),
+    }
 }

@@ -112,7 +112,9 @@ impl HandoffHooks for Entities {
             let number = self.handoffs.fetch_add(1, Relaxed);
             let (done, stopped) = oneshot::channel();
             shared.notify_watcher(OwnershipMessage::Handoff { number, shard, to, done });
-            let guard = Handoff { shared: self.shared.clone(), number, shard, _ending: ending };
+            let stays = shared.router.as_ref().is_some_and(|router| router.me() == to);
+            let guard =
+                Handoff { shared: self.shared.clone(), number, shard, stays, _ending: ending };
             // An error means that the node is down and runs nothing.
             let _ = stopped.await;
             Box::new(guard) as _
@@ -153,6 +155,8 @@ struct Handoff {
     shared: Weak<NodeContext>,
     number: u64,
     shard: ShardId,
+    /// Whether this node remains the leader, as in a split.
+    stays: bool,
     _ending: Ending,
 }
 
@@ -161,8 +165,11 @@ impl Drop for Handoff {
         let (Some(shared), number, shard) = (self.shared.upgrade(), self.number, self.shard) else {
             return;
         };
+        let stays = self.stays;
         tokio::spawn(async move {
-            sleep(LEADER_REPORT_DELAY).await;
+            if !stays {
+                sleep(LEADER_REPORT_DELAY).await;
+            }
             shared.notify_watcher(OwnershipMessage::HandoffEnded { number, shard });
         });
     }

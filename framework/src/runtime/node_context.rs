@@ -28,11 +28,11 @@ use tokio::{
 
 pub(crate) use self::admission::Admission;
 use crate::{
-    cluster::model::lineage::Lineage,
     cluster::{
         HandoffHooks,
         model::{event::LEVEL, load::Load},
     },
+    cluster::{controller::mirror::Mirror, model::lineage::Lineage},
     codec::catalog::Catalog,
     entity::{
         backlog::Backlogs,
@@ -274,6 +274,7 @@ pub(crate) struct NodeContext {
     pub(crate) observed: Observed,
     /// The lineage of the writer epochs. See also [`current_lineage`](Self::current_lineage).
     pub(crate) lineage: LineageWatch,
+    pub(crate) mirror: OnceLock<Arc<Mirror>>,
     pub(crate) admission: Arc<dyn Admission>,
     states: States,
     /// The load on each shard.
@@ -350,6 +351,7 @@ impl NodeContext {
             watchdog: Watchdog::new(),
             observed: Observed::default(),
             lineage: LineageWatch::default(),
+            mirror: OnceLock::new(),
             admission,
             states,
             start: Instant::now(),
@@ -376,6 +378,11 @@ impl NodeContext {
             closed: Notify::new(),
             failing: Notify::new(),
         })
+    }
+
+    /// Returns the reader of the streams of shard 0 that every member has.
+    pub(crate) fn mirror(&self) -> &Mirror {
+        self.mirror.get_or_init(Arc::default)
     }
 
     /// Returns the state that a service has declared. This is a short search without a lock.

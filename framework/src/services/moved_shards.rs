@@ -63,8 +63,9 @@ fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
         loop {
             sleep(pause).await;
             let mut has_failed = false;
-            // Every member follows shard 0.
-            for shard in (1..groups.shards()).map(ShardId) {
+            // The node needs either shard 0 or its mirror to start.
+            let first = u16::from(!shared.mirror().is_saved());
+            for shard in (first..groups.shards()).map(ShardId) {
                 if shared.check_open().is_err()
                     || shared.check_supported::<MovedShardService>().is_err()
                 {

@@ -529,6 +529,16 @@ async fn damaged_disk_is_kept_if_data_cannot_be_restored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_cluster_cannot_be_forced_from_a_mirror() {
+    let (place, clusters) = new_cluster(3, 6).await;
+    place.until("node 6 to save its mirror", || place.data(6).join("mirror").exists()).await;
+    stop_all(clusters).await;
+    let forced = Cluster::force_new_cluster_with(place.parts(6), "test/6").await;
+    assert_err!(forced, ClusterError::NoStateReplica);
+    assert!(place.world.forced.lock().unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_cluster_can_be_forced_from_last_node() {
     let (place, clusters) = new_cluster(3, 3).await;
     let before = clusters[0].status().cluster_id;

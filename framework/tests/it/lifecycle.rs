@@ -731,4 +731,6 @@ async fn standalone_node_has_one_shard_unless_its_directory_has_more() {
         assert_eq!(node.journal().shards(), shards);
         node.shutdown().await;
     }
+    let other = Node::builder(new.path()).shards(12).start().await;
+    assert_err_contains(other, "created with 1 shards, but 12 are configured");
 }

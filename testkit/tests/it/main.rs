@@ -22,6 +22,7 @@ mod handoff;
 mod impaired_disk;
 mod input_limits;
 mod layers;
+mod mirror;
 mod nodes;
 mod outside;
 mod pages;

@@ -14,7 +14,7 @@ async fn count(world: &World, expected: u64) {
     }
 }
 
-async fn balanced(world: &World) {
+pub(crate) async fn balanced(world: &World) {
     let is_balanced = async || {
         world.advance(millis(500)).await;
         let Some(cluster) = world.cluster(1) else { return false };
@@ -23,7 +23,7 @@ async fn balanced(world: &World) {
     world.until("the cluster is balanced", TIMEOUT, is_balanced).await;
 }
 
-async fn ready(world: &World, node: u32) {
+pub(crate) async fn ready(world: &World, node: u32) {
     let is_ready = async || world.cluster(node).is_some_and(|it| it.readiness().is_ok());
     world.until("the node is ready", TIMEOUT, is_ready).await;
 }
@@ -65,6 +65,7 @@ fn frames_under_load(nodes: u32, shards: u16) -> [u64; 3] {
     passes(growing(nodes), 1, async |world: World| {
         duractor_journal::buggify::end();
         grown(&world, shards).await;
+        assert_eq!(crate::mirror::replicas(&world).len(), 5);
         let send = async |node: u32| {
             let (mut rng, node) = (world.rng(), world.node(node).unwrap());
             let mut ticks = tokio::time::interval(millis(20));
@@ -129,13 +130,13 @@ fn three_idle_nodes() {
 #[test]
 #[ignore = "takes a long time"]
 fn sixty_four_nodes() {
-    run(64, 101);
+    run(64, 96);
 }
 
 #[test]
 #[ignore = "takes a long time"]
 fn a_nodes_messages_hardly_grow_with_the_cluster() {
-    let [small, large] = [(8, 14), (64, 101)].map(|it| frames_under_load(it.0, it.1));
+    let [small, large] = [(8, 12), (64, 96)].map(|it| frames_under_load(it.0, it.1));
     assert!(large[0] * 4 <= small[0] * 5 && large[1] * 2 <= small[1] * 3);
 }
 
@@ -145,6 +146,6 @@ mod slow {
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn sixteen_nodes() {
-        run(16, 27);
+        run(16, 24);
     }
 }

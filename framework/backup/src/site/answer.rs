@@ -89,6 +89,7 @@ fn owner(cx: &Context, shard: ShardId, request: OwnerRequest) -> Reply<'_> {
             reply(async move { Ok(cx.runtime.unpurged(shard, erasures, commit).await?) })
         }
         OwnerRequest::UnpurgedInbox(erasures) => reply(erase::unpurged_inbox(cx, erasures)),
+        OwnerRequest::Applied => reply(inbox::applied(cx)),
     }
 }
 

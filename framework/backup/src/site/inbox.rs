@@ -14,7 +14,7 @@ use duractor_journal::{NewEvent, ReplayRange};
 use futures_util::TryStreamExt;
 
 use super::{
-    context::{Context, LEADER},
+    context::{Context, LEADER, SHORT},
     error::{Result, rejected, unavailable},
     stored::{Feed, Progress, TRIM_EVERY},
     wire::{Frame, OwnerRequest, ShardFrame, decode, encode},
@@ -216,6 +216,12 @@ impl<'a> Inbox<'a> {
     }
 }
 
+/// Returns the last frame that was applied, on a node with a replica of shard 0.
+pub(super) async fn applied(context: &Context) -> Result<Seq> {
+    context.node.journal().barrier(LEADER).await?;
+    Ok(context.load::<Progress>(SiteStream::Progress).await?.1.applied)
+}
+
 /// Applies one shard's part of a frame, on that shard's owner.
 pub(super) async fn apply_here(context: &Context, shard: ShardId, frame: ShardFrame) -> Result<()> {
     let ShardFrame { seq, log, compacted, data, system } = frame;
@@ -223,8 +229,11 @@ pub(super) async fn apply_here(context: &Context, shard: ShardId, frame: ShardFr
     let mut early = lock.lock().await;
     let epoch = context.runtime.confirm(shard).await?;
     // A deposed leader's request must not undo the wakeups of a later frame.
-    context.node.journal().barrier(LEADER).await?;
-    if seq <= context.load::<Progress>(SiteStream::Progress).await?.1.applied {
+    let applied = match context.runtime.is_mirrored() {
+        true => context.ask_owner(LEADER, &OwnerRequest::Applied, SHORT).await?,
+        false => applied(context).await?,
+    };
+    if seq <= applied {
         return Ok(());
     }
     let Data { events, deletions } = Data::from_plain(&data)?;

@@ -196,8 +196,7 @@ impl Site {
     ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, SiteError> {
         let context = self.0.clone();
         context.runtime.enforce_role(LONG).await?;
-        context.node.journal().barrier(LEADER).await?;
-        context.runtime.refresh().await?;
+        context.runtime.read_role().await?;
         let since = context.record()?.1.diverged_after.clone();
         let since = since.ok_or_else(|| rejected("this site is not a fenced primary"))?;
         let through = context.ends().await?;

@@ -188,6 +188,8 @@ pub(super) enum OwnerRequest {
     },
     /// `Option<String>`: why the inbox may still have one of them. It goes to shard 0.
     UnpurgedInbox(Vec<Erasure>),
+    /// `Seq`: the last frame that was applied. It goes to shard 0, from nodes without a replica.
+    Applied,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -74,7 +74,7 @@ impl Dump {
             JournalError::Corrupt(_) => Exit::Problems.because(error),
             _ => Exit::Failed.because(error),
         })?;
-        let schemas = StoredSchemas::read_stopped(&log)
+        let schemas = StoredSchemas::read_directory(&self.dir, &log)
             .inspect_err(|error| out.note(format!("warning: cannot read the schemas: {error}")))
             .ok();
         let is_standalone = matches!(dir.owner(), Ok(None));

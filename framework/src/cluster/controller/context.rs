@@ -23,6 +23,7 @@ use tokio::{
 use super::{
     clients::ConnectedClients,
     handoff_hooks::{HookLookup, HookRegistry},
+    mirror::Mirror,
 };
 use crate::{
     cluster::{
@@ -110,6 +111,7 @@ pub(crate) struct ClusterContext {
     pub(crate) clients: ConnectedClients,
     pub(crate) queries: QueryHandlers,
     pub(crate) witness: Witness,
+    pub(crate) mirror: Arc<Mirror>,
     /// A shard map that a member has reported, and that this node has yet to adopt.
     pub(crate) reported_map: Mutex<Option<ShardMap>>,
     identity: Mutex<Identity>,
@@ -137,8 +139,8 @@ pub(crate) struct ClusterContext {
     lost: Mutex<BTreeMap<Member, Instant>>,
     /// The unhealthy members, which should not lead, each with the reason.
     unhealthy: Mutex<BTreeMap<Member, String>>,
-    /// The latest balance status from the leader of shard 0, with its arrival time.
-    overview: Mutex<Option<(Overview, Instant)>>,
+    /// The latest balance status from the leader of shard 0, with its sender and arrival time.
+    overview: Mutex<Option<(Overview, Member, Instant)>>,
     /// This node's load counters.
     pub(crate) load: OnceLock<Weak<Load>>,
     /// Whether this node is about to stop and is transferring its leaderships.
@@ -176,7 +178,7 @@ impl ClusterContext {
         identity: Identity,
         address: String,
         gate: Arc<PeerFilter>,
-        groups: Arc<dyn Groups>,
+        (groups, mirror): (Arc<dyn Groups>, Arc<Mirror>),
     ) -> Arc<Self> {
         let calls = RpcClient::new(gate.clone(), env.entropy.next_u64());
         let me = identity.member();
@@ -196,6 +198,7 @@ impl ClusterContext {
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
             witness: Witness::default(),
+            mirror,
             reported_map: Mutex::default(),
             identity: Mutex::new(identity),
             state: Mutex::default(),
@@ -284,10 +287,24 @@ impl ClusterContext {
         }
     }
 
+    /// Returns the newest term of shard 0 that this node has stored.
+    fn known_term(&self) -> Term {
+        let mirrored = self.mirror.copy().map_or(Term(0), |copy| copy.term);
+        self.groups.group(ShardId(0)).term.max(mirrored)
+    }
+
+    /// Returns the cluster leader, if this node knows one.
+    pub(crate) fn leader(&self) -> Option<Member> {
+        match self.mirror.is_used() {
+            true => self.mirror.leader(),
+            false => self.groups.group(ShardId(0)).leader,
+        }
+    }
+
     /// Returns the term of shard 0, or `None` in the original lineage. Of two clusters with the
     /// same name, the one that was restored or forced later has the higher term.
     pub(crate) fn lineage_term(&self) -> Option<Term> {
-        Some(self.groups.group(ShardId(0)).term).filter(|term| is_of_later_lineage(*term))
+        Some(self.known_term()).filter(|term| is_of_later_lineage(*term))
     }
 
     /// Returns whether this cluster is of a later lineage than that of a peer outside it.
@@ -511,16 +528,24 @@ impl ClusterContext {
     }
 
     /// Stores the balance status from the leader of shard 0.
-    pub(crate) fn take_overview(&self, new: Overview) {
+    pub(crate) fn take_overview(&self, from: Member, new: Overview) {
+        if new.mirror.is_some() {
+            self.mirror.wanted.notify_one();
+        }
         let mut overview = lock(&self.overview);
-        if overview.as_ref().is_none_or(|(known, _)| known.term <= new.term) {
-            *overview = Some((new, Instant::now()));
+        if overview.as_ref().is_none_or(|(known, ..)| known.term <= new.term) {
+            *overview = Some((new, from, Instant::now()));
         }
     }
 
-    /// Returns the overview as it was received, if it is recent.
+    /// Returns the overview as it was received, with its sender, if it is recent.
+    pub(crate) fn heard_overview(&self) -> Option<(Member, Overview)> {
+        let (overview, from, at) = lock(&self.overview).clone()?;
+        (at.elapsed() < REPORT_TTL).then_some((from, overview))
+    }
+
     pub(crate) fn recent_overview(&self) -> Option<Overview> {
-        lock(&self.overview).clone().filter(|(_, at)| at.elapsed() < REPORT_TTL).map(|it| it.0)
+        self.heard_overview().map(|(_, overview)| overview)
     }
 
     /// Returns the balance status, if a recent one is available.
@@ -751,7 +776,7 @@ impl ClusterContext {
             return None;
         }
         // A node that has just started or joined needs a moment to learn its lineage.
-        let is_starting = self.groups.group(ShardId(0)).term == Term(0)
+        let is_starting = self.known_term() == Term(0)
             && self.started.elapsed() < Duration::from_millis(self.config.timing.peer_timeout_ms);
         let counts = |(peer, rejection): &(Member, RejectReason)| match rejection {
             RejectReason::OtherCluster { .. } => !is_starting && !self.supersedes(*peer),

@@ -67,7 +67,7 @@ impl Decider {
 
     async fn decide(&mut self, from: Member, request: Request) -> Result<Reply, ClusterError> {
         if !self.shared.leads() || !may_decide(&self.shared, &request) {
-            let leader = self.shared.groups.group(ShardId(0)).leader;
+            let leader = self.shared.leader();
             let present = self.records.state.present();
             let address = leader.and_then(|leader| present.get(&leader).cloned());
             let address = address.filter(|address| *address != self.shared.address);
@@ -113,6 +113,7 @@ impl Decider {
             Request::Which
             | Request::Intent
             | Request::Probe { .. }
+            | Request::Mirror { .. }
             | Request::Query { .. }
             | Request::Order { .. }
             | Request::CallOff { .. } => Ok(Reply::Done),

@@ -198,7 +198,7 @@ impl Drop for Executing<'_> {
 /// replicas are dropped or, with `keep`, remain learners until they are promoted.
 pub(crate) fn cancel_change(shared: &Arc<ClusterContext>, shard: ShardId, keep: bool) {
     shared.cancel_change(shard);
-    // The learners of shard 0 always stay, because every member replicates it.
+    // The planner chooses the learners of shard 0.
     if keep || shard == ShardId(0) {
         return;
     }

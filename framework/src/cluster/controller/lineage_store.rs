@@ -6,6 +6,7 @@ use duractor_journal::{
 };
 use futures_util::TryStreamExt;
 
+use super::mirror::Mirror;
 use crate::{
     cluster::model::lineage::{
         LINEAGE_KIND, LineageEvent, LineageState, lineage_entity, next_number,
@@ -13,10 +14,13 @@ use crate::{
     codec::event::Event,
 };
 
-/// Reads the lineage from this node's replica.
-pub(crate) async fn read(journal: &dyn Journal) -> Result<LineageState, JournalError> {
+/// Reads the lineage from this node's replica or mirror.
+pub(crate) async fn read(
+    journal: &dyn Journal,
+    mirror: &Mirror,
+) -> Result<LineageState, JournalError> {
     let mut state = LineageState::default();
-    for record in journal.replay(&entity(journal)?, ReplayRange::ALL).try_concat().await? {
+    for record in mirror.replay(journal, &entity(journal)?, ReplayRange::ALL).try_concat().await? {
         let event = record.event;
         let events = LineageEvent::decode(&event.name, event.schema_version, &event.payload);
         events.map_err(unreadable)?.iter().for_each(|event| state.apply(event));
@@ -51,7 +55,7 @@ pub(crate) async fn record_forced(
     Term(number): Term,
     at: Timestamp,
 ) -> Result<(), JournalError> {
-    let paused = read(journal).await?.paused;
+    let paused = read(journal, &Mirror::default()).await?.paused;
     append(journal, &LineageEvent::Began { number, at, restore_point: None, paused }, at).await
 }
 
@@ -68,7 +72,7 @@ pub async fn first_event_of_lineage(
     now: Timestamp,
 ) -> Result<EventRecord, JournalError> {
     let entity = entity(journal)?;
-    let LineageState { lineage, paused } = read(journal).await?;
+    let LineageState { lineage, paused } = read(journal, &Mirror::default()).await?;
     let number = next_number(now, highest.0.max(lineage.number()), now);
     let number = number.ok_or_else(|| unreadable("the clock is decades ahead; correct it"))?;
     Ok(EventRecord {

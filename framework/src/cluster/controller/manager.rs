@@ -27,7 +27,7 @@ use super::{
     handoff_hooks::HookLookup,
     handshake::{check_membership, notify_clients, reject_peer, send_hello},
     leasing::{self, Candidate},
-    lineage_store,
+    lineage_store, mirroring,
     probe::Prober,
     split,
     state_store::StateStore,
@@ -35,7 +35,9 @@ use super::{
 use crate::{
     cluster::{
         data_dir::identity::{Identity, Stage},
-        model::{error::ClusterError, event::ClusterEvent, state::Phase, view::View},
+        model::{
+            error::ClusterError, event::ClusterEvent, mirror::Offer, state::Phase, view::View,
+        },
         planner::{
             balance::{Balancer, Rules},
             balance_status::{digest, overview},
@@ -43,7 +45,7 @@ use crate::{
             health::HealthTracker,
             moves::MoveTracker,
             placement::Place,
-            plan::{Step, plan},
+            plan::{Step, plan_within},
             reachability::HealthSummary,
             redundancy::failures_survived,
         },
@@ -94,6 +96,8 @@ pub(crate) struct ManagerState {
     moves: MoveTracker,
     /// The digest of the last balance status that was sent, and when it was sent.
     last_overview: Option<(u64, Instant)>,
+    /// The offer in that status.
+    offer: Option<Offer>,
     /// Whether this node led shard 0 at the last tick.
     leading: bool,
     prober: Prober,
@@ -123,6 +127,7 @@ impl Actor for Manager {
             health: HealthTracker::default(),
             moves: MoveTracker::default(),
             last_overview: None,
+            offer: None,
             leading: false,
             prober: Prober::default(),
             candidate: Candidate::default(),
@@ -271,7 +276,7 @@ impl ManagerState {
     /// Reports the groups that this node leads, and its address, to the leader of shard 0.
     fn report(&self) {
         let shared = &self.shared;
-        let leader = shared.groups.group(ShardId(0)).leader;
+        let leader = shared.leader();
         let to_all = match leader {
             // Any peer may be the leader. Otherwise a node that is outside shard 0 but leads
             // another group would get no orders for it, and no node could take that group over.
@@ -303,13 +308,21 @@ impl ManagerState {
             self.health =
                 HealthTracker::after(self.shared.reported_unhealthy().unwrap_or_default());
         }
+        let bound = mirroring::bound(&self.shared, &self.decider.records.state);
+        let offer = match bound {
+            Some(_) => Some(mirroring::offer(&self.shared, self.offer.as_ref()).await),
+            None => None,
+        };
+        if offer != self.offer {
+            (self.offer, self.last_overview) = (offer, None);
+        }
         let mut view = self.shared.view();
         view.sick = self.check_health(&view);
         self.prober.look(&self.shared, &view);
         // Send this before any transfer, because the next leader continues from it.
         self.send_overview(&view);
         let mut recorded = Ok(());
-        for step in plan(&self.decider.records.state, &view) {
+        for step in plan_within(&self.decider.records.state, &view, bound) {
             match step {
                 Step::Record(event) if recorded.is_ok() => {
                     recorded = self.decider.records.record(&event).await;
@@ -392,8 +405,9 @@ impl ManagerState {
         status.failures_survived =
             Some(if is_silent { 0 } else { failures_survived(state, view, &shared.impaired()) });
         let health = Some(HealthSummary::of(state.in_phase(&[Phase::Joined]), view));
-        let overview = Overview { term, status: Box::new(status), health };
-        shared.take_overview(overview.clone());
+        let overview =
+            Overview { term, status: Box::new(status), health, mirror: self.offer.clone() };
+        shared.take_overview(shared.me, overview.clone());
         let compact = encode(&Message::Overview(overview.clone()));
         let expanded = LazyCell::new(|| encode(&Message::Overview(overview.expanded())));
         for (member, known) in &state.members {

@@ -11,6 +11,8 @@ pub(crate) mod handshake;
 mod leasing;
 pub(crate) mod lineage_store;
 pub(crate) mod manager;
+pub(crate) mod mirror;
+pub(crate) mod mirroring;
 pub(crate) mod old_copy;
 pub(crate) mod probe;
 pub(crate) mod readiness;

@@ -249,7 +249,7 @@ impl Outlook {
         if is_assigned && self.must_receive && (!is_voter || group.changing) {
             return if lacks_quorum || is_led == Some(false) { Need::Doubtful } else { Need::Vote };
         }
-        // Every member follows shard 0, which holds the cluster state.
+        // A learner of shard 0 reads the cluster state from its replica.
         let is_followed = group.shard == ShardId(0) && group.role == Role::Learner;
         if !is_voter && !is_followed && group.problem.is_none() {
             // The replica may not have started yet.

@@ -21,6 +21,7 @@ use super::{
         admit_peer, check_peer, client_connected, client_disconnected, reject_peer, send_hello,
     },
     manager::ManagerMessage,
+    mirroring,
     probe::handle_probe,
 };
 use crate::{
@@ -134,6 +135,9 @@ impl RequestHandler {
             Message::Ask { id, request: Request::Probe { member } } if known => {
                 shared.spawn(handle_probe(shared.clone(), (from, id), member));
             }
+            Message::Ask { id, request: Request::Mirror { after } } if known => {
+                shared.spawn(mirroring::serve(shared.clone(), (from, id), after));
+            }
             Message::Ask { id, request: Request::Query { name, body } } if known => {
                 let reply = shared.queries.answer(&name, &body);
                 let shared = shared.clone();
@@ -166,7 +170,7 @@ impl RequestHandler {
                 shared.record_impaired(from, impaired);
                 shared.record_status(from, about, loads);
             }
-            Message::Overview(overview) if known => shared.take_overview(overview),
+            Message::Overview(overview) if known => shared.take_overview(from, overview),
             // `Members` is only for clients.
             Message::Report(_) | Message::Overview(_) | Message::Members { .. } => {}
         }

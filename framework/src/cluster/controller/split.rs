@@ -67,8 +67,8 @@ pub(super) async fn start_if_outgrown(
     let is_settled = |member: &_| view.up.get(member).is_some_and(|ms| *ms >= view.settle_ms);
     let nodes = state.placed().filter(|member| state.keeps(*member) && is_settled(member)).count();
     // Load is left out, because a burst would cause a split that cannot be undone.
-    let advice =
-        advise(&records.map, (nodes as u64, state.replication.into()), &BalanceStatus::default());
+    let size = (nodes as u64, state.replication.into(), shared.config.state_replicas);
+    let advice = advise(&records.map, size, &BalanceStatus::default());
     let Some(SplitAdvice { shard, reason }) = advice.first() else { return Ok(()) };
     records.record(&LaterEvent::SplitStarted { shard: *shard, reason: reason.to_string() }).await
 }

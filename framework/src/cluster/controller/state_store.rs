@@ -8,6 +8,7 @@ use duractor_journal::{
 };
 use futures_util::StreamExt;
 
+use super::mirror::Mirror;
 use crate::{
     cluster::model::{
         error::ClusterError,
@@ -25,6 +26,7 @@ const NEVER: Seq = Seq(u64::MAX / 2);
 /// This node's copy of the cluster state, and its access to the journal.
 pub(crate) struct StateStore {
     journal: Arc<dyn Journal>,
+    mirror: Arc<Mirror>,
     env: Env,
     entity: EntityId,
     epoch: Term,
@@ -38,12 +40,26 @@ pub(crate) struct StateStore {
 }
 
 impl StateStore {
-    pub(crate) fn new(journal: Arc<dyn Journal>, env: Env) -> Result<Self, ClusterError> {
+    pub(crate) fn new(
+        journal: Arc<dyn Journal>,
+        mirror: Arc<Mirror>,
+        env: Env,
+    ) -> Result<Self, ClusterError> {
         let entity = entity_of(&*journal)?;
         let epoch = Term(0);
         let state = ClusterState::default();
         let map = ShardMap::new(journal.shard_map().initial());
-        Ok(Self { journal, env, entity, epoch, in_doubt: false, state, map, splitting: None })
+        Ok(Self {
+            journal,
+            mirror,
+            env,
+            entity,
+            epoch,
+            in_doubt: false,
+            state,
+            map,
+            splitting: None,
+        })
     }
 
     /// Applies any new events from the journal.
@@ -55,7 +71,7 @@ impl StateStore {
         // Do not query the head: it also reports deletions, which requires reading back to the
         // first event.
         let range = ReplayRange::from(Seq(self.state.revision + 1));
-        let mut pieces = self.journal.replay(&self.entity, range);
+        let mut pieces = self.mirror.replay(&*self.journal, &self.entity, range);
         while let Some(piece) = with_timeout(pieces.next()).await? {
             for record in piece? {
                 if record.seq.0 != self.state.revision + 1 {
@@ -168,18 +184,19 @@ impl StateStore {
     }
 }
 
-/// Reads the events from a revision onward from this node's replica.
+/// Reads the events from a revision onward from this node's replica or mirror.
 ///
 /// # Errors
 ///
 /// Returns [`ClusterError::State`] if an event cannot be read.
 pub(crate) async fn changes(
-    journal: &dyn Journal,
+    (journal, mirror): (&dyn Journal, &Mirror),
     from: Seq,
     max: u64,
 ) -> Result<Vec<(Seq, Timestamp, StateEvent)>, ClusterError> {
     let entity = entity_of(journal)?;
-    let mut pieces = journal.replay(&entity, ReplayRange { max, ..ReplayRange::from(from) });
+    let mut pieces =
+        mirror.replay(journal, &entity, ReplayRange { max, ..ReplayRange::from(from) });
     let mut changes = Vec::new();
     while let Some(piece) = with_timeout(pieces.next()).await? {
         for record in piece? {
@@ -240,7 +257,8 @@ mod tests {
         (config.shards, config.segment_bytes, config.merged_bytes) = (1, 16 << 10, 0);
         let journal = LogJournal::open(config, Env::production()).await.expect("opens");
         journal.claim(ShardId(0)).await.expect("a claim");
-        let mut records = StateStore::new(journal.clone(), Env::production()).expect("an entity");
+        let mut records =
+            StateStore::new(journal.clone(), Arc::default(), Env::production()).expect("an entity");
         let event = ClusterEvent::Joined { member: Member::new(1, 1), reason: "a test".into() };
         for _ in 0..2 {
             records.record(&event).await.expect("recorded");

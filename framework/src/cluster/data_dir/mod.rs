@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod counters;
 mod files;
 pub(crate) mod identity;
+pub(crate) mod mirror_file;
 pub(crate) mod misplaced;
 pub(crate) mod owner;
 pub(crate) mod restored;

@@ -371,6 +371,12 @@ pub enum ClusterError {
          crate and call `.backend(Postgres)` on the builder of `Node::clustered`"
     )]
     NoBackend,
+    /// A new cluster cannot be forced from this node, because it has no replica of shard 0.
+    #[error(
+        "this node has no replica of shard 0, which stores the cluster's state; force the new \
+         cluster from a node whose data directory has no file named `mirror`, or restore a backup"
+    )]
+    NoStateReplica,
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -35,6 +35,18 @@ pub fn state_entity(shards: u16) -> Result<EntityId, InvalidId> {
     Ok(id)
 }
 
+/// Returns the first of the keys `{prefix}0-0`, `{prefix}0-1` and so on that hashes to shard 0.
+pub(crate) fn in_shard_0(kind: &str, prefix: &str, shards: u16) -> Result<EntityId, InvalidId> {
+    let mut n = 0_u32;
+    loop {
+        let id = EntityId::new(kind, &format!("{prefix}0-{n}"))?;
+        if id.shard(shards) == ShardId(0) {
+            return Ok(id);
+        }
+        n += 1;
+    }
+}
+
 /// A change to the cluster. Its timestamp is stored in the journal record.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub enum ClusterEvent {

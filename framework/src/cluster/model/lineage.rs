@@ -1,6 +1,6 @@
 //! Lineages: their numbers, and the events that record them in an entity of shard 0.
 
-use duractor_journal::{EntityId, InvalidId, Position, ShardId, Term, Timestamp};
+use duractor_journal::{EntityId, InvalidId, Position, Term, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::Event;
@@ -81,14 +81,7 @@ pub(crate) fn next_number(now: Timestamp, after: u64, latest: Timestamp) -> Opti
 
 /// Returns the id of the entity that records the lineage, given the number of shards.
 pub(crate) fn lineage_entity(shards: u16) -> Result<EntityId, InvalidId> {
-    let mut n = 0_u32;
-    loop {
-        let id = EntityId::new(LINEAGE_KIND, &format!("0-{n}"))?;
-        if id.shard(shards) == ShardId(0) {
-            return Ok(id);
-        }
-        n += 1;
-    }
+    super::event::in_shard_0(LINEAGE_KIND, "", shards)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Event)]

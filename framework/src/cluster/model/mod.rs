@@ -4,6 +4,7 @@ pub mod error;
 pub mod event;
 pub(crate) mod lineage;
 pub mod load;
+pub(crate) mod mirror;
 pub mod properties;
 pub(crate) mod readiness;
 pub(crate) mod restore_error;

@@ -62,8 +62,8 @@ impl GroupReport {
         self.copied.iter().find(|(other, _)| *other == member).map(|(_, bytes)| *bytes)
     }
 
-    /// Returns the learners that are to become voters. Shard 0 has none, because every member
-    /// replicates it.
+    /// Returns the learners that are to become voters. Shard 0 has none, because its learners
+    /// are permanent.
     pub(crate) fn newcomers(&self) -> impl Iterator<Item = Member> {
         self.learners.iter().copied().filter(move |_| self.shard != ShardId(0))
     }

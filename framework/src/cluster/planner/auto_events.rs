@@ -25,7 +25,11 @@ fn members(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
     let mut events = Vec::new();
     let system = view.groups.get(&ShardId(0));
     for member in state.in_phase(&[Phase::Joining]) {
-        let ready = system.is_some_and(|group| group.has(member) && group.is_caught_up(member));
+        let ready = system.is_some_and(|group| match group.has(member) {
+            true => group.is_caught_up(member),
+            // A mirror gets all earlier events at once.
+            false => view.about.get(&member).is_some_and(|about| about.revision > 0),
+        });
         if ready && view.up.contains_key(&member) {
             let reason = "caught up with the cluster state".to_owned();
             events.push(ClusterEvent::Joined { member, reason });

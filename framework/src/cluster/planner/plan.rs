@@ -47,9 +47,14 @@ pub enum Step {
     },
 }
 
-/// Returns the steps to take now.
+/// Returns the steps to take now, if every member is to replicate shard 0.
 #[must_use]
 pub fn plan(state: &ClusterState, view: &View) -> Vec<Step> {
+    plan_within(state, view, None)
+}
+
+/// Returns the steps to take now, with at most `bound` replicas of shard 0.
+pub(crate) fn plan_within(state: &ClusterState, view: &View, bound: Option<usize>) -> Vec<Step> {
     let mut steps: Vec<Step> = auto_events(state, view).into_iter().map(Step::Record).collect();
     let places = placement(state, view).places();
     let held = state.held_back().is_some();
@@ -57,7 +62,7 @@ pub fn plan(state: &ClusterState, view: &View) -> Vec<Step> {
     let copied =
         |group: &&GroupReport| group.is_copy_in_progress() && !view.busy.contains(&group.shard);
     let moves = view.busy.len() + view.groups.values().filter(copied).count();
-    let mut planner = Planner { state, view, held, moves, handing: view.handing.clone() };
+    let mut planner = Planner { state, view, bound, held, moves, handing: view.handing.clone() };
     let mut places: Vec<(ShardId, &Place)> = (0..).map(ShardId).zip(&places).collect();
     // Shards whose steps failed go last, oldest failure first, so that a few stuck shards cannot
     // block the rest.
@@ -74,6 +79,7 @@ pub fn plan(state: &ClusterState, view: &View) -> Vec<Step> {
 struct Planner<'a> {
     state: &'a ClusterState,
     view: &'a View,
+    bound: Option<usize>,
     /// Whether rebalancing is suspended.
     held: bool,
     moves: usize,
@@ -171,7 +177,7 @@ impl Planner<'_> {
 
     /// Returns the learners that the group should have.
     ///
-    /// In shard 0, every non-voting member is a learner, so that it knows the cluster state. A
+    /// In shard 0, the non-voting members are learners, up to the bound on its replicas. A
     /// member that is leaving, or is up while being removed, stays a learner until no other group
     /// contains it. In other shards, the learners are the members that were about to be promoted
     /// when rebalancing was suspended; dropping them would mean copying everything again later.
@@ -183,7 +189,7 @@ impl Planner<'_> {
             return group.newcomers().filter(waits).collect();
         }
         // An unreported group may still depend on the member, or even be led by it, and a member
-        // outside shard 0 sends no reports and gets no orders.
+        // that knows no cluster leader gets no orders.
         let elsewhere = |member: &Member| {
             let mut others =
                 (1..self.state.shards).map(|shard| self.view.groups.get(&ShardId(shard)));
@@ -198,7 +204,12 @@ impl Planner<'_> {
             _ => false,
         };
         let members = self.state.members.keys().copied();
-        members.filter(|member| !voters.contains(member) && follows(member)).collect()
+        let mut learners: Vec<_> =
+            members.filter(|it| !voters.contains(it) && follows(it)).collect();
+        // Prefer the members that stay, and then those that need no copy.
+        learners.sort_by_key(|member| (!self.state.keeps(*member), !group.has(*member)));
+        let room = self.bound.map_or(usize::MAX, |bound| bound.saturating_sub(voters.len()));
+        learners.into_iter().take(room).collect()
     }
 
     /// Selects the successor of an outgoing leader: among the eligible voters, the preferred

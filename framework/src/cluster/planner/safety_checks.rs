@@ -179,7 +179,7 @@ pub struct DrainStatus {
     pub leads: Vec<ShardId>,
     /// The shards in which the node is a voter or otherwise takes part. A node drained of
     /// leaderships keeps them; for a decommissioned node, they are the shards still to be moved.
-    /// Replicating shard 0 as a learner, as every member does, is not counted.
+    /// Replicating shard 0 as a learner is not counted.
     pub keeps: Vec<ShardId>,
     /// Whether the drain has moved everything that it should.
     pub done: bool,

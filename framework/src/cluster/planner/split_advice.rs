@@ -4,6 +4,7 @@ use duractor_journal::{ShardId, ShardMap};
 use serde::Serialize;
 
 use super::balance_status::BalanceStatus;
+use crate::cluster::model::mirror::DEFAULT_STATE_REPLICAS;
 
 /// A shard that is worth splitting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -23,8 +24,8 @@ pub enum SplitReason {
     /// The shard has more than one node's share of the keys, so some nodes lead nothing.
     #[error("it has more than one node's share of the keys")]
     Oversized,
-    /// The leader of shard 0, which every member stores, sends more than a node's share of all
-    /// replicated writes.
+    /// `cluster.state_replicas` puts shard 0 on every member of a large cluster, and its leader
+    /// sends more than a node's share of all replicated writes.
     #[error("every node stores it, and it is large for a cluster of this size")]
     OnEveryNode,
     /// The shard gets far more commands than the others, and not because of a few entities.
@@ -35,7 +36,7 @@ pub enum SplitReason {
 /// Returns the shards that are worth splitting in a cluster of this many nodes.
 pub(crate) fn advise(
     map: &ShardMap,
-    (nodes, replication): (u64, u64),
+    (nodes, replication, state_replicas): (u64, u64, u16),
     balance: &BalanceStatus,
 ) -> Vec<SplitAdvice> {
     let is_hot = |shard: ShardId| {
@@ -49,11 +50,13 @@ pub(crate) fn advise(
     // If every node stores every shard, more groups than nodes would only make entries smaller.
     let lacks_leaders = nodes > replication || u64::from(map.count()) < nodes;
     let followers = replication.saturating_sub(1).max(1);
+    let small = replication.max(DEFAULT_STATE_REPLICAS.into());
+    let is_everywhere = nodes > small && nodes <= state_replicas.into();
     let advice = |shard| {
         let parts = u64::from(map.initial()) << map.depth(shard);
         let reason = match shard {
             _ if parts < nodes && lacks_leaders => SplitReason::Oversized,
-            ShardId(0) if nodes > replication && parts * followers < nodes * (nodes - 1) => {
+            ShardId(0) if is_everywhere && parts * followers < nodes * (nodes - 1) => {
                 SplitReason::OnEveryNode
             }
             _ if is_hot(shard) => SplitReason::Hot,
@@ -71,17 +74,20 @@ mod tests {
 
     #[test]
     fn following_the_advice_gives_every_node_a_shard() {
-        let shards_for = |initial, nodes| {
+        let shards_for = |initial, nodes, state_replicas| {
             let mut map = ShardMap::new(initial);
-            while let Some(advice) = advise(&map, (nodes, 3), &BalanceStatus::default()).first() {
+            while let Some(advice) =
+                advise(&map, (nodes, 3, state_replicas), &BalanceStatus::default()).first()
+            {
                 map = map.split(advice.shard, []).unwrap();
             }
             (map.count(), map.depth(ShardId(0)))
         };
-        let grown = |initial| [1, 3, 5, 16, 64].map(|nodes| shards_for(initial, nodes));
-        assert_eq!(grown(1), [(1, 0), (3, 2), (9, 4), (19, 7), (69, 11)]);
-        assert_eq!(grown(3), [(3, 0), (3, 0), (7, 2), (27, 6), (101, 10)]);
-        assert_eq!(grown(12), [(12, 0), (12, 0), (12, 0), (27, 4), (101, 8)]);
+        let grown = |initial| [1, 3, 5, 16, 64].map(|nodes| shards_for(initial, nodes, 5).0);
+        assert_eq!(grown(1), [1, 3, 8, 16, 64]);
+        assert_eq!(grown(3), [3, 3, 6, 24, 96]);
+        assert_eq!(grown(12), [12, 12, 12, 24, 96]);
+        assert_eq!(shards_for(3, 64, 64), (101, 10));
     }
 
     #[test]
@@ -94,6 +100,6 @@ mod tests {
             ..Default::default()
         };
         let expected = SplitAdvice { shard: ShardId(1), reason: SplitReason::Hot };
-        assert_eq!(advise(&ShardMap::new(12), (3, 3), &balance), [expected]);
+        assert_eq!(advise(&ShardMap::new(12), (3, 3, 5), &balance), [expected]);
     }
 }

@@ -7,7 +7,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duractor_journal::{GroupStatus, Member, NodeId, ShardId, ShardMap, Term, shard_map::Split};
+use duractor_journal::{
+    GroupStatus, Member, NodeId, Seq, ShardId, ShardMap, Term, shard_map::Split,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{
@@ -15,6 +17,7 @@ use crate::cluster::{
     model::{
         error::RejectReason,
         load::ShardLoad,
+        mirror::{MirroredEvent, Offer},
         properties::{Affinity, DrainMode, MemberReport, Times},
         view::GroupReport,
     },
@@ -132,6 +135,9 @@ pub(crate) struct Overview {
     /// The members' health, in place of [`BalanceStatus::sights`]. Sent only to peers of version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) health: Option<HealthSummary>,
+    /// Set if some members must mirror shard 0 instead of replicating it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mirror: Option<Offer>,
 }
 
 impl Overview {
@@ -245,6 +251,11 @@ pub(crate) enum Request {
     },
     /// Asks a node that is not a member what it is about to do. Sent only to peers of version 2.
     Intent,
+    /// Asks for the events of the mirrored streams. Sent only to peers of version 6.
+    Mirror {
+        /// The last event that the sender has of each stream.
+        after: Vec<Seq>,
+    },
 }
 
 /// What a node that is not a member is about to do.
@@ -435,6 +446,13 @@ pub(crate) enum Reply {
         /// The receiver's intent.
         intent: Intent,
     },
+    /// The response to `Mirror`.
+    Mirrored {
+        /// The next events of each stream.
+        streams: Vec<Vec<MirroredEvent>>,
+        /// Whether they reach the ends of the streams.
+        is_last: bool,
+    },
 }
 
 impl Reply {
@@ -550,7 +568,7 @@ mod tests {
         );
         assert_eq!(encode(&decode(report.as_bytes()).unwrap()), report);
         let health = Some(HealthSummary::default());
-        let overview = Overview { term: Term(7), status: Box::default(), health };
+        let overview = Overview { term: Term(7), status: Box::default(), health, mirror: None };
         let golden =
             br#","health":{"joined":[],"others":[],"unreachable":[],"broken":[],"unhealthy":[]}}"#;
         assert!(encode(&Message::Overview(overview)).ends_with(golden));
@@ -633,6 +651,7 @@ mod tests {
                 ..Report::default()
             }),
             Message::Overview(Overview {
+                mirror: None,
                 term: Term(7),
                 status: Box::default(),
                 health: Some(HealthSummary::default()),

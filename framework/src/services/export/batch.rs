@@ -52,7 +52,7 @@ pub(crate) async fn import_batch(
     batch: ImportBatch,
 ) -> Result<ImportReport, AskError> {
     shared.check_level(IMPORT_LEVEL)?;
-    let preparer = Preparer::new(shared.clone(), StoredSchemas::read(&*shared.journal).await?);
+    let preparer = Preparer::new(shared.clone(), StoredSchemas::of(shared).await?);
     let step = batch.step;
     let shards = shared.map.get();
     let prepared = shared.env.offload(move || split(&batch, preparer, shards));

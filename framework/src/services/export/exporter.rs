@@ -84,7 +84,7 @@ pub(crate) async fn export(
     shared: Arc<NodeContext>,
     Selection(mut filter, tenant): Selection,
 ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
-    let schemas = Arc::new(StoredSchemas::read(&*shared.journal).await?);
+    let schemas = Arc::new(StoredSchemas::of(&shared).await?);
     let tenant = tenant.or_else(|| filter.key.as_ref().map(|_| Tenant::DEFAULT));
     if tenant.as_ref().is_some_and(|tenant| !tenant.is_default()) {
         shared.check_level(TENANT_LEVEL)?;
@@ -200,7 +200,7 @@ pub(crate) async fn export_records(
     shared: &NodeContext,
     records: BoxStream<'static, Result<Vec<duractor_journal::EventRecord>, AskError>>,
 ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
-    let schemas = StoredSchemas::read(&*shared.journal).await?;
+    let schemas = StoredSchemas::of(shared).await?;
     let mut lines = 0;
     let rest = records.map(Some).chain(stream::iter([None])).map(move |records| {
         let Some(records) = records else { return Ok(Marker::End { lines }.to_line().into()) };

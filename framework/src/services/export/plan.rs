@@ -180,7 +180,7 @@ impl Planner<'_> {
     }
 
     async fn schemas(&self) -> Result<&StoredSchemas, AskError> {
-        self.schemas.get_or_try_init(|| StoredSchemas::read(&*self.shared.journal)).await
+        self.schemas.get_or_try_init(|| StoredSchemas::of(self.shared)).await
     }
 }
 

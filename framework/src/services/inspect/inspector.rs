@@ -297,7 +297,7 @@ impl Inspector {
         &self,
         render: impl FnOnce(&StoredSchemas) -> T + Send + 'static,
     ) -> Result<T, AskError> {
-        let schemas = StoredSchemas::read(&*self.shared.journal).await?;
+        let schemas = StoredSchemas::of(&self.shared).await?;
         self.shared.env.offload(move || render(&schemas)).await.ok_or(AskError::ShuttingDown)
     }
 }

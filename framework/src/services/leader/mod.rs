@@ -295,7 +295,11 @@ impl Inner {
             let router = self.shared.router.as_ref();
             router.filter(|_| !self.shared.journal.has_replica(SYSTEM_SHARD))?.known(SYSTEM_SHARD)
         };
-        let other = || hold.known_leader().or_else(elsewhere);
+        let mirror = self.shared.mirror();
+        let other = || match mirror.is_used() {
+            true => mirror.leader(),
+            false => hold.known_leader().or_else(elsewhere),
+        };
         let member = if hold.exclusive_epoch().is_some() { Some(self.me()) } else { other() }?;
         let address = self
             .cluster
@@ -307,7 +311,11 @@ impl Inner {
     async fn differs_from(&self, last: Option<Option<LeaderInfo>>) -> Option<LeaderInfo> {
         let Some(hold) = self.hold() else { return std::future::pending().await };
         let changed = || Some(self.current()).filter(|now| Some(now) != last.as_ref());
-        hold.until(changed).await
+        tokio::select! {
+            biased;
+            leader = hold.until(changed) => leader,
+            leader = crate::support::task::until(&self.shared.mirror().leader_changed, changed) => leader,
+        }
     }
 
     fn begin<F>(

@@ -1,6 +1,6 @@
 //! Stored schemas: the record of the shapes with which an application has written its data.
 //!
-//! The shapes are events of one stream in shard 0, of which every member has a replica. A node
+//! The shapes are events of one stream in shard 0, of which every member has a copy. A node
 //! compares its own shapes with them before it runs any entity ([`startup`]), and a client before
 //! it sends a command ([`client`]).
 

@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 
 use crate::{
     Command, Event,
+    cluster::{controller::mirror::Mirror, model::mirror::SCHEMAS_KIND},
     codec::{
         catalog::{Catalog, Entry},
         command::encode_reply,
@@ -21,7 +22,7 @@ use crate::{
     sharding::router::InboundCommand,
 };
 
-pub(crate) const KIND: &str = "duractor.schemas";
+pub(crate) const KIND: &str = SCHEMAS_KIND;
 pub(super) const SHARD: ShardId = ShardId(0);
 
 /// The only event of the stream.
@@ -49,9 +50,10 @@ pub(crate) fn entity(shards: u16) -> Result<EntityId, InvalidId> {
     entity_in(KIND, "", SHARD, &shards.into())
 }
 
-/// Reads the encoded events from this node's replica.
-pub(crate) async fn read(journal: &dyn Journal) -> Result<Vec<Bytes>, AskError> {
-    let mut chunks = journal.replay(&entity(journal.shard_map().initial())?, ReplayRange::ALL);
+/// Reads the encoded events from this node's replica or mirror.
+pub(crate) async fn read(journal: &dyn Journal, mirror: &Mirror) -> Result<Vec<Bytes>, AskError> {
+    let mut chunks =
+        mirror.replay(journal, &entity(journal.shard_map().initial())?, ReplayRange::ALL);
     let mut events = Vec::new();
     while let Some(chunk) = chunks.next().await {
         events.extend(chunk.map_err(AskError::Journal)?.into_iter().map(|it| it.event.payload));
@@ -140,7 +142,7 @@ async fn execute(
         shared.check_accepts(SHARD)?;
     }
     let reply = match command.as_str() {
-        Read::NAME => encode_reply::<Read>(&read(journal).await?),
+        Read::NAME => encode_reply::<Read>(&read(journal, shared.mirror()).await?),
         Append::NAME => {
             let append = Append::decode(version, payload).map_err(AskError::Codec)?;
             encode_reply::<Append>(&append.execute(journal, &shared.env).await?)

@@ -1,14 +1,21 @@
 //! Rendering of stored data as JSON, from the recorded shapes.
 
-use std::sync::LazyLock;
+use std::{path::Path, sync::LazyLock};
 
-use duractor_journal::{EventRecord, Journal, LogReader, wait::Boxed};
+use duractor_journal::{EventRecord, Journal, LogReader, disk::StdDisk, wait::Boxed};
 use duractor_snapshot::Snapshot;
 use serde_json::Value;
 
 use super::store;
 use crate::{
-    cluster::model::event::{ClusterEvent, LaterEvent, STATE_KIND},
+    cluster::{
+        controller::mirror::Mirror,
+        data_dir::mirror_file::MirrorFile,
+        model::{
+            event::{ClusterEvent, LaterEvent, STATE_KIND},
+            mirror::streams,
+        },
+    },
     codec::{
         Shape,
         catalog::{Catalog, Key, Role, Subject},
@@ -24,6 +31,7 @@ use crate::{
         system_state::{Reserved, is_reserved},
         txn_coordinator::Coordinator,
     },
+    runtime::node_context::NodeContext,
     runtime::wakeups::WakeupIndex,
     services::{
         coordination::{Barriers, Leases, Locks, Permits, Semaphores},
@@ -116,12 +124,20 @@ impl StoredSchemas {
     ///
     /// Returns [`AskError::Journal`] if the journal cannot be read.
     pub async fn read(journal: &dyn Journal) -> Result<Self, AskError> {
-        Self::read_boxed(journal).await
+        Self::read_boxed(journal, &Mirror::default()).await
+    }
+
+    /// Reads the shapes on any member.
+    pub(crate) fn of(shared: &NodeContext) -> Boxed<'_, Result<Self, AskError>> {
+        Self::read_boxed(&*shared.journal, shared.mirror())
     }
 
     #[inline(never)]
-    fn read_boxed(journal: &dyn Journal) -> Boxed<'_, Result<Self, AskError>> {
-        Boxed::new(async move { Ok(Self(store::catalog(&store::read(journal).await?))) })
+    fn read_boxed<'a>(
+        journal: &'a dyn Journal,
+        mirror: &'a Mirror,
+    ) -> Boxed<'a, Result<Self, AskError>> {
+        Boxed::new(async move { Ok(Self(store::catalog(&store::read(journal, mirror).await?))) })
     }
 
     /// Reads the shapes from the log of a stopped node. This function blocks.
@@ -135,6 +151,19 @@ impl StoredSchemas {
             events.extend(chunk.map_err(AskError::Journal)?.into_iter().map(|it| it.event.payload));
         }
         Ok(Self(store::catalog(&events)))
+    }
+
+    /// Like [`read_stopped`](Self::read_stopped), but also works for a member without a replica of
+    /// shard 0. `dir` is the node's data directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskError::Journal`] if the log cannot be read.
+    pub fn read_directory(dir: &Path, log: &LogReader) -> Result<Self, AskError> {
+        let Some(mirror) = MirrorFile::read(&StdDisk, dir) else { return Self::read_stopped(log) };
+        let streams = streams(log.shard_map().initial())?.into_iter().zip(mirror.streams);
+        let events = streams.filter(|(id, _)| id.kind() == store::KIND).flat_map(|it| it.1);
+        Ok(Self(store::catalog(&events.map(|it| it.payload).collect::<Vec<_>>())))
     }
 
     /// Returns the names of the application's kinds, in order.

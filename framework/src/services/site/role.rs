@@ -62,13 +62,14 @@ pub(crate) fn end_asking(shared: &NodeContext) {
     }
 }
 
-/// Reads the role from this node's replica, and ends the epochs that began under another.
+/// Reads the role from this node's replica or mirror, and ends the epochs that began under another.
 pub(crate) async fn refresh(shared: &NodeContext) -> Result<(), JournalError> {
     let unreadable = |reason| JournalError::Incompatible { path: SITE_KIND.into(), reason };
     let entity = SiteStream::Role.entity(&shared.map.get());
     let entity = entity.map_err(|error| unreadable(error.to_string()))?;
     let newer = ReplayRange::from(shared.site().version().next());
-    if let Some(last) = shared.journal.replay(&entity, newer).try_concat().await?.pop() {
+    let records = shared.mirror().replay(&*shared.journal, &entity, newer);
+    if let Some(last) = records.try_concat().await?.pop() {
         let record = serde_json::from_slice(&last.event.payload);
         let record = record.map_err(|error| unreadable(error.to_string()))?;
         let readers = &shared.observed.readers;
@@ -99,7 +100,7 @@ pub(crate) fn version_in_effect(shared: &NodeContext) -> u64 {
 
 /// Like [`refresh`], but also sees a change that the local replica has not applied yet.
 pub(crate) async fn read(shared: &NodeContext) -> Result<(), JournalError> {
-    shared.journal.barrier(ShardId(0)).await?;
+    shared.mirror().catch_up(&*shared.journal).await?;
     refresh(shared).await
 }
 

@@ -183,6 +183,18 @@ impl SiteRuntime {
         Box::pin(async { role::refresh(&self.shared).await.map_err(AskError::journal) })
     }
 
+    /// Like [`refresh`](Self::refresh), but sees every change that was committed before the call.
+    #[must_use]
+    pub fn read_role(&self) -> Pending<'_, ()> {
+        Box::pin(async { role::read(&self.shared).await.map_err(AskError::journal) })
+    }
+
+    /// Returns whether the node has the role, but not the site's other streams.
+    #[must_use]
+    pub fn is_mirrored(&self) -> bool {
+        self.shared.mirror().is_used()
+    }
+
     /// Waits until the current role is in effect in every shard. Returns the highest writer epoch.
     #[must_use]
     pub fn enforce_role(&self, limit: Duration) -> Pending<'_, u64> {
@@ -261,7 +273,7 @@ impl SiteRuntime {
     /// Returns the cluster's recorded shapes.
     #[must_use]
     pub fn shapes(&self) -> Pending<'_, Vec<Bytes>> {
-        schemas::store::read(&*self.shared.journal).boxed()
+        schemas::store::read(&*self.shared.journal, self.shared.mirror()).boxed()
     }
 
     /// Returns how many shapes the cluster has recorded.

@@ -52,6 +52,18 @@ impl Live {
         capacity: u64,
         keyring: Option<&Keyring>,
     ) -> io::Result<Live> {
+        Self::create_paced((disk, dir), id, (salt, log_id), (capacity, &mut |_| true), keyring)
+    }
+
+    /// Like [`create`](Self::create), but calls `go_on` with the length after each fsync. If that
+    /// returns `false`, the segment ends there.
+    pub(crate) fn create_paced(
+        (disk, dir): (&dyn Disk, &Path),
+        id: u64,
+        (salt, log_id): (u64, u64),
+        (capacity, go_on): (u64, &mut dyn FnMut(u64) -> bool),
+        keyring: Option<&Keyring>,
+    ) -> io::Result<Live> {
         let header = segment_header(id, salt, log_id);
         // Check first, because on a full disk this is retried repeatedly and would take the last
         // free space from other writers each time.
@@ -61,9 +73,9 @@ impl Live {
             Some(keyring) => new_key(keyring, header).map(|(key, start)| (Some(key), start))?,
             None => (None, header.to_bytes().to_vec()),
         };
-        let (file, ()) = create_atomically(disk, dir, &name, |file| {
+        let (file, capacity) = create_atomically(disk, dir, &name, |file| {
             file.write_at(0, &start)?;
-            zero(file, start.len() as u64, capacity)
+            zero(file, start.len() as u64, capacity, go_on)
         })?;
         let written = AtomicU64::new(start.len() as u64);
         let path = dir.join(name);
@@ -81,7 +93,7 @@ impl Live {
 
     /// Extends the segment to `capacity` bytes.
     pub(crate) fn extend(&mut self, capacity: u64) -> io::Result<()> {
-        zero(&*self.file, self.capacity, capacity)?;
+        zero(&*self.file, self.capacity, capacity, &mut |_| true)?;
         self.file.sync_data()?;
         self.capacity = capacity;
         Ok(())
@@ -166,7 +178,13 @@ fn segment_header(id: u64, salt: u64, log_id: u64) -> FileHeader {
     FileHeader { kind: FileKind::Segment, first: id, last: id, generation: 0, salt, log_id }
 }
 
-fn zero(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
+/// Writes zeros, and returns the offset at which they end.
+fn zero(
+    file: &dyn DiskFile,
+    from: u64,
+    to: u64,
+    go_on: &mut dyn FnMut(u64) -> bool,
+) -> io::Result<u64> {
     let zeros = vec![0; ZERO_BYTES.min(to.saturating_sub(from) as usize)];
     let mut offset = from;
     while offset < to {
@@ -175,9 +193,12 @@ fn zero(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
         offset += n as u64;
         if (offset - from).is_multiple_of(SYNC_BYTES) {
             file.sync_data()?;
+            if !go_on(offset) {
+                return Ok(offset);
+            }
         }
     }
-    Ok(())
+    Ok(to)
 }
 
 #[cfg(test)]

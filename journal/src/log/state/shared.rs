@@ -152,6 +152,8 @@ pub(crate) struct DiskSpace {
     pub active: AtomicU64,
     /// Capacity of the preallocated segment, in bytes.
     pub spare: AtomicU64,
+    /// Set while the installation of a checkpoint waits for that segment.
+    pub is_awaited: AtomicBool,
     /// Whether the latest attempt to create a segment failed. Checked for every command.
     is_short: AtomicBool,
     /// The error from that attempt.
@@ -291,8 +293,10 @@ impl LogContext {
             let made = self.space.spare.load(Ordering::Acquire) > 0;
             (made || self.space.allocation_error().is_some() || self.is_stopped()).then_some(())
         };
+        self.space.is_awaited.store(true, Ordering::Release);
         // On timeout, the writer creates the segment.
         let _ = timeout(SEGMENT_TIMEOUT, until(&self.space.changed, check)).await;
+        self.space.is_awaited.store(false, Ordering::Release);
     }
 
     /// Returns an error if the log does not accept writes.

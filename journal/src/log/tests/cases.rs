@@ -110,6 +110,16 @@ fn new_segment_is_synced_every_mebibyte() {
     assert_eq!(disk.syncs(), 4, "expected one fsync per MiB");
 }
 
+/// Cause: a split needs a new segment, and waited until all of it was zero-filled. Consequence: its
+/// shard stalled for hundreds of milliseconds. Fix: the segment can end early.
+#[test]
+fn new_segment_can_end_early() {
+    let (disk, size) = (CrashDisk::default(), (8 << 20, &mut |filled| filled < 2 << 20));
+    let live = Live::create_paced((&disk, Path::new("/log")), 1, (1, 1), (size.0, size.1), None);
+    let live = live.unwrap();
+    assert_eq!((live.capacity, live.capacity >> 20), (live.file.len().unwrap(), 2));
+}
+
 /// Cause: group commits waited for sealing as soon as the limit of unsealed segments was exceeded,
 /// but under load sealing only starts at that point. Consequence: each seal slowed all writes on
 /// the node for its whole duration. Fix: group commits wait only when one more segment is full.

@@ -28,6 +28,31 @@ pub(crate) struct PreallocatedSegments {
 /// out, which is too expensive to repeat for every append.
 pub(crate) const RETRY: Duration = Duration::from_millis(500);
 
+/// While a segment is zero-filled, the disk rests this many times as long as it works.
+const REST: u32 = 3;
+const MAX_REST: Duration = Duration::from_millis(30);
+
+/// Returns the pacing for a new segment of `capacity` bytes.
+///
+/// Each fsync of the log waits behind the zeros, so these are spread out for as long as they will
+/// be complete before half of the active segment is used. A split or a new replica needs a segment
+/// at once, and gets a shorter one.
+fn pace(shared: &LogContext, capacity: u64) -> impl FnMut(u64) -> bool {
+    let free = || shared.space.active.load(Ordering::Acquire);
+    let (mut began, mut was_free) = (Instant::now(), free());
+    move |filled| {
+        if shared.space.is_awaited.load(Ordering::Acquire) {
+            return filled < shared.config.segment_bytes / 16;
+        }
+        let is_busy = std::mem::replace(&mut was_free, free()) != was_free;
+        if is_busy && was_free > capacity - filled / 2 && !shared.is_stopped() {
+            shared.env.offload.pause((began.elapsed() * REST).min(MAX_REST));
+        }
+        began = Instant::now();
+        true
+    }
+}
+
 impl PreallocatedSegments {
     pub(crate) fn new(next_id: u64, spare: Option<Live>) -> Arc<Mutex<Self>> {
         Arc::new(Mutex::new(Self { next_id, spare, short: false, failed: None }))
@@ -45,7 +70,8 @@ impl PreallocatedSegments {
             let bytes = shared.config.segment_bytes / if self.short { 4 } else { 1 };
             let disk = &*shared.env.disk;
             let keyring = shared.config.keyring.as_ref();
-            let made = Live::create(disk, shared.dir(), self.next_id, key, bytes, keyring);
+            let size = (bytes, &mut pace(shared, bytes) as _);
+            let made = Live::create_paced((disk, shared.dir()), self.next_id, key, size, keyring);
             self.spare = Some(made.map_err(|error| self.failed(shared, &error))?);
             self.next_id += 1;
             // There was disk space for a segment, so there may be enough to seal one.

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 
 use super::{
     service::{Arrivals, Load, Order, READER, ROLE, Seen},
-    start::{cluster_row, cpu_seconds, groups_of, setup, start_with},
+    start::{ask, cluster_row, cpu_seconds, groups_of, setup, start_with},
 };
 use crate::{
     cli::{Commands, Features},
@@ -80,8 +80,7 @@ async fn start(run: &Run, dir: &Path, args: &Commands, features: Features) -> Re
 }
 
 async fn on<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> Result<T> {
-    let request = Request::Own(serde_json::to_value(order)?);
-    Ok(cluster.running(node)?.call(&request, LIMIT).await?)
+    ask(cluster, node, &order, LIMIT).await
 }
 
 async fn on_all<T: DeserializeOwned>(cluster: &Cluster, order: Order) -> Result<Vec<T>> {

@@ -2,7 +2,6 @@
 
 use duractor_testkit::process::{Setup, control::CallError};
 
-use super::node::Order;
 use crate::prelude::*;
 
 /// Timeout for moving all leaderships to one node.
@@ -56,7 +55,7 @@ pub(crate) async fn start_with(run: &Run, setup: Setup) -> Result<Arc<Cluster>> 
 pub(crate) async fn ask<T: DeserializeOwned>(
     cluster: &Cluster,
     node: u32,
-    order: &Order,
+    order: &impl Serialize,
     longest: Duration,
 ) -> Result<T> {
     let request = Request::Own(serde_json::to_value(order)?);

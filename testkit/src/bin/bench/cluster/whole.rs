@@ -175,8 +175,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     node: u32,
     order: &Order,
 ) -> Result<T> {
-    let request = Request::Own(serde_json::to_value(order)?);
-    Ok(cluster.running(node)?.call(&request, LIMIT).await?)
+    super::start::ask(cluster, node, order, LIMIT).await
 }
 
 /// Starts the same callers on each node. Their name becomes the node's number.

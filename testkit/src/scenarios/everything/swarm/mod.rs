@@ -195,7 +195,10 @@ impl Swarm {
     pub(crate) fn layout(&self, rng: &mut Rng) -> Layout {
         let plan = &self.run.plan;
         let nodes = plan.sizes[rng.index(plan.sizes.len())];
-        let mut layout = Layout::new(nodes, 1 + rng.below(4) as u16, plan.features.clone());
+        let shards = 1 + rng.below(4) as u16;
+        // The fourth node has no replica of shard 0.
+        let nodes = if (nodes, shards) == (3, 4) && plan.has(Name::Splits) { 4 } else { nodes };
+        let mut layout = Layout::new(nodes, shards, plan.features.clone());
         self.features.iter().for_each(|(_, feature)| feature.deploy(&mut layout, rng));
         layout
     }
