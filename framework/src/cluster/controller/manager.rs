@@ -411,7 +411,9 @@ impl ManagerState {
         let compact = encode(&Message::Overview(overview.clone()));
         let expanded = LazyCell::new(|| encode(&Message::Overview(overview.expanded())));
         for (member, known) in &state.members {
-            if known.level >= 2 && *member != shared.me && shared.gate.is_admitted(*member) {
+            // A member with a mirror reports its level only once it has an overview.
+            let understands = known.level >= 2 || self.offer.is_some();
+            if understands && *member != shared.me && shared.gate.is_admitted(*member) {
                 let is_compact = shared.gate.version(*member) >= ProtocolVersion::V5;
                 let frame = if is_compact { &compact } else { &*expanded };
                 shared.calls.tell_encoded(*member, frame.clone());

@@ -11,8 +11,13 @@ use crate::cluster::model::{
 };
 
 /// Returns the events to record now, omitting any that some member would not understand.
-pub(crate) fn auto_events(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
-    let mut events = members(state, view);
+/// `has_mirrors` means that a member may join without a replica of shard 0.
+pub(crate) fn auto_events(
+    state: &ClusterState,
+    view: &View,
+    has_mirrors: bool,
+) -> Vec<ClusterEvent> {
+    let mut events = members(state, view, has_mirrors);
     events.extend(described(state, view));
     events.extend(absent(state, view));
     let level = view.level(state);
@@ -21,14 +26,14 @@ pub(crate) fn auto_events(state: &ClusterState, view: &View) -> Vec<ClusterEvent
 }
 
 /// Returns events for the members that have finished joining or leaving.
-fn members(state: &ClusterState, view: &View) -> Vec<ClusterEvent> {
+fn members(state: &ClusterState, view: &View, has_mirrors: bool) -> Vec<ClusterEvent> {
     let mut events = Vec::new();
     let system = view.groups.get(&ShardId(0));
     for member in state.in_phase(&[Phase::Joining]) {
         let ready = system.is_some_and(|group| match group.has(member) {
             true => group.is_caught_up(member),
             // A mirror gets all earlier events at once.
-            false => view.about.get(&member).is_some_and(|about| about.revision > 0),
+            false => has_mirrors && view.about.get(&member).is_some_and(|about| about.revision > 0),
         });
         if ready && view.up.contains_key(&member) {
             let reason = "caught up with the cluster state".to_owned();

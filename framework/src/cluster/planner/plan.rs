@@ -55,7 +55,8 @@ pub fn plan(state: &ClusterState, view: &View) -> Vec<Step> {
 
 /// Returns the steps to take now, with at most `bound` replicas of shard 0.
 pub(crate) fn plan_within(state: &ClusterState, view: &View, bound: Option<usize>) -> Vec<Step> {
-    let mut steps: Vec<Step> = auto_events(state, view).into_iter().map(Step::Record).collect();
+    let mut steps: Vec<Step> =
+        auto_events(state, view, bound.is_some()).into_iter().map(Step::Record).collect();
     let places = placement(state, view).places();
     let held = state.held_back().is_some();
     // A copy continues after the step that waited for it has timed out.

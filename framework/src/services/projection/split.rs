@@ -15,7 +15,9 @@ use super::{
     session::{Session, ask_queue, queue_of, reset_mark},
 };
 use crate::{
-    AskError, BoxError, runtime::node_context::NodeContext, services::query::progress::reach,
+    AskError, BoxError,
+    runtime::{node_context::NodeContext, readers::Reader},
+    services::query::progress::reach,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -32,16 +34,19 @@ fn start_cursor(names: &Names) -> String {
 /// Returns `None` if the worker has a position of its own.
 pub(super) async fn inherited(
     shared: &Arc<NodeContext>,
-    names: &Names,
+    (reader, names): (&Reader, &Names),
     shard: ShardId,
 ) -> Result<Option<Position>, AskError> {
-    if shared.map.get().origin(shard).is_none() {
-        return Ok(None);
-    }
+    let Some(parent) = shared.map.get().origin(shard).map(|it| it.parent) else { return Ok(None) };
     loop {
+        // A local read model may have lost the parent's rows since the position was handed over.
+        // The parent's worker finds that out when it starts.
+        let is_checked =
+            !reader.is_local || shared.observed.readers.read(reader, parent, |it| it.has_started);
         match reach(shared, &start_cursor(names), shard, Position::ZERO).await? {
-            Position::ZERO => sleep(POLL_INTERVAL).await,
-            position => return Ok(Some(position).filter(|it| *it != USED)),
+            USED => return Ok(None),
+            position if position != Position::ZERO && is_checked => return Ok(Some(position)),
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -65,7 +70,12 @@ impl Session<'_> {
         let start = start_cursor(&self.names);
         let hash = |entity: &Digest| entity.first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
         for (child, _) in map.children(shard) {
-            if reach(shared, &start, child, Position::ZERO).await? != Position::ZERO {
+            let handed = reach(shared, &start, child, Position::ZERO).await?;
+            if self.plan.reader.is_local && handed != USED && handed > self.at.max(reset_mark()) {
+                // The read model was lost, so the child must read its events from the start.
+                reach(shared, &start, child, USED).await?;
+            }
+            if handed != Position::ZERO {
                 continue;
             }
             // The child passes on those that later splits have moved again.

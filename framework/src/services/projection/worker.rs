@@ -174,7 +174,7 @@ impl Run<'_> {
             let names = Names::new(&plan.reader, self.worker.lineage(), resets, own_node(shared));
             let inherited = tokio::select! {
                 biased;
-                inherited = split::inherited(shared, &names, shard) => inherited?,
+                inherited = split::inherited(shared, (&plan.reader, &names), shard) => inherited?,
                 again = self.idle(orders, &mut changes, &map) => if again { continue } else { return Ok(()) },
             };
             let mut session =
