@@ -95,6 +95,15 @@ pub fn reminder(record: &EventRecord) -> Option<(String, Timestamp, Kept)> {
     }
 }
 
+/// Returns the input if the record stores a call to an activity.
+#[must_use]
+pub fn call(record: &EventRecord) -> Option<Kept> {
+    match reserved(record)? {
+        Reserved::Called { input, .. } => Some(kept(input)),
+        _ => None,
+    }
+}
+
 fn reserved(record: &EventRecord) -> Option<Reserved> {
     let event = &record.event;
     Reserved::decode(&event.name, event.schema_version, &event.payload).ok()?.pop()
@@ -151,7 +160,9 @@ pub fn decide<E: Handle<C>, C: Command>(
 ) -> Result<Decided<E>, CodecError> {
     let Effect { effect, reply: reply_result } = entity.handle(state, command, context);
     let follow_ups = !effect.requests.is_empty() || effect.delete;
-    let writes = |request: &SystemRequest| !matches!(request, SystemRequest::CancelReminder { .. });
+    let writes = |request: &SystemRequest| {
+        !matches!(request, SystemRequest::CancelReminder { .. } | SystemRequest::CancelCalls(_))
+    };
     let writes = !effect.events.is_empty() || effect.requests.iter().any(writes);
     let events = effect.events.into_typed::<E::Event>();
     let reply = match reply_result {

@@ -13,6 +13,7 @@ pages! {
     SendingCommands: "guides/sending-commands.md",
     Evolution: "guides/evolution.md",
     Messages: "guides/messages.md",
+    Activities: "guides/activities.md",
     Transactions: "guides/transactions.md",
     Store: "guides/store.md",
     Coordination: "guides/coordination.md",

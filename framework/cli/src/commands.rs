@@ -32,7 +32,7 @@ use crate::{
         projections::ProjectionsCommand,
         query::Query,
         site::SiteCommand,
-        stuck::{DeliveriesCommand, QuarantineCommand},
+        stuck::{CallsCommand, DeliveriesCommand, QuarantineCommand},
         tenants::TenantsCommand,
         work::WorkCommand,
     },
@@ -294,6 +294,11 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<QuarantineCommand>,
     },
+    /// List, retry or fail pending calls to activities
+    Calls {
+        #[command(subcommand)]
+        command: Option<CallsCommand>,
+    },
     /// List or retry abandoned deliveries
     Deliveries {
         #[command(subcommand)]
@@ -415,6 +420,7 @@ impl ApiCommand {
             Self::Erasures { limit } => remote.erasures(limit).await,
             Self::Projections { command } => remote.projections(command).await,
             Self::Quarantine { command } => remote.quarantine(command).await,
+            Self::Calls { command } => remote.calls(command).await,
             Self::Deliveries { command } => remote.deliveries(command).await,
             Self::Site { command } => remote.site(command).await,
             Self::Migrate(flags) => remote.migrate(flags).await,

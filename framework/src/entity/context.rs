@@ -79,8 +79,10 @@ impl Context {
         &self.metadata
     }
 
-    /// Returns a key that identifies this command across retries, so that external systems can
-    /// deduplicate calls.
+    /// Returns a key that identifies this command across retries.
+    ///
+    /// It identifies only the command. Each new reminder has another key, so it cannot deduplicate
+    /// a call that reminders repeat. To call an outside system, use an [activity](crate::activity).
     ///
     /// The key is the [request id](Self::request_id) or, for a delivery or a reminder, is derived
     /// from its unique identity. It is at most 400 bytes long. Returns `None` if the command has
@@ -101,6 +103,7 @@ impl Context {
             Origin::Delivery { from, number, .. } => format!("delivery {number} of {from}"),
             Origin::Outcome { number, .. } => format!("outcome {number} of {entity}"),
             Origin::Reminder { id, .. } => format!("reminder {id} of {entity}"),
+            Origin::Activity { number, .. } => format!("result {number} of {entity}"),
         })
     }
 }
@@ -181,7 +184,7 @@ impl SideEffectContext {
     ///
     /// The revision does not identify a side effect: it is shared by all side effects of the
     /// command, and by later commands that write nothing. To make calls to external systems
-    /// idempotent, use [`Context::idempotency_key`] in the handler.
+    /// idempotent, use an [activity](crate::activity).
     #[must_use]
     pub fn revision(&self) -> Seq {
         self.revision

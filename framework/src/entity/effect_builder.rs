@@ -3,13 +3,14 @@
 //! Each method exists on both [`Effect`] and [`EffectBuilder`], so it can be called before or after
 //! the reply is set.
 
-use std::{future::Future, time::Duration};
+use std::{future::Future, sync::Arc, time::Duration};
 
 use duractor_journal::{EntityId, Timestamp};
 
 use crate::{
     codec::command::Command,
     entity::{
+        activity_result::Finished,
         command_set::check_known,
         context::SideEffectContext,
         delivery_outcome::{self, Outcome},
@@ -18,7 +19,10 @@ use crate::{
         erased_effect::{BoxError, SideEffect, TimerChange},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Call, SystemRequest, Then, When},
+        system_state::{
+            Call, SystemRequest, Then, When,
+            activities::{CallFilter, CallKey},
+        },
     },
 };
 
@@ -67,6 +71,16 @@ fn reminder<E: Handle<C>, C: Command>(
     request().unwrap_or_else(SystemRequest::Invalid)
 }
 
+/// Builds the request for a call to an activity.
+fn call<E: Handle<Finished<A>>, A: Command>(input: &A) -> SystemRequest {
+    let request = || {
+        check_known::<E, Finished<A>>()?;
+        let input = Call::for_storage(input).map_err(AskError::Codec)?;
+        Ok(SystemRequest::Call { key: CallKey::default(), input })
+    };
+    request().unwrap_or_else(SystemRequest::Invalid)
+}
+
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -74,7 +88,45 @@ fn millis(duration: Duration) -> u64 {
 /// Defines the builder methods that both effect types share.
 macro_rules! parts {
     ($($type:tt)*) => {
-        /// Runs a side effect, such as a call to another system, once the events are committed.
+        /// Calls an [activity](crate::activity) once the events are committed, and returns its
+        /// result to this entity, exactly once, as the command [`Finished<A>`](Finished).
+        ///
+        /// The call is stored atomically with this effect's events, and is attempted until it ends,
+        /// even if the entity crashes or moves. Calls are independent, and have no order. They count
+        /// toward [`outbox`](crate::EntitySettings::outbox) like deliveries.
+        ///
+        /// While a member of the cluster runs a release without activities, the command fails with
+        /// [`AskError::Unavailable`](crate::AskError::Unavailable).
+        pub fn call<A: Command>(mut self, input: A) -> Self
+        where
+            E: Handle<Finished<A>>,
+        {
+            self.effect.requests.push(call::<E, A>(&input));
+            self
+        }
+
+        /// Cancels the [calls](Self::call) of earlier commands whose input `matches`.
+        ///
+        /// They get no further attempt, and each finishes with
+        /// [`Cancelled`](crate::activity::ActivityFailure::Cancelled). An attempt that is running
+        /// continues, and if it ends its call, the entity receives that result instead.
+        pub fn cancel_calls<A: Command>(
+            mut self,
+            matches: impl Fn(&A) -> bool + Send + Sync + 'static,
+        ) -> Self
+        where
+            E: Handle<Finished<A>>,
+        {
+            let filter = move |input: &Call| {
+                input.command == A::NAME
+                    && A::decode(input.version, &input.payload).is_ok_and(|it| matches(&it))
+            };
+            self.effect.requests.push(SystemRequest::CancelCalls(CallFilter(Arc::new(filter))));
+            self
+        }
+
+        /// Runs a side effect once the events are committed. For work that must not be lost, use
+        /// [`call`](Self::call).
         ///
         /// The side effect runs at most once: it is not repeated after a crash, and does not run at
         /// all if the node dies first. A failure is logged. The reply does not wait for it, but the
@@ -256,7 +308,7 @@ macro_rules! parts {
         /// The entity returns to its default state and leaves the [key
         /// listing](crate::Node::keys). Its reminders and timers are cancelled, including those of
         /// this effect, and [projections](crate::Projection::deleted) are notified. Its deliveries
-        /// are still sent, but their outcomes are dropped. Duplicate requests and deliveries are
+        /// and calls are still made, but their outcomes are dropped. Duplicate requests and deliveries are
         /// still recognized.
         ///
         /// A later event or reminder creates the entity again, with continuing sequence numbers.

@@ -3,6 +3,7 @@
 //! This layer defines what an application implements and what a handler returns. It has no network
 //! access and no actors; `runtime` drives it.
 
+pub(crate) mod activity_result;
 pub(crate) mod backlog;
 pub(crate) mod command_set;
 pub(crate) mod context;

@@ -163,6 +163,22 @@ pub enum NodeError {
         /// The earlier setting.
         was_multi_site: bool,
     },
+    /// Two activities have the same name.
+    #[error("the activity {activity:?} is registered twice; give each input type its own name")]
+    DuplicateActivity {
+        /// The name of the activity's input.
+        activity: &'static str,
+    },
+    /// A kind handles the result of an activity that is not registered.
+    #[error(
+        "the kind {kind:?} calls the activity {activity:?}; register it with `NodeBuilder::activity`"
+    )]
+    MissingActivity {
+        /// The entity kind.
+        kind: String,
+        /// The name of the activity's input.
+        activity: String,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

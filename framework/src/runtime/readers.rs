@@ -85,6 +85,9 @@ pub(crate) struct Report {
     /// The fingerprints of the parked entities.
     #[serde(skip)]
     pub(crate) parked_entities: BTreeSet<u64>,
+    /// Whether this node's worker for the shard's parent has checked where this one starts.
+    #[serde(skip)]
+    pub(crate) is_handed_over: bool,
 }
 
 impl Report {

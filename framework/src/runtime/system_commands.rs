@@ -1,5 +1,5 @@
 //! System commands, which inspect an entity, wake it, record that work is complete, retry a
-//! delivery, or delete the entity.
+//! delivery, change a call, or delete the entity.
 
 use std::sync::Arc;
 
@@ -16,7 +16,9 @@ use crate::{
         erased_effect::{BoxEnvelope, Completion, Envelope, ErasedEffect, Options, Sent},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Origin, Reserved, SystemRequest, SystemState, retry::Retry},
+        system_state::{
+            Origin, Reserved, SystemRequest, SystemState, activities::Stop, retry::Retry,
+        },
     },
     runtime::mailbox::EntityRegistry,
 };
@@ -282,6 +284,41 @@ impl SystemCommand for RetryDelivery {
 
     fn reply(self) -> Option<Retry> {
         self.result
+    }
+}
+
+/// Makes a call due at once, and stops it if `stop` is set. Returns `false` if it is not pending.
+pub(crate) async fn change_call(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    (number, stop): (u64, Option<Stop>),
+    deadline: Option<Instant>,
+) -> Result<bool, AskError> {
+    offer(kind, id, ChangeCall { number, stop, is_pending: None }, deadline)?.await
+}
+
+struct ChangeCall {
+    number: u64,
+    stop: Option<Stop>,
+    is_pending: Option<bool>,
+}
+
+impl SystemCommand for ChangeCall {
+    type Reply = bool;
+    const NAME: &'static str = "(change call)";
+
+    fn inspect(&mut self, meta: &SystemState) {
+        self.is_pending = Some(meta.calls().contains_key(&self.number));
+    }
+
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
+        let change = SystemRequest::ChangeCall { number: self.number, stop: self.stop.take() };
+        let requests = (self.is_pending == Some(true)).then_some(change).into_iter().collect();
+        ErasedEffect { requests, ..ErasedEffect::default() }
+    }
+
+    fn reply(self) -> Option<bool> {
+        self.is_pending
     }
 }
 

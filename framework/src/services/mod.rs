@@ -3,6 +3,7 @@
 //! A feature plugs into a node by implementing [`Service`](crate::runtime::service::Service). To
 //! add one, write its module and add a line to [`all`]. `toy` is a complete example.
 
+pub mod activity;
 pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod coordination;
@@ -48,6 +49,7 @@ pub(crate) fn all() -> Services {
         Box::new(export::ExportService),
         Box::new(store::StoreService),
         Box::<backup::BackupService>::default(),
+        Box::<activity::ActivityService>::default(),
         #[cfg(test)]
         Box::<toy::ToyService>::default(),
     ])

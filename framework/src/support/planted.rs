@@ -92,5 +92,7 @@ duractor_journal::planted_bugs! {
         OldCopyAccepted,
         /// A standalone node starts although its snapshot store is missing or older than its log.
         LostSnapshotsAccepted,
+        /// Each attempt of a call to an activity has another idempotency key.
+        KeyPerAttempt,
     }
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duractor::{
-    EntityId, Event, EventSourced, Journal, Seq, SnapshotStore, testing::snapshot_image,
+    Command, EntityId, Event, EventSourced, Journal, Seq, SnapshotStore,
+    activity::{ActivityError, ActivitySettings, Attempt},
+    testing::snapshot_image,
 };
 use duractor_journal::{AppendBatch, NewEvent, ShardId, Term};
 use duractor_snapshot::{Retention, Snapshot};
@@ -78,6 +80,20 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
     /// Registers another entity kind, so that the entity under test can send commands to it.
     pub fn with<F: EventSourced>(mut self, entity: F) -> Self {
         self.kinds.push(registers(Arc::new(entity)));
+        self
+    }
+
+    /// Registers the function of an [activity](duractor::activity), or a mock of it. Its delays and
+    /// those between attempts pass in [`advance`](EntityTestKit::advance).
+    pub fn activity<A: Command, F>(
+        mut self,
+        settings: ActivitySettings,
+        run: impl Fn(A, Attempt) -> F + Clone + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<A::Reply, ActivityError>> + Send + 'static,
+    {
+        self.kinds.push(Box::new(move |node| node.activity(settings, run.clone())));
         self
     }
 

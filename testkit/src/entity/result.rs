@@ -65,6 +65,18 @@ impl<E: EventSourced> StepResult<E> {
         of.map(|(name, due, kept)| (name, due, decoded(&kept))).collect()
     }
 
+    /// Returns the input of each [call](duractor::Effect::call) that was made to the activity `A`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if an input fails to decode.
+    #[must_use]
+    #[track_caller]
+    pub fn calls<A: Command>(&self) -> Vec<A> {
+        let all = self.records.iter().filter_map(duractor::testing::call);
+        all.filter(|(command, _, _)| command == A::NAME).map(|kept| decoded(&kept)).collect()
+    }
+
     /// Returns whether the entity was [deleted](duractor::Effect::delete) during the step.
     #[must_use]
     pub fn deleted(&self) -> bool {

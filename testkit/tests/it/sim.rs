@@ -372,7 +372,7 @@ fn test_whose_transactions_never_commit_fails() {
         });
         let _ = forwarded.await;
     });
-    assert_violation(&outcome, "an effect with deliveries or reminders");
+    assert_violation(&outcome, "an effect with deliveries, reminders or calls");
     let text = failure_message(|| {
         pockets().seeds(1).test("the_test", async |world: World| {
             (1..=3).for_each(|node| world.crash(node));

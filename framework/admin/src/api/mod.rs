@@ -3,6 +3,7 @@
 //! Later releases may add fields, so do not construct or destructure responses exhaustively. Times
 //! are in milliseconds since the Unix epoch. Keys, reasons, names and payloads are untrusted text.
 
+mod activities;
 mod audit;
 mod backup;
 mod common;
@@ -24,6 +25,7 @@ mod stats;
 mod status;
 mod tenants;
 
+pub use activities::*;
 pub use audit::*;
 pub use backup::*;
 pub use common::*;

@@ -1,7 +1,10 @@
-//! Work that needs an operator: quarantined entities and abandoned deliveries.
+//! Work that needs an operator: quarantined entities, abandoned deliveries and failing calls.
 
 use clap::Subcommand;
-use duractor_admin::api::{AbandonedPage, QuarantinePage, Released, Retries, RetryRequest};
+use duractor_admin::api::{
+    AbandonedPage, CallChanged, CallPage, CallRequest, QuarantinePage, Released, Retries,
+    RetryRequest,
+};
 
 use super::{
     Confirmed, Remote, Why,
@@ -48,6 +51,36 @@ pub(crate) enum DeliveriesCommand {
     },
 }
 
+#[derive(Subcommand)]
+pub(crate) enum CallsCommand {
+    /// List the pending calls with their last errors (the default)
+    List(Paging),
+    /// Make a call's next attempt now
+    Retry {
+        #[command(flatten)]
+        entity: Entity,
+        /// The call's number
+        number: u64,
+        #[command(flatten)]
+        why: Why,
+    },
+    /// End a call, and give its entity a failure
+    Fail {
+        #[command(flatten)]
+        entity: Entity,
+        /// The call's number
+        number: u64,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
+}
+
+impl Page for CallPage {
+    fn extent(&self) -> Extent<'_> {
+        Extent { rows: self.calls.len(), next: self.next.clone(), skipped: &self.unreachable }
+    }
+}
+
 impl Page for QuarantinePage {
     fn extent(&self) -> Extent<'_> {
         Extent { rows: self.entities.len(), next: self.next.clone(), skipped: &self.unreachable }
@@ -71,6 +104,24 @@ impl Remote<'_> {
                 self.change_and_show(entity.route(&["release"]), why.body(), show).await
             }
         }
+    }
+
+    pub(crate) async fn calls(&self, command: Option<CallsCommand>) -> Result {
+        let (change, entity, number, why) =
+            match command.unwrap_or(CallsCommand::List(Paging::default())) {
+                CallsCommand::List(paging) => {
+                    return self.show_pages(Route::api("calls"), paging, show_calls).await;
+                }
+                CallsCommand::Retry { entity, number, why } => ("retry", entity, number, why),
+                CallsCommand::Fail { entity, number, flags } => {
+                    let warning = "The outside system may have executed the call.";
+                    self.out.confirm(flags.yes, warning, "yes")?;
+                    ("fail", entity, number, flags.why)
+                }
+            };
+        let request = CallRequest { reason: why.text(), number };
+        let show = |out: &Output, it: &CallChanged| out.line(&it.message);
+        self.change_and_show(entity.route(&["calls", change]), request, show).await
     }
 
     pub(crate) async fn deliveries(&self, command: Option<DeliveriesCommand>) -> Result {
@@ -102,6 +153,25 @@ fn show_quarantine(out: &Output, pages: &[QuarantinePage]) {
     });
     let header = ["TENANT", "KIND", "KEY", "NODE", "SINCE", "REASON"];
     out.table(header, rows, "No entity is quarantined.");
+}
+
+fn show_calls(out: &Output, pages: &[CallPage]) {
+    let rows = pages.iter().flat_map(|page| &page.calls).map(|it| {
+        let (from, error) = (&it.from, it.last_error.as_deref().unwrap_or_default());
+        let tenant = tenant_name(from.tenant.as_ref());
+        row![
+            tenant,
+            from.kind,
+            from.key,
+            it.number,
+            it.activity,
+            time(it.since_ms),
+            it.failures,
+            error
+        ]
+    });
+    let header = ["TENANT", "KIND", "KEY", "NUMBER", "ACTIVITY", "SINCE", "FAILURES", "LAST ERROR"];
+    out.table(header, rows, "No pending calls.");
 }
 
 fn show_abandoned(out: &Output, pages: &[AbandonedPage]) {

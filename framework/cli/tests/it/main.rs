@@ -4,6 +4,7 @@
 
 mod api;
 mod backup;
+mod calls;
 mod credentials;
 mod encryption;
 mod exit_codes;

@@ -424,7 +424,12 @@ impl ClusterContext {
     pub(crate) fn about(&self) -> MemberReport {
         MemberReport {
             properties: Properties::of(&self.config),
-            level: if self.groups.can_split() { LEVEL } else { SPLIT_LEVEL - 1 },
+            // A database cannot split shards either, but its cluster never asks for that.
+            level: if self.groups.can_split() || self.storage.get().is_some() {
+                LEVEL
+            } else {
+                SPLIT_LEVEL - 1
+            },
             stopping: self.stopping.load(Ordering::Relaxed) || self.cannot_lead(),
             reaches: self.gate.peers(),
             revision: self.state().revision,

@@ -56,8 +56,8 @@ pub(super) async fn start_if_outgrown(
     view: &View,
 ) -> Result<(), ClusterError> {
     let state = &records.state;
-    // A database's cluster has a lower level.
     if records.splitting.is_some()
+        || state.has_shared_storage()
         || state.held_back().is_some()
         || view.level(state) < SPLIT_LEVEL
         || !shared.config.splits_automatically(records.map.initial())

@@ -34,6 +34,9 @@ impl StateMachine {
     /// Returns whether this is the outcome of a delivery that has no handler to go to, because the
     /// entity was deleted while the delivery was in flight or because it never had one.
     pub(super) fn is_outcome_dropped(&self, origin: Option<&Origin>) -> bool {
+        if let Some(Origin::Activity { number, .. }) = origin {
+            return self.meta.calls().get(number).is_some_and(|call| !call.wants_result);
+        }
         let Some(Origin::Outcome { number, .. }) = origin else { return false };
         let pending = self.meta.outbox().and_then(|outbox| outbox.pending().get(number));
         pending.is_some_and(|pending| pending.then.is_none())
@@ -55,7 +58,10 @@ impl StateMachine {
             self.stop_for_deletion(effect);
         }
         let creates = !effect.events.is_empty() || effect.requests.iter().any(is_reminder);
-        let delivers = effect.requests.iter().any(|it| matches!(it, SystemRequest::Deliver { .. }));
+        let delivers = effect
+            .requests
+            .iter()
+            .any(|it| matches!(it, SystemRequest::Deliver { .. } | SystemRequest::Call { .. }));
         // Any batch makes a new entity exist, even one that only delivers or receives a command.
         let is_first = self.seq() == Seq::ZERO && (delivers || self.context.origin.is_some());
         let marker = self.marker(rules, (effect.delete, creates || is_first), delivers)?;
@@ -123,7 +129,10 @@ impl StateMachine {
         rules: &Rules,
         effect: &mut ErasedEffect,
     ) -> Option<Bytes> {
-        let completes = matches!(self.context.origin.as_deref(), Some(Origin::Outcome { .. }));
+        let completes = matches!(
+            self.context.origin.as_deref(),
+            Some(Origin::Outcome { .. } | Origin::Activity { .. })
+        );
         if completes && self.meta.pending_deliveries() == 0 {
             (self.snapshot_deferred, effect.after.retire) = (true, true);
         }

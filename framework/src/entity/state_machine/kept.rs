@@ -62,6 +62,11 @@ impl StateMachine {
                 *to = receiver.map_err(|error| Halt::Refuse(error.into()))?;
             }
         }
+        for request in &mut requests {
+            if let SystemRequest::Call { key, .. } = request {
+                *key = (rules.call_key)().map_err(Halt::Refuse)?;
+            }
+        }
         let limits = (!is_accepted || planted!(OutboxBlocksWork)).then_some(&rules.settings);
         let granted = self.meta.grant(requests, now, limits).map_err(|denied| match denied {
             Denied::OutboxFull(waiting) => {

@@ -49,7 +49,7 @@ use crate::{
         metadata::Metadata,
         multi_site::stamp::Replica,
         settings::EntitySettings,
-        system_state::{Reserved, SystemState},
+        system_state::{Reserved, SystemState, activities::CallKey},
     },
 };
 
@@ -64,6 +64,8 @@ pub(crate) struct Rules {
     pub(crate) backlogs: Arc<Backlogs>,
     /// Fails while a member of the cluster could not replay a deletion.
     pub(crate) check_deletion: Box<dyn Fn() -> Result<(), AskError> + Send + Sync>,
+    /// Returns the key for a new call, or fails while a member could not replay the call.
+    pub(crate) call_key: Box<dyn Fn() -> Result<CallKey, AskError> + Send + Sync>,
     /// Returns this cluster as a writer of multi-site entities.
     pub(crate) replica: Box<dyn Fn() -> Replica + Send + Sync>,
     warnings: Warnings,
@@ -85,6 +87,7 @@ impl Rules {
             generations,
             backlogs,
             check_deletion,
+            call_key: Box::new(|| Ok(CallKey::default())),
             replica: Box::new(Replica::default),
             warnings,
             names,

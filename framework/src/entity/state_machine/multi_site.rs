@@ -26,7 +26,7 @@ impl StateMachine {
         let what = if !effect.requests.is_empty() {
             match rules.entity.renumber_event() {
                 Some(_) => "store a value of more than 256 KiB",
-                None => "use deliveries or reminders",
+                None => "use deliveries, reminders or activities",
             }
         } else if effect.delete && !rules.entity.last_write_wins() {
             "be deleted"

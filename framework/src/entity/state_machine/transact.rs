@@ -406,7 +406,7 @@ impl StateMachine {
             (effect.stash, "stash"),
             (effect.unstash, "unstash"),
             (effect.passivate, "passivate"),
-            (!effect.requests.is_empty(), "deliveries or reminders"),
+            (!effect.requests.is_empty(), "deliveries, reminders or calls"),
             (!effect.after.side_effects.is_empty(), "side effects"),
             (!effect.after.timers.is_empty(), "timers"),
         ];

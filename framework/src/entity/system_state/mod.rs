@@ -1,5 +1,5 @@
 //! An entity's system state, which the framework keeps alongside the user's state: outgoing
-//! deliveries, received deliveries and reminders.
+//! deliveries, received deliveries, reminders and calls to activities.
 //!
 //! It changes through *reserved events*, which are system events in the entity's own stream whose
 //! names start with [`RESERVED`]. They are written in the batch of the command that caused them, so
@@ -13,6 +13,7 @@
 //! | `inbox` | the deliveries from other entities that have been executed |
 //! | `retry` | retrying an abandoned delivery |
 //! | `reminders` | commands that the entity sends itself later |
+//! | `activities` | calls to outside systems, until their results are handled |
 //! | `deletion` | whether the entity is deleted |
 //! | `held` | the preparation of an undecided transaction |
 //! | `inherited` | the metadata of deliveries and of that preparation |
@@ -20,6 +21,7 @@
 //! To store something new, add a variant of [`Reserved`], a component with its [`Section`], and a
 //! [`SystemRequest`] through which a command requests it.
 
+pub(crate) mod activities;
 mod call;
 pub(crate) mod deletion;
 mod held;
@@ -30,22 +32,25 @@ pub(crate) mod reminders;
 mod requests;
 pub(crate) mod retry;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
 
-pub(crate) use self::{
-    call::{Call, Then},
-    held::{Preparation, StoredEvent},
-    inbox::DedupResult,
-    requests::{Denied, Origin, SystemRequest, When, WorkItem},
-};
 use self::{
+    activities::{Activities, CallKey, FailedAttempt, PendingCall, Stop},
     deletion::LastDeletion,
     held::Preparations,
     inbox::{Inbox, LastDelivery},
     inherited::Inherited,
     outbox::{DeadLetter, Outbox, Pending},
     reminders::{Reminder, Reminders},
+};
+pub(crate) use self::{
+    call::{Call, Then},
+    held::{Preparation, StoredEvent},
+    inbox::DedupResult,
+    requests::{Denied, Origin, SystemRequest, When, WorkItem},
 };
 use crate::{
     Event,
@@ -105,6 +110,18 @@ pub(crate) enum Reserved {
     /// The entity remains deleted after this batch.
     #[event(name = "duractor.still-deleted")]
     StillDeleted {},
+    /// An activity must be called.
+    #[event(name = "duractor.call")]
+    Called { number: u64, key: CallKey, input: Call },
+    /// An attempt of the call failed, and another will follow.
+    #[event(name = "duractor.call-failed")]
+    CallFailed { number: u64, attempt: FailedAttempt },
+    /// The call was stopped, or its next attempt was brought forward.
+    #[event(name = "duractor.call-changed")]
+    CallChanged { number: u64, revision: u64, stop: Option<Stop> },
+    /// The call's result was handled in this batch.
+    #[event(name = "duractor.call-ended")]
+    CallEnded { number: u64 },
 }
 
 /// One component of the system state, as stored in a snapshot.
@@ -122,17 +139,20 @@ enum Section {
     Deletion { at: Seq, marked: Seq },
     #[event(name = "sites")]
     Sites { clock: Clock },
+    #[event(name = "activities")]
+    Activities { last: u64, pending: Vec<(u64, PendingCall)> },
 }
 
 /// An encoded section: its name, version and fields.
 pub(crate) type Packed = (String, u16, Bytes);
 
-/// The highest delivery and reminder numbers assigned. If these are committed, so are all lower
-/// ones.
+/// The highest delivery, reminder and call numbers assigned. If these are committed, so are all
+/// lower ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct AssignedNumbers {
     pub(crate) delivery: u64,
     pub(crate) reminder: u64,
+    pub(crate) call: u64,
 }
 
 /// An entity's system state. Allocates nothing until it has content.
@@ -146,6 +166,7 @@ struct Parts {
     outbox: Outbox,
     inbox: Inbox,
     reminders: Reminders,
+    activities: Activities,
     prepared: Preparations,
     inherited: Inherited,
     deletion: Option<LastDeletion>,
@@ -170,6 +191,12 @@ impl SystemState {
         self.parts.as_ref().map(|parts| &parts.reminders)
     }
 
+    /// Returns the incomplete calls to activities, by number.
+    pub(crate) fn calls(&self) -> &BTreeMap<u64, PendingCall> {
+        const NONE: &BTreeMap<u64, PendingCall> = &BTreeMap::new();
+        self.parts.as_ref().map_or(NONE, |parts| &parts.activities.pending)
+    }
+
     /// Returns the events that a multi-site entity has applied.
     pub(crate) fn clock(&self) -> Option<&Clock> {
         self.parts.as_ref()?.clock.as_deref()
@@ -183,6 +210,7 @@ impl SystemState {
         let last = |parts: &Parts| AssignedNumbers {
             delivery: parts.outbox.last(),
             reminder: parts.reminders.last(),
+            call: parts.activities.last,
         };
         self.parts.as_deref().map(last).unwrap_or_default()
     }
@@ -210,12 +238,13 @@ impl SystemState {
         let parts = self.parts.as_ref()?;
         // A prepared entity must query the decision if it receives none.
         let due_now = !parts.outbox.is_empty() || parts.prepared.held.is_some();
-        if due_now { Some(Timestamp(0)) } else { parts.reminders.due() }
+        let later = || parts.reminders.due().into_iter().chain(parts.activities.due()).min();
+        if due_now { Some(Timestamp(0)) } else { later() }
     }
 
     /// Applies an event that was written at `at`.
     pub(crate) fn apply(&mut self, event: Reserved, at: Timestamp, settings: &EntitySettings) {
-        let Parts { outbox, inbox, reminders, prepared, .. } =
+        let Parts { outbox, inbox, reminders, activities, prepared, .. } =
             &mut **self.parts.get_or_insert_default();
         match event {
             Reserved::Deliver { number, to, call, then } => {
@@ -241,19 +270,27 @@ impl SystemState {
             Reserved::Deleted { .. } => {
                 *reminders = Reminders::new(reminders.last(), Vec::new());
                 outbox.drop_outcomes();
+                activities.pending.values_mut().for_each(|call| call.wants_result = false);
             }
             Reserved::StillDeleted {} => {}
+            Reserved::Called { number, key, input } => activities.add(number, key, input, at),
+            Reserved::CallFailed { number, attempt } => activities.failed(number, attempt),
+            Reserved::CallChanged { number, revision, stop } => {
+                activities.change(number, revision, stop)
+            }
+            Reserved::CallEnded { number } => drop(activities.pending.remove(&number)),
         }
     }
 
     /// Encodes the system state for a snapshot.
     pub(crate) fn pack(&self) -> Result<Vec<Packed>, CodecError> {
         let Some(parts) = &self.parts else { return Ok(Vec::new()) };
-        let Parts { outbox, inbox, reminders, prepared, .. } = &**parts;
+        let Parts { outbox, inbox, reminders, activities, prepared, .. } = &**parts;
         let mut sections = vec![outbox.section(), inbox.section(), reminders.section()];
         if prepared.last > 0 {
             sections.push(prepared.section());
         }
+        sections.extend((activities.last > 0).then(|| activities.section()));
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
         sections.extend(parts.deletion.map(deletion));
         sections.extend(self.clock().map(|clock| Section::Sites { clock: clock.clone() }));
@@ -282,6 +319,10 @@ impl SystemState {
                     }
                     Section::Prepared { last, held } => {
                         parts.prepared = Preparations { last, held }
+                    }
+                    Section::Activities { last, pending } => {
+                        parts.activities =
+                            Activities { last, pending: pending.into_iter().collect() };
                     }
                     Section::Sites { clock } => parts.clock = Some(Box::new(clock)),
                     Section::Deletion { at, marked } => {

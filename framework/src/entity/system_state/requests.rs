@@ -8,6 +8,7 @@ use duractor_journal::{EntityId, Timestamp};
 
 use super::{
     Call, Reserved, SystemState, Then,
+    activities::{CallFilter, CallKey, FailedAttempt, Stop},
     inbox::DedupResult,
     outbox::{Outbox, floor},
     reminders::Reminders,
@@ -32,6 +33,17 @@ pub(crate) enum SystemRequest {
     CancelReminder {
         name: String,
     },
+    /// Calls an activity. The state machine fills in the key.
+    Call {
+        key: CallKey,
+        input: Call,
+    },
+    CancelCalls(CallFilter),
+    /// Makes a call due at once, and stops it if `stop` is set.
+    ChangeCall {
+        number: u64,
+        stop: Option<Stop>,
+    },
     /// Writes this event unchanged, for decisions that the framework makes itself.
     Write(Reserved),
     /// The request is invalid, so the command is rejected.
@@ -54,6 +66,9 @@ pub(crate) enum Origin {
     Outcome { number: u64, given_up: Option<String> },
     /// A reminder that is due.
     Reminder { id: u64, given_up: Option<String> },
+    /// The attempt of one of the entity's calls that followed this many failures. It has ended the
+    /// call, unless it has `failed` too.
+    Activity { number: u64, failures: u32, failed: Option<Box<FailedAttempt>> },
 }
 
 /// An item of an entity's background work.
@@ -65,6 +80,8 @@ pub(crate) enum WorkItem {
     Reminder(u64),
     /// Moving a repeating reminder that is ahead of the clock.
     Realign,
+    /// The call with this number.
+    Call(u64),
 }
 
 /// The maximum length of a reminder's name in bytes.
@@ -92,13 +109,17 @@ impl SystemState {
                 self.outbox().is_some_and(|outbox| outbox.pending().contains_key(number))
             }
             Origin::Reminder { id, .. } => self.reminders().is_some_and(|it| it.get(*id).is_some()),
+            Origin::Activity { number, failures, failed } => self
+                .calls()
+                .get(number)
+                .is_some_and(|it| failed.is_none() || it.failures == *failures),
         };
         if is_open { DedupResult::New } else { DedupResult::Repeat(None) }
     }
 
-    /// Returns the number of incomplete deliveries.
+    /// Returns the number of incomplete deliveries and calls.
     pub(crate) fn pending_deliveries(&self) -> usize {
-        self.outbox().map_or(0, |outbox| outbox.pending().len())
+        self.outbox().map_or(0, |outbox| outbox.pending().len()) + self.calls().len()
     }
 
     /// Returns the events for the requested changes, without applying them. `limits` is `None` for
@@ -111,6 +132,7 @@ impl SystemState {
     ) -> Result<Vec<Reserved>, Denied> {
         let mut number = self.outbox().map_or(0, Outbox::last).max(floor(now));
         let mut id = self.reminders().map_or(0, Reminders::last).max(floor(now));
+        let mut call = self.assigned_numbers().call.max(floor(now));
         let known = self.reminders().map(Reminders::by_name);
         // Whether each reminder that the command changes is set afterwards.
         let mut changed: BTreeMap<String, bool> = BTreeMap::new();
@@ -123,7 +145,7 @@ impl SystemState {
         let mut reminders = before;
         let mut events = Vec::with_capacity(requests.len());
         for request in requests {
-            events.push(match request {
+            let event = match request {
                 SystemRequest::Deliver { to, call, then } => {
                     deliveries += 1;
                     number += 1;
@@ -148,9 +170,28 @@ impl SystemState {
                     reminders -= 1;
                     Reserved::ReminderCancelled { name }
                 }
+                SystemRequest::Call { key, input } => {
+                    (deliveries, call) = (deliveries + 1, call + 1);
+                    Reserved::Called { number: call, key, input }
+                }
+                SystemRequest::CancelCalls(CallFilter(matches)) => {
+                    for (&number, pending) in self.calls() {
+                        if pending.stop.is_none() && matches(&pending.input) {
+                            call += 1;
+                            let stop = Some(Stop::Cancelled);
+                            events.push(Reserved::CallChanged { number, revision: call, stop });
+                        }
+                    }
+                    continue;
+                }
+                SystemRequest::ChangeCall { number, stop } => {
+                    call += 1;
+                    Reserved::CallChanged { number, revision: call, stop }
+                }
                 SystemRequest::Write(event) => event,
                 SystemRequest::Invalid(error) => return Err(Denied::Error(error)),
-            });
+            };
+            events.push(event);
         }
         let Some(limits) = limits else { return Ok(events) };
         // An entity that is above the limit may still replace and cancel its reminders.
@@ -182,6 +223,12 @@ impl Origin {
             }
             Origin::Reminder { id, given_up } => {
                 Reserved::Reminded { id: *id, given_up: given_up.clone() }
+            }
+            Origin::Activity { number, failed: None, .. } => {
+                Reserved::CallEnded { number: *number }
+            }
+            Origin::Activity { number, failed: Some(attempt), .. } => {
+                Reserved::CallFailed { number: *number, attempt: (**attempt).clone() }
             }
         }
     }

@@ -62,7 +62,15 @@ fn event_encodings_are_stable() {
     let undelivered = Reserved::Undelivered { number: 7, reason: "r".into() };
     let received = Reserved::Received { from: id("1"), number: 7, reply: Some("r".into()) };
     let cancelled = Reserved::ReminderCancelled { name: "n".into() };
+    let called = Reserved::Called { number: 7, key: [1; 16], input: call() };
+    let attempt = FailedAttempt { revision: 8, error: "e".into(), retry_at: Timestamp(300) };
+    let stop = Some(Stop::ByOperator("r".into()));
+    let changed = Reserved::CallChanged { number: 7, revision: 8, stop };
     golden::<Reserved>(&[
+        (&[called], "duractor.call", 1, "01430201700101010101010101010101010101010107"),
+        (&[Reserved::CallFailed { number: 7, attempt }], "duractor.call-failed", 1, "080165ac0207"),
+        (&[changed], "duractor.call-changed", 1, "070801010172"),
+        (&[Reserved::CallEnded { number: 7 }], "duractor.call-ended", 1, "07"),
         (&[Reserved::Deleted { settled: true }], "duractor.deleted", 1, "01"),
         (&[Reserved::StillDeleted {}], "duractor.still-deleted", 1, ""),
         (&[deliver], "duractor.deliver", 1, "01430201700701015401016b0131"),
@@ -89,7 +97,14 @@ fn section_encodings_are_stable() {
     let prepared = Section::Prepared { last: 7, held: Some(held()) };
     let mut clock = Clock::default();
     clock.advance(clock.next(Default::default(), Timestamp(9)));
+    let mut activities = Activities::default();
+    activities.add(7, [1; 16], call(), Timestamp(3));
+    activities.change(7, 8, Some(Stop::Cancelled));
+    let attempt = FailedAttempt { revision: 8, error: "e".into(), retry_at: Timestamp(300) };
+    activities.failed(7, attempt);
+    let calls = "0801070101010101010101010101010101010101430201700308ac0201010165010001";
     golden::<Section>(&[
+        (&[activities.section()], "activities", 1, calls),
         (&[Section::Sites { clock }], "sites", 1, "0100010900"),
         (&[Section::Deletion { at: Seq(7), marked: Seq(300) }], "deletion", 1, "07ac02"),
         (&[outbox], "outbox", 1, "01090108016b01310143020170000301720107016b013101430201700003"),

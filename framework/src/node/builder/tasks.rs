@@ -10,6 +10,7 @@ use crate::{
     entity::erased_effect::BoxError,
     runtime::error::NodeError,
     services::{
+        activity::{ActivityError, ActivityService, ActivitySettings, Attempt},
         leader::{LeaderService, Leadership},
         projection::{Plan, Projection, ProjectionService, ProjectionSpec, Sink},
         schedule::{self, Occurrence, Schedule},
@@ -19,6 +20,27 @@ use crate::{
 };
 
 impl NodeBuilder {
+    /// Registers the function of an [activity](crate::activity), which entities
+    /// [call](crate::Effect::call) with the input `A`. Register it on every node.
+    ///
+    /// The function runs at least once per call, on the node that runs the entity. Its future is
+    /// dropped on a timeout, at shutdown and when the entity's shard moves.
+    ///
+    /// [`start`](Self::start) fails if an activity is registered twice, or if an entity lists
+    /// [`Finished<A>`](crate::activity::Finished) for one that is not registered.
+    pub fn activity<A, F>(
+        mut self,
+        settings: ActivitySettings,
+        run: impl Fn(A, Attempt) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        A: crate::Command,
+        F: Future<Output = Result<A::Reply, ActivityError>> + Send + 'static,
+    {
+        self.services.get_mut::<ActivityService>().add(settings, run);
+        self
+    }
+
     /// Registers a singleton: a task of which one instance runs in the whole cluster. It runs on
     /// the owner of the shard that its name hashes to, so singletons are spread across the nodes.
     /// Register it on every node that may run it. On a single node, it simply runs.

@@ -1,4 +1,4 @@
-//! An entity's background work: sending deliveries and firing reminders.
+//! An entity's background work: sending deliveries, firing reminders and calling activities.
 //!
 //! [`persisting`](super::persisting) parks a batch here until its entity is in the wakeup index.
 //! Each work item is a task that ends with the incarnation. The next incarnation restarts it from
@@ -8,7 +8,13 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
     mem,
     ops::Bound,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool,
+            Ordering::{Relaxed, SeqCst},
+        },
+    },
     time::Duration,
 };
 
@@ -18,7 +24,7 @@ use tokio::sync::oneshot;
 use super::{
     Halt, Incarnation,
     realign::realign,
-    work::{DeliveryLimits, deliver, remind, work_key},
+    work::{CallWork, DeliveryLimits, RunCall, deliver, remind, work_key},
 };
 use crate::{
     entity::{
@@ -33,7 +39,7 @@ use crate::{
 
 /// The delay before waking an entity that stopped with work pending.
 const REWAKE_DELAY: Duration = Duration::from_millis(200);
-/// The delay before waking an entity whose remaining work requires another release.
+/// The delay before waking an entity whose remaining work was left.
 const UNSUPPORTED_WORK_DELAY: Duration = Duration::from_secs(600);
 
 /// The delay before waking an entity that was passivated while its work was backing off.
@@ -61,9 +67,11 @@ struct Inner {
     /// The receivers whose delivery has ended, so that their next one can start.
     freed: Vec<EntityId>,
     running: BTreeMap<WorkItem, AbortOnDrop>,
-    /// The work that only another release can handle.
+    /// The work that only another release can handle, and the calls that wait for a wakeup.
     left: BTreeSet<WorkItem>,
     turns: Arc<DeliveryLimits>,
+    /// See [`CallWork::has_begun`], for each call that is running.
+    begun: BTreeMap<u64, Arc<AtomicBool>>,
 }
 
 impl BackgroundWork {
@@ -155,6 +163,7 @@ impl Incarnation {
     pub(super) fn stop_background_work(&mut self) {
         if let Some(inner) = &mut self.background_work.inner {
             inner.running.clear();
+            inner.begun.clear();
         }
         if let Some(error) = self.mailbox.hold().map(ShardOwnership::not_owner) {
             self.reject_parked(&error);
@@ -259,9 +268,11 @@ impl Incarnation {
         let known = &mut self.background_work.inner.get_or_insert_default().committed;
         known.delivery = known.delivery.max(committed.delivery);
         known.reminder = known.reminder.max(committed.reminder);
+        known.call = known.call.max(committed.call);
         let now = self.mailbox.kind.shared.env.clock.now();
         self.begin_deliveries();
         self.begin_reminders(now);
+        self.begin_calls(now);
         self.plan(now);
     }
 
@@ -286,6 +297,9 @@ impl Incarnation {
             }
             return;
         }
+        if let Some(inner) = &mut self.background_work.inner {
+            inner.left.retain(|work_item| !matches!(work_item, WorkItem::Call(_)));
+        }
         self.start_due_work(AssignedNumbers::default());
     }
 
@@ -293,6 +307,9 @@ impl Incarnation {
     pub(super) fn work_item_done(&mut self, work_item: WorkItem, done: WorkOutcome) {
         if let Some(inner) = &mut self.background_work.inner {
             inner.running.remove(&work_item);
+            if let WorkItem::Call(number) = &work_item {
+                inner.begun.remove(number);
+            }
             if done == WorkOutcome::Left {
                 inner.left.insert(work_item);
             } else if let WorkItem::To(receiver) = work_item {
@@ -355,10 +372,44 @@ impl Incarnation {
         }
     }
 
-    /// Schedules a wakeup for the next reminder.
+    fn begin_calls(&mut self, now: Timestamp) {
+        let (Some(core), Some(inner)) = (&self.core, &mut self.background_work.inner) else {
+            return;
+        };
+        let committed = inner.committed.call;
+        for (&number, call) in core.meta().calls() {
+            let (work_item, is_stopped) = (WorkItem::Call(number), call.stop.is_some());
+            if call.revision > committed || call.due > now {
+                continue;
+            }
+            let may_begin = match inner.begun.get(&number) {
+                // Replace a task that still waits for its turn.
+                Some(has_begun) => is_stopped && !has_begun.swap(true, SeqCst),
+                None => is_stopped || !inner.left.contains(&work_item),
+            };
+            if may_begin {
+                let (mailbox, has_begun) = (self.mailbox.clone(), Arc::new(is_stopped.into()));
+                inner.left.remove(&work_item);
+                inner.begun.insert(number, Arc::clone(&has_begun));
+                let RunCall(run) = mailbox.kind.shared.state();
+                let work = (*run)(CallWork {
+                    mailbox: mailbox.clone(),
+                    number,
+                    call: call.clone(),
+                    has_begun,
+                });
+                let task = begin(&mailbox, self.generation, work_item.clone(), work);
+                inner.running.insert(work_item, task);
+            }
+        }
+    }
+
+    /// Schedules a wakeup for the next reminder or attempt of a call.
     fn plan(&self, now: Timestamp) {
         let reminders = self.core.as_ref().and_then(|core| core.meta().reminders());
         let due = reminders.into_iter().flat_map(|it| it.by_name().values()).map(|it| it.due);
+        let due =
+            due.chain(self.core.iter().flat_map(|it| it.meta().calls().values()).map(|it| it.due));
         if let Some(next) = due.filter(|due| *due > now).min()
             && let Some(scheduler) = self.mailbox.kind.shared.wakeups.get()
         {

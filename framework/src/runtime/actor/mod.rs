@@ -31,7 +31,7 @@ mod snapshot;
 mod stopping;
 mod txn_lock;
 pub(crate) mod unread;
-mod work;
+pub(crate) mod work;
 
 use std::sync::Arc;
 

@@ -6,13 +6,14 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
 use duractor_journal::JournalError;
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::sleep,
@@ -27,7 +28,7 @@ use crate::{
         erased_effect::{BoxEnvelope, Options},
         error::{AskError, is_unreadable},
         metadata::Metadata,
-        system_state::{Call, Origin, is_reserved, outbox::Pending},
+        system_state::{Call, Origin, activities::PendingCall, is_reserved, outbox::Pending},
     },
     net::framing::short,
     runtime::{
@@ -39,23 +40,39 @@ use crate::{
 };
 
 /// The initial retry delay. It doubles up to the maximum below.
-pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The time limit for one delivery attempt, even if the ask timeout is longer, because the attempt
 /// holds a concurrency permit.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the key that identifies a work item within its entity.
-pub(super) fn work_key(origin: &Origin) -> Option<(u8, u64)> {
+pub(crate) fn work_key(origin: &Origin) -> Option<(u8, u64)> {
     match origin {
         Origin::Delivery { .. } => None,
         Origin::Outcome { number, .. } => Some((0, *number)),
         Origin::Reminder { id, .. } => Some((1, *id)),
+        // Each attempt has its own key, because a call is never abandoned.
+        Origin::Activity { number, failures, .. } => {
+            Some((2, number ^ (u64::from(*failures) << 50)))
+        }
     }
 }
 
+/// The function that returns the task for a call. A service declares it as its state.
+pub(crate) struct RunCall(pub(crate) fn(CallWork) -> BoxFuture<'static, WorkOutcome>);
+
+/// A call to an activity that is due.
+pub(crate) struct CallWork {
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) number: u64,
+    pub(crate) call: PendingCall,
+    /// Set by the task before it begins an attempt, or by the entity to prevent that.
+    pub(crate) has_begun: Arc<AtomicBool>,
+}
+
 /// Exponential backoff between attempts.
-pub(super) struct Backoff(pub(super) Duration);
+pub(crate) struct Backoff(pub(crate) Duration);
 
 /// An entity may be passivated while its work backs off for at least this long.
 const PASSIVATION_THRESHOLD: Duration = Duration::from_secs(1);
@@ -63,7 +80,7 @@ const PASSIVATION_THRESHOLD: Duration = Duration::from_secs(1);
 impl Backoff {
     /// Sleeps and doubles the delay. If `resting` is given, the entity may be passivated during a
     /// long delay.
-    pub(super) async fn wait(&mut self, resting: Option<&AtomicUsize>) {
+    pub(crate) async fn wait(&mut self, resting: Option<&AtomicUsize>) {
         let _guard = resting.filter(|_| self.0 >= PASSIVATION_THRESHOLD).map(BackoffGuard::begin);
         sleep(self.0).await;
         self.0 = (self.0 * 2).min(RETRY_MAX);
@@ -108,7 +125,7 @@ impl Default for DeliveryLimits {
 
 /// Waits while a restore has paused the work of application entities, which may be passivated
 /// meanwhile. Returns `false` if the node stops first.
-async fn may_begin(mailbox: &Mailbox) -> bool {
+pub(crate) async fn may_begin(mailbox: &Mailbox) -> bool {
     let shared = &mailbox.kind.shared;
     let epoch = mailbox.hold().and_then(|hold| hold.epoch());
     if !shared.lineage.holds_work(epoch) || is_reserved(mailbox.id.kind()) {
@@ -189,7 +206,7 @@ pub(super) async fn deliver(
 
 /// Returns whether the receiver was reached and rejected the command, so that retrying is unlikely
 /// to help. Damaged data does not count: the sender waits until it is repaired.
-fn is_rejection(error: &AskError) -> bool {
+pub(crate) fn is_rejection(error: &AskError) -> bool {
     let is_damaged =
         matches!(error, AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)));
     !is_damaged && !error.is_transient()
@@ -268,7 +285,7 @@ async fn handle(
     WorkOutcome::Ended
 }
 
-async fn offer(
+pub(crate) async fn offer(
     mailbox: &Arc<Mailbox>,
     origin: &Origin,
     call: &Call,
@@ -298,13 +315,13 @@ async fn abandon(mailbox: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOu
     let origin = match origin {
         Origin::Outcome { number, .. } => Origin::Outcome { number, given_up },
         Origin::Reminder { id, .. } => Origin::Reminder { id, given_up },
-        delivery @ Origin::Delivery { .. } => delivery,
+        other @ (Origin::Delivery { .. } | Origin::Activity { .. }) => other,
     };
     record_completion(mailbox, origin).await
 }
 
 /// Records that a work item is complete.
-async fn record_completion(mailbox: &Arc<Mailbox>, origin: Origin) -> WorkOutcome {
+pub(crate) async fn record_completion(mailbox: &Arc<Mailbox>, origin: Origin) -> WorkOutcome {
     let mut backoff = Backoff(RETRY_MIN);
     loop {
         let (result_tx, result_rx) = oneshot::channel();

@@ -48,7 +48,9 @@ use crate::{
         error::AskError,
         settings::EntitySettings,
         state_machine::Rules,
-        system_state::{Origin, WorkItem, deletion::DELETION_LEVEL, is_reserved},
+        system_state::{
+            Origin, WorkItem, activities::ACTIVITY_LEVEL, deletion::DELETION_LEVEL, is_reserved,
+        },
         txn::Settled,
     },
     runtime::{
@@ -77,7 +79,7 @@ impl ractor::Message for Wake {}
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WorkOutcome {
     Ended,
-    /// This release cannot handle the item.
+    /// This release cannot handle the item, or it is a call that waits for a wakeup.
     Left,
 }
 
@@ -220,6 +222,12 @@ impl EntityRegistry {
         rules.backlogs = shared.backlogs.clone();
         let node = shared.clone();
         rules.check_deletion = Box::new(move || node.check_level(DELETION_LEVEL));
+        let node = shared.clone();
+        rules.call_key = Box::new(move || {
+            node.check_level(ACTIVITY_LEVEL)?;
+            let random = || u128::from(node.env.entropy.next_u64());
+            Ok((random() << 64 | random()).to_be_bytes())
+        });
         let node = shared.clone();
         rules.replica = Box::new(move || node.admission.replica(node.lineage.state().lineage));
         if let Some(shapes) = shared.shapes.get() {
@@ -531,7 +539,7 @@ impl Phase {
 fn delivery_of(envelope: &BoxEnvelope) -> Option<(EntityId, u64)> {
     match envelope.options().origin.as_deref()? {
         Origin::Delivery { from, number, .. } => Some((from.clone(), *number)),
-        Origin::Outcome { .. } | Origin::Reminder { .. } => None,
+        Origin::Outcome { .. } | Origin::Reminder { .. } | Origin::Activity { .. } => None,
     }
 }
 

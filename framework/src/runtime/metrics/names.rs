@@ -46,6 +46,13 @@ names! {
     QUARANTINED = "duractor_entities_quarantined": "Entities that are quarantined.";
     QUARANTINES = "duractor_quarantines_total": "Times that an entity was quarantined.";
     ABANDONED = "duractor_deliveries_abandoned_total": "Deliveries that were abandoned.";
+    ACTIVITY_ATTEMPTS = "duractor_activity_attempts_total": "Attempts of calls to an activity.";
+    ACTIVITY_FAILURES = "duractor_activity_failures_total": "Attempts that failed or timed out.";
+    ACTIVITY_RUNNING = "duractor_activity_running": "Attempts that are running.";
+    ACTIVITY_WAITING = "duractor_activity_waiting":
+        "Approximate number of due calls that wait for the concurrency limit.";
+    ACTIVITY_FAILING_AGE = "duractor_activity_oldest_failing_seconds":
+        "Approximate age of the oldest call that is being retried.";
     DELETIONS = "duractor_entities_deleted_total": "Entities that were deleted.";
     RECLAIMED = "duractor_shards_reclaimed_total":
         "Times that the node removed the data of a shard that had moved away.";

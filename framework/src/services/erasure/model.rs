@@ -79,14 +79,14 @@ pub enum EraseError {
         /// The entity.
         entity: EntityId,
     },
-    /// The entity has deliveries that did not complete within a few seconds, and would be lost.
+    /// The entity has deliveries or calls that did not complete within a few seconds, and would be lost.
     #[error(
         "{entity} has {count} pending deliveries; retry when they have completed, or force the erasure to discard them"
     )]
     PendingDeliveries {
         /// The entity.
         entity: EntityId,
-        /// The number of deliveries.
+        /// The number of deliveries and calls.
         count: u64,
     },
     /// The entity did not become free within a few seconds. Retry later.

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use super::{
     delete,
     model::{
-        EntityInfo, EventContents, EventInfo, EventPage, EventRange, KindInfo, Listed, Quarantine,
-        StateInfo,
+        CallChange, EntityInfo, EventContents, EventInfo, EventPage, EventRange, KindInfo, Listed,
+        Quarantine, StateInfo,
     },
     owner,
     wire::{EventHeader, InspectShard, Query, Reply, StoredEvents, StoredState},
@@ -20,7 +20,7 @@ use crate::{
     codec::json::Json,
     entity::{
         error::AskError,
-        system_state::{is_reserved, retry::Retry},
+        system_state::{activities::ACTIVITY_LEVEL, is_reserved, retry::Retry},
     },
     runtime::{
         dispatch,
@@ -261,6 +261,24 @@ impl Inspector {
         self.ask(self.shard_of(entity), query).await?.parse()
     }
 
+    /// Retries or fails a pending call to an activity. Returns `false` if the entity has no such
+    /// call, and otherwise `true` once the change is committed.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a command to the entity, and with [`AskError::UnknownCommand`] if the shard's
+    /// owner has not registered the kind. It is safe to repeat.
+    pub async fn change_call(
+        &self,
+        entity: &EntityId,
+        number: u64,
+        change: CallChange,
+    ) -> Result<bool, AskError> {
+        self.shared.check_tenant(entity)?;
+        let query = Query::ChangeCall { entity: entity.clone(), number, change };
+        self.ask(self.shard_of(entity), query).await?.parse()
+    }
+
     async fn page(
         &self,
         entity: &EntityId,
@@ -332,6 +350,9 @@ impl Inspector {
         | Query::Retry { entity, .. } = &query
         {
             self.shared.check_tenant(entity)?;
+        }
+        if matches!(query, Query::Calls { .. } | Query::ChangeCall { .. }) {
+            self.shared.check_level(ACTIVITY_LEVEL)?;
         }
         let index = shard_address(&Tenant::DEFAULT, shard, &self.shared.map.get())?;
         let query = Json(query);

@@ -11,8 +11,8 @@ use super::{
     cursor::Cursor,
     inspector::Inspector,
     model::{
-        Abandoned, Gap, Listed, LockInfo, Quarantine, Scanned, ScheduleInfo, SingletonInfo,
-        TransactionInfo,
+        Abandoned, CallInfo, Gap, Listed, LockInfo, Quarantine, Scanned, ScheduleInfo,
+        SingletonInfo, TransactionInfo,
     },
     owner,
     scan::MAX_GAPS,
@@ -45,6 +45,11 @@ impl Inspector {
     /// reads every entity's newest snapshot and the events after it.
     pub async fn abandoned(&self, from: Cursor, limit: usize) -> Scanned<Abandoned> {
         self.scan((from, limit), |from, limit| Query::Abandoned { from, limit }).await
+    }
+
+    /// Scans for up to `limit` pending calls to activities, like [`abandoned`](Self::abandoned).
+    pub async fn calls(&self, from: Cursor, limit: usize) -> Scanned<CallInfo> {
+        self.scan((from, limit), |from, limit| Query::Calls { from, limit }).await
     }
 
     /// Scans for up to `limit` locks and semaphores that have holders or waiters, for about

@@ -21,9 +21,9 @@ pub use self::{
     cursor::{Cursor, InvalidCursor},
     inspector::Inspector,
     model::{
-        Abandoned, EntityInfo, EventContents, EventInfo, EventPage, EventRange, Gap, KindInfo,
-        Listed, LockInfo, Quarantine, Scanned, ScheduleInfo, SingletonInfo, StateInfo, TenantInfo,
-        TransactionInfo, WorkInfo,
+        Abandoned, CallChange, CallInfo, EntityInfo, EventContents, EventInfo, EventPage,
+        EventRange, Gap, KindInfo, Listed, LockInfo, Quarantine, Scanned, ScheduleInfo,
+        SingletonInfo, StateInfo, TenantInfo, TransactionInfo, WorkInfo,
     },
     redaction::redact,
     search::{FoundEvent, Search, SearchPage},

@@ -136,6 +136,40 @@ pub struct Abandoned {
     pub risk: Option<RetryRisk>,
 }
 
+/// A call to an [activity](crate::activity) that has not ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CallInfo {
+    /// The entity that made the call.
+    pub from: EntityId,
+    /// The call's number, unique per entity.
+    pub number: u64,
+    /// The activity's name.
+    pub activity: String,
+    /// When the call was made.
+    pub since: Timestamp,
+    /// The number of failed attempts.
+    pub failures: u32,
+    /// The error of the last one. This can quote a payload; see [`redact`](crate::inspect::redact).
+    pub last_error: Option<String>,
+    /// When the next attempt is due. It is in the past while that attempt waits or runs.
+    pub due: Timestamp,
+}
+
+/// An operator's change to a pending call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum CallChange {
+    /// Makes the next attempt due at once.
+    Retry,
+    /// Ends the call with [`ByOperator`](crate::activity::ActivityFailure::ByOperator), unless an
+    /// attempt that is running ends it first.
+    Fail {
+        /// The reason that the entity receives.
+        reason: String,
+    },
+}
+
 /// An entity's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

@@ -9,7 +9,8 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     delete,
     model::{
-        Abandoned, EntityInfo, Quarantine, ScheduleInfo, SingletonInfo, TransactionInfo, WorkInfo,
+        Abandoned, CallChange, CallInfo, EntityInfo, Quarantine, ScheduleInfo, SingletonInfo,
+        TransactionInfo, WorkInfo,
     },
     redaction::redact,
     scan::{self, Visit},
@@ -22,12 +23,19 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         pending_work::PendingWork,
-        system_state::{is_reserved, retry::Retry},
+        system_state::{
+            activities::{PendingCall, Stop},
+            is_reserved,
+            retry::Retry,
+        },
         txn_coordinator::coordinator,
     },
+    net::framing::short,
     runtime::{
-        actor::detached, node_context::NodeContext, service::Inbound,
-        system_commands::retry_delivery,
+        actor::detached,
+        node_context::NodeContext,
+        service::Inbound,
+        system_commands::{change_call, retry_delivery},
     },
     services::{
         coordination::{Holding, Inspect, Locks, Permits, Semaphores},
@@ -88,6 +96,19 @@ pub(super) async fn answer(
             let wanted = |entity: &EntityId| !is_reserved(entity.kind());
             let visit = |entity| abandoned(shared, entity);
             Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
+        }
+        Query::Calls { from, limit } => {
+            let wanted = |entity: &EntityId| !is_reserved(entity.kind());
+            Reply::of(&scan::step(journal, (from, limit), wanted, |it| calls(shared, it)).await?)
+        }
+        Query::ChangeCall { entity, number, change } => {
+            let unknown = || AskError::unknown_command(entity.kind(), InspectShard::NAME);
+            let kind = shared.registry(entity.kind()).ok_or_else(unknown)?;
+            let stop = match change {
+                CallChange::Retry => None,
+                CallChange::Fail { reason } => Some(Stop::ByOperator(short(reason))),
+            };
+            Reply::of(&change_call(&kind, &entity, (number, stop), until).await?)
         }
         Query::Tenants { after } => Reply::of(&scan::count_tenants(journal, shard, after).await?),
         Query::Retry { entity, number, force } => {
@@ -170,6 +191,17 @@ fn abandoned(shared: &NodeContext, entity: EntityId) -> Visit<'_, Abandoned> {
         let state = stored::system_state(shared, &entity).await?;
         let all = stored::abandoned(&entity, &state).into_iter();
         Ok(all.map(|it| (it.delivery.number, it)).collect())
+    })
+}
+
+fn calls(shared: &NodeContext, entity: EntityId) -> Visit<'_, CallInfo> {
+    Box::pin(async move {
+        let info = |(&number, call): (_, &PendingCall)| {
+            let PendingCall { input, since, failures, last_error, due, .. } = call.clone();
+            let (from, activity) = (entity.clone(), input.command);
+            (number, CallInfo { from, number, activity, since, failures, last_error, due })
+        };
+        Ok(stored::system_state(shared, &entity).await?.calls().iter().map(info).collect())
     })
 }
 

@@ -9,7 +9,10 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, RequestId, Seq, Tenant, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{cursor::Cursor, model::EventRange};
+use super::{
+    cursor::Cursor,
+    model::{CallChange, EventRange},
+};
 use crate::{Command, codec::json::Json, entity::error::AskError};
 
 /// A query about one shard. It is addressed to the shard's wakeup index, the only entity known to
@@ -48,6 +51,10 @@ pub(super) enum Query {
     Delete { entity: EntityId },
     /// [`TenantCounts`].
     Tenants { after: Option<EntityId> },
+    /// `Scanned<CallInfo>`. Needs cluster level 7.
+    Calls { from: Cursor, limit: usize },
+    /// Whether the call is pending. Needs cluster level 7.
+    ChangeCall { entity: EntityId, number: u64, change: CallChange },
 }
 
 /// The number of each tenant's entities in a part of a shard.

@@ -37,12 +37,14 @@ pub(super) async fn inherited(
     (reader, names): (&Reader, &Names),
     shard: ShardId,
 ) -> Result<Option<Position>, AskError> {
-    let Some(parent) = shared.map.get().origin(shard).map(|it| it.parent) else { return Ok(None) };
+    if shared.map.get().origin(shard).is_none() {
+        return Ok(None);
+    }
     loop {
         // A local read model may have lost the parent's rows since the position was handed over.
         // The parent's worker finds that out when it starts.
         let is_checked =
-            !reader.is_local || shared.observed.readers.read(reader, parent, |it| it.has_started);
+            !reader.is_local || shared.observed.readers.read(reader, shard, |it| it.is_handed_over);
         match reach(shared, &start_cursor(names), shard, Position::ZERO).await? {
             USED => return Ok(None),
             position if position != Position::ZERO && is_checked => return Ok(Some(position)),
@@ -98,6 +100,9 @@ impl Session<'_> {
                 }
             }
             reach(shared, &start, child, self.at.max(reset_mark())).await?;
+        }
+        for (child, _) in map.children(shard).filter(|_| self.plan.reader.is_local) {
+            shared.observed.readers.update(&self.plan.reader, child, |it| it.is_handed_over = true);
         }
         let moved = self.queue.entries.keys().filter(|entity| map.of_hash(hash(entity)) != shard);
         for entity in moved.copied().collect::<Vec<_>>() {

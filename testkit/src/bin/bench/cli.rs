@@ -210,7 +210,10 @@ pub(crate) enum Features {
     Encryption,
     /// An embedded read model on every node, in which each event changes a row and its index.
     ReadModel,
+    /// The three features above.
     All,
+    /// Each command also calls an activity, whose result writes another event.
+    Activities,
 }
 
 /// An operation that runs beside the load.

@@ -1,7 +1,10 @@
 //! The workload's entities besides the purses. Their states list what happened to them, so that two
 //! histories can be compared although events are deleted.
 
-use duractor::{DurableState, EventQuery, Replace, Tenant, Transaction};
+use duractor::{
+    DurableState, EventQuery, Replace, Tenant, Transaction,
+    activity::{ActivityError, ActivitySettings, Attempt, Finished},
+};
 
 use crate::scenarios::{bank::Purse, prelude::*};
 
@@ -17,8 +20,27 @@ pub(crate) const SECRET: u64 = 0xd6e8_feb8_6659_fd80;
 const DISCARD_EVERY: u64 = 4;
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) fn register(builder: NodeBuilder, settings: EntitySettings) -> NodeBuilder {
+/// The idempotency keys that an outside system has seen, each with the number of its write.
+pub(crate) type Outside = Arc<Lock<BTreeSet<(String, u64)>>>;
+
+/// Takes up to 90 ms, and fails up to twice.
+async fn ask_outside(outside: Outside, write: u64, attempt: Attempt) -> Result<(), ActivityError> {
+    outside.lock().insert((attempt.idempotency_key().to_owned(), write));
+    tokio::time::sleep(Duration::from_millis(write % 10 * 10)).await;
+    if u64::from(attempt.number()) <= write % 3 { Err("it is down".into()) } else { Ok(()) }
+}
+
+pub(crate) fn register(
+    builder: NodeBuilder,
+    settings: EntitySettings,
+    outside: Outside,
+) -> NodeBuilder {
+    let delay = Duration::from_millis(100);
+    let calls = ActivitySettings::default().backoff(delay, delay).concurrency(2);
     builder
+        .activity(calls, move |Question(write), attempt| {
+            ask_outside(outside.clone(), write, attempt)
+        })
         .register(Purse { settings: settings.clone() })
         .register::<Kept>(Diary(settings.clone().delete_events(false)))
         .register::<Trimmed>(Diary(settings.clone()))
@@ -43,6 +65,9 @@ pub(crate) enum Entry {
     },
     /// The diary took part in the transfer with this number.
     Joined(u64),
+    /// Also calls an activity, whose result adds `Answered`.
+    Called(u64),
+    Answered(u64),
 }
 
 #[derive(Event)]
@@ -55,6 +80,7 @@ commands! {
     pub(crate) struct Add(Entry) -> ();
     pub(crate) struct Read -> Vec<Entry>;
     struct Fill -> ();
+    pub(crate) struct Question(u64) -> ();
 }
 
 /// An event-sourced kind, given by its index in [`KINDS`].
@@ -70,7 +96,7 @@ impl<const KIND: usize> EventSourced for Diary<KIND> {
     const KIND: &'static str = KINDS[KIND];
     type State = Vec<Entry>;
     type Event = Added;
-    type Commands = (Add, Read);
+    type Commands = (Add, Read, Finished<Question>);
 
     fn apply(entries: &mut Vec<Entry>, event: &Added) {
         entries.push(event.entry);
@@ -87,6 +113,9 @@ impl<const KIND: usize> Handle<Add> for Diary<KIND> {
         if KINDS[KIND] == "draft" && entries.len() as u64 + 1 == DISCARD_EVERY {
             return effect.delete().no_reply();
         }
+        if let Entry::Called(write) = entry {
+            return effect.call(Question(write)).no_reply();
+        }
         let Entry::Sent { write, from, to } = entry else { return effect.no_reply() };
         let key = (to % DIARIES).to_string();
         let took = Add(Entry::Took { write, from });
@@ -95,6 +124,13 @@ impl<const KIND: usize> Handle<Add> for Diary<KIND> {
             1 => effect.deliver::<Trimmed, Add>(key, took).into(),
             _ => effect.deliver::<Card, Add>(key, took).into(),
         }
+    }
+}
+
+impl<const KIND: usize> Handle<Finished<Question>> for Diary<KIND> {
+    fn handle(&self, _: &Vec<Entry>, done: Finished<Question>, _: &Context) -> Effect<Self, ()> {
+        let answer = done.result.map(|()| Added { entry: Entry::Answered(done.input.0) });
+        Self::persist_all(answer.into_iter().collect()).no_reply()
     }
 }
 

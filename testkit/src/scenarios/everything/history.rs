@@ -109,6 +109,14 @@ impl Contents {
                 {
                     return violated(format!("A: diary {diary} took {write}, which nobody sent"));
                 }
+                Entry::Called(write) if lacks(diary, Entry::Answered(write)) => {
+                    undelivered = Some(write)
+                }
+                Entry::Answered(write) if lacks(diary, Entry::Called(write)) => {
+                    return violated(format!(
+                        "A: diary {diary} has the answer to {write}, but no call"
+                    ));
+                }
                 _ => {}
             }
         }
@@ -145,7 +153,8 @@ impl Contents {
     /// Like [`check_prefix_of`](Self::check_prefix_of), for each diary alone.
     pub(crate) fn check_diaries(&self, original: &Self, is_paused: bool) -> Checked {
         let ordered = |entries: &[Entry]| -> Vec<Entry> {
-            let is_ordered = |it: &Entry| is_paused || !matches!(it, Entry::Took { .. });
+            let is_ordered =
+                |it: &Entry| is_paused || !matches!(it, Entry::Took { .. } | Entry::Answered(_));
             entries.iter().copied().filter(is_ordered).collect()
         };
         for (diary, both) in self.diaries.iter().zip(&original.diaries).enumerate() {
@@ -185,9 +194,11 @@ impl History {
         let mut joined = BTreeSet::new();
         for (diary, entry) in found.entries() {
             let write = match entry {
-                Entry::Wrote(write) | Entry::Sent { write, .. } => Write::Entry(write),
+                Entry::Wrote(write) | Entry::Called(write) | Entry::Sent { write, .. } => {
+                    Write::Entry(write)
+                }
                 Entry::Joined(transfer) => Write::Transfer(transfer),
-                Entry::Took { .. } => continue,
+                Entry::Took { .. } | Entry::Answered(_) => continue,
             };
             if self.writes.get(&write).is_none_or(|request| request.diary != Some(diary)) {
                 return violated(format!("A: diary {diary} has {entry:?} of another history"));

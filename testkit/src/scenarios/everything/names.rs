@@ -14,6 +14,7 @@ named_enum! {
         Tenants = "tenants",
         Transactions = "transactions",
         Deliveries = "deliveries",
+        Activities = "activities",
         Postgres = "postgres",
         ReadModels = "read_models",
         Export = "export",

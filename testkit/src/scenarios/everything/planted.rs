@@ -33,6 +33,8 @@ bugs! {
         ParkedEventsReplayed = "parked-replayed", plants node_defect::ParkedEventsReplayed;
         /// Events are deleted without a record for the projections and queries that lack them.
         DeletionUnrecorded = "deletion-unrecorded", plants node_defect::DeletionUnrecorded;
+        /// Each attempt of a call to an activity has another idempotency key.
+        KeyPerAttempt = "key-per-attempt", plants node_defect::KeyPerAttempt;
     }
     const ALL: &[Self];
 }
@@ -40,7 +42,7 @@ bugs! {
 impl Defect {
     /// Gives a plan the features and the mistake that expose the bug.
     pub(crate) fn expose(self, plan: &mut Plan) {
-        use Name::{Backups, Erasure, Postgres, ReadModels, Sites};
+        use Name::{Activities, Backups, Erasure, Postgres, ReadModels, Sites};
         let (features, mistake): (&[Name], _) = match self {
             Self::CancelledWaitAcknowledged => (&[Postgres], "commits_cancelled"),
             Self::RestoreUnnoticed => (&[Postgres], "database_restored"),
@@ -53,6 +55,7 @@ impl Defect {
             Self::FullDiskCounts => (&[], "disk_full"),
             Self::ParkedEventsReplayed => (&[ReadModels], "reset_while_parked"),
             Self::DeletionUnrecorded => (&[ReadModels], "release_without_projection"),
+            Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
         };
         // The features that change the machines or the history would hide some bugs.
         plan.features.retain(|name| {

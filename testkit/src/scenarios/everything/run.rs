@@ -12,6 +12,7 @@ pub(crate) struct Run {
     pub(crate) plan: Plan,
     pub(crate) recorder: Recorder,
     pub(crate) keys: KeyFile,
+    pub(crate) outside: super::entities::Outside,
     /// The features that were seen to act on each entity.
     acted: Lock<BTreeMap<EntityId, BTreeSet<Name>>>,
 }
@@ -34,7 +35,13 @@ impl Run {
     pub(crate) fn new(plan: Plan, trace: bool) -> Arc<Self> {
         let recorder = Recorder::new(trace).time_shift(8);
         recorder.log_step(90, || format!("{plan:?}"));
-        Arc::new(Self { plan, recorder, keys: KeyFile::default(), acted: Lock::default() })
+        Arc::new(Self {
+            plan,
+            recorder,
+            keys: KeyFile::default(),
+            outside: Arc::default(),
+            acted: Lock::default(),
+        })
     }
 
     /// Returns the time of a clock without skew.

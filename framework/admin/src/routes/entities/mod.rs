@@ -1,5 +1,6 @@
 //! Routes that inspect and repair entities, on top of [`duractor::inspect`].
 
+mod activities;
 mod contents;
 mod coordination;
 mod delete;
@@ -24,6 +25,7 @@ use crate::{
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Viewer, routes!(entity));
+    activities::register(registry);
     contents::register(registry);
     coordination::register(registry);
     delete::register(registry);

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use futures_util::future::try_join_all;
 
 use super::{
-    service::{Arrivals, Load, Order, READER, ROLE, Seen},
+    service::{Arrivals, CALLER, Load, Order, READER, ROLE, Seen},
     start::{ask, cluster_row, cpu_seconds, groups_of, setup, start_with},
 };
 use crate::{
@@ -51,7 +51,11 @@ pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
 async fn start(run: &Run, dir: &Path, args: &Commands, features: Features) -> Result<Arc<Cluster>> {
     let dir = std::path::absolute(dir)?;
     let has = |feature| features == feature || features == Features::All;
-    let roles = if has(Features::ReadModel) { format!("{ROLE},{READER}") } else { ROLE.into() };
+    let roles = match features {
+        Features::ReadModel | Features::All => format!("{ROLE},{READER}"),
+        Features::Activities => format!("{ROLE},{CALLER}"),
+        _ => ROLE.into(),
+    };
     let mut settings = vec![("node.roles".to_owned(), roles)];
     if has(Features::Backups) {
         settings.push(("backup.url".into(), format!("file://{}/backups", dir.display())));

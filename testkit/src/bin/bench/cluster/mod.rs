@@ -11,6 +11,7 @@
 
 pub(crate) mod append;
 pub(crate) mod ask;
+mod caller;
 pub(crate) mod catchup;
 pub(crate) mod commands;
 pub(crate) mod compare;

@@ -3,6 +3,7 @@
 use duractor_backup::{Backup, BackupSetup};
 use duractor_testkit::process::{Application, WholeNode};
 
+use super::caller::{self, Caller};
 use crate::{
     cli::Keys,
     entity::{Note, Notes},
@@ -16,6 +17,8 @@ use crate::{
 pub(super) const ROLE: &str = "commands";
 /// The role of a node that projects into a read model.
 pub(super) const READER: &str = "reader";
+/// The role of a node whose commands call an activity.
+pub(super) const CALLER: &str = "caller";
 
 const EVENT_BYTES: usize = 256;
 const ZIPF_EXPONENT: f64 = 0.99;
@@ -70,6 +73,7 @@ pub(super) struct Seen {
 pub(super) async fn run(config: &str) -> Result {
     let service = Service {
         model: OnceLock::new(),
+        calls: OnceLock::new(),
         backup: OnceLock::new(),
         payloads: Payloads::new(EVENT_BYTES),
         latency: Latency::new()?,
@@ -81,6 +85,7 @@ pub(super) async fn run(config: &str) -> Result {
 
 struct Service {
     model: OnceLock<ReadModel>,
+    calls: OnceLock<bool>,
     backup: OnceLock<Option<Backup>>,
     payloads: Payloads,
     latency: Latency,
@@ -90,8 +95,13 @@ struct Service {
 
 impl Application for Service {
     fn register(&self, builder: NodeBuilder) -> NodeBuilder {
+        let roles = builder.config().map(|it| it.node.roles.clone()).unwrap_or_default();
+        let has = |wanted| roles.iter().any(|role| role == wanted);
+        if *self.calls.get_or_init(|| has(CALLER)) {
+            return caller::register(builder.register(Notes::default()));
+        }
         let builder = builder.register(Notes::default());
-        match builder.config().is_some_and(|it| it.node.roles.iter().any(|role| role == READER)) {
+        match has(READER) {
             true => with_tallies(builder, self.model.get_or_init(ReadModel::new)),
             false => builder,
         }
@@ -130,7 +140,10 @@ impl Application for Service {
 impl Service {
     async fn write(&self, node: &Node, key: &str, rng: &mut Rng) -> Result<u64> {
         let note = Note { data: self.payloads.next(rng), times: 1 };
-        Ok(node.entity::<Notes>(key)?.ask(note).await?)
+        Ok(match self.calls.get() {
+            Some(true) => node.entity::<Caller>(key)?.ask(note).await?,
+            _ => node.entity::<Notes>(key)?.ask(note).await?,
+        })
     }
 
     async fn fill(&self, whole: &WholeNode, entities: usize) -> Result {
@@ -185,6 +198,7 @@ impl Service {
         if let Some(backup) = backup {
             backup.flush().await?;
         }
+        caller::catch_up(node).await;
         let Some(model) = self.model.get() else { return Ok(()) };
         for key in 0..SAMPLES {
             let count = self.write(node, &key.to_string(), &mut Rng::new(0)).await?;

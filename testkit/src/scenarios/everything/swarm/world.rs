@@ -322,7 +322,8 @@ impl Site for World {
     }
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
-        let builder = entities::register(builder, self.run.plan.settings());
+        let builder =
+            entities::register(builder, self.run.plan.settings(), self.run.outside.clone());
         self.features().fold(builder, |builder, feature| feature.register(self, process, builder))
     }
 

@@ -1,0 +1,67 @@
+// The rest of the example in activities.md, and a run in a named tenant.
+use duractor::{Tenant, prelude::*};
+
+#[derive(Clone, Default)]
+struct Payments(std::sync::Arc<std::sync::atomic::AtomicBool>);
+
+impl Payments {
+    /// Fails once. Returns a receipt, or `None` if the card is declined.
+    async fn charge(&self, key: &str, cents: u64) -> std::io::Result<Option<String>> {
+        match self.0.swap(true, std::sync::atomic::Ordering::SeqCst) {
+            true => Ok((cents < 10_000).then(|| format!("receipt for {key}"))),
+            false => Err(std::io::ErrorKind::TimedOut.into()),
+        }
+    }
+}
+
+#[derive(Event)]
+enum OrderEvent {
+    Placed,
+    Paid { receipt: String },
+    Unpaid { reason: String },
+}
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Place {
+    cents: u64,
+}
+
+#[derive(Command)]
+#[command(reply = bool)]
+struct IsPaid;
+
+struct Order;
+
+impl EventSourced for Order {
+    const KIND: &'static str = "order";
+    type State = bool;
+    type Event = OrderEvent;
+    type Commands = (Place, IsPaid, Finished<Charge>);
+
+    fn apply(is_paid: &mut bool, event: &OrderEvent) {
+        *is_paid = matches!(event, OrderEvent::Paid { .. });
+    }
+}
+
+impl Handle<IsPaid> for Order {
+    fn handle(&self, is_paid: &bool, _: IsPaid, _: &Context) -> Effect<Self, bool> {
+        Effect::reply(*is_paid)
+    }
+}
+
+#[tokio::main]
+async fn run() -> Result<(), duractor::BoxError> {
+    let dir = tempfile::tempdir()?;
+    let builder = with_payments(Node::builder(dir.path()), Payments::default());
+    let node = builder.start().await?;
+    let order = node.tenant(Tenant::new("acme")?).entity::<Order>("17")?;
+    order.ask(Place { cents: 500 }).await?;
+    let paid = async {
+        while !order.ask(IsPaid).await? {}
+        Ok::<_, AskError>(())
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), paid).await??;
+    node.shutdown().await;
+    Ok(())
+}

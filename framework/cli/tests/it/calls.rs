@@ -1,0 +1,70 @@
+//! Listing, retrying and failing a call to an activity.
+
+use std::time::Duration;
+
+use duractor::{
+    activity::{ActivityError, ActivitySettings, Finished},
+    prelude::*,
+};
+
+use crate::prelude::*;
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Charge;
+
+#[derive(Event)]
+struct Unpaid(String);
+
+struct Order;
+
+impl EventSourced for Order {
+    const KIND: &'static str = "order";
+    type State = String;
+    type Event = Unpaid;
+    type Commands = (Charge, Finished<Charge>);
+
+    fn apply(state: &mut String, Unpaid(reason): &Unpaid) {
+        state.clone_from(reason);
+    }
+}
+
+impl Handle<Charge> for Order {
+    fn handle(&self, _: &String, charge: Charge, _: &Context) -> Effect<Self, ()> {
+        Effect::reply(()).call(charge)
+    }
+}
+
+impl Handle<Finished<Charge>> for Order {
+    fn handle(&self, _: &String, charge: Finished<Charge>, _: &Context) -> Effect<Self, ()> {
+        Self::persist(Unpaid(charge.result.unwrap_err().to_string())).no_reply()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_lists_retries_and_fails_a_call() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, hour) = (config(&dir, &[]), Duration::from_secs(3_600));
+    let builder = Node::builder(&config.node.data_dir).register(Order).activity(
+        ActivitySettings::default().backoff(hour, hour),
+        |_: Charge, attempt| async move {
+            Err(ActivityError::retry(format!("<b>down\u{1b} {}", attempt.number())))
+        },
+    );
+    let served = Served::start(dir, config, builder).await;
+    served.run("calls").await.exits(0).says("No pending calls");
+    served.node.entity::<Order>("17").unwrap().ask(Charge).await.unwrap();
+    until_says(r"down\u{1b} 1", async || served.run("calls").await).await;
+    let number = served.run("calls --json").await.json()["calls"][0]["number"].clone();
+
+    served.run(&format!("calls retry order 17 {number}")).await.exits(0).says("is due now");
+    until_says(r"down\u{1b} 2", async || served.run("calls").await).await;
+    served.run("metrics").await.says(r#"duractor_activity_failures_total{activity="Charge"} 2"#);
+    let fail = format!("calls fail order 17 {number} --reason expired");
+    served.run(&fail).await.exits(2).says("--yes");
+    served.run(&format!("{fail} --yes")).await.exits(0);
+    until_says("failed the call: expired", async || served.run("entities state order 17").await)
+        .await;
+    served.run(&format!("{fail} --yes")).await.exits(5).says("has no pending call");
+    served.kill().await;
+}

@@ -1,0 +1,108 @@
+//! Calls to activities, from the batch that made them until their results are handled.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use duractor_journal::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{Section, call::Call};
+
+/// The cluster level from which every member can replay the events of activities.
+pub(crate) const ACTIVITY_LEVEL: u16 = 7;
+
+/// A random idempotency key.
+pub(crate) type CallKey = [u8; 16];
+
+/// An incomplete call. This type is stored, so its fields must stay in this order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PendingCall {
+    pub(crate) key: CallKey,
+    pub(crate) input: Call,
+    pub(crate) since: Timestamp,
+    /// The number that was assigned to the call or its latest change. No task acts on either before
+    /// that number is committed.
+    pub(crate) revision: u64,
+    /// When the next attempt is due, or 0 for immediately.
+    pub(crate) due: Timestamp,
+    pub(crate) failures: u32,
+    pub(crate) last_error: Option<String>,
+    pub(crate) stop: Option<Stop>,
+    /// Cleared when the entity is deleted.
+    pub(crate) wants_result: bool,
+}
+
+/// The reason why a call gets no further attempt. This type is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Stop {
+    Cancelled,
+    ByOperator(String),
+}
+
+/// A failed attempt that is followed by another. This type is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FailedAttempt {
+    /// The call's revision when the attempt began.
+    pub(crate) revision: u64,
+    pub(crate) error: String,
+    pub(crate) retry_at: Timestamp,
+}
+
+/// A test that selects calls by their input.
+#[derive(Clone)]
+pub(crate) struct CallFilter(pub(crate) Arc<dyn Fn(&Call) -> bool + Send + Sync>);
+
+impl fmt::Debug for CallFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("CallFilter")
+    }
+}
+
+/// An entity's incomplete calls, by number.
+#[derive(Debug, Default)]
+pub(crate) struct Activities {
+    /// The highest number assigned to a call or a change.
+    pub(super) last: u64,
+    pub(super) pending: BTreeMap<u64, PendingCall>,
+}
+
+impl Activities {
+    pub(super) fn section(&self) -> Section {
+        Section::Activities { last: self.last, pending: self.pending.clone().into_iter().collect() }
+    }
+
+    pub(super) fn due(&self) -> Option<Timestamp> {
+        self.pending.values().map(|call| call.due).min()
+    }
+
+    pub(super) fn add(&mut self, number: u64, key: CallKey, input: Call, since: Timestamp) {
+        self.last = self.last.max(number);
+        let call = PendingCall {
+            key,
+            input,
+            since,
+            revision: number,
+            due: Timestamp(0),
+            failures: 0,
+            last_error: None,
+            stop: None,
+            wants_result: true,
+        };
+        self.pending.insert(number, call);
+    }
+
+    /// Makes a call due at once, and stops it if `stop` is set. A stop is never undone.
+    pub(super) fn change(&mut self, number: u64, revision: u64, stop: Option<Stop>) {
+        self.last = self.last.max(revision);
+        let Some(call) = self.pending.get_mut(&number) else { return };
+        (call.revision, call.due, call.stop) = (revision, Timestamp(0), call.stop.take().or(stop));
+    }
+
+    pub(super) fn failed(&mut self, number: u64, attempt: FailedAttempt) {
+        let Some(call) = self.pending.get_mut(&number) else { return };
+        (call.failures, call.last_error) = (call.failures.saturating_add(1), Some(attempt.error));
+        // A change during the attempt takes effect without a delay.
+        if call.revision == attempt.revision {
+            call.due = attempt.retry_at;
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The settings of an activity, and what its function receives and returns.
+
+use std::time::Duration;
+
+use duractor_journal::EntityId;
+
+use crate::{entity::erased_effect::BoxError, net::framing::short};
+
+/// How a node runs the calls to one activity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub struct ActivitySettings {
+    pub(super) timeout: Duration,
+    backoff: (Duration, Duration),
+    pub(super) max_attempts: Option<u32>,
+    pub(super) concurrency: usize,
+}
+
+impl Default for ActivitySettings {
+    fn default() -> Self {
+        Self {
+            timeout: Duration::from_secs(30),
+            backoff: (Duration::from_secs(1), Duration::from_secs(300)),
+            max_attempts: None,
+            concurrency: 64,
+        }
+    }
+}
+
+impl ActivitySettings {
+    /// Sets the time after which an attempt is dropped and counts as failed. Defaults to 30 s.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Sets the delay after the first failure, which doubles up to `max`. Each delay is shortened at
+    /// random by up to half. Defaults to 1 s and 5 minutes; the minimum is 1 ms.
+    pub fn backoff(self, first: Duration, max: Duration) -> Self {
+        let first = first.max(Duration::from_millis(1));
+        Self { backoff: (first, max.max(first)), ..self }
+    }
+
+    /// Ends a call once this many attempts have failed. An attempt that a crash or a shard's move
+    /// interrupts does not count. By default there is no limit.
+    pub fn max_attempts(self, attempts: u32) -> Self {
+        Self { max_attempts: Some(attempts), ..self }
+    }
+
+    /// Sets how many attempts run at once on a node. Defaults to 64; the minimum is 1.
+    pub fn concurrency(self, attempts: usize) -> Self {
+        Self { concurrency: attempts.clamp(1, 1 << 20), ..self }
+    }
+
+    /// Returns the delay after an attempt that followed this many failures.
+    pub(super) fn delay(&self, failures: u32, random: u64) -> Duration {
+        let (first, max) = self.backoff;
+        let full = first.saturating_mul(1 << failures.min(31)).min(max);
+        full - full / 2048 * (random % 1024) as u32
+    }
+}
+
+/// One attempt of a call.
+#[derive(Debug, Clone)]
+pub struct Attempt {
+    pub(super) entity: EntityId,
+    pub(super) key: String,
+    pub(super) number: u32,
+}
+
+impl Attempt {
+    /// Returns a random UUID that identifies the call. It is stored with the call, so every attempt
+    /// has the same one, on any node and after a restore.
+    #[must_use]
+    pub fn idempotency_key(&self) -> &str {
+        &self.key
+    }
+
+    /// Returns the entity that made the call, including its tenant.
+    #[must_use]
+    pub fn entity(&self) -> &EntityId {
+        &self.entity
+    }
+
+    /// Returns 1 plus the number of failed attempts. An interrupted attempt is repeated with the
+    /// same number, so 1 does not prove that the outside system has not seen the call.
+    #[must_use]
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+}
+
+/// The failure of an attempt. The `?` operator converts any error into one that is retried.
+///
+/// Its text is stored with the entity's events, and shortened if it is long.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ActivityError {
+    pub(super) text: String,
+    pub(super) is_final: bool,
+}
+
+impl ActivityError {
+    /// Creates an error after which the call is attempted again.
+    pub fn retry(error: impl ToString) -> Self {
+        Self { text: short(error), is_final: false }
+    }
+
+    /// Creates a final error, which ends the call with
+    /// [`ActivityFailure::Rejected`](super::ActivityFailure::Rejected). Use it only if the outside
+    /// system has refused the call, and not if the outcome is unknown.
+    pub fn reject(error: impl ToString) -> Self {
+        Self { text: short(error), is_final: true }
+    }
+}
+
+impl<E: Into<BoxError>> From<E> for ActivityError {
+    fn from(error: E) -> Self {
+        Self::retry(error.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_doubles_up_to_its_maximum_and_is_at_least_halved_by_jitter() {
+        let delay = |failures, random| ActivitySettings::default().delay(failures, random);
+        assert_eq!([0, 1, 8, 9, u32::MAX].map(|it| delay(it, 0).as_secs()), [1, 2, 256, 300, 300]);
+        assert_eq!([512, 1023].map(|it| delay(0, it).as_millis()), [750, 500]);
+    }
+}

@@ -1,0 +1,163 @@
+//! One activity on one node: its function, the calls that wait for it, and its metrics.
+//!
+//! A limited number of calls wait in memory. The entities of further calls are *parked*: the runner
+//! keeps only their ids, so that they can be passivated, and wakes them as the queue shrinks.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use duractor_journal::{EntityId, Timestamp};
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::{
+    sync::{Notify, Semaphore, SemaphorePermit},
+    time::{sleep, timeout},
+};
+
+use super::api::{ActivityError, ActivitySettings, Attempt};
+use crate::{
+    codec::command::{Command, encode_reply},
+    entity::{erased_effect::panic_text, system_state::Call},
+    runtime::{
+        metrics::{collect::Collected, names, series::Value},
+        node_context::NodeContext,
+    },
+    support::locks::lock,
+};
+
+/// The number of calls to one activity that wait in memory.
+const MAX_WAITING: usize = 1024;
+/// The interval at which parked entities are woken.
+const WAKE_INTERVAL: Duration = Duration::from_millis(50);
+
+type Attempted = Result<Bytes, ActivityError>;
+type Function = dyn Fn(&Call, Attempt) -> BoxFuture<'static, Attempted> + Send + Sync;
+
+pub(super) struct Runner {
+    pub(super) settings: ActivitySettings,
+    function: Box<Function>,
+    permits: Semaphore,
+    waiting: AtomicUsize,
+    /// The parked entities, in order and as a set.
+    parked: Mutex<(VecDeque<EntityId>, BTreeSet<EntityId>)>,
+    has_parked: Notify,
+    attempts: AtomicU64,
+    failures: AtomicU64,
+    /// When the oldest failing call was made, and the time by which it will have failed again.
+    oldest_failing: Mutex<Option<(Timestamp, Timestamp)>>,
+}
+
+/// A guard that counts a call as waiting.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Runner {
+    pub(super) fn new<A: Command, F>(
+        settings: ActivitySettings,
+        run: impl Fn(A, Attempt) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<A::Reply, ActivityError>> + Send + 'static,
+    {
+        let function = move |input: &Call, attempt| {
+            let running = A::decode(input.version, &input.payload).map(|it| run(it, attempt));
+            async move { Ok(encode_reply::<A>(&running?.await?)?) }.boxed()
+        };
+        Self {
+            settings,
+            function: Box::new(function),
+            permits: Semaphore::new(settings.concurrency),
+            waiting: AtomicUsize::new(0),
+            parked: Mutex::default(),
+            has_parked: Notify::new(),
+            attempts: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+            oldest_failing: Mutex::default(),
+        }
+    }
+
+    /// Waits until an attempt may run. If too many calls wait, parks the entity and returns `None`.
+    pub(super) async fn admit(&self, entity: &EntityId) -> Option<SemaphorePermit<'_>> {
+        let is_full = self.waiting.fetch_add(1, Relaxed) >= MAX_WAITING;
+        let _waiting = Waiting(&self.waiting);
+        if !is_full {
+            // The semaphore is never closed.
+            return self.permits.acquire().await.ok();
+        }
+        let (queue, set) = &mut *lock(&self.parked);
+        queue.extend(set.insert(entity.clone()).then(|| entity.clone()));
+        self.has_parked.notify_one();
+        None
+    }
+
+    /// Wakes as many parked entities as there is room for. Never returns.
+    pub(super) async fn wake_parked(self: Arc<Self>, shared: Arc<NodeContext>) {
+        loop {
+            self.has_parked.notified().await;
+            sleep(WAKE_INTERVAL).await;
+            let (queue, set) = &mut *lock(&self.parked);
+            let room = MAX_WAITING.saturating_sub(self.waiting.load(Relaxed));
+            for entity in queue.drain(..room.min(queue.len())) {
+                set.remove(&entity);
+                let shard = shared.map.of(&entity);
+                let is_owner = shared.shard(shard).is_some_and(|it| it.hold.epoch().is_some());
+                // A shard's next owner wakes its entities by itself.
+                if let Some(scheduler) = shared.wakeups.get().filter(|_| is_owner) {
+                    scheduler.recheck(&entity, shard, Duration::ZERO);
+                }
+            }
+            if !queue.is_empty() {
+                self.has_parked.notify_one();
+            }
+        }
+    }
+
+    /// Runs the function once. A panic or a timeout is an error that can be retried.
+    pub(super) async fn attempt(&self, input: &Call, attempt: Attempt) -> Attempted {
+        self.attempts.fetch_add(1, Relaxed);
+        let limit = self.settings.timeout;
+        let run = AssertUnwindSafe(async { (self.function)(input, attempt).await }).catch_unwind();
+        let result = match timeout(limit, run).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(panic)) => {
+                Err(ActivityError::retry(format!("the activity panicked: {}", panic_text(&*panic))))
+            }
+            Err(_) => Err(ActivityError::retry(format!("the attempt timed out after {limit:?}"))),
+        };
+        self.failures.fetch_add(result.is_err().into(), Relaxed);
+        result
+    }
+
+    /// Records that the call made at `since` will be retried at that time, or has ended.
+    pub(super) fn note(&self, since: Timestamp, retry_at: Option<Timestamp>, now: Timestamp) {
+        let mut oldest = lock(&self.oldest_failing);
+        oldest.take_if(|(known, until)| *known == since || *until < now);
+        if let Some(at) = retry_at.filter(|_| oldest.is_none_or(|(known, _)| since < known)) {
+            *oldest = Some((since, at.plus(self.settings.timeout.saturating_mul(2))));
+        }
+    }
+
+    pub(super) fn collect(&self, out: &mut Collected, now: Timestamp) {
+        out.counter(names::ACTIVITY_ATTEMPTS, self.attempts.load(Relaxed));
+        out.counter(names::ACTIVITY_FAILURES, self.failures.load(Relaxed));
+        let running = self.settings.concurrency - self.permits.available_permits();
+        out.gauge(names::ACTIVITY_RUNNING, running as u64);
+        let waiting = self.waiting.load(Relaxed) + lock(&self.parked).0.len();
+        out.gauge(names::ACTIVITY_WAITING, waiting as u64);
+        let oldest = lock(&self.oldest_failing).filter(|(_, until)| now <= *until);
+        let age = oldest.map_or(0.0, |(since, _)| now.since(since).as_secs_f64());
+        out.add(names::ACTIVITY_FAILING_AGE, Value::Gauge(age));
+    }
+}

@@ -1,0 +1,269 @@
+//! Activities: retries, cancellation, limits, backlogs and failures of nodes.
+
+use duractor::{
+    EntityId,
+    activity::{ActivityError, ActivityFailure, ActivitySettings, Attempt, Finished},
+    inspect::{CallChange, CallInfo, Cursor},
+};
+
+use crate::common::*;
+
+/// What the mock system does with a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Plan {
+    SucceedAt(u32),
+    TakeMs(u64),
+    Reject,
+    Panic,
+}
+
+type Outcome = Result<u32, ActivityFailure>;
+
+commands! {
+    struct Charge(Plan) -> u32;
+    struct Pay(Plan) -> ();
+    struct Email -> ();
+    struct Notify -> ();
+    struct Cancel(Plan) -> ();
+    struct Close(Plan) -> ();
+    struct Outcomes -> Vec<Outcome>;
+}
+
+#[derive(Event)]
+struct Ended(Outcome);
+
+/// An entity whose result handler panics while the counter is above zero.
+#[derive(Default)]
+struct Order(Arc<AtomicU64>);
+
+impl EventSourced for Order {
+    const KIND: &'static str = "order";
+    type State = Vec<Outcome>;
+    type Event = Ended;
+    type Commands = (Pay, Notify, Cancel, Close, Outcomes, Finished<Charge>, Finished<Email>);
+
+    fn settings(&self) -> EntitySettings {
+        EntitySettings::default().snapshot_every(3).idle_timeout(secs(2))
+    }
+
+    fn apply(outcomes: &mut Vec<Outcome>, Ended(outcome): &Ended) {
+        outcomes.push(outcome.clone());
+    }
+}
+
+handler!(Order, Pay, |_, Pay(plan), _| Effect::reply(()).call(Charge(plan)));
+handler!(Order, Notify, |_, _, _| Effect::reply(()).call(Email));
+handler!(Order, Close, |_, Close(plan), _| Effect::reply(()).call(Charge(plan)).delete());
+handler!(Order, Outcomes, |outcomes, _, _| Effect::reply(outcomes.clone()));
+handler!(Order, Finished<Email>, |_, _, _| Self::persist(Ended(Ok(0))).no_reply());
+handler!(Order, Cancel, |_, Cancel(plan), _| {
+    Effect::reply(()).cancel_calls(move |charge: &Charge| charge.0 == plan)
+});
+
+impl Handle<Finished<Charge>> for Order {
+    fn handle(&self, _: &Vec<Outcome>, done: Finished<Charge>, _: &Context) -> Effect<Self, ()> {
+        let left = self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1));
+        assert!(left.is_err(), "a bug in the handler");
+        Self::persist(Ended(done.result)).no_reply()
+    }
+}
+
+/// The idempotency key of every attempt.
+#[derive(Clone, Default)]
+struct Attempts(Arc<Mutex<Vec<String>>>);
+
+impl Attempts {
+    async fn charge(self, Charge(plan): Charge, attempt: Attempt) -> Result<u32, ActivityError> {
+        self.0.lock().unwrap().push(attempt.idempotency_key().to_owned());
+        match plan {
+            Plan::SucceedAt(number) if attempt.number() < number => Err("it is down")?,
+            Plan::SucceedAt(_) => {}
+            Plan::TakeMs(ms) => tokio::time::sleep(millis(ms)).await,
+            Plan::Reject => return Err(ActivityError::reject("declined")),
+            Plan::Panic => panic!("a bug"),
+        }
+        Ok(attempt.number())
+    }
+
+    /// Returns the number of attempts and of distinct keys.
+    fn counts(&self) -> (usize, usize) {
+        let keys = self.0.lock().unwrap();
+        (keys.len(), BTreeSet::from_iter(&*keys).len())
+    }
+}
+
+fn kit(order: Order, settings: ActivitySettings) -> (EntityTestKit<Order>, Attempts) {
+    let attempts = Attempts::default();
+    let seen = attempts.clone();
+    let kit = EntityTestKit::builder(order)
+        .activity(settings, move |charge, attempt| seen.clone().charge(charge, attempt))
+        .activity(ActivitySettings::default(), |_: Email, _| async { Ok(()) });
+    (kit.without_checks().start(), attempts)
+}
+
+fn calls(kit: &EntityTestKit<Order>) -> Vec<CallInfo> {
+    kit.block_on(kit.node().inspect().calls(Cursor::default(), 100)).items
+}
+
+fn metric(kit: &EntityTestKit<Order>, name: &str) -> f64 {
+    let is_charge = |it: &duractor::monitoring::Series| it.labels[0].1 == "Charge";
+    let found = kit
+        .block_on(async { kit.node().metrics() })
+        .into_iter()
+        .find(|it| it.name == name && is_charge(it));
+    match found.unwrap().value {
+        duractor::monitoring::Value::Gauge(value) => value,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn call_keeps_its_key_and_its_count_across_crashes() {
+    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default());
+    assert_eq!(kit.run(Pay(Plan::SucceedAt(9))).calls::<Charge>().len(), 1);
+    kit.advance(secs(10));
+    let [call] = &calls(&kit)[..] else { panic!("one call is pending") };
+    assert_eq!((call.last_error.as_deref(), &*call.activity), (Some("it is down"), "Charge"));
+    assert!(metric(&kit, "duractor_activity_oldest_failing_seconds") >= 10.0);
+    for _ in 0..6 {
+        kit.crash();
+        kit.advance(secs(50));
+    }
+    assert_eq!((kit.state(), attempts.counts(), calls(&kit)), (vec![Ok(9)], (9, 1), vec![]));
+    assert_eq!(metric(&kit, "duractor_activity_oldest_failing_seconds"), 0.0);
+
+    kit.run(Pay(Plan::TakeMs(1_000)));
+    kit.crash();
+    kit.advance(secs(5));
+    assert_eq!((kit.state(), attempts.counts()), (vec![Ok(9), Ok(1)], (11, 2)));
+}
+
+#[test]
+fn final_errors_timeouts_and_panics_end_a_limited_call() {
+    let settings = ActivitySettings::default().max_attempts(2).timeout(secs(1));
+    let (mut kit, attempts) = kit(Order::default(), settings);
+    for plan in [Plan::Reject, Plan::TakeMs(1_001), Plan::Panic] {
+        kit.run(Pay(plan));
+        kit.advance(secs(10));
+    }
+    let exhausted = |error: &str| Err(ActivityFailure::Exhausted(error.into()));
+    let expected = [
+        Err(ActivityFailure::Rejected("declined".into())),
+        exhausted("the attempt timed out after 1s"),
+        exhausted("the activity panicked: a bug"),
+    ];
+    assert_eq!((kit.state(), attempts.counts()), (expected.to_vec(), (5, 3)));
+}
+
+#[test]
+fn cancellation_never_hides_a_success() {
+    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default().concurrency(1));
+    let [failing, running, waiting] = [Plan::SucceedAt(9), Plan::TakeMs(400), Plan::TakeMs(1)];
+    for plan in [failing, running, waiting] {
+        kit.run(Pay(plan));
+    }
+    for plan in [failing, running, waiting] {
+        kit.run(Cancel(plan));
+    }
+    let cancelled = Err(ActivityFailure::Cancelled);
+    assert_eq!(kit.state(), [cancelled.clone(), cancelled]);
+    kit.advance(secs(600));
+    assert_eq!((&kit.state()[2..], attempts.counts()), (&[Ok(1)][..], (2, 2)));
+}
+
+#[test]
+fn operator_retries_and_fails_a_call() {
+    let settings = ActivitySettings::default().backoff(secs(900), secs(900));
+    let (mut kit, attempts) = kit(Order::default(), settings);
+    kit.run(Pay(Plan::SucceedAt(9)));
+    let CallInfo { from, number, .. } = calls(&kit).remove(0);
+    let mut change = |entity: &EntityId, change| {
+        let changed = kit.block_on(kit.node().inspect().change_call(entity, number, change));
+        kit.advance(secs(5));
+        changed.unwrap()
+    };
+    assert!(change(&from, CallChange::Retry));
+    assert!(change(&from, CallChange::Fail { reason: "too old".into() }));
+    assert!(!change(&from, CallChange::Retry));
+    assert!(!change(&EntityId::new("order", "none").unwrap(), CallChange::Retry));
+    let failed = Err(ActivityFailure::ByOperator("too old".into()));
+    assert_eq!((kit.state(), attempts.counts()), (vec![failed], (2, 1)));
+}
+
+#[test]
+fn result_is_kept_until_its_handler_works() {
+    let (mut kit, attempts) = kit(Order(Arc::new(30.into())), ActivitySettings::default());
+    kit.run(Pay(Plan::TakeMs(10)));
+    kit.advance(secs(20));
+    assert_mentions(calls(&kit)[0].last_error.as_ref().unwrap(), &["result"]);
+    kit.advance(secs(10_000));
+    assert_eq!((kit.state().len(), attempts.counts()), (1, (31, 1)));
+}
+
+#[test]
+fn deleted_entity_completes_its_call_without_the_result() {
+    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default());
+    kit.run(Pay(Plan::TakeMs(500)));
+    assert!(kit.run(Close(Plan::SucceedAt(3))).deleted());
+    kit.advance(secs(1));
+    kit.crash();
+    kit.advance(secs(60));
+    assert_eq!((kit.state(), attempts.counts(), calls(&kit)), (vec![], (4, 2), vec![]));
+    assert_eq!(kit.block_on(kit.node().keys::<Order>(None, 10)).unwrap(), [""; 0]);
+}
+
+#[test]
+fn backlog_leaves_memory_and_delays_no_other_activity() {
+    const CALLS: usize = 2_000;
+    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default().concurrency(50));
+    let order = |node: &Node, key: usize| node.entity::<Order>(&key.to_string()).unwrap();
+    let pay = |key| order(kit.node(), key).ask(Pay(Plan::TakeMs(10_000))).into_future();
+    kit.block_on(futures_util::future::try_join_all((0..CALLS).map(pay))).unwrap();
+    kit.run(Notify);
+    kit.advance(secs(8));
+    assert_eq!((kit.state(), attempts.counts().0), (vec![Ok(0)], 50));
+    assert_eq!(metric(&kit, "duractor_activity_waiting") as usize, CALLS - 50);
+    let active = kit.node().inspect().local_kinds()[0].active;
+    assert!(active <= 1_024 + 50 + 1, "{active}");
+    kit.advance(secs(410));
+    assert_eq!((attempts.counts(), calls(&kit)), ((CALLS, CALLS), vec![]));
+}
+
+#[test]
+fn node_does_not_start_without_an_activity_that_its_entities_call() {
+    let start = std::panic::catch_unwind(|| drop(EntityTestKit::new(Order::default())));
+    let error = start.unwrap_err().downcast::<String>().unwrap();
+    assert_mentions(&error, &["\"order\"", "\"Charge\"", "NodeBuilder::activity"]);
+}
+
+#[test]
+fn calls_survive_failovers_and_a_split() {
+    let attempts = Attempts::default();
+    let seen = attempts.clone();
+    let app = move |node: NodeBuilder, _: &World| {
+        let seen = seen.clone();
+        node.register(Order::default())
+            .activity(ActivitySettings::default(), move |it, at| seen.clone().charge(it, at))
+            .activity(ActivitySettings::default(), |_: Email, _| async { Ok(()) })
+    };
+    passes(Sim::new(app).nodes(3).shards(3), 1, async |world: World| {
+        for key in 0..20 {
+            let plan = [Plan::SucceedAt(4), Plan::TakeMs(3_000)][key % 2];
+            world.ask::<Order, _>(key.to_string(), Pay(plan)).await.unwrap();
+        }
+        world.cluster(1).unwrap().split(ShardId(1), "a test").await.unwrap();
+        for node in 1..=3 {
+            world.crash(node);
+            world.advance(secs(1)).await;
+            world.restart(node);
+            world.advance(secs(1)).await;
+        }
+        world.advance(secs(20)).await;
+        for key in 0..20 {
+            let outcomes = world.ask::<Order, _>(key.to_string(), Outcomes).await.unwrap();
+            assert_eq!(outcomes, [Ok([4, 1][key % 2])]);
+        }
+    });
+    let (all, keys) = attempts.counts();
+    assert!(keys == 20 && all > 50, "{all} attempts with {keys} keys");
+}
