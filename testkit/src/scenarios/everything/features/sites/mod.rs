@@ -308,7 +308,7 @@ impl Feature for Sites {
             // The standbys try to follow the new history.
             wait(2_000).await;
             for world in standbys(swarm) {
-                let read = async |node: &Node| Operator::read(swarm, node).await;
+                let read = async |node: &Node| Operator::read(swarm, &world, node).await;
                 let found = world.retry("a standby's diaries", read).await?;
                 swarm.in_some_history(None, |it| found.check_diaries(&it.contents, true))?;
             }

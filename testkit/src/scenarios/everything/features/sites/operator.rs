@@ -186,10 +186,19 @@ impl Operator {
         self.check_rejects(swarm, world).await
     }
 
-    /// Reads the diaries of a standby.
-    pub(crate) async fn read(swarm: &Swarm, node: &Node) -> Result<Contents, AskError> {
+    /// Reads the diaries of a standby, from `node` where it has their shards.
+    pub(crate) async fn read(
+        swarm: &Swarm,
+        world: &World,
+        node: &Node,
+    ) -> Result<Contents, AskError> {
         let mut contents = Contents::default();
         for diary in 0..swarm.diaries() {
+            let shard = node.journal().shard_map().of(&entities::id_of(diary));
+            let others = world.ids().into_iter().filter_map(|id| Some(world.process(id)?.1));
+            let mut nodes = [node.clone()].into_iter().chain(others.map(|it| Node::clone(&it)));
+            let replica = nodes.find(|it| it.journal().has_replica(shard));
+            let node = replica.as_ref().unwrap_or(node);
             contents.diaries.push(entities::read(node, diary, true).await?);
         }
         Ok(contents)
@@ -203,7 +212,8 @@ impl Operator {
                 if node.site_role() == SiteRole::Fenced {
                     return Ok(());
                 }
-                let found = Self::read(swarm, node).await.map_err(|error| error.to_string())?;
+                let found =
+                    Self::read(swarm, &world, node).await.map_err(|error| error.to_string())?;
                 let mut both = found.diaries.iter().zip(&expected.diaries).enumerate();
                 if let Some(differs) = both.find(|(_, (found, expected))| found != expected) {
                     wait(150).await;
