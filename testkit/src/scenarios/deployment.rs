@@ -8,11 +8,6 @@ use duractor::testing::replace_marks;
 use super::seed::simulate;
 use crate::{scenarios::prelude::*, simulator::machines::is_fully_replicated};
 
-/// Returns the setting with which a fourth node only mirrors shard 0, in about half of the seeds.
-pub(crate) fn state_replicas(shards: u16) -> (&'static str, String) {
-    ("cluster.state_replicas", if shards.is_multiple_of(2) { "3" } else { "5" }.into())
-}
-
 /// Invariant V: the time limit for each step of a recovery once all faults are healed.
 pub(super) const RECOVERY: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -70,7 +65,7 @@ pub(crate) trait Deployment: Site {
     /// Returns the configuration that does not depend on the scenario.
     fn base_config(&self, id: NodeId, segment_bytes: u64) -> Vec<(&'static str, String)> {
         let mut config = self.machines().config(id, self.shards());
-        config.push(state_replicas(self.shards()));
+        config.push(Machines::state_replicas(self.shards()));
         config.extend([
             // Twice the defaults, because idle cluster activity dominates the cost of a run.
             ("timing.heartbeat_ms", "100".into()),

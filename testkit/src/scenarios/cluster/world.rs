@@ -15,7 +15,6 @@ use super::{
     },
     resource::Resource,
 };
-use crate::scenarios::deployment::state_replicas;
 use crate::{
     scenarios::{bank::Book, prelude::*, storage},
     simulator::faults,
@@ -227,7 +226,7 @@ impl Site for World {
         let (heartbeat, min, max) = self.plan.timing_ms;
         let (zone, rack, weight) = &self.plan.sites[id.0 as usize - 1];
         let mut config = self.machines.config(id, self.plan.shards);
-        config.push(state_replicas(self.plan.shards));
+        config.push(Machines::state_replicas(self.plan.shards));
         config.extend([
             ("node.zone", zone.clone()),
             ("node.rack", rack.clone()),

@@ -107,6 +107,11 @@ impl Machines {
         ]
     }
 
+    /// Returns the setting with which a fourth node only mirrors shard 0, in about half of the seeds.
+    pub(crate) fn state_replicas(shards: u16) -> (&'static str, String) {
+        ("cluster.state_replicas", if shards.is_multiple_of(2) { "3" } else { "5" }.into())
+    }
+
     fn next_boot(&self) -> Boot {
         self.boots.fetch_add(1, Ordering::Relaxed) + 1
     }
