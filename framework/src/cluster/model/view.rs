@@ -63,7 +63,7 @@ impl GroupReport {
     }
 
     /// Returns the learners that are to become voters. Shard 0 has none, because its learners
-    /// are permanent.
+    /// also include members that only follow the state.
     pub(crate) fn newcomers(&self) -> impl Iterator<Item = Member> {
         self.learners.iter().copied().filter(move |_| self.shard != ShardId(0))
     }

@@ -39,7 +39,8 @@ use crate::{
 
 /// The delay before waking an entity that stopped with work pending.
 const REWAKE_DELAY: Duration = Duration::from_millis(200);
-/// The delay before waking an entity whose remaining work was left.
+/// The delay before waking an entity whose remaining work is unsupported on this node, or consists
+/// of calls that wait for their activity to have capacity.
 const UNSUPPORTED_WORK_DELAY: Duration = Duration::from_secs(600);
 
 /// The delay before waking an entity that was passivated while its work was backing off.

@@ -2,7 +2,7 @@
 //!
 //! A handler makes a [call](crate::Effect::call), which is stored atomically with its events. The
 //! entity's node then runs the async function that the application has
-//! [registered](crate::NodeBuilder::activity), until it succeeds or fails for good. The result
+//! [registered](crate::NodeBuilder::activity), until it succeeds or fails permanently. The result
 //! returns to the entity as the command [`Finished`].
 //!
 //! The function runs at least once, so pass [`Attempt::idempotency_key`] to the outside system.
