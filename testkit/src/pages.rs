@@ -14,6 +14,7 @@ pages! {
     Evolution: "guides/evolution.md",
     Messages: "guides/messages.md",
     Activities: "guides/activities.md",
+    Workflows: "guides/workflows.md",
     Transactions: "guides/transactions.md",
     Store: "guides/store.md",
     Coordination: "guides/coordination.md",

@@ -32,7 +32,7 @@ use crate::{
         projections::ProjectionsCommand,
         query::Query,
         site::SiteCommand,
-        stuck::{CallsCommand, DeliveriesCommand, QuarantineCommand},
+        stuck::{CallsCommand, DeliveriesCommand, QuarantineCommand, WorkflowsCommand},
         tenants::TenantsCommand,
         work::WorkCommand,
     },
@@ -299,6 +299,11 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<CallsCommand>,
     },
+    /// Restart or terminate a workflow
+    Workflows {
+        #[command(subcommand)]
+        command: WorkflowsCommand,
+    },
     /// List or retry abandoned deliveries
     Deliveries {
         #[command(subcommand)]
@@ -421,6 +426,7 @@ impl ApiCommand {
             Self::Projections { command } => remote.projections(command).await,
             Self::Quarantine { command } => remote.quarantine(command).await,
             Self::Calls { command } => remote.calls(command).await,
+            Self::Workflows { command } => remote.workflows(command).await,
             Self::Deliveries { command } => remote.deliveries(command).await,
             Self::Site { command } => remote.site(command).await,
             Self::Migrate(flags) => remote.migrate(flags).await,

@@ -9,7 +9,10 @@ use std::{
 
 use duractor_journal::{EntityId, RequestId, Seq, Tenant, Timestamp};
 
-use crate::entity::{metadata::Metadata, system_state::Origin};
+use crate::entity::{
+    metadata::Metadata,
+    system_state::{AssignedNumbers, Origin},
+};
 
 /// Information available to a handler in addition to the state and the command.
 #[derive(Debug, Clone)]
@@ -20,11 +23,21 @@ pub struct Context {
     pub(crate) request_id: Option<RequestId>,
     pub(crate) origin: Option<Box<Origin>>,
     pub(crate) metadata: Metadata,
+    /// The numbers after which those of the effect's deliveries and calls begin.
+    pub(crate) numbers: AssignedNumbers,
 }
 
 impl Context {
     pub(crate) fn new(entity: EntityId, revision: Seq, now: Timestamp) -> Self {
-        Self { entity, revision, now, request_id: None, origin: None, metadata: Metadata::new() }
+        Self {
+            entity,
+            revision,
+            now,
+            request_id: None,
+            origin: None,
+            metadata: Metadata::new(),
+            numbers: AssignedNumbers::default(),
+        }
     }
 
     /// Returns the id of the entity that handles the command.

@@ -9,7 +9,7 @@
 use std::{any::Any, sync::Arc};
 
 use bytes::Bytes;
-use duractor_journal::Seq;
+use duractor_journal::{EntityId, Seq};
 
 use crate::{
     codec::{
@@ -83,6 +83,8 @@ pub(crate) trait DynState: Any + Send + Sync {
     ) -> Result<bool, CodecError>;
 
     fn encode(&self) -> Result<Bytes, String>;
+
+    fn check_recovered(&self, id: &EntityId) -> Result<(), String>;
 }
 
 struct TypedEntity<E>(Arc<E>);
@@ -214,6 +216,10 @@ impl<E: EventSourced> DynState for TypedState<E> {
 
     fn encode(&self) -> Result<Bytes, String> {
         write_state(&self.0)
+    }
+
+    fn check_recovered(&self, id: &EntityId) -> Result<(), String> {
+        E::check_recovered(id, &self.0)
     }
 }
 

@@ -4,7 +4,7 @@ use std::any::{Any, TypeId};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use duractor_journal::Seq;
+use duractor_journal::{EntityId, Seq};
 
 use crate::{
     codec::{Schema, declare::CommandLayout, event::Event},
@@ -79,6 +79,13 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
     /// Adapts an event from another site to its place in this site's stream. Only stores use this.
     #[doc(hidden)]
     const RENUMBER_EVENT: Option<Renumber> = None;
+
+    /// Returns the reason to quarantine an entity that has recovered this state. Only workflows use
+    /// this.
+    #[doc(hidden)]
+    fn check_recovered(_: &EntityId, _: &Self::State) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Applies one event of a [multi-site](EntitySettings::multi_site) kind, whichever site wrote
     /// it. Such kinds use this instead of [`apply`](Self::apply), which the default calls.

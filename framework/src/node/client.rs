@@ -5,6 +5,7 @@ mod query;
 mod stale;
 mod store;
 pub(crate) mod transaction;
+mod workflow;
 
 use std::{
     collections::BTreeMap,

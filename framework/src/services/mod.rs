@@ -26,6 +26,7 @@ pub mod store;
 mod toy;
 pub(crate) mod transaction;
 mod wakeups;
+pub mod workflow;
 
 use crate::runtime::service::Services;
 
@@ -50,6 +51,7 @@ pub(crate) fn all() -> Services {
         Box::new(store::StoreService),
         Box::<backup::BackupService>::default(),
         Box::<activity::ActivityService>::default(),
+        Box::new(workflow::WorkflowService),
         #[cfg(test)]
         Box::<toy::ToyService>::default(),
     ])

@@ -94,5 +94,7 @@ duractor_journal::planted_bugs! {
         LostSnapshotsAccepted,
         /// Each attempt of a call to an activity has another idempotency key.
         KeyPerAttempt,
+        /// A replayed workflow sends a command that its history already has.
+        StepRepeated,
     }
 }

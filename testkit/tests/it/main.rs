@@ -41,3 +41,4 @@ mod stage;
 mod tools;
 #[path = "../../src/bin/sim/what.rs"]
 mod what;
+mod workflows;

@@ -1,10 +1,11 @@
-//! Listing, retrying and failing a call to an activity.
+//! Listing, retrying and failing a call to an activity, and restarting and terminating a workflow.
 
 use std::time::Duration;
 
 use duractor::{
     activity::{ActivityError, ActivitySettings, Finished},
     prelude::*,
+    workflow::{Flow, Run, Start, Workflow},
 };
 
 use crate::prelude::*;
@@ -66,5 +67,36 @@ async fn operator_lists_retries_and_fails_a_call() {
     until_says("failed the call: expired", async || served.run("entities state order 17").await)
         .await;
     served.run(&format!("{fail} --yes")).await.exits(5).says("has no pending call");
+    served.kill().await;
+}
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Broken;
+
+impl Workflow for Broken {
+    const KIND: &'static str = "broken";
+    type Activities = ();
+    type Signals = ();
+
+    async fn run(self, _: Flow) {
+        std::future::pending().await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_restarts_and_terminates_a_workflow() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(&dir, &[]);
+    let builder = Node::builder(&config.node.data_dir).workflow::<Broken>();
+    let served = Served::start(dir, config, builder).await;
+    served.node.entity::<Run<Broken>>("17").unwrap().ask(Start(Broken)).await.unwrap();
+    until_says("not a step", async || served.run("quarantine").await).await;
+    served.run("workflows restart broken 17").await.exits(2).says("--yes");
+    served.run("workflows restart broken 17 --yes").await.says("is quarantined");
+    served.run("workflows terminate broken 17 --yes --reason bug").await.exits(0);
+    served.run("workflows restart broken 17 --yes").await.says("is not quarantined");
+    served.run("entities state broken 17").await.says("bug");
+    served.run("workflows terminate broken 18 --yes").await.exits(5).says("nothing is stored");
     served.kill().await;
 }

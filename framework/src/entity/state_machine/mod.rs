@@ -234,6 +234,11 @@ impl StateMachine {
         self.context.revision = seq;
     }
 
+    /// Returns the reason why the entity cannot continue from the state that it has recovered.
+    pub(crate) fn check_recovered(&self) -> Result<(), String> {
+        self.state.check_recovered(&self.context.entity)
+    }
+
     /// Returns the entity's system state, including uncommitted changes.
     pub(crate) fn meta(&self) -> &SystemState {
         &self.meta
@@ -461,6 +466,7 @@ impl StateMachine {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
         self.context.origin.clone_from(&envelope.options().origin);
+        self.context.numbers = self.meta.last_numbers(now);
         let is_multi_site = rules.settings.multi_site;
         if is_multi_site && let Some(event) = envelope.take_remote_event() {
             return self.merge(rules, now, event);

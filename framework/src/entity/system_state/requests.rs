@@ -7,10 +7,10 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Timestamp};
 
 use super::{
-    Call, Reserved, SystemState, Then,
+    AssignedNumbers, Call, Reserved, SystemState, Then,
     activities::{CallFilter, CallKey, FailedAttempt, Stop},
     inbox::DedupResult,
-    outbox::{Outbox, floor},
+    outbox::floor,
     reminders::Reminders,
 };
 use crate::entity::{error::AskError, settings::EntitySettings};
@@ -122,6 +122,13 @@ impl SystemState {
         self.outbox().map_or(0, |outbox| outbox.pending().len()) + self.calls().len()
     }
 
+    /// Returns the numbers after which [`grant`](Self::grant) assigns new ones, in order.
+    pub(crate) fn last_numbers(&self, now: Timestamp) -> AssignedNumbers {
+        let AssignedNumbers { delivery, reminder, call } = self.assigned_numbers();
+        let [delivery, reminder, call] = [delivery, reminder, call].map(|it| it.max(floor(now)));
+        AssignedNumbers { delivery, reminder, call }
+    }
+
     /// Returns the events for the requested changes, without applying them. `limits` is `None` for
     /// work that was already accepted.
     pub(crate) fn grant(
@@ -130,9 +137,8 @@ impl SystemState {
         now: Timestamp,
         limits: Option<&EntitySettings>,
     ) -> Result<Vec<Reserved>, Denied> {
-        let mut number = self.outbox().map_or(0, Outbox::last).max(floor(now));
-        let mut id = self.reminders().map_or(0, Reminders::last).max(floor(now));
-        let mut call = self.assigned_numbers().call.max(floor(now));
+        let AssignedNumbers { delivery: mut number, reminder: mut id, mut call } =
+            self.last_numbers(now);
         let known = self.reminders().map(Reminders::by_name);
         // Whether each reminder that the command changes is set afterwards.
         let mut changed: BTreeMap<String, bool> = BTreeMap::new();

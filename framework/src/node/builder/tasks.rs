@@ -16,6 +16,7 @@ use crate::{
         schedule::{self, Occurrence, Schedule},
         schemas::LEADER_KIND,
         singleton::{Singleton, SingletonService, SingletonSpec, erased},
+        workflow::{Run, Workflow},
     },
 };
 
@@ -39,6 +40,11 @@ impl NodeBuilder {
     {
         self.services.get_mut::<ActivityService>().add(settings, run);
         self
+    }
+
+    /// Registers a [workflow](crate::workflow). Its activities must be registered too.
+    pub fn workflow<W: Workflow>(self) -> Self {
+        self.register(Run::<W>::default())
     }
 
     /// Registers a singleton: a task of which one instance runs in the whole cluster. It runs on

@@ -218,6 +218,7 @@ impl Incarnation {
             }
             recovered => recovered?,
         };
+        core.check_recovered().map_err(Halt::Quarantine)?;
         if deletion::reclaimable(&self.mailbox, core.meta().obsolete_to()).await.is_some() {
             core.request_snapshot();
         }

@@ -72,7 +72,11 @@ pub(super) async fn execute(
     };
     match system_commands::delete(&kind, entity, until).await {
         Err(AskError::Quarantined { .. }) if !kind.settings().multi_site => {
-            append_deletion(shared, shard, entity).await?
+            shared.check_level(DELETION_LEVEL)?;
+            // Recovery still finds the pending deliveries if it can read them.
+            let event = Reserved::Deleted { settled: true };
+            append_to_quarantined(shared, shard, entity, &event).await?;
+            shared.observed.deletions.fetch_add(1, Relaxed);
         }
         deleted => return deleted,
     }
@@ -84,13 +88,13 @@ pub(super) async fn execute(
     Ok(true)
 }
 
-/// Appends the deletion of a quarantined entity, which has no actor to do that.
-async fn append_deletion(
+/// Appends an event to a quarantined entity, which has no actor to do that.
+pub(crate) async fn append_to_quarantined(
     shared: &NodeContext,
     shard: ShardId,
     entity: &EntityId,
+    event: &impl Event,
 ) -> Result<(), AskError> {
-    shared.check_level(DELETION_LEVEL)?;
     let epoch = shared.shard(shard).and_then(|it| it.hold.epoch());
     let epoch = epoch.ok_or(AskError::NotOwner { shard, leader: None })?;
     shared.admission.check_active(shard)?;
@@ -100,15 +104,11 @@ async fn append_deletion(
         let reason = format!("it must first apply the outcome of the transaction {:?}", held.id);
         return Err(AskError::Quarantined { entity: entity.clone(), reason: reason.into() });
     }
-    // Recovery still finds the pending deliveries if it can read them.
-    let event = Reserved::Deleted { settled: true };
     let schema = event.schema();
     let payload = event.encode().map_err(AskError::Codec)?;
     let events = vec![NewEvent::new(schema.name, schema.version, payload)];
     let entity = entity.clone();
     let timestamp = shared.env.clock.now();
     let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
-    shared.journal.append(batch).await.map_err(|error| shared.journal_error(error))?;
-    shared.observed.deletions.fetch_add(1, Relaxed);
-    Ok(())
+    shared.journal.append(batch).await.map(drop).map_err(|error| shared.journal_error(error))
 }

@@ -60,7 +60,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// ```
 #[derive(Clone)]
 pub struct Inspector {
-    pub(super) shared: Arc<NodeContext>,
+    pub(crate) shared: Arc<NodeContext>,
     kinds: AllKinds,
 }
 

@@ -16,6 +16,7 @@ mod stored;
 mod tenants;
 mod wire;
 
+pub(crate) use self::delete::append_to_quarantined;
 pub(crate) use self::stored::{snapshot as newest_snapshot, system_state};
 pub use self::{
     cursor::{Cursor, InvalidCursor},

@@ -2,7 +2,8 @@
 
 /// The reasons that are kept up to and including this text, after which the application's own text
 /// follows.
-const CUT_AFTER: &[&str] = &["`apply` panicked", "crashed while handling the command"];
+const CUT_AFTER: &[&str] =
+    &["`apply` panicked", "the workflow panicked", "crashed while handling the command"];
 /// The starts of reasons that contain only names and numbers.
 const HARMLESS: &[&str] = &[
     "unknown name \"",
@@ -11,6 +12,8 @@ const HARMLESS: &[&str] = &[
     "the journal is corrupt",
     "entity kind \"",
     "the handler fails on every attempt",
+    "workflow step ",
+    "the workflow's ",
 ];
 
 /// Shortens the reason of a quarantine or of an abandoned delivery so that it quotes no payload.

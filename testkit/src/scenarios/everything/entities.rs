@@ -4,6 +4,7 @@
 use duractor::{
     DurableState, EventQuery, Replace, Tenant, Transaction,
     activity::{ActivityError, ActivitySettings, Attempt, Finished},
+    workflow::{Flow, Run, Signal, Start, StepError, Workflow},
 };
 
 use crate::scenarios::{bank::Purse, prelude::*};
@@ -47,6 +48,7 @@ pub(crate) fn register(
         .register(Card(settings.clone()))
         .register::<Draft>(Diary(settings))
         .register(Ballast)
+        .workflow::<Errand>()
 }
 
 /// An entry in a diary. Each write has its own number.
@@ -68,6 +70,8 @@ pub(crate) enum Entry {
     /// Also calls an activity, whose result adds `Answered`.
     Called(u64),
     Answered(u64),
+    /// Also starts and signals a workflow, whose last step adds `Answered`.
+    Started(u64),
 }
 
 #[derive(Event)]
@@ -81,6 +85,29 @@ commands! {
     pub(crate) struct Read -> Vec<Entry>;
     struct Fill -> ();
     pub(crate) struct Question(u64) -> ();
+    struct Errand { write: u64, diary: usize } -> Result<(), StepError>;
+    struct Go -> ();
+}
+
+impl Workflow for Errand {
+    const KIND: &'static str = "errand";
+    type Activities = (Question,);
+    type Signals = (Go,);
+
+    async fn run(self, flow: Flow) -> Result<(), StepError> {
+        let Self { write, diary } = self;
+        let sleep = flow.sleep(Duration::from_millis(write % 7 * 100));
+        tokio::try_join!(flow.call(Question(write)), sleep, flow.signal::<Go>())?;
+        let answer = Add(Entry::Answered(write));
+        match kind_of(diary) {
+            0 => flow.ask::<Kept, _>(&diary.to_string(), answer).await,
+            _ => flow.ask::<Trimmed, _>(&diary.to_string(), answer).await,
+        }
+    }
+
+    fn settings() -> EntitySettings {
+        EntitySettings::default().idle_timeout(Duration::from_millis(300)).snapshot_every(12)
+    }
 }
 
 /// An event-sourced kind, given by its index in [`KINDS`].
@@ -108,13 +135,19 @@ impl<const KIND: usize> EventSourced for Diary<KIND> {
 }
 
 impl<const KIND: usize> Handle<Add> for Diary<KIND> {
-    fn handle(&self, entries: &Vec<Entry>, Add(entry): Add, _: &Context) -> Effect<Self, ()> {
+    fn handle(&self, entries: &Vec<Entry>, Add(entry): Add, cx: &Context) -> Effect<Self, ()> {
         let effect = Self::persist(Added { entry });
         if KINDS[KIND] == "draft" && entries.len() as u64 + 1 == DISCARD_EVERY {
             return effect.delete().no_reply();
         }
         if let Entry::Called(write) = entry {
             return effect.call(Question(write)).no_reply();
+        }
+        if let (Entry::Started(write), Some(diary)) = (entry, diary_of(cx.id())) {
+            let key = write.to_string();
+            let start = Start(Errand { write, diary: diary % DIARIES });
+            let effect = effect.deliver::<Run<Errand>, _>(&key, start);
+            return effect.deliver::<Run<Errand>, _>(&key, Signal(Go)).no_reply();
         }
         let Entry::Sent { write, from, to } = entry else { return effect.no_reply() };
         let key = (to % DIARIES).to_string();

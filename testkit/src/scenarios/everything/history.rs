@@ -109,10 +109,15 @@ impl Contents {
                 {
                     return violated(format!("A: diary {diary} took {write}, which nobody sent"));
                 }
-                Entry::Called(write) if lacks(diary, Entry::Answered(write)) => {
+                Entry::Called(write) | Entry::Started(write)
+                    if lacks(diary, Entry::Answered(write)) =>
+                {
                     undelivered = Some(write)
                 }
-                Entry::Answered(write) if lacks(diary, Entry::Called(write)) => {
+                Entry::Answered(write)
+                    if lacks(diary, Entry::Called(write))
+                        && lacks(diary, Entry::Started(write)) =>
+                {
                     return violated(format!(
                         "A: diary {diary} has the answer to {write}, but no call"
                     ));
@@ -194,9 +199,10 @@ impl History {
         let mut joined = BTreeSet::new();
         for (diary, entry) in found.entries() {
             let write = match entry {
-                Entry::Wrote(write) | Entry::Called(write) | Entry::Sent { write, .. } => {
-                    Write::Entry(write)
-                }
+                Entry::Wrote(write)
+                | Entry::Called(write)
+                | Entry::Started(write)
+                | Entry::Sent { write, .. } => Write::Entry(write),
                 Entry::Joined(transfer) => Write::Transfer(transfer),
                 Entry::Took { .. } | Entry::Answered(_) => continue,
             };

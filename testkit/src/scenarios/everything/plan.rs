@@ -151,7 +151,7 @@ fn chance_of(name: Name, preset: Preset) -> f64 {
         (Preset::Everything, Name::Encryption) => 0.35,
         (Preset::Everything, _) => 0.5,
         (_, Name::Transactions | Name::Deliveries) => 1.0,
-        (_, Name::Splits | Name::Encryption | Name::Activities) => 0.3,
+        (_, Name::Splits | Name::Encryption | Name::Activities | Name::Workflows) => 0.3,
         (_, Name::Erasure) | (Preset::Sites, Name::Backups) => 0.2,
         (Preset::Backup, Name::Backups) | (Preset::Sites, Name::Sites) => 1.0,
         (Preset::Backup, Name::Restores) => 0.15,

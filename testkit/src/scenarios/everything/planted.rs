@@ -35,6 +35,8 @@ bugs! {
         DeletionUnrecorded = "deletion-unrecorded", plants node_defect::DeletionUnrecorded;
         /// Each attempt of a call to an activity has another idempotency key.
         KeyPerAttempt = "key-per-attempt", plants node_defect::KeyPerAttempt;
+        /// A replayed workflow sends a command that its history already has.
+        StepRepeated = "step-repeated", plants node_defect::StepRepeated;
     }
     const ALL: &[Self];
 }
@@ -56,6 +58,7 @@ impl Defect {
             Self::ParkedEventsReplayed => (&[ReadModels], "reset_while_parked"),
             Self::DeletionUnrecorded => (&[ReadModels], "release_without_projection"),
             Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
+            Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
         };
         // The features that change the machines or the history would hide some bugs.
         plan.features.retain(|name| {

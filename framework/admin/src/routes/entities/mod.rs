@@ -10,6 +10,7 @@ mod projections;
 mod query;
 mod repair;
 mod tenants;
+mod workflows;
 
 use duractor::{
     AskError, EntityId, Member, PendingDelivery, Seq, Tenant,
@@ -35,6 +36,7 @@ pub(super) fn register(registry: &mut Registry) {
     query::register(registry);
     repair::register(registry);
     tenants::register(registry);
+    workflows::register(registry);
 }
 
 /// Describes this node's quarantines as one problem, without their reasons.

@@ -1,0 +1,145 @@
+//! The commands of a workflow's entity.
+
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use duractor_journal::EntityId;
+use serde::{Deserialize, Serialize};
+
+use super::definition::Workflow;
+use crate::{
+    Command,
+    codec::{
+        CodecError, Decoder,
+        shape::layout::{Fields, Layout, Style},
+        unknown,
+    },
+};
+
+/// Starts a workflow with this input, unless its key was started before. Replies whether it did.
+///
+/// A repeated start has no effect, even with another input, until the entity is deleted.
+#[derive(Debug, Clone)]
+pub struct Start<W>(pub W);
+
+impl<W: Workflow> Command for Start<W> {
+    type Reply = bool;
+    const NAME: &'static str = "start";
+    const VERSION: u16 = W::VERSION;
+
+    fn encode(&self) -> Result<Bytes, CodecError> {
+        self.0.encode()
+    }
+
+    fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
+        W::decode(version, payload).map(Self)
+    }
+
+    fn layouts() -> Vec<Layout> {
+        W::layouts().into_iter().map(|layout| Layout { name: Self::NAME, ..layout }).collect()
+    }
+}
+
+/// Sends a signal to a workflow, which keeps it until its function [awaits](super::Flow::signal)
+/// it. The signal may arrive before the start. Replies `false` if the workflow has ended.
+///
+/// Each command is another signal, so give it a [request id](crate::Ask::request_id) to retry it.
+#[derive(Debug, Clone)]
+pub struct Signal<S>(pub S);
+
+impl<S: Command> Command for Signal<S> {
+    type Reply = bool;
+    const NAME: &'static str = S::NAME;
+    const VERSION: u16 = S::VERSION;
+
+    fn encode(&self) -> Result<Bytes, CodecError> {
+        self.0.encode()
+    }
+
+    fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
+        S::decode(version, payload).map(Self)
+    }
+
+    fn layouts() -> Vec<Layout> {
+        S::layouts()
+    }
+}
+
+/// Asks a workflow to stop. Replies `false` if it is not running.
+///
+/// From then on, its sleeps and waits for signals fail with
+/// [`StepError::Cancelled`](super::StepError::Cancelled). Its calls and commands continue, so that
+/// the function learns their results and can undo them.
+#[derive(Debug, Clone, Copy, Command)]
+#[command(name = "cancel", reply = bool)]
+pub struct Cancel;
+
+/// Asks for a workflow's status. Create it with `Status::default()`.
+#[derive(Debug)]
+pub struct Status<W>(PhantomData<fn() -> W>);
+
+impl<W> Default for Status<W> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<W> Clone for Status<W> {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl<W: Workflow> Command for Status<W> {
+    type Reply = WorkflowStatus<W::Reply>;
+    const NAME: &'static str = "status";
+    const VERSION: u16 = W::REPLY_VERSION;
+    const REPLY_VERSION: u16 = W::REPLY_VERSION;
+
+    fn encode(&self) -> Result<Bytes, CodecError> {
+        Ok(Bytes::new())
+    }
+
+    fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
+        if version > Self::VERSION {
+            return Err(unknown(&[Self::schema()], Self::NAME, version));
+        }
+        Decoder::new(Self::NAME, version, payload).finish().map(|()| Self::default())
+    }
+
+    fn layouts() -> Vec<Layout> {
+        let fields = Some(Fields(Style::Named, Vec::new()));
+        vec![Layout { name: Self::NAME, versions: 1..=Self::VERSION, fields }]
+    }
+}
+
+/// The status of a workflow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum WorkflowStatus<R> {
+    /// No workflow has been started with this key.
+    NotStarted,
+    /// The function has not returned yet.
+    Running,
+    /// The function has returned this output.
+    Finished(R),
+    /// An operator has ended the workflow, for this reason.
+    Terminated(String),
+}
+
+/// Ends the sleeps that are due, and carries out an operator's change.
+#[derive(Command)]
+#[command(name = "workflow.resume", reply = ())]
+pub(super) struct Resume;
+
+/// The outcome of a delivery. It has the fields of an [`Outcome`](crate::Outcome), in their order.
+#[derive(Command)]
+#[command(name = "workflow.answered", reply = ())]
+pub(super) struct Answered(pub(super) EntityId, pub(super) u64, pub(super) Result<Bytes, String>);
+
+/// Ends a workflow without running its function. Replies whether it was running.
+#[derive(Command)]
+#[command(name = "workflow.terminate", reply = bool)]
+pub(super) struct Terminate {
+    pub(super) reason: String,
+}
