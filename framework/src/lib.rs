@@ -161,7 +161,7 @@ pub use runtime::{
     entity_ref::{Ask, EntityRef},
     error::NodeError,
 };
-pub use services::{activity, erasure, export, inspect, restore, site, store};
+pub use services::{activity, erasure, export, inspect, restore, site, store, watch};
 
 /// Sending commands from a process that is not a member of the cluster.
 pub mod client {

@@ -5,6 +5,7 @@ mod query;
 mod stale;
 mod store;
 pub(crate) mod transaction;
+mod watch;
 
 use std::{
     collections::BTreeMap,
@@ -38,6 +39,7 @@ use crate::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
         schemas::client::ClientShapes,
         store::{backend::ShapeCheck, totals::Stores},
+        watch::reader::Limits,
     },
     sharding::router::{ClientCommands, Outgoing, Route, Router, decode_remote_reply},
     support::task::deadline,
@@ -120,6 +122,7 @@ struct Inner {
     closed: AtomicBool,
     env: Env,
     stores: Arc<Stores>,
+    watches: Limits,
     tracer: OnceLock<Arc<dyn Tracer>>,
 }
 
@@ -161,11 +164,12 @@ impl Client {
             let shards = map.count();
             let router =
                 Router::start(connection.transport(), map.clone(), ClientCommands::default(), &env);
-            let (closed, stores, tracer) = Default::default();
+            let (closed, stores, watches, tracer) = Default::default();
             let shapes = ClientShapes::new(router.clone(), map.initial());
             // If this fails, the first command tries again.
             let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
-            let inner = Inner { connection, router, map, shapes, closed, env, stores, tracer };
+            let inner =
+                Inner { connection, router, map, shapes, closed, env, stores, watches, tracer };
             let client = Self { inner: Arc::new(inner), preferred: None };
             let me = client.inner.router.me();
             tracing::info!(%me, shards, "client connected to the cluster");

@@ -46,9 +46,9 @@ use crate::{
         txn::RawStep,
     },
     runtime::{
-        clock_watch::ClockWatch, command_counters::CommandCounters, lineage_watch::LineageWatch,
-        observed::Observed, quarantine_log::QuarantineLog, tenant_limiter::TenantLimiter,
-        watchdog::Watchdog,
+        clock_watch::ClockWatch, command_counters::CommandCounters, feeds::Feeds,
+        lineage_watch::LineageWatch, observed::Observed, quarantine_log::QuarantineLog,
+        tenant_limiter::TenantLimiter, watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -272,6 +272,8 @@ pub(crate) struct NodeContext {
     pub(crate) remote_deliveries: AtomicU64,
     pub(crate) watchdog: Arc<Watchdog>,
     pub(crate) observed: Observed,
+    /// Every write to an application's entity must be reported here.
+    pub(crate) feeds: Arc<Feeds>,
     /// The lineage of the writer epochs. See also [`current_lineage`](Self::current_lineage).
     pub(crate) lineage: LineageWatch,
     pub(crate) mirror: OnceLock<Arc<Mirror>>,
@@ -350,6 +352,7 @@ impl NodeContext {
             remote_deliveries: AtomicU64::new(0),
             watchdog: Watchdog::new(),
             observed: Observed::default(),
+            feeds: Arc::default(),
             lineage: LineageWatch::default(),
             mirror: OnceLock::new(),
             admission,

@@ -26,6 +26,7 @@ pub mod store;
 mod toy;
 pub(crate) mod transaction;
 mod wakeups;
+pub mod watch;
 
 use crate::runtime::service::Services;
 
@@ -45,6 +46,7 @@ pub(crate) fn all() -> Services {
         Box::<singleton::SingletonService>::default(),
         Box::<leader::LeaderService>::default(),
         Box::new(query::QueryService),
+        Box::new(watch::WatchService),
         Box::new(inspect::InspectService),
         Box::new(export::ExportService),
         Box::new(store::StoreService),
@@ -91,10 +93,18 @@ mod tests {
         );
         assert_eq!(
             open_to("order"),
-            ["transact", "stale-read", "projection", "client-query", "keys", "schemas.read"]
+            [
+                "transact",
+                "stale-read",
+                "projection",
+                "client-query",
+                "keys",
+                "watch",
+                "schemas.read"
+            ]
         );
         let exempt = declared.handlers.commands.iter().filter(|it| it.1 == RateLimit::Exempt);
         let exempt: Vec<_> = exempt.map(|(name, ..)| *name).collect();
-        assert_eq!(exempt, ["duractor.transact", "duractor.adopt-wakeups"]);
+        assert_eq!(exempt, ["duractor.transact", "duractor.adopt-wakeups", "duractor.watch"]);
     }
 }

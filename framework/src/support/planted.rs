@@ -82,6 +82,8 @@ duractor_journal::planted_bugs! {
         ParkedEventsReplayed,
         /// Events are deleted without a record that later readers can find.
         DeletionUnrecorded,
+        /// A watcher that is behind skips the deleted events without an error.
+        WatchSkipsDeleted,
         /// A read model's position is accepted whenever the log is long enough.
         SinkHistoryUnchecked,
         /// An erasure neither lists nor removes the read models of versions that no longer run.

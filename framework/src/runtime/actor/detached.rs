@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use duractor_journal::{EntityId, ReplayRange, Seq};
 use futures_util::StreamExt;
+use tokio::time::Instant;
 
 use super::{Halt, deletion, load, permit, replay, replica_state::rejection, snapshot};
 use crate::{
@@ -76,6 +77,26 @@ pub(crate) async fn complete(
             Err(AskError::Quarantined { entity: id.clone(), reason: reason.into() })
         }
     }
+}
+
+/// Passes the state that [`complete`] recovers to `read`. The state stays
+/// [cached](crate::runtime::replica_cache) for a while, so the next call replays only newer events.
+pub(crate) async fn with_newest<T>(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    read: impl FnOnce(&StateMachine) -> T,
+) -> Result<T, AskError> {
+    let cached = kind.shadows.get(id, kind.shared.millis(Instant::now()));
+    let mut cached = cached.lock().await;
+    let refreshed = match cached.take() {
+        Some(core) => replay::replay(&Mailbox::new(id, kind), core, true).await.ok(),
+        None => None,
+    };
+    let core = match refreshed {
+        Some(core) => core,
+        None => complete(kind, id).await?,
+    };
+    Ok(read(cached.insert(core)))
 }
 
 /// Checks that an entity of the kind could recover from a snapshot.

@@ -51,7 +51,10 @@ impl Incarnation {
         let batch = self.batch(draft);
         let shared = &self.mailbox.kind.shared;
         let (mailbox, generation) = (self.mailbox.clone(), self.generation);
+        let copy = shared.feeds.copy(&batch);
         let done = move |result: Result<Appended, _>| {
+            let commit = copy.zip(result.as_ref().ok().copied());
+            mailbox.kind.shared.feeds.written(&mailbox.id, commit);
             mailbox.notice(generation, Notice::Batch { last, result: result.map(|_| ()) });
         };
         if early {

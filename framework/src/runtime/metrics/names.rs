@@ -33,6 +33,9 @@ names! {
     QUERY_YIELDED = "duractor_query_events_total": "Events that queries on this node have yielded.";
     QUERY_SENT = "duractor_query_served_records_total":
         "Records that this node has served as a shard's owner to queries and projections.";
+    WATCHED = "duractor_entities_watched": "Entities of this node that are being watched.";
+    WATCH_REPLAYED = "duractor_watch_replayed_records_total":
+        "Records that this node has read from its journal for watchers that were behind.";
     ACTIVE = "duractor_entities_active": "Entities in memory.";
     CACHE_HITS = "duractor_store_cache_hits_total": "Reads that the caches of stores served.";
     CACHE_MISSES = "duractor_store_cache_misses_total":

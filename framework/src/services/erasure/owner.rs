@@ -107,6 +107,10 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     // The request evicts the entity too, unless it failed without knowing its outcome.
     let erased = digests(&unprepared);
     let evict = |entity: &_| erased.contains(entity);
+    if !unprepared.is_empty() {
+        let feeds = &service.shared.feeds;
+        feeds.entities().iter().filter(|it| erased.contains(it)).for_each(|it| feeds.erased(it));
+    }
     let kinds = service.shared.all_kinds().ok_or(AskError::ShuttingDown)?;
     if unprepared.is_empty() || kinds.iter().filter(|it| it.evict_erased(&evict)).count() > 0 {
         return Ok(ready);

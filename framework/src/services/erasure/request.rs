@@ -154,7 +154,8 @@ async fn erase(
             }
         }
     }
-    // Later commands must not be served from memory.
+    // Later commands and watchers must not be served from memory.
+    service.shared.feeds.erased(entity);
     if let Some(mailbox) = service.shared.registry(entity.kind()).and_then(|kind| kind.find(entity))
     {
         mailbox.erased();

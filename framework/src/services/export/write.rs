@@ -109,7 +109,8 @@ pub(super) async fn write(
     // Older snapshots stay until the entity's next one, because they are needed if this fails.
     install(shared, (shard, epoch), snapshots, 0).await?;
     if !records.is_empty() {
-        shared.journal.import(records, epoch).await.map_err(|it| failed(shared, shard, it))?;
+        let imported = shared.feeds.import(&*shared.journal, records, epoch).await;
+        imported.map_err(|error| failed(shared, shard, error))?;
     }
     transfers.imported.fetch_add(report.events, Relaxed);
     Ok(report)
@@ -204,6 +205,7 @@ async fn skip_to(
         }
     };
     let skipped = shared.journal.skip_to(&entity, to, epoch).await;
+    shared.feeds.written(&entity, None);
     skipped.map_err(|error| failed(shared, shard, error))
 }
 

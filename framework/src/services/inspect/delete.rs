@@ -105,10 +105,17 @@ async fn append_deletion(
     let schema = event.schema();
     let payload = event.encode().map_err(AskError::Codec)?;
     let events = vec![NewEvent::new(schema.name, schema.version, payload)];
-    let entity = entity.clone();
     let timestamp = shared.env.clock.now();
-    let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
+    let batch = AppendBatch {
+        entity: entity.clone(),
+        epoch,
+        expected_seq,
+        timestamp,
+        request: None,
+        events,
+    };
     shared.journal.append(batch).await.map_err(|error| shared.journal_error(error))?;
+    shared.feeds.written(entity, None);
     shared.observed.deletions.fetch_add(1, Relaxed);
     Ok(())
 }

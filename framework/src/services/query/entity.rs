@@ -55,10 +55,7 @@ impl<E: EventSourced> EntityRef<E> {
         let source = Source::Node(self.kind.shared.clone());
         let settings = self.kind.settings();
         let found = state(&source, &self.id, point.into(), settings.ask_timeout).await?;
-        if found.version != settings.state_version {
-            let reason = format!("its owner has version {} of the state", found.version);
-            return Err(QueryError::UnreadableState { entity: self.id.clone(), reason });
-        }
+        check_version(&self.id, &found, settings.state_version)?;
         decode(&self.id, &found)
     }
 }
@@ -85,6 +82,19 @@ pub(crate) async fn state(
         }
         _ => Err(QueryError::of_read(shard, unexpected(shard))),
     }
+}
+
+/// Checks that a state from the entity's owner has this node's version.
+pub(crate) fn check_version(
+    entity: &EntityId,
+    found: &StateImage,
+    version: u16,
+) -> Result<(), QueryError> {
+    if found.version == version {
+        return Ok(());
+    }
+    let reason = format!("its owner has version {} of the state", found.version);
+    Err(QueryError::UnreadableState { entity: entity.clone(), reason })
 }
 
 pub(crate) fn decode<S: DeserializeOwned>(

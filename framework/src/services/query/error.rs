@@ -8,7 +8,8 @@ use crate::{codec::CodecError, entity::error::AskError};
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueryError {
-    /// The text is not an [`EventCursor`](crate::EventCursor).
+    /// The text is not an [`EventCursor`](crate::EventCursor) or a
+    /// [`WatchCursor`](crate::watch::WatchCursor).
     #[error("invalid cursor: it is damaged or incomplete, or did not come from an event query")]
     InvalidCursor,
     /// The cursor is from another [lineage](crate::Lineage), whose positions mean nothing in this
@@ -77,6 +78,26 @@ pub enum QueryError {
     /// Any other failure, such as [`AskError::ShuttingDown`], [`AskError::Erased`] or corruption.
     #[error(transparent)]
     Failed(#[from] AskError),
+    /// A [watch](crate::watch::Watch) needs events that are deleted. Read the entity's state, and
+    /// watch from its revision.
+    #[error("the watch of {entity} has fallen behind: its events up to {deleted_to} are deleted")]
+    MissedEvents {
+        /// The entity.
+        entity: EntityId,
+        /// The sequence number of the last deleted event.
+        deleted_to: Seq,
+    },
+    /// A [watch](crate::watch::Watch) is to resume after an event that the entity does not have.
+    #[error(
+        "the cursor is beyond the newest event of {entity}, which is {newest}, so it is from \
+         another entity or from before a restore"
+    )]
+    SeqAhead {
+        /// The entity.
+        entity: EntityId,
+        /// The sequence number of its newest event.
+        newest: Seq,
+    },
 }
 
 impl QueryError {

@@ -90,7 +90,7 @@ pub(crate) struct StateImage {
 
 /// An [`EventRecord`] without its epoch and the stored reply.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Record {
+pub(crate) struct Record {
     entity: EntityId,
     seq: Seq,
     position: Position,
@@ -113,43 +113,47 @@ pub(super) fn size(record: &EventRecord) -> usize {
         + texts.map(|text| text.len() + 1).sum::<usize>()
 }
 
+impl From<EventRecord> for Record {
+    fn from(record: EventRecord) -> Self {
+        let EventRecord { entity, seq, position, timestamp, request, event, .. } = record;
+        let NewEvent { name, schema_version: version, tags, metadata, payload } = event;
+        let request_id = request.map(|request| request.id);
+        let name = name.to_string();
+        Self {
+            entity,
+            seq,
+            position,
+            timestamp,
+            request_id,
+            name,
+            version,
+            tags,
+            metadata,
+            payload,
+        }
+    }
+}
+
+impl From<Record> for EventRecord {
+    fn from(record: Record) -> Self {
+        let Record { entity, seq, position, timestamp, request_id, tags, metadata, .. } = record;
+        let request = request_id.map(|id| duractor_journal::Request { id, reply: Bytes::new() });
+        let event = NewEvent::new(record.name, record.version, record.payload);
+        let event = NewEvent { tags, metadata, ..event };
+        Self { entity, seq, position, epoch: Term(0), timestamp, request, event }
+    }
+}
+
 impl From<Page> for Body {
     fn from(page: Page) -> Self {
-        let record = |record: EventRecord| {
-            let EventRecord { entity, seq, position, timestamp, request, event, .. } = record;
-            let NewEvent { name, schema_version: version, tags, metadata, payload } = event;
-            let request_id = request.map(|request| request.id);
-            let name = name.to_string();
-            Record {
-                entity,
-                seq,
-                position,
-                timestamp,
-                request_id,
-                name,
-                version,
-                tags,
-                metadata,
-                payload,
-            }
-        };
-        Self::Page(page.records.into_iter().map(record).collect(), page.through)
+        Self::Page(page.records.into_iter().map(Record::from).collect(), page.through)
     }
 }
 
 impl Body {
     pub(super) fn into_page(self) -> Option<Page> {
         let Self::Page(records, through) = self else { return None };
-        let record = |record: Record| {
-            let Record { entity, seq, position, timestamp, request_id, tags, metadata, .. } =
-                record;
-            let request =
-                request_id.map(|id| duractor_journal::Request { id, reply: Bytes::new() });
-            let event = NewEvent::new(record.name, record.version, record.payload);
-            let event = NewEvent { tags, metadata, ..event };
-            EventRecord { entity, seq, position, epoch: Term(0), timestamp, request, event }
-        };
-        Some(Page { records: records.into_iter().map(record).collect(), through })
+        Some(Page { records: records.into_iter().map(EventRecord::from).collect(), through })
     }
 }
 

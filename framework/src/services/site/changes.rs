@@ -179,7 +179,7 @@ impl SiteRuntime {
             if entities.map(EntityId::hash64).chain(erased).any(|it| map.of_hash(it) != shard) {
                 return Err(AskError::unavailable(shard, "it was split"));
             }
-            let import = shared.journal.import(events, epoch);
+            let import = shared.feeds.import(&*shared.journal, events, epoch);
             let import = import.map(|imported| imported.map_err(AskError::journal));
             try_join(import, change_wakeups(shared, shard, system.wakeups)).await?;
             let early = self.delete((shard, epoch), deletions, compacted).await?;

@@ -295,7 +295,7 @@ async fn write(
     }
     let mut written = match batches.is_empty() {
         true => Vec::new(),
-        false => match shared.journal.append_all(batches).await {
+        false => match shared.feeds.append_all(&*shared.journal, batches).await {
             Ok(written) => written,
             Err(error) => return Err(rejected(shared, waiting, error)),
         },
