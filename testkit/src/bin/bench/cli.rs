@@ -182,6 +182,10 @@ pub(crate) struct Commands {
     /// The features that are enabled. Each value gets its own cluster.
     #[arg(long, value_delimiter = ',', default_value = "none")]
     pub features: Vec<Features>,
+    /// With the feature `workflows`, also run that workflow on this Temporal server. The worker is
+    /// `python3`, with the package `temporalio`; `worker_cores` is its CPU usage.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub temporal: Option<String>,
     /// The operations during which latency is measured, in this order.
     #[arg(long, value_delimiter = ',')]
     pub during: Vec<During>,
@@ -214,6 +218,8 @@ pub(crate) enum Features {
     All,
     /// Each command also calls an activity, whose result writes another event.
     Activities,
+    /// Each command starts a workflow of three activities, and waits for its output.
+    Workflows,
 }
 
 /// An operation that runs beside the load.

@@ -6,8 +6,9 @@ use clap::ValueEnum;
 use futures_util::future::try_join_all;
 
 use super::{
-    service::{Arrivals, CALLER, Load, Order, READER, ROLE, Seen},
+    service::{Arrivals, CALLER, Load, Order, READER, ROLE, Seen, WORKFLOWS},
     start::{ask, cluster_row, cpu_seconds, groups_of, setup, start_with},
+    workflow::on_temporal,
 };
 use crate::{
     cli::{Commands, Features},
@@ -54,6 +55,7 @@ async fn start(run: &Run, dir: &Path, args: &Commands, features: Features) -> Re
     let roles = match features {
         Features::ReadModel | Features::All => format!("{ROLE},{READER}"),
         Features::Activities => format!("{ROLE},{CALLER}"),
+        Features::Workflows => format!("{ROLE},{CALLER},{WORKFLOWS}"),
         _ => ROLE.into(),
     };
     let mut settings = vec![("node.roles".to_owned(), roles)];
@@ -163,6 +165,14 @@ impl Bench<'_> {
             .with("elections", elections)
             .number("cpu_us", cpu * 1e6 / calls.count.max(1) as f64)
             .number("catch_up_ms", catch_up.as_secs_f64() * 1e3);
+        let row = match (&self.args.temporal, self.features, load.arrivals) {
+            (Some(address), Features::Workflows, Arrivals::Callers(callers)) => {
+                let (theirs, cores) = on_temporal(address, callers, self.args.seconds).await?;
+                let row = row.number("temporal_per_s", theirs).number("worker_cores", cores);
+                row.number("over_temporal", rate / theirs)
+            }
+            _ => row,
+        };
         let row = errors.pop().into_iter().fold(row, |row, error| row.with("error", error));
         run.print(row, rate, before.and(run.probes(EVENT_BYTES, NODES).await?))?;
         Ok(rate)

@@ -19,6 +19,8 @@ pub(super) const ROLE: &str = "commands";
 pub(super) const READER: &str = "reader";
 /// The role of a node whose commands call an activity.
 pub(super) const CALLER: &str = "caller";
+/// The role of a caller that runs workflows instead.
+pub(super) const WORKFLOWS: &str = "workflows";
 
 const EVENT_BYTES: usize = 256;
 const ZIPF_EXPONENT: f64 = 0.99;
@@ -74,6 +76,7 @@ pub(super) async fn run(config: &str) -> Result {
     let service = Service {
         model: OnceLock::new(),
         calls: OnceLock::new(),
+        workflows: OnceLock::new(),
         backup: OnceLock::new(),
         payloads: Payloads::new(EVENT_BYTES),
         latency: Latency::new()?,
@@ -86,6 +89,7 @@ pub(super) async fn run(config: &str) -> Result {
 struct Service {
     model: OnceLock<ReadModel>,
     calls: OnceLock<bool>,
+    workflows: OnceLock<bool>,
     backup: OnceLock<Option<Backup>>,
     payloads: Payloads,
     latency: Latency,
@@ -98,7 +102,9 @@ impl Application for Service {
         let roles = builder.config().map(|it| it.node.roles.clone()).unwrap_or_default();
         let has = |wanted| roles.iter().any(|role| role == wanted);
         if *self.calls.get_or_init(|| has(CALLER)) {
-            return caller::register(builder.register(Notes::default()));
+            self.workflows.get_or_init(|| has(WORKFLOWS));
+            let builder = builder.register(Notes::default());
+            return caller::register(builder.workflow::<super::workflow::ThreeSteps>());
         }
         let builder = builder.register(Notes::default());
         match has(READER) {
@@ -139,6 +145,9 @@ impl Application for Service {
 
 impl Service {
     async fn write(&self, node: &Node, key: &str, rng: &mut Rng) -> Result<u64> {
+        if self.workflows.get() == Some(&true) {
+            return super::workflow::complete(node).await;
+        }
         let note = Note { data: self.payloads.next(rng), times: 1 };
         Ok(match self.calls.get() {
             Some(true) => node.entity::<Caller>(key)?.ask(note).await?,
