@@ -8,7 +8,9 @@ use std::{
 use duractor::{
     activity::{ActivitySettings, Attempt},
     prelude::*,
+    workflow::{Status, WorkflowStatus},
 };
+use duractor_testkit::sim::{Nemesis, World, sim_test};
 
 /// A payment service: the amount of each idempotency key.
 #[derive(Clone, Default)]
@@ -21,8 +23,9 @@ impl Bank {
     }
 }
 
-fn app(node: NodeBuilder, world: &duractor_testkit::sim::World, bank: &Bank) -> NodeBuilder {
-    let (charges, refunds) = (bank.clone(), bank.clone());
+fn app(node: NodeBuilder, world: &World) -> NodeBuilder {
+    let charges = world.shared("bank", Bank::default);
+    let refunds = charges.clone();
     let charge = move |Charge { cents }, attempt| {
         std::future::ready(Ok(charges.book(&attempt, cents as i64)))
     };
@@ -33,4 +36,23 @@ fn app(node: NodeBuilder, world: &duractor_testkit::sim::World, bank: &Bank) -> 
     node.workflow::<Checkout>()
         .activity(ActivitySettings::default(), world.mock(charge))
         .activity(ActivitySettings::default(), world.mock(refund))
+}
+
+#[sim_test(app, nodes = 3, seeds = 3)]
+async fn unshipped_orders_are_refunded(world: World) {
+    world.nemesis(Nemesis::default().at_most(4));
+    let [shipped, late] = ["shipped", "late"].map(|key| world.entity::<Run<Checkout>>(key));
+    shipped.ask(Start(Checkout { cents: 500 })).await.unwrap();
+    late.ask(Start(Checkout { cents: 70 })).await.unwrap();
+    shipped.ask(Signal(Shipped { tracking: "1Z".into() })).await.unwrap();
+    world.skip(Duration::from_secs(4 * 86_400)).await;
+    for (run, output) in [(shipped, Ok("1Z".into())), (late, Err(StepError::TimedOut))] {
+        let expected = WorkflowStatus::Finished(output);
+        let has_ended = async || run.ask(Status::default()).await.is_ok_and(|it| it == expected);
+        world.until("the output", Duration::from_secs(60), has_ended).await;
+    }
+    let bank = world.shared("bank", Bank::default);
+    let mut booked: Vec<_> = bank.0.lock().unwrap().values().copied().collect();
+    booked.sort_unstable();
+    assert_eq!(booked, [-70, 70, 500]);
 }

@@ -8,6 +8,7 @@ use duractor::{
     inspect::{Cursor, redact},
     workflow::*,
 };
+use duractor_testkit::entity::EntityTestKitBuilder;
 use futures_util::future::try_join_all;
 
 use crate::common::*;
@@ -150,16 +151,20 @@ impl Calls {
 
 type Kit = EntityTestKit<Run<Script>>;
 
-fn start(plan: Plan) -> (Kit, Calls) {
-    RELEASE.set(1);
-    let calls = Calls::default();
+fn builder(calls: &Calls) -> EntityTestKitBuilder<Run<Script>> {
     let seen = calls.clone();
-    let kit = EntityTestKit::builder(Run::default())
+    EntityTestKit::builder(Run::default())
         .key("17")
         .with(Till)
         .activity(ActivitySettings::default(), move |it, attempt| seen.clone().work(it, attempt))
-        .activity(ActivitySettings::default(), |_: Tally, _| async { Ok(()) });
-    let mut kit = kit.without_checks().start();
+        .activity(ActivitySettings::default(), |_: Tally, _| async { Ok(()) })
+        .without_checks()
+}
+
+fn start(plan: Plan) -> (Kit, Calls) {
+    RELEASE.set(1);
+    let calls = Calls::default();
+    let mut kit = builder(&calls).start();
     assert!(ask(&kit, Start(Script(plan))).unwrap());
     kit.advance(millis(500));
     (kit, calls)
@@ -345,15 +350,33 @@ fn code_that_could_never_continue_is_quarantined() {
     assert_mentions(&quarantine(&kit), &["a loop that waits for nothing"]);
 }
 
-/// The events are stored, so their names and bytes must not change.
+/// A run of [`Plan::Saga`] that waits for its signal, and then one event of each other kind.
+const STORED: [(&str, &str); 10] = [
+    ("started", "81d095ffbc31010001"),
+    ("step-began", "8182a0abfef96201010f4465706f73697420746f2074696c6c018c93a49d9ddcb3e4b801"),
+    ("step-ended", "81d095ffbc31000a074465706f736974010501"),
+    ("step-began", "81e090d3c631020200008090fbd309"),
+    ("signalled", "f5d395ffbc31044e6f7465010701"),
+    ("finished", "0c065363726970740100020507"),
+    ("cancelled", "01"),
+    ("terminated", "0178"),
+    ("restart-requested", "0178"),
+    ("restarted", "020304"),
+];
+
 #[test]
-fn events_keep_their_bytes() {
-    let (mut kit, _) = start(Plan::Saga);
+fn stored_history_keeps_replaying() {
+    let mut kit = builder(&Calls::default());
+    for (index, (name, hex)) in STORED.into_iter().enumerate() {
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let bytes: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
+        let decoded = <Run<Script> as EventSourced>::Event::decode(name, 1, &bytes).unwrap();
+        assert_eq!(decoded[0].encode().unwrap(), bytes, "{name}");
+        if index < 4 {
+            kit = kit.given_stored(name, 1, bytes);
+        }
+    }
+    let mut kit = kit.start();
     ask(&kit, Signal(Note(7))).unwrap();
-    kit.advance(secs(1));
-    let hex = |bytes: &[u8]| bytes.iter().map(|it| format!("{it:02x}")).collect::<String>();
-    let line = |it: &<Run<Script> as EventSourced>::Event| {
-        format!("{} {}\n", it.schema().name, hex(&it.encode().unwrap()))
-    };
-    panic!("{}", kit.events().iter().map(line).collect::<String>());
+    assert_eq!((output(&mut kit), kit.state_of::<Till>("till")), (Ok(vec![5, 7]), 0));
 }

@@ -34,7 +34,7 @@ pub(super) type StepResult = Result<Bytes, StepError>;
 
 /// What a step does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
+pub(super) enum Action {
     Call,
     Ask,
     Sleep,

@@ -16,6 +16,7 @@ use crate::{
     runtime::{
         dispatch,
         inbound::RateLimit,
+        node_context::DynRegistry,
         service::{Declarations, Inbound, Service},
         system_commands::inspect_system_state,
     },
