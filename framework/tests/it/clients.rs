@@ -131,6 +131,35 @@ async fn client_of_a_tenant_is_isolated_and_rate_limited() {
     stop(members).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn client_watches_an_entity_across_the_loss_of_its_owner() {
+    let (_site, mut members, client) = connected(3).await;
+    let counter = client.tenant(Tenant::new("acme").unwrap()).entity::<Counter>("a").unwrap();
+    let mut events = counter.watch();
+    let mut states = counter.watch_state().after(Seq::ZERO);
+    for total in 1..=3 {
+        let lose_owner_and_add = async {
+            let shard = counter.id().shard(SHARDS).0;
+            if total == 2 {
+                wait_until("an owner", || members.iter().any(|it| leads(it, shard))).await;
+                let owner = members.iter().position(|it| leads(it, shard)).unwrap_or(0);
+                stop(vec![members.remove(owner)]).await;
+            }
+            let add = counter.ask(Add { by: 1 }).with_generated_request_id();
+            add.timeout(TIMEOUT).await.unwrap();
+        };
+        let (event, state, ()) = tokio::join!(events.next(), states.next(), lose_owner_and_add);
+        assert_eq!(event.unwrap().unwrap().seq, Seq(total as u64));
+        assert_eq!(state.unwrap().unwrap().state, total);
+    }
+    let forged = client.entity::<Forged>("a").unwrap().watch().started().await;
+    assert!(matches!(forged, Err(QueryError::Failed(AskError::UnknownCommand { .. }))));
+
+    let (end, ()) = tokio::join!(events.next(), client.shutdown());
+    assert!(matches!(end, Some(Err(QueryError::Failed(AskError::ShuttingDown)))));
+    stop(members).await;
+}
+
 /// Client load on one entity. Each addition must take effect exactly once, despite failures.
 struct Load {
     running: Arc<AtomicBool>,

@@ -129,3 +129,14 @@ async fn replication_factor_is_fixed_while_a_member_has_an_older_release() {
     place.until("the new factor", || clusters[2].state().replication == 5).await;
     stop_all(clusters).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn watch_does_not_start_below_its_level() {
+    // The mock groups keep a member at level 5.
+    let (place, clusters) = new_cluster(1, 1).await;
+    let node = place.entities(&clusters[0]).register(Counter).start().await.unwrap();
+    let started = node.entity::<Counter>("a").unwrap().watch().started().await;
+    assert_err_contains(started, "needs cluster level 7");
+    node.shutdown().await;
+    stop_all(clusters).await;
+}

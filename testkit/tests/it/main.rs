@@ -39,5 +39,6 @@ mod slow;
 mod splits;
 mod stage;
 mod tools;
+mod watch;
 #[path = "../../src/bin/sim/what.rs"]
 mod what;

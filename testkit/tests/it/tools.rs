@@ -429,6 +429,14 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
+    fn watchers() {
+        let line = "commands --entities 200 --callers 4 --watchers 30 --seconds 0.2";
+        let results = bench(line, 4, "nodes");
+        assert!(results[3]["kept"].as_f64() > Some(0.0), "{results:?}");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
     fn catchup() {
         let line = "catchup --events 300 --writers 2 --seconds 0.2 --shards 2";
         let results = bench(line, 2, "catch_up_s before_per_s meanwhile_per_s meanwhile_ratio");

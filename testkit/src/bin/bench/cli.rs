@@ -185,6 +185,11 @@ pub(crate) struct Commands {
     /// The operations during which latency is measured, in this order.
     #[arg(long, value_delimiter = ',')]
     pub during: Vec<During>,
+    /// Compare the rate with and without this many idle watchers of entities on other nodes.
+    /// `kept` is the rate with them, relative to the rates before and after. A watcher repeats its
+    /// request within 45 seconds, so use `--seconds 45` to include that cost.
+    #[arg(long, value_parser = count)]
+    pub watchers: Option<usize>,
     /// Duration of each measurement, in seconds. An operation that takes longer extends it.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,

@@ -2,8 +2,9 @@
 //! histories can be compared although events are deleted.
 
 use duractor::{
-    DurableState, EventQuery, Replace, Tenant, Transaction,
+    DurableState, EventQuery, PastState, Replace, Tenant, Transaction,
     activity::{ActivityError, ActivitySettings, Attempt, Finished},
+    watch::Watch,
 };
 
 use crate::scenarios::{bank::Purse, prelude::*};
@@ -280,6 +281,13 @@ pub(crate) async fn read(
         Err(AskError::Erased { .. }) => Ok(None),
         entries => entries.map(Some),
     }
+}
+
+pub(crate) fn watch_state(
+    node: &Node,
+    diary: usize,
+) -> Result<Watch<PastState<Vec<Entry>>>, AskError> {
+    Ok(with_diary!(node, diary, it => it.watch_state()))
 }
 
 /// Writes to an entity that no check reads.

@@ -33,6 +33,8 @@ bugs! {
         ParkedEventsReplayed = "parked-replayed", plants node_defect::ParkedEventsReplayed;
         /// Events are deleted without a record for the projections and queries that lack them.
         DeletionUnrecorded = "deletion-unrecorded", plants node_defect::DeletionUnrecorded;
+        /// A watcher that is behind skips the deleted events without an error.
+        WatchSkipsDeleted = "watch-skips-deleted", plants node_defect::WatchSkipsDeleted;
         /// Each attempt of a call to an activity has another idempotency key.
         KeyPerAttempt = "key-per-attempt", plants node_defect::KeyPerAttempt;
     }
@@ -55,6 +57,7 @@ impl Defect {
             Self::FullDiskCounts => (&[], "disk_full"),
             Self::ParkedEventsReplayed => (&[ReadModels], "reset_while_parked"),
             Self::DeletionUnrecorded => (&[ReadModels], "release_without_projection"),
+            Self::WatchSkipsDeleted => (&[Name::Watches], "snapshots_removed"),
             Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
         };
         // The features that change the machines or the history would hide some bugs.

@@ -33,7 +33,12 @@ pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
                 let load = |arrivals| Load { entities, keys, arrivals };
                 let mut peak = 0.0_f64;
                 for &callers in &args.callers {
-                    peak = peak.max(bench.measure(load(Arrivals::Callers(callers)), None).await?);
+                    let load = load(Arrivals::Callers(callers));
+                    let rate = bench.measure(load, None).await?;
+                    peak = peak.max(rate);
+                    if let Some(watchers) = args.watchers {
+                        bench.compare_watched(load, watchers, rate).await?;
+                    }
                 }
                 let half = load(Arrivals::PerSecond(peak / 2.0));
                 for during in args.during.iter().copied() {
@@ -166,6 +171,22 @@ impl Bench<'_> {
         let row = errors.pop().into_iter().fold(row, |row, error| row.with("error", error));
         run.print(row, rate, before.and(run.probes(EVENT_BYTES, NODES).await?))?;
         Ok(rate)
+    }
+
+    /// Repeats a load with idle watchers and then without, and prints what they cost.
+    async fn compare_watched(&self, load: Load, watchers: usize, before: f64) -> Result {
+        let each = watchers.div_ceil(NODES as usize);
+        on_all::<()>(self.cluster, Order::Watch(each)).await?;
+        let watched = self.measure(load, None).await?;
+        on_all::<()>(self.cluster, Order::EndWatches).await?;
+        let after = self.measure(load, None).await?;
+        let row = cluster_row("commands", NODES, &self.args.groups)
+            .with("watchers", each * NODES as usize)
+            .number("before_per_s", before)
+            .number("watched_per_s", watched)
+            .number("after_per_s", after)
+            .number("kept", 2.0 * watched / (before + after));
+        self.run.print(row, watched, self.run.probes(EVENT_BYTES, NODES).await?)
     }
 
     /// Performs the operation, and returns how long it took.

@@ -24,6 +24,7 @@ pub(crate) mod rebalance;
 pub(crate) mod replay;
 mod service;
 mod start;
+mod watchers;
 mod whole;
 
 use duractor_testkit::process::wire::NodeConfig;

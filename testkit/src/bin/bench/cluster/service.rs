@@ -3,7 +3,10 @@
 use duractor_backup::{Backup, BackupSetup};
 use duractor_testkit::process::{Application, WholeNode};
 
-use super::caller::{self, Caller};
+use super::{
+    caller::{self, Caller},
+    watchers::Watchers,
+};
 use crate::{
     cli::Keys,
     entity::{Note, Notes},
@@ -46,6 +49,9 @@ pub(super) enum Order {
     Compact,
     Split(ShardId),
     FullBackup,
+    /// Start this many idle watchers.
+    Watch(usize),
+    EndWatches,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -79,6 +85,7 @@ pub(super) async fn run(config: &str) -> Result {
         latency: Latency::new()?,
         errors: Mutex::default(),
         load: Mutex::default(),
+        watchers: Watchers::default(),
     };
     process::whole::run(config, Arc::new(service)).await
 }
@@ -91,6 +98,7 @@ struct Service {
     latency: Latency,
     errors: Mutex<Vec<String>>,
     load: Mutex<JoinSet<()>>,
+    watchers: Watchers,
 }
 
 impl Application for Service {
@@ -129,6 +137,8 @@ impl Application for Service {
                     let journal = node.node.journal();
                     journal.purger().ok_or("the journal cannot purge")?.purge(Vec::new()).await?;
                 }
+                Order::Watch(count) => self.watchers.start(&node, count).await?,
+                Order::EndWatches => self.watchers.end().await?,
                 Order::Split(shard) => drop(node.cluster.split(shard, "a benchmark").await?),
                 Order::FullBackup => drop(backup.as_ref().ok_or("no backups")?.create().await?),
             }

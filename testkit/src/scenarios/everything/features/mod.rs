@@ -15,6 +15,7 @@ mod sites;
 mod splits;
 mod tenants;
 mod transactions;
+mod watches;
 
 use super::{names::Name, run::Run, swarm::Feature};
 use crate::scenarios::prelude::*;
@@ -27,6 +28,7 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Transactions => Arc::new(transactions::Transactions::default()),
         Name::Deliveries => Arc::new(deliveries::Deliveries),
         Name::Activities => Arc::new(activities::Activities),
+        Name::Watches => Arc::new(watches::Watches::default()),
         Name::Postgres => Arc::new(postgres::Postgres::new(rng)),
         Name::ReadModels => Arc::new(read_models::ReadModels::new(rng)),
         Name::Export => Arc::new(export::Export),
