@@ -39,6 +39,7 @@ mod slow;
 mod splits;
 mod stage;
 mod tools;
+mod watch;
 #[path = "../../src/bin/sim/what.rs"]
 mod what;
 mod workflows;

@@ -16,6 +16,7 @@ named_enum! {
         Deliveries = "deliveries",
         Activities = "activities",
         Workflows = "workflows",
+        Watches = "watches",
         Postgres = "postgres",
         ReadModels = "read_models",
         Export = "export",

@@ -15,6 +15,7 @@ mod sites;
 mod splits;
 mod tenants;
 mod transactions;
+mod watches;
 mod workflows;
 
 use super::{names::Name, run::Run, swarm::Feature};
@@ -29,6 +30,7 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Deliveries => Arc::new(deliveries::Deliveries),
         Name::Activities => Arc::new(activities::Activities),
         Name::Workflows => Arc::new(workflows::Workflows),
+        Name::Watches => Arc::new(watches::Watches::default()),
         Name::Postgres => Arc::new(postgres::Postgres::new(rng)),
         Name::ReadModels => Arc::new(read_models::ReadModels::new(rng)),
         Name::Export => Arc::new(export::Export),
