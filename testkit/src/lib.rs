@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `entropy` (default) | `HashMap` order, `rand` and `uuid` follow a simulated test's seed |
 //! | `tools` (default) | the `sim`, `crash` and `bench` binaries |
+//! | `backup` (part of `tools`) | `World::back_up` and `World::restore` |
 //! | `no-scenarios` | leaves out Duractor's own simulation scenarios, unless `tools` is enabled |
 //!
 //! Tests of an application build fastest with `default-features = false` and

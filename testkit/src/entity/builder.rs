@@ -13,6 +13,7 @@ use duractor_snapshot::{Retention, Snapshot};
 use tokio::runtime::Handle;
 
 use super::{
+    attempts::{AttemptFaults, attempt_with},
     bench::{Harness, Register, registers},
     checks::{Check, DisabledChecks},
     kit::EntityTestKit,
@@ -38,6 +39,7 @@ pub struct EntityTestKitBuilder<E: EventSourced> {
     key: String,
     seed: u64,
     kinds: Vec<Register>,
+    attempts: AttemptFaults,
     given: Vec<Given>,
     off: DisabledChecks,
     recover_each_time: bool,
@@ -59,6 +61,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
             key: "test".to_owned(),
             seed: 0,
             kinds: vec![register],
+            attempts: AttemptFaults::default(),
             given: Vec::new(),
             off: DisabledChecks::default(),
             recover_each_time: false,
@@ -84,7 +87,8 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
     }
 
     /// Registers the function of an [activity](duractor::activity), or a mock of it. Its delays and
-    /// those between attempts pass in [`advance`](EntityTestKit::advance).
+    /// those between attempts pass in [`advance`](EntityTestKit::advance), and
+    /// [`fail_next_attempts`](EntityTestKit::fail_next_attempts) injects faults.
     pub fn activity<A: Command, F>(
         mut self,
         settings: ActivitySettings,
@@ -93,6 +97,12 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
     where
         F: Future<Output = Result<A::Reply, ActivityError>> + Send + 'static,
     {
+        let faults = self.attempts.clone();
+        faults.register::<A>();
+        let run = move |input: A, attempt| {
+            let (fault, run) = (faults.take::<A>(), run.clone());
+            async move { attempt_with(fault, &run, input, attempt).await }
+        };
         self.kinds.push(Box::new(move |node| node.activity(settings, run.clone())));
         self
     }
@@ -221,8 +231,9 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
             Err(error) => panic!("failed to create the entity test kit's runtime: {error}"),
         };
         let _watched = watch("EntityTestKit");
+        let attempts = self.attempts.clone();
         match runtime.block_on(self.begin()) {
-            Ok(bench) => EntityTestKit::new_on(runtime, bench),
+            Ok(bench) => EntityTestKit::new_on(runtime, bench, attempts),
             Err(failure) => panic!("{failure}"),
         }
     }

@@ -5,11 +5,12 @@ use std::{future::Future, time::Duration};
 
 use duractor::{Ask, Command, EventSourced, Handle, Node, Seq, Timestamp, testing::inspect};
 use duractor_journal::{EntityId, EventRecord};
-use tokio::{runtime::Runtime, time::sleep};
+use tokio::runtime::Runtime;
 
 use super::{
+    attempts::{AttemptFault, AttemptFaults},
     bench::{Harness, SETTLE},
-    checks,
+    checks, idle,
     observe::decode_state,
     result::{CommandResult, StepResult},
     stores::Fail,
@@ -22,6 +23,7 @@ use crate::simulator::watchdog::watch;
 /// Every step panics if a [check](super::Check) fails, with a message that explains the fix.
 pub struct EntityTestKit<E: EventSourced> {
     bench: Harness<E>,
+    attempts: AttemptFaults,
     // Must be dropped last, because the node's actors run on it.
     runtime: Runtime,
 }
@@ -38,8 +40,8 @@ macro_rules! step {
 }
 
 impl<E: EventSourced> EntityTestKit<E> {
-    pub(super) fn new_on(runtime: Runtime, bench: Harness<E>) -> Self {
-        Self { bench, runtime }
+    pub(super) fn new_on(runtime: Runtime, bench: Harness<E>, attempts: AttemptFaults) -> Self {
+        Self { bench, attempts, runtime }
     }
 
     /// Runs a command, and waits until it has a reply or is stashed and all of its consequences
@@ -111,6 +113,9 @@ impl<E: EventSourced> EntityTestKit<E> {
     /// Advances virtual time by at least 1 ms, without waiting in real time. Timers fire and idle
     /// entities are passivated.
     ///
+    /// Weeks pass quickly, because the wall clock jumps over long times in which no entity is in
+    /// memory and no reminder or call is due. Tokio's clock does not follow those jumps.
+    ///
     /// # Panics
     ///
     /// Panics if a check fails.
@@ -119,7 +124,13 @@ impl<E: EventSourced> EntityTestKit<E> {
         // Finishing the step takes the remaining time.
         let bench = &mut self.bench;
         step!(self, async {
-            sleep(time.saturating_sub(SETTLE)).await;
+            idle::pass(
+                &bench.sim,
+                &bench.node,
+                &bench.observer.stores,
+                time.saturating_sub(SETTLE),
+            )
+            .await;
             bench.step().await
         })
     }
@@ -158,6 +169,22 @@ impl<E: EventSourced> EntityTestKit<E> {
     /// kind queue up, and stay pending until an operation triggers them.
     pub fn fail_next(&mut self, n: usize, fail: Fail) {
         self.bench.observer.stores.fail_next(n, fail);
+    }
+
+    /// Injects a fault into the next `n` attempts of the activity `A`, after any that are queued.
+    /// A failed attempt is retried during [`advance`](Self::advance).
+    ///
+    /// # Panics
+    ///
+    /// Panics if the [activity](super::EntityTestKitBuilder::activity) is not registered.
+    #[track_caller]
+    pub fn fail_next_attempts<A: Command>(&mut self, n: usize, fault: AttemptFault) {
+        let is_registered = self.attempts.add::<A>(n, fault);
+        assert!(
+            is_registered,
+            "the test kit has no activity {:?}; add it with `activity`",
+            A::NAME
+        );
     }
 
     /// Returns the current state. See [`StepResult::state`].

@@ -230,6 +230,8 @@
 //!
 //! [`fail_next`](EntityTestKit::fail_next) makes the next writes or reads fail; [`Fail`] lists the
 //! failure modes. The errors, and the entity's reaction to them, are the same as in production.
+//! [`fail_next_attempts`](EntityTestKit::fail_next_attempts) makes the attempts of an
+//! [activity](EntityTestKitBuilder::activity) fail or run twice.
 //!
 //! # Stashed commands, other entities and durable state
 //!
@@ -327,6 +329,8 @@
 //! |---|---|
 //! | `tree` | any value as a tree, for comparing two values and reporting the difference |
 //! | `stores` | in-memory journal and snapshot store, with scheduled faults |
+//! | `attempts` | faults of an activity's attempts |
+//! | `idle` | jumps over idle time |
 //! | `observe` | inspection of the state of a running or freshly recovered entity |
 //! | `checks` | properties that every entity must satisfy, and their failure messages |
 //! | `result` | the result of a step |
@@ -334,15 +338,19 @@
 //! | `builder` | test setup |
 //! | `kit` | the API that tests call |
 
+mod attempts;
 mod bench;
 mod builder;
 mod checks;
+mod idle;
 mod kit;
 mod observe;
 mod result;
 mod stores;
 pub(crate) mod tree;
 
+pub use attempts::AttemptFault;
+pub(crate) use attempts::attempt_with;
 pub(crate) use bench::{Register, registers};
 pub use builder::EntityTestKitBuilder;
 pub(crate) use builder::stored;

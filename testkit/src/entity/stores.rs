@@ -111,6 +111,12 @@ impl Stores {
         }
     }
 
+    /// Returns whether a read is going to fail.
+    pub(super) fn has_read_faults(&self) -> bool {
+        let faults = self.faults.lock();
+        faults.replays.len() + faults.heads.len() + faults.loads > 0
+    }
+
     /// Returns the entity's records after `after`, including those deleted since they were written.
     pub(super) async fn records(
         &self,

@@ -10,7 +10,7 @@ use duractor::{
 use duractor_journal::{EntityId, NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::{history::CommandOutcome, subject::TypedSubject, world::World};
+use super::{excerpt::is_traced, history::CommandOutcome, subject::TypedSubject, world::World};
 use crate::{
     entity::tree::text,
     simulator::{
@@ -99,12 +99,23 @@ impl<E: EventSourced> SimEntity<E> {
         let result = self.execute(command).await;
         if let Err(error) = &result
             && is_usage_error(error)
+            && !self.is_due_to_upgrade(error)
         {
             // Otherwise a test that ignores its results would check nothing.
             let (kind, key, name) = (E::KIND, &self.key, C::NAME);
             self.world.inner.violated(format!("{kind}/{key} cannot execute {name}: {error}"));
         }
         result
+    }
+
+    /// Returns whether an upgrade explains why a node does not know the entity or the command.
+    fn is_due_to_upgrade(&self, error: &AskError) -> bool {
+        let inner = &self.world.inner;
+        match error {
+            AskError::NotRegistered { .. } => inner.upgrades.lock().begun > 0,
+            AskError::UnknownCommand { .. } | AskError::Codec(_) => inner.is_upgrading(),
+            _ => false,
+        }
     }
 
     async fn execute<C: Command>(&self, command: C) -> Result<C::Reply, AskError>
@@ -188,7 +199,9 @@ impl<E: EventSourced> RetryState<'_, E> {
                 settled = CommandOutcome::Unknown;
             }
             let is_last = self.no_dedup && settled == CommandOutcome::Unknown;
-            if is_last || Instant::now() > end || !error.is_transient() {
+            let needs_other_version =
+                matches!(error, AskError::NotRegistered { .. }) && world.inner.is_upgrading();
+            if is_last || Instant::now() > end || !(error.is_transient() || needs_other_version) {
                 return (settled, Err(error));
             }
             sleep(Duration::from_millis(1 + self.rng.below(40))).await;
@@ -196,6 +209,9 @@ impl<E: EventSourced> RetryState<'_, E> {
     }
 
     fn note<C: Command>(&self, id: &EntityId, result: &Result<C::Reply, AskError>) {
+        if !is_traced() {
+            return;
+        }
         let (number, name) = (self.number, C::NAME);
         self.entity.world.inner.log_step(30 ^ number << 8, || {
             let node = self.asked.map_or("no node".into(), |node| format!("node {node}"));
@@ -203,7 +219,7 @@ impl<E: EventSourced> RetryState<'_, E> {
                 Ok(reply) => format!("replied {}", text(reply)),
                 Err(error) => error.to_string(),
             };
-            format!("{id}: {name} sim-{number} at {node}: {came}")
+            format!("{id}: {name} {} at {node}: {came}", self.request.as_str())
         });
     }
 

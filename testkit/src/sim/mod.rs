@@ -76,39 +76,53 @@
 //! |---|---|
 //! | `logs` | node logs for a replayed seed |
 //! | `notes` | a run's logical clock and generator; coverage marks |
+//! | `excerpt` | the part of a trace that a report shows |
+//! | `archivers` | the continuous backup of a run |
 //! | `sweep` | the linearizability check of commands against a journal |
 //! | `history` | a journal's states, and the location of each command in it |
 //! | `subject` | the commands sent to an entity, and its journal |
 //! | `world`, `ask` | a run's nodes and the test's controls; sending commands |
 //! | `transaction` | transactions over several entities |
 //! | `disks`, `nemesis` | disk faults; random fault injection |
-//! | `outside` | external systems |
+//! | `outside`, `mock` | external systems; faults of activities |
+//! | `skip`, `upgrade` | skipping idle time; rolling upgrades |
 //! | `settle`, `formed` | the final checks; the initial cluster state |
+//! | `backup` | backups and restores |
 //! | `thread` | a thread per run, with seeded random numbers |
 //! | `run`, `seeds` | one run; many runs and failure reports |
 //! | `builder` | test configuration |
 
+#[cfg(feature = "backup")]
+mod archivers;
 mod ask;
+#[cfg(feature = "backup")]
+mod backup;
 mod builder;
 mod disks;
+mod excerpt;
 mod fault;
 mod formed;
 mod history;
 mod logs;
+mod mock;
 mod nemesis;
 mod notes;
 mod outside;
 pub(crate) mod run;
 mod seeds;
 mod settle;
+mod skip;
 mod subject;
 mod sweep;
 mod thread;
 mod transaction;
+mod upgrade;
 mod world;
 
 pub use duractor_testkit_derive::sim_test;
 
+#[cfg(feature = "backup")]
+pub use self::backup::SimBackup;
 pub use self::{
     ask::SimEntity,
     builder::{Passes, Sim},

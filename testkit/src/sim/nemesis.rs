@@ -115,6 +115,9 @@ pub(super) async fn inject_faults(inner: Arc<Inner>, nemesis: Nemesis) {
             () = sleep_until(at) => {}
         }
         let Some(fault) = rng.pick(&faults).copied() else { return };
+        if inner.broken.lock().is_restoring {
+            continue;
+        }
         if inner.only.as_ref().is_none_or(|only| only.contains(&number)) {
             let minority = match inner.setup.nodes as usize {
                 1 => 1,

@@ -11,6 +11,7 @@ use futures_util::FutureExt;
 
 use super::{
     builder::{Passes, Sim},
+    excerpt::relevant_lines,
     fault::InjectedFault,
     logs,
     run::{Outcome, Scenario, Script, run_one},
@@ -23,8 +24,6 @@ const SHRINK_RUNS: usize = 60;
 /// Maximum virtual milliseconds for minimizing the faults. A test that never finishes uses its
 /// whole time limit in every run.
 const SHRINK_MS: u64 = 600_000;
-/// Number of trace lines printed. A quarter as many are added after the failing command.
-const TRACE_LINES: usize = 40;
 /// Hint for nondeterministic runs, listing easily overlooked causes.
 const DIFFERS: &str = "Something is not derived from the seed: a clock, a thread, a `static`, a \
                        `select!` without `biased;`, or, without the `entropy` feature, random \
@@ -137,7 +136,8 @@ impl Totals {
             let reason = "no time passed: call `world.advance(..)`";
             return Some(format!("{clients} clients did nothing because {reason}"));
         }
-        let undone = if commands > 0 && self.checked == 0 {
+        // Commands from before the end of an upgrade are not checked.
+        let undone = if commands > 0 && self.checked == 0 && count("upgrades") == 0 {
             format!("{commands} commands were sent, but no reply was received and checked")
         } else if transactions > 0 && count("transactions_answered") == 0 {
             format!("{transactions} transactions were started, but none was committed or vetoed")
@@ -245,7 +245,7 @@ fn failure_report(sim: &Sim, name: &str, test: &Script<'_>, runs: u64, failed: O
             let _ = writeln!(text, "  {injected}");
         }
     }
-    let lines = relevant_lines(&small);
+    let lines = relevant_lines(what, &small.trace);
     let _ = writeln!(text, "\n{} of the {} trace lines:", lines.len(), small.trace.len());
     for line in lines {
         let _ = writeln!(text, "  {line}");
@@ -257,33 +257,6 @@ fn failure_report(sim: &Sim, name: &str, test: &Script<'_>, runs: u64, failed: O
     let twice = if differs { "SIM_TWICE=1 " } else { "" };
     let _ = writeln!(text, "\nreplay: SIM_SEED={seed} {faults}{twice}cargo test {name}");
     text
-}
-
-/// Selects the most relevant trace lines: those about machines and the affected entity, up to
-/// shortly after the failing command. If the violation names no command, returns the last lines.
-fn relevant_lines(failed: &Outcome) -> Vec<&String> {
-    let what = failed.violation.as_deref().unwrap_or_default();
-    let mut parts = what.split(": ").skip(1);
-    let (entity, rest) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let command = rest.split(',').next().unwrap_or_default();
-    let asked = format!(" {entity}: {command} ");
-    let trace = &failed.trace;
-    let Some(at) = trace.iter().rposition(|line| line.contains(&asked)) else {
-        return trace[trace.len().saturating_sub(TRACE_LINES)..].iter().collect();
-    };
-    let is_relevant =
-        |line: &&String| !line.contains(": ") || line.contains(entity) || is_machine_line(line);
-    let after = trace[at + 1..].iter().filter(is_relevant).take(TRACE_LINES / 4);
-    let mut lines: Vec<_> =
-        trace[..=at].iter().rev().filter(is_relevant).take(TRACE_LINES).collect();
-    lines.reverse();
-    lines.extend(after);
-    lines
-}
-
-/// Returns whether a trace line is about a node or fault rather than an entity.
-fn is_machine_line(line: &str) -> bool {
-    ["  node ", "  fault ", "  cut ", "  VIOLATION "].iter().any(|begin| line.contains(begin))
 }
 
 /// Minimizes the faults by omitting ever smaller groups of them while the seed still fails in the

@@ -4,11 +4,12 @@
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor::{AskError, Node};
+use duractor::{AskError, Node, inspect::StateInfo};
 use duractor_journal::{EntityId, EventRecord, NodeId, Seq, ShardId, Term};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    excerpt::untraced,
     subject::Subject,
     world::{Check, Inner, Invariant, World},
 };
@@ -60,7 +61,7 @@ pub(super) fn always(inner: &Arc<Inner>) {
             loop {
                 // Read this before checking, so that one check follows the end of the script.
                 let last = inner.is_ending();
-                if let Err(what) = invariant(looked_at.clone()).await {
+                if let Err(what) = untraced(invariant(looked_at.clone())).await {
                     return inner.violated(format!("{name}: {what}"));
                 }
                 if last {
@@ -89,6 +90,9 @@ pub(super) async fn ended(inner: &Arc<Inner>) {
 
 /// Runs all final checks and returns the number of commands checked.
 pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
+    if inner.is_upgrading() {
+        return Err("the script returned during an upgrade; await `World::upgrade`".to_owned());
+    }
     await_replicated(inner).await;
     // Acknowledged data must survive a power loss of all nodes.
     if inner.notes.fork_rng().chance(0.5) {
@@ -120,7 +124,7 @@ pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
 async fn holds(inner: &Arc<Inner>, name: &str, invariant: &Invariant) -> Result<(), String> {
     let (end, within) = (Instant::now() + HOLDS_WITHIN, inner.setup.ends_within);
     loop {
-        let looked = timeout(within, invariant(World { inner: inner.clone() })).await;
+        let looked = timeout(within, untraced(invariant(World { inner: inner.clone() }))).await;
         let looked = looked
             .map_err(|_| format!("V: {name}: the invariant did not return within {within:?}"))?;
         let Err(what) = looked else { return Ok(()) };
@@ -134,6 +138,11 @@ async fn holds(inner: &Arc<Inner>, name: &str, invariant: &Invariant) -> Result<
 /// Checks one entity: all replicas have the same journal, the state matches it, there was one
 /// writer at a time, and the replies are consistent with it.
 async fn one(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<u64, String> {
+    let upgraded_at = inner.upgrades.lock().ended_at;
+    let is_replaced = |(_, node): (_, Arc<Node>)| !subject.is_registered(&node);
+    if upgraded_at.is_some() && inner.process(NodeId(1)).is_some_and(is_replaced) {
+        return recovers(inner, subject.id()).await.map(|()| 0);
+    }
     let ((last, state), journals) = settled(inner, subject).await?;
     let mut all = journals.iter();
     let Some((first, journal)) = all.next() else {
@@ -160,7 +169,23 @@ async fn one(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<u64, String> {
     let Some((_, node)) = inner.process(*first) else {
         return Err(format!("V: node {first} is not up"));
     };
-    subject.check(&node, journal, &state)
+    subject.check(&node, journal, &state, upgraded_at.unwrap_or_default())
+}
+
+/// Checks that an entity can be recovered after an upgrade has replaced its Rust type.
+async fn recovers(inner: &Arc<Inner>, id: &EntityId) -> Result<(), String> {
+    let read = |node: Arc<Node>| async move {
+        let inspector = node.inspect();
+        Ok((inspector.entity(id).await?, inspector.state(id).await?))
+    };
+    match until(inner, NodeId(1), id, read).await? {
+        (Some(entity), Some(StateInfo { revision, error: Some(error), .. }))
+            if entity.registered && revision < entity.revision =>
+        {
+            Err(format!("S: {id} cannot be recovered after the upgrade: {error}"))
+        }
+        _ => Ok(()),
+    }
 }
 
 type Journals = BTreeMap<NodeId, Vec<EventRecord>>;

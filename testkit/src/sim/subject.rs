@@ -3,7 +3,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::{any::Any, collections::BTreeMap, sync::Arc};
+use std::{
+    any::{Any, type_name},
+    collections::BTreeMap,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use duractor::{
@@ -17,10 +21,11 @@ use super::history::{
 };
 use crate::simulator::lock::Lock;
 
-/// All entities that received commands, by kind and key.
+/// All entities that received commands, by kind and key. An upgrade can give an entity further
+/// Rust types, each of which is a subject of its own.
 #[derive(Default)]
 pub(super) struct Subjects {
-    all: Lock<BTreeMap<String, Known>>,
+    all: Lock<BTreeMap<String, BTreeMap<&'static str, Known>>>,
 }
 
 /// An entity as a `Subject`, and as `Any` for downcasting to its type.
@@ -30,11 +35,13 @@ impl Subjects {
     pub(super) fn of<E: EventSourced>(&self, key: &str) -> Result<Arc<TypedSubject<E>>, AskError> {
         let id = EntityId::new(E::KIND, key)?;
         let mut all = self.all.lock();
-        let of = all.entry(id.to_string()).or_insert_with(|| {
-            let of = Arc::new(TypedSubject::<E> { id: id.clone(), commands: Lock::default() });
+        let types = all.entry(id.to_string()).or_default();
+        let version = types.len();
+        let of = types.entry(type_name::<E>()).or_insert_with(|| {
+            let of = Arc::new(TypedSubject::<E> { id, version, commands: Lock::default() });
             (of.clone(), of)
         });
-        // A node cannot have two entity types with the same kind name.
+        // The names of types are not always unique.
         of.1.clone().downcast().map_err(|_| AskError::UnknownCommand {
             kind: E::KIND.to_owned(),
             command: "for two entity types with this kind name".to_owned(),
@@ -42,13 +49,26 @@ impl Subjects {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<dyn Subject>> {
-        self.all.lock().values().map(|(subject, _)| subject.clone()).collect()
+        self.all
+            .lock()
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(|(subject, _)| subject.clone())
+            .collect()
     }
 }
 
 /// An entity to check at the end of a run.
 pub(super) trait Subject: Send + Sync {
     fn id(&self) -> &EntityId;
+
+    /// Returns whether a node has registered this Rust type.
+    fn is_registered(&self, node: &Node) -> bool;
+
+    /// Treats the commands that got their reply after this logical time as having an unknown
+    /// outcome, because a restore may undo them.
+    #[cfg(feature = "backup")]
+    fn forget_replies_after(&self, time: u64);
 
     /// Returns the entity's journal from a node, once that node has caught up.
     fn journal<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<Vec<EventRecord>, AskError>>;
@@ -61,13 +81,22 @@ pub(super) trait Subject: Send + Sync {
     /// holds a complete state.
     fn is_known(&self, journal: &[EventRecord], last: Seq) -> bool;
 
-    /// Checks the callers' results against the journal, and returns the number of commands checked.
-    fn check(&self, node: &Node, journal: &[EventRecord], state: &[u8]) -> Result<u64, String>;
+    /// Checks the results of the commands sent from the logical time `since` against the journal,
+    /// and returns their number.
+    fn check(
+        &self,
+        node: &Node,
+        journal: &[EventRecord],
+        state: &[u8],
+        since: u64,
+    ) -> Result<u64, String>;
 }
 
 /// One entity and the commands sent to it.
 pub(super) struct TypedSubject<E: EventSourced> {
     id: EntityId,
+    /// The number of earlier types of this entity, which keeps their request ids apart.
+    version: usize,
     commands: Lock<Vec<SentCommand<E>>>,
 }
 
@@ -90,8 +119,12 @@ impl<E: EventSourced> TypedSubject<E> {
             };
         let mut commands = self.commands.lock();
         let number = commands.len() as u64;
-        // This format is always a valid request id.
-        let request = RequestId::new(&format!("sim-{number}")).expect("the request id is valid");
+        let request = match self.version {
+            0 => format!("sim-{number}"),
+            version => format!("sim{}-{number}", version + 1),
+        };
+        // These formats are always valid request ids.
+        let request = RequestId::new(&request).expect("the request id is valid");
         commands.push(SentCommand {
             name: C::NAME,
             request: request.clone(),
@@ -114,6 +147,19 @@ impl<E: EventSourced> Subject for TypedSubject<E> {
         &self.id
     }
 
+    fn is_registered(&self, node: &Node) -> bool {
+        self.entity(node).is_ok()
+    }
+
+    #[cfg(feature = "backup")]
+    fn forget_replies_after(&self, time: u64) {
+        for command in self.commands.lock().iter_mut() {
+            if matches!(command.settled, CommandOutcome::Replied { at, .. } if at > time) {
+                command.settled = CommandOutcome::Unknown;
+            }
+        }
+    }
+
     fn journal<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<Vec<EventRecord>, AskError>> {
         Box::pin(async move { testing::records(&self.entity(node)?).await })
     }
@@ -133,7 +179,13 @@ impl<E: EventSourced> Subject for TypedSubject<E> {
         }
     }
 
-    fn check(&self, node: &Node, journal: &[EventRecord], state: &[u8]) -> Result<u64, String> {
+    fn check(
+        &self,
+        node: &Node,
+        journal: &[EventRecord],
+        state: &[u8],
+        since: u64,
+    ) -> Result<u64, String> {
         let found = self.entity(node).map_err(|error| error.to_string())?;
         let (entity, settings) = (testing::shared(&found), testing::settings(&found));
         let book =
@@ -142,7 +194,8 @@ impl<E: EventSourced> Subject for TypedSubject<E> {
         for command in commands.iter_mut() {
             command.seen = testing::seen(&self.id, &command.request);
         }
-        let commands: Vec<_> = commands.iter().filter(|command| book.has(command)).collect();
+        let commands: Vec<_> =
+            commands.iter().filter(|it| it.began >= since && book.has(it)).collect();
         let checked = book.check(&entity, &commands, state);
         checked.map_err(|EntityViolation { encoded, what, at }| {
             let (id, journal) = (&self.id, book.print(&self.id, at));

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     ask::{ATTEMPT_TIMEOUT, GRACE_PERIOD, RETRY_TIMEOUT, is_usage_error},
+    excerpt::is_traced,
     world::World,
 };
 use crate::simulator::{machines::Site, rng::Rng};
@@ -152,10 +153,12 @@ async fn once<T>(
         inner.violated(format!("V: node {node} never responded to a transaction"));
     }
     let result = ran.unwrap_or_else(|| Err(unknown_outcome()));
-    inner.log_step(31, || {
-        let came = result.as_ref().map_or_else(ToString::to_string, |_| "committed".to_owned());
-        format!("{} at node {}: {came}", id.as_str(), process.node)
-    });
+    if is_traced() {
+        inner.log_step(31, || {
+            let came = result.as_ref().map_or_else(ToString::to_string, |_| "committed".to_owned());
+            format!("{} at node {}: {came}", id.as_str(), process.node)
+        });
+    }
     match &result {
         Err(TransactionError::Failed { error, .. }) if !is_usage_error(error) => {}
         Err(error @ (TransactionError::Failed { .. } | TransactionError::Invalid { .. })) => {

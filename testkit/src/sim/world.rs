@@ -21,7 +21,9 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{fault::InjectedFault, logs, notes::Notes, subject::Subjects};
+#[cfg(feature = "backup")]
+use super::archivers::Archivers;
+use super::{excerpt::untraced, fault::InjectedFault, logs, notes::Notes, subject::Subjects};
 use crate::simulator::{
     disk::{DiskFaults, SimDisk},
     env::SimEnv,
@@ -36,6 +38,8 @@ use crate::simulator::{
 const PANICKED: &str = "a task of the test panicked";
 /// Polling interval for conditions.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Small segments fill up and are compacted within a run.
+pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// A test's handle to a cluster of simulated nodes. Cheap to clone.
 ///
@@ -60,6 +64,9 @@ pub(super) struct Inner {
     machines: Machines,
     tasks: Lock<JoinSet<()>>,
     pub(super) broken: Lock<ManualFaults>,
+    pub(super) upgrades: Lock<Upgrades>,
+    #[cfg(feature = "backup")]
+    pub(super) archivers: Lock<Archivers>,
     ending: AtomicBool,
     /// Notified when `ending` is set.
     ends: Notify,
@@ -68,7 +75,9 @@ pub(super) struct Inner {
 /// Faults that the test injected itself. They persist when the nemesis heals its own faults.
 #[derive(Default)]
 pub(super) struct ManualFaults {
-    down: BTreeSet<NodeId>,
+    pub(super) down: BTreeSet<NodeId>,
+    /// Whether a restore is under way, during which the nemesis injects nothing.
+    pub(super) is_restoring: bool,
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose disks are full.
     pub(super) full: BTreeSet<NodeId>,
@@ -77,6 +86,16 @@ pub(super) struct ManualFaults {
     /// Number of nemesis faults that cut each link since the last `heal`.
     injected: BTreeMap<(NodeId, NodeId), u32>,
     healed: u32,
+}
+
+/// The upgrades of the application.
+#[derive(Default)]
+pub(super) struct Upgrades {
+    pub(super) begun: u32,
+    /// The logical time at which the latest one ended.
+    pub(super) ended_at: Option<u64>,
+    /// The version and the application of each upgraded node.
+    pub(super) apps: BTreeMap<NodeId, (String, App)>,
 }
 
 impl Inner {
@@ -107,6 +126,9 @@ impl Inner {
             shared: Lock::default(),
             tasks: Lock::default(),
             broken: Lock::default(),
+            upgrades: Lock::default(),
+            #[cfg(feature = "backup")]
+            archivers: Lock::default(),
             ending: AtomicBool::new(false),
             ends: Notify::new(),
         })
@@ -128,6 +150,12 @@ impl Inner {
 
     pub(super) fn is_ending(&self) -> bool {
         self.ending.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the nodes may run different versions of the application.
+    pub(super) fn is_upgrading(&self) -> bool {
+        let upgrades = self.upgrades.lock();
+        upgrades.begun > 0 && upgrades.ended_at.is_none()
     }
 
     /// Returns the number of unavailable nodes.
@@ -202,9 +230,19 @@ impl Site for Inner {
     }
 
     /// Frees the disk space of stopped nodes, as an operator would before restarting them.
-    fn stopped(&self, _: Boot) {
+    #[cfg_attr(not(feature = "backup"), expect(unused_variables))]
+    fn stopped(&self, boot: Boot) {
+        #[cfg(feature = "backup")]
+        self.archivers.lock().running.remove(&boot);
         let ended = self.machines.nodes.values().filter(|place| !place.is_up());
         ended.for_each(|place| self.unfill(place.id));
+    }
+
+    #[cfg(feature = "backup")]
+    fn started(&self, process: &Process) {
+        if let Some(node) = process.up().host.filter(|_| !process.is_dead()) {
+            self.archivers.lock().start(process.boot, &node);
+        }
     }
 
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
@@ -214,18 +252,19 @@ impl Site for Inner {
             ("timing.heartbeat_ms", "100".into()),
             ("timing.election_min_ms", "300".into()),
             ("timing.election_max_ms", "600".into()),
-            // Small segments fill up and are compacted within a run.
-            ("log.segment_bytes", (64 << 10).to_string()),
+            ("log.segment_bytes", SEGMENT_BYTES.to_string()),
             ("timing.join_timeout_ms", "5000".into()),
         ]);
         let zone = (id.0 - 1).checked_rem(self.setup.zones);
         values.extend(zone.map(|zone| ("node.zone", format!("zone-{zone}"))));
         values.extend(self.setup.config.iter().cloned());
+        values.extend(self.upgrades.lock().apps.get(&id).map(|it| ("node.version", it.0.clone())));
         values
     }
 
-    fn host(self: &Arc<Self>, builder: NodeBuilder, _: &Process) -> NodeBuilder {
-        (self.setup.app)(builder, &World { inner: self.clone() })
+    fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
+        let upgraded = self.upgrades.lock().apps.get(&process.node).map(|it| it.1.clone());
+        upgraded.as_ref().unwrap_or(&self.setup.app)(builder, &World { inner: self.clone() })
     }
 }
 
@@ -361,7 +400,7 @@ impl World {
     ///
     /// Reminders and schedules that become due fire within a few seconds, and entries in the
     /// entities' deduplication windows age by the same amount. Timers, leases and timeouts are not
-    /// affected.
+    /// affected. To stop at each reminder on the way, use [`skip`](Self::skip).
     pub fn advance_wall_clock(&self, time: Duration) {
         self.inner.log_step(61, || format!("all wall clocks advance by {time:?}"));
         (1..=self.nodes()).for_each(|node| self.sim(node).advance_wall_clock(time));
@@ -374,13 +413,17 @@ impl World {
     }
 
     /// Waits until a condition is true. Reports a violation if that takes longer than `within`.
+    ///
+    /// The trace shows the condition's commands only for its first evaluation.
     pub async fn until(&self, what: &str, within: Duration, mut is: impl AsyncFnMut() -> bool) {
         let end = Instant::now() + within;
-        while !is().await {
+        let mut is_true = is().await;
+        while !is_true {
             if Instant::now() > end {
                 return self.fail(format!("timed out after {within:?} waiting until {what}"));
             }
             sleep(POLL_INTERVAL).await;
+            is_true = untraced(is()).await;
         }
     }
 
@@ -518,7 +561,8 @@ impl World {
     pub fn heal(&self) {
         let mut broken = self.inner.broken.lock();
         let (down, healed) = (std::mem::take(&mut broken.down), broken.healed + 1);
-        *broken = ManualFaults { down, healed, ..ManualFaults::default() };
+        let is_restoring = broken.is_restoring;
+        *broken = ManualFaults { down, is_restoring, healed, ..ManualFaults::default() };
         drop(broken);
         self.inner.clear_faults();
         self.inner.machines.net.restore(&self.inner.setup.net);

@@ -1,6 +1,7 @@
 //! The deterministic simulator: clock, entropy, disk, network and machines, all driven by one seed.
 
 pub mod disk;
+pub(crate) mod due;
 pub mod env;
 pub(crate) mod faults;
 pub(crate) mod frames;
