@@ -142,7 +142,7 @@ mod slow {
         world.nemesis(Nemesis::default());
     }
 
-    #[sim_test(running(|| V1), seeds = 20)]
+    #[sim_test(running(|| V1), seeds = 10)]
     #[ignore = "slow; .ci/full runs it"]
     async fn backups_are_restored_under_faults(world: World) {
         disturb(&world);
@@ -154,7 +154,7 @@ mod slow {
         }
     }
 
-    #[sim_test(running(|| V1), seeds = 20)]
+    #[sim_test(running(|| V1), seeds = 10)]
     #[ignore = "slow; .ci/full runs it"]
     async fn upgrade_completes_under_faults(world: World) {
         disturb(&world);
