@@ -1,4 +1,10 @@
-//! Checks that the README shows this example verbatim.
+//! Checks that the README shows this example verbatim, and runs its activity.
+
+use std::{io, sync::Mutex, time::Duration};
+
+use duractor::{BoxError, Seq};
+
+include!("../../../docs/code/invoice.rs");
 
 /// Returns the code that follows the leading comments.
 fn shown() -> &'static str {
@@ -11,4 +17,40 @@ fn readme_shows_this_code() {
     let readme = include_str!("../../../README.md");
     let block = format!("```rust\n{}```\n", shown());
     assert!(readme.contains(&block), "put this into README.md, under \"Example\":\n\n{block}");
+}
+
+/// The idempotency key of each attempt.
+static KEYS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Fails once, and then returns a receipt.
+async fn charge_card(key: &str, cents: u64) -> io::Result<String> {
+    let mut keys = KEYS.lock().expect("no holder panics");
+    keys.push(key.to_owned());
+    if keys.len() == 1 { Err(io::ErrorKind::TimedOut.into()) } else { Ok(cents.to_string()) }
+}
+
+#[tokio::test]
+async fn readme_activity_retries_with_one_key() -> Result<(), BoxError> {
+    let code = include_str!("../../../docs/code/invoice.rs");
+    assert!(include_str!("../../../README.md").contains(code), "put this into README.md:\n{code}");
+
+    let dir = tempfile::tempdir()?;
+    let node = with_invoices(Node::builder(dir.path())).start().await?;
+    let invoice = node.entity::<Invoice>("17")?;
+    invoice.ask(Issue(500)).await?;
+    invoice.ask(Issue(500)).await?;
+    let second_event = async {
+        loop {
+            if let Some(it) = invoice.history(Seq(1), 100).await?.into_iter().nth(1) {
+                return Ok::<_, BoxError>(it.event);
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let event = tokio::time::timeout(Duration::from_secs(60), second_event).await??;
+    assert!(matches!(event, InvoiceEvent::Paid { receipt } if receipt == "500"));
+    node.shutdown().await;
+    let keys = KEYS.lock().expect("no holder panics");
+    assert_eq!(*keys, [&*keys[0]; 2]);
+    Ok(())
 }

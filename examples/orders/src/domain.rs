@@ -7,8 +7,13 @@
 
 use std::fmt;
 
-use duractor::prelude::*;
+use duractor::{
+    activity::{ActivityFailure, Finished},
+    prelude::*,
+};
 use serde::{Deserialize, Serialize};
+
+use crate::payment::Charge;
 
 /// Maximum number of lines in an order.
 pub const MAX_LINES: usize = 100;
@@ -45,9 +50,15 @@ pub enum OrderEvent {
     Shipped { tracking: String },
     #[event(name = "cancelled")]
     Cancelled { reason: String },
+    #[event(name = "charge-started")]
+    ChargeStarted,
+    #[event(name = "card-declined")]
+    CardDeclined,
 }
 
-use OrderEvent::{Cancelled, LineAdded, LineRemoved, Paid, Placed, Shipped};
+use OrderEvent::{
+    Cancelled, CardDeclined, ChargeStarted, LineAdded, LineRemoved, Paid, Placed, Shipped,
+};
 
 // State: the result of applying the events. It is stored only in snapshots, which can be rebuilt.
 
@@ -67,6 +78,8 @@ pub enum Status {
     Paid,
     Shipped,
     Cancelled,
+    /// A card is being charged. Replies store this enum by position, so add variants last.
+    Paying,
 }
 
 impl fmt::Display for Status {
@@ -76,6 +89,7 @@ impl fmt::Display for Status {
             Status::Paid => "paid",
             Status::Shipped => "shipped",
             Status::Cancelled => "cancelled",
+            Status::Paying => "paying",
         })
     }
 }
@@ -134,11 +148,21 @@ pub struct RemoveLine {
     pub sku: String,
 }
 
-/// Pays for the whole order. The amount guards against the order having changed meanwhile.
+/// Records that the whole order was paid by other means than a card. The amount guards against the
+/// order having changed meanwhile.
 #[derive(Debug, Clone, Command, Deserialize)]
 #[command(reply = OrderReply)]
 #[serde(deny_unknown_fields)]
 pub struct Pay {
+    pub amount_cents: u64,
+}
+
+/// Starts to charge a card for the whole order, which cannot change until the charge has ended.
+#[derive(Debug, Clone, Command, Deserialize)]
+#[command(reply = OrderReply)]
+#[serde(deny_unknown_fields)]
+pub struct PayByCard {
+    pub card: String,
     pub amount_cents: u64,
 }
 
@@ -241,13 +265,13 @@ impl Order {
         }
     }
 
-    fn pay(&self, amount_cents: u64) -> Decision {
+    fn check_payment(&self, amount_cents: u64) -> Result<(), Refused> {
         self.check_status(&[Status::Open])?;
         if self.lines.is_empty() {
             return Err(Refused::Empty);
         }
         match self.total_cents() {
-            total if total == amount_cents => Ok(vec![Paid { amount_cents }]),
+            total if total == amount_cents => Ok(()),
             total_cents => Err(Refused::WrongAmount { total_cents }),
         }
     }
@@ -315,7 +339,8 @@ impl EventSourced for Orders {
     /// `None` until the order is placed: every entity starts from the default state.
     type State = Option<Order>;
     type Event = OrderEvent;
-    type Commands = (Place, AddLine, RemoveLine, Pay, Ship, Cancel, Read);
+    type Commands =
+        (Place, AddLine, RemoveLine, Pay, PayByCard, Finished<Charge>, Ship, Cancel, Read);
 
     /// Applies an event without validating it, because the event has already happened.
     fn apply(state: &mut Option<Order>, event: &OrderEvent) {
@@ -340,6 +365,8 @@ impl EventSourced for Orders {
             Paid { .. } => order.status = Status::Paid,
             Shipped { .. } => order.status = Status::Shipped,
             Cancelled { .. } => order.status = Status::Cancelled,
+            ChargeStarted => order.status = Status::Paying,
+            CardDeclined => order.status = Status::Open,
         }
     }
 
@@ -384,8 +411,32 @@ impl Handle<RemoveLine> for Orders {
 }
 
 impl Handle<Pay> for Orders {
-    fn handle(&self, order: &Option<Order>, command: Pay, _: &Context) -> OrderEffect {
-        effect(find(order).and_then(|order| order.pay(command.amount_cents)))
+    fn handle(&self, order: &Option<Order>, Pay { amount_cents }: Pay, _: &Context) -> OrderEffect {
+        let checked = find(order).and_then(|order| order.check_payment(amount_cents));
+        effect(checked.map(|()| vec![Paid { amount_cents }]))
+    }
+}
+
+impl Handle<PayByCard> for Orders {
+    fn handle(&self, order: &Option<Order>, command: PayByCard, _: &Context) -> OrderEffect {
+        let PayByCard { card, amount_cents } = command;
+        let checked = find(order).and_then(|order| order.check_payment(amount_cents));
+        match checked.and_then(|()| check_text("card", &card)) {
+            Ok(()) => effect(Ok(vec![ChargeStarted])).call(Charge { card, amount_cents }),
+            Err(rejection) => effect(Err(rejection)),
+        }
+    }
+}
+
+impl Handle<Finished<Charge>> for Orders {
+    fn handle(&self, _: &Option<Order>, charge: Finished<Charge>, _: &Context) -> Effect<Self, ()> {
+        Self::persist(match charge.result {
+            Ok(()) => Paid { amount_cents: charge.input.amount_cents },
+            Err(ActivityFailure::Rejected(_)) => CardDeclined,
+            // The card may have been charged, so the order must not be paid again.
+            Err(_) => Cancelled { reason: "the outcome of the card payment is unknown".to_owned() },
+        })
+        .no_reply()
     }
 }
 

@@ -23,8 +23,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::{
     connections::within,
     domain::{
-        AddLine, Cancel, Line, Order, OrderEvent, OrderReply, Orders, Pay, Place, Read, RemoveLine,
-        Ship, Status,
+        AddLine, Cancel, Line, Order, OrderEvent, OrderReply, Orders, Pay, PayByCard, Place, Read,
+        RemoveLine, Ship, Status,
     },
     error::ApiError,
     metadata,
@@ -77,6 +77,14 @@ pub fn router(node: Node, more: Router) -> Router {
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(map_request(with_body_timeout))
+}
+
+/// Returns the route `POST /orders/{id}/charge`. The charge continues after the response.
+pub(crate) fn card_routes(node: Node) -> Router {
+    let charge = async |target: Target, Body(pay): Body<PayByCard>| {
+        target.write(StatusCode::ACCEPTED, pay).await
+    };
+    Router::new().route("/orders/{id}/charge", post(charge)).with_state(node)
 }
 
 async fn with_body_timeout(request: Request) -> Request {

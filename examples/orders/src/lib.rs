@@ -4,7 +4,8 @@
 //! it over HTTP, [`serve()`] runs it on a single node or in a cluster, and [`demo`] kills it and
 //! checks that nothing is lost.
 //!
-//! [`listing`] queries orders through a read model, and [`feed`] streams their events.
+//! [`payment`] is the activity through which an order charges a card. [`listing`] queries orders
+//! through a read model, and [`feed`] streams their events.
 //!
 //! [`checkout`] is a saga over several entities: a customer's [`account`], the order and the
 //! [`depot`]. It ends with a notice in the [`outbox`], which a cluster singleton sends to an
@@ -32,6 +33,7 @@ pub mod operator;
 #[cfg(feature = "otlp")]
 pub mod otlp;
 pub mod outbox;
+pub mod payment;
 mod reporting;
 mod serve;
 pub mod shop;

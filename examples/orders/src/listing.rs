@@ -17,7 +17,7 @@ use duractor_sinks::embedded::{self, Found, Index, PageCursor, ReadError, ReadMo
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    domain::{Order, OrderEvent, Orders, Status, check_text},
+    domain::{Line, Order, OrderEvent, Orders, Status, check_text},
     error::ApiError,
     http::{CONSISTENCY_TOKEN, View, tenant_of},
 };
@@ -32,22 +32,54 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The row of an order.
 #[derive(Serialize, Deserialize)]
 struct Listed {
+    #[serde(with = "StoredOrder")]
     order: Order,
     placed: Timestamp,
 }
 
+// Every node rebuilds its list if the stored form of a row or a key changes. These types keep that
+// form independent of the entity's.
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Order", rename = "Order")]
+struct StoredOrder {
+    customer: String,
+    #[serde(with = "StoredStatus")]
+    status: Status,
+    lines: Vec<Line>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Status", rename = "Status", rename_all = "kebab-case")]
+enum StoredStatus {
+    Open,
+    Paid,
+    Shipped,
+    Cancelled,
+    #[serde(skip)]
+    Paying,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct StatusKey(#[serde(with = "StoredStatus")] Status);
+
 // One index for each combination of filters, so that a page costs the same however many orders do
 // not match.
 const BY_TIME: Index<Listed, Timestamp> = Index::new("by-time", |it| it.placed);
-const BY_STATUS: Index<Listed, (Status, Timestamp)> =
-    Index::new("by-status", |it| (it.order.status, it.placed));
+const BY_STATUS: Index<Listed, (StatusKey, Timestamp)> =
+    Index::new("by-status", |it| (StatusKey(it.order.status), it.placed));
 const BY_CUSTOMER: Index<Listed, (String, Timestamp)> =
     Index::new("by-customer", |it| (it.order.customer.clone(), it.placed));
-const BY_BOTH: Index<Listed, (String, Status, Timestamp)> =
-    Index::new("by-both", |it| (it.order.customer.clone(), it.order.status, it.placed));
+const BY_BOTH: Index<Listed, (String, StatusKey, Timestamp)> =
+    Index::new("by-both", |it| (it.order.customer.clone(), StatusKey(it.order.status), it.placed));
 
 /// Updates an order's row with the entity's own `apply`.
 fn project(rows: &mut Rows<'_>, event: OrderEvent) -> Result<(), SinkError> {
+    // An order is listed as open until its card has been charged.
+    if event == OrderEvent::ChargeStarted {
+        return Ok(());
+    }
     let (mut order, placed) = match rows.get()? {
         Some(Listed { order, placed }) => (Some(order), placed),
         None => (None, rows.timestamp()),
@@ -93,7 +125,7 @@ impl Parameters {
         if status.is_none() && !self.status.is_empty() {
             return Err(bad_query("status: must be open, paid, shipped or cancelled"));
         }
-        let selection = match (customer, status) {
+        let selection = match (customer, status.map(StatusKey)) {
             (None, None) => BY_TIME.query(),
             (None, Some(status)) => BY_STATUS.query().equal(&status),
             (Some(customer), None) => BY_CUSTOMER.query().equal(customer),

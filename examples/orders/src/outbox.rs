@@ -7,6 +7,9 @@
 //! The receiver therefore gets each notice at least once. It detects duplicates by the notice's
 //! number, and uses the mailer's fencing token to reject a mailer that stalled while another took
 //! over. After a restore, numbers can repeat, so the receiver compares them only within a lineage.
+//!
+//! All this is needed only because the receiver relies on one numbered sequence of notices. For a
+//! call that stands alone, use an activity, as [`payment`](crate::payment) does.
 
 #![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 

@@ -47,12 +47,12 @@ use crate::{
     domain::Orders,
     error::ApiError,
     feed,
-    http::router,
+    http::{card_routes, router},
     invoices::{Book, LEASE},
     leader::{self, HttpForward, who_leads},
     listing,
     outbox::{Outbox, mail},
-    reporting, shop, web,
+    payment, reporting, shop, web,
 };
 
 /// Time allowed for in-flight requests after a shutdown signal.
@@ -70,6 +70,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Options for the service's external integrations.
 #[derive(Args, Debug, Clone, Default)]
 pub struct Outside {
+    /// Accept card payments, and charge them at this HTTP payment service. Set this on all nodes,
+    /// once they all run a release that has it.
+    #[arg(long, value_name = "URL")]
+    payments: Option<Uri>,
     /// Send a notice of each successful or failed checkout to this HTTP server. One node of the
     /// cluster sends them, so set this on all nodes. If omitted, notices are only logged.
     #[arg(long, value_name = "URL")]
@@ -108,7 +112,7 @@ impl Outside {
         let session = SessionOptions::default().ttl(LEASE).label(format!("node {number}"));
         let receiver = self.notify.clone();
         let pool = web::pool();
-        let builder = kinds(builder)
+        let builder = kinds_paying_at(self.payments.clone(), builder)
             .leader_handler(who_leads(number))
             .session(session)
             .singleton("mailer", move |mailer| mail(mailer, receiver.clone(), pool.clone()));
@@ -126,6 +130,9 @@ impl Outside {
     fn routes(&self, node: &Node, more: Router) -> Router {
         let book = self.invoices.clone().map(Book::new);
         let mut more = shop::routes(node.clone(), book).merge(more);
+        if self.payments.is_some() {
+            more = more.merge(card_routes(node.clone()));
+        }
         if !self.peers.is_empty() {
             // Any client that reaches these routes can send commands to the leader, so add them
             // only if needed.
@@ -138,6 +145,11 @@ impl Outside {
 /// Registers all entity kinds of the service. Every node needs all of them, because any node may
 /// run any entity.
 pub fn kinds(builder: NodeBuilder) -> NodeBuilder {
+    kinds_paying_at(None, builder)
+}
+
+fn kinds_paying_at(service: Option<Uri>, builder: NodeBuilder) -> NodeBuilder {
+    let builder = payment::register(builder, service);
     let builder = builder.register(Orders).register(Checkouts).register(Accounts);
     builder.register(Depots).register(Outbox)
 }

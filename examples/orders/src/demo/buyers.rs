@@ -25,7 +25,8 @@ use super::{
     audit::{Facts, Purchase},
     client::Client,
     load,
-    receiver::Receiver,
+    mock::Mock,
+    receiver::Inbox,
 };
 use crate::invoices::Book;
 
@@ -130,7 +131,7 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
 pub(super) async fn collect_facts(
     client: &Client,
     mut purchases: Vec<Purchase>,
-    receiver: &Receiver,
+    receiver: &Mock<Inbox>,
     book: &Path,
 ) -> Result<Facts, String> {
     let deadline = Instant::now() + CHECKOUT_TIMEOUT;
@@ -157,12 +158,12 @@ pub(super) async fn collect_facts(
     }
     facts.depot = get(client, "/depot").await?;
     facts.left = facts.depot.stock.get("tea").copied().unwrap_or_default();
-    facts.notices = receiver.inbox().taken.clone();
+    facts.notices = receiver.state().taken.clone();
     facts.book = Book::new(book).read().map_err(|error| error.to_string())?;
     Ok(facts)
 }
 
-async fn send(
+pub(super) async fn send(
     client: &Client,
     path: &str,
     key: Option<&str>,
@@ -175,7 +176,7 @@ async fn send(
     }
 }
 
-async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, String> {
+pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, String> {
     let (status, response) = client.request(&Method::GET, path, None, &Value::Null).await?;
     if !status.is_success() {
         return Err(format!("GET {path}: {status}: {response}"));

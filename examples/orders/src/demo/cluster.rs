@@ -4,32 +4,44 @@
 //! Clients send requests to all nodes in turn. A leader is killed, the others continue, and it
 //! restarts and catches up. At the end, every order is read from every node's own log.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
 use super::{
     Options, Plant,
     audit::Facts,
-    buyers,
+    buyers, cards,
     check::Found,
     client::Client,
     disaster::Drill,
     load::{Outcome, Work, check_all, never_placed, place_all, requests},
     nodes::{Nodes, OLD},
-    receiver::Receiver,
+    payments,
+    receiver::{self, Inbox},
     reporting, rolling,
 };
 
 pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     let dir = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
     let dir = dir.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let receiver = Receiver::start().await?;
+    let receiver = receiver::start().await?;
     let book = dir.path().join("invoices.txt");
-    let outside = [
+    let mut outside = vec![
         format!("--notify=http://{}/notices", receiver.address),
         format!("--invoices={}", book.display()),
     ];
+    let payments = payments::start(options.plant == Some(Plant::ChargedTwice)).await?;
+    // An older release has no card payments. A restore can lose a call, and the request that the
+    // drill resends would then charge the card under a new key.
+    let has_cards = options.from.is_none() && !options.disaster;
+    outside.extend(has_cards.then(|| format!("--payments=http://{}/charges", payments.address)));
     let drill = match options.disaster {
         true => Some(Drill::new(options, dir.path()).await?),
         false => None,
@@ -65,8 +77,15 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
         }
     };
     let buyers = buyers::buy_all(&client, checkouts, Arc::default());
-    let ((), mut orders, bought) = tokio::try_join!(disturb, place_all(options, &work), buyers)?;
-    let took = start.elapsed();
+    let is_done = AtomicBool::new(false);
+    let load = async {
+        let ((), orders, bought) = tokio::try_join!(disturb, place_all(options, &work), buyers)?;
+        is_done.store(true, Relaxed);
+        Ok((orders, bought, start.elapsed()))
+    };
+    let payers =
+        async { if has_cards { cards::pay_all(&client, &is_done).await } else { Ok(Vec::new()) } };
+    let ((mut orders, bought, took), by_card) = tokio::try_join!(load, payers)?;
     let facts = buyers::collect_facts(&client, bought, &receiver, &book).await?;
     let sent = client.sent();
     let acknowledged = orders.iter().map(|done| done.steps).sum();
@@ -87,7 +106,11 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
     reporting::check(options, orders.iter().map(|done| &done.expected).collect(), &mut found)
         .await?;
     facts.faults().into_iter().for_each(|fault| found.wrong(fault));
-    print_checkouts(&facts, &receiver);
+    print_checkouts(&facts, &receiver.state());
+    if has_cards {
+        let paid = cards::paid(&client, &by_card).await?;
+        cards::check(by_card.len(), &paid, &payments.state(), &mut found);
+    }
     nodes.one_leader(&mut found).await?;
     if let Some(drill) = &drill {
         drill.check_backups_continue().await?;
@@ -97,14 +120,13 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
 }
 
 /// Prints a summary of the checkouts.
-fn print_checkouts(facts: &Facts, receiver: &Receiver) {
+fn print_checkouts(facts: &Facts, inbox: &Inbox) {
     let shipped = facts.purchases.iter().filter(|purchase| purchase.stage == "shipped").count();
     println!(
         "  {} checkouts: {shipped} shipped and paid, {} rejected and compensated",
         facts.purchases.len(),
         facts.purchases.len() - shipped
     );
-    let inbox = receiver.inbox();
     println!(
         "  the receiver got each notice once; {} duplicates, {} stale; {} invoices",
         inbox.repeats,

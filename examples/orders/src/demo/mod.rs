@@ -10,23 +10,29 @@
 //! | `load` | the load generator, the kills, and the final check |
 //! | `nodes` | the same for a cluster of several servers |
 //! | `buyers` | the checkout workload that runs against the cluster meanwhile |
+//! | `cards` | the workload of card payments |
 //! | `keep` | servers that stay up under light load, for trying the dashboard |
 //! | `rolling` | a rolling restart that clients must not notice |
 //! | `disaster` | the loss of all disks, and a restore from the backups |
 //! | `reporting` | the check of the table in PostgreSQL |
 //! | [`timeline`] | which requests a restore must contain |
+//! | [`mock`] | the server of an external service |
+//! | [`payments`] | the payment service, and the audit of its charges |
 //! | [`receiver`] | the external service that receives the mailer's notices |
 //! | [`audit`] | consistency checks of money, stock, notices and invoices |
 
 pub mod audit;
 mod buyers;
+mod cards;
 pub mod check;
 mod client;
 mod cluster;
 mod disaster;
 mod keep;
 mod load;
+pub mod mock;
 mod nodes;
+pub mod payments;
 pub mod plan;
 pub mod receiver;
 mod reporting;
@@ -111,6 +117,8 @@ pub(crate) enum Plant {
     Lost,
     /// Sends one request twice, with different idempotency keys.
     Doubled,
+    /// Makes the cluster's payment service ignore idempotency keys.
+    ChargedTwice,
 }
 
 /// Runs the demo and prints a report. Returns a failure exit code if anything is lost, duplicated

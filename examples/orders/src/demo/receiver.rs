@@ -1,25 +1,20 @@
 //! A mock external service that accepts each notice once and rejects notices from superseded
 //! mailers.
 
-use std::{
-    future::pending,
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::sync::{Arc, Mutex};
 
 use axum::{
-    Json, Router,
+    Json,
     extract::State,
     http::{HeaderMap, HeaderName, StatusCode},
     routing::post,
 };
-use tokio::{net::TcpListener, task::JoinHandle};
 
-use super::audit::Taken;
-use crate::{
-    connections::{Bounds, serve},
-    outbox::{LINEAGE, NUMBER, Notice, TOKEN},
+use super::{
+    audit::Taken,
+    mock::{Mock, lock},
 };
+use crate::outbox::{LINEAGE, NUMBER, Notice, TOKEN};
 
 /// The receiver's state. A real receiver that must survive restarts would persist it atomically
 /// with its own work.
@@ -70,39 +65,8 @@ impl Inbox {
     }
 }
 
-/// An HTTP server with an inbox. It stops when dropped.
-pub struct Receiver {
-    /// The listening address.
-    pub address: SocketAddr,
-    inbox: Arc<Mutex<Inbox>>,
-    server: JoinHandle<()>,
-}
-
-impl Receiver {
-    /// Starts the receiver on a free port.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if no port can be bound.
-    pub async fn start() -> Result<Self, String> {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(|e| e.to_string())?;
-        let address = listener.local_addr().map_err(|error| error.to_string())?;
-        let inbox = Arc::<Mutex<Inbox>>::default();
-        let routes = Router::new().route("/notices", post(handle_notice)).with_state(inbox.clone());
-        let server = tokio::spawn(serve(listener, routes, Bounds::default(), pending()));
-        Ok(Self { address, inbox, server })
-    }
-
-    /// Locks and returns the inbox.
-    pub fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Receiver {
-    fn drop(&mut self) {
-        self.server.abort();
-    }
+pub(super) async fn start() -> Result<Mock<Inbox>, String> {
+    Mock::serve(Inbox::default(), post(handle_notice)).await
 }
 
 async fn handle_notice(
@@ -114,7 +78,7 @@ async fn handle_notice(
     let (Some(number), Some(token)) = (number_of(NUMBER), number_of(TOKEN)) else {
         return StatusCode::BAD_REQUEST;
     };
-    let mut inbox = inbox.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut inbox = lock(&inbox);
     match inbox.take_in(number_of(LINEAGE).unwrap_or(0), Taken { number, token, order, text }) {
         true => StatusCode::NO_CONTENT,
         false => StatusCode::CONFLICT,

@@ -165,12 +165,21 @@ fn cluster_survives_leader_kill_without_loss() {
         "{text}"
     );
     assert!(text.contains("the receiver got each notice once"), "{text}");
+    assert!(text.contains("each order paid by card has exactly one charge"), "{text}");
     // Every order is read from every node.
     assert!(row(&text, "orders checked").starts_with("120, with 870 events"), "{text}");
 }
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn check_detects_second_charge() {
+        let (run, text) = demo(&["--nodes", "3", "--kills", "0", "--plant", "charged-twice"]);
+        assert_eq!(run.status.code(), Some(1), "{text}");
+        assert!(text.contains("was charged [") && !text.contains("exactly one charge"), "{text}");
+    }
 
     /// Cause: the servers' log filter hid the warning that a node could not hand off all its shards.
     /// Consequence: the demo passed without the handoff that it is meant to show. Fix: the warning is

@@ -10,7 +10,7 @@ use crate::prelude::*;
 
 /// Starts a node in a directory, and returns it with its order.
 async fn start(dir: &TempDir) -> (Node, EntityRef<Orders>) {
-    let node = Node::builder(dir.path()).register(Orders).start().await.unwrap();
+    let node = orders::kinds(Node::builder(dir.path())).start().await.unwrap();
     let order = node.entity("one").unwrap();
     (node, order)
 }
@@ -136,6 +136,8 @@ fn stored_events_are_golden() {
         (&[paid], "paid", 1, "e807"),
         (&[shipped], "shipped", 1, "0170"),
         (&[cancelled], "cancelled", 1, "026e6f"),
+        (&[OrderEvent::ChargeStarted], "charge-started", 1, ""),
+        (&[OrderEvent::CardDeclined], "card-declined", 1, ""),
     ]);
 }
 

@@ -18,6 +18,7 @@ mod metadata;
 mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod payment;
 mod prelude;
 mod released;
 mod schemas;

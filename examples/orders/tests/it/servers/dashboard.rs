@@ -111,7 +111,11 @@ async fn operator_watches_inspects_and_drains() {
     std::fs::write(&users, "[[user]]\nname = 'reader'\nrole = 'viewer'\ntoken = 'viewer-token'")
         .unwrap();
     let variables = [("DURACTOR_ADMIN_USERS_FILE", users.path().to_str().unwrap())];
-    let (mut cluster, browser) = tokio::join!(Cluster::start(3, &variables), Browser::start());
+    // This payment service responds to every request with 404.
+    let (_server, payments) = serve(Router::new()).await;
+    let arguments = [&*format!("--payments=http://{payments}/")];
+    let (mut cluster, browser) =
+        tokio::join!(Cluster::start_with(3, &variables, &arguments), Browser::start());
     let (service, admin) = (cluster.service[0], cluster.admin[0]);
     let post = async |path: &str, body: Value| {
         let (status, reply) =
@@ -181,6 +185,28 @@ async fn operator_watches_inspects_and_drains() {
         browser.evaluate("[window.injected, document.images.length]").await,
         json!([null, 0])
     );
+
+    let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 5 });
+    let stuck = post("/orders", json!({ "customer": "ada", "lines": [line] })).await;
+    let stuck = format!("/orders/{}", stuck["id"].as_str().unwrap());
+    post(&format!("{stuck}/charge"), json!({ "card": "valid", "amount_cents": 5 })).await;
+    until("the call has failed", async || {
+        let calls = cluster.ask_admin(Method::GET, "/api/v1/calls").await;
+        calls.is_some_and(|(_, calls)| calls["calls"][0]["last_error"].is_string())
+    })
+    .await;
+    browser.evaluate("location.hash = '#problems?calls='").await;
+    browser.shows("the payment service responded with 404").await;
+    for (button, message) in [("Retry", "is due now"), ("Fail", "will fail")] {
+        browser.touch(&format!("button[title^='{button} call']"), None).await;
+        browser.touch("dialog input", Some("test\u{e007}")).await;
+        browser.shows(message).await;
+    }
+    until("the order is cancelled", async || {
+        let order = request(Method::GET, &format!("http://{service}{stuck}"), &Value::Null).await;
+        order.is_some_and(|(_, order)| order["status"] == "cancelled")
+    })
+    .await;
 
     let background = "getComputedStyle(document.body).backgroundColor";
     let light = browser.evaluate(background).await;
