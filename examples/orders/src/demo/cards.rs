@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Number of concurrent payments.
-const CONCURRENCY: u64 = 16;
+const CONCURRENCY: u64 = 8;
 /// Timeout of a payment, allowing for node failures and retries.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
