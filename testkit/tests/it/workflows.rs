@@ -59,6 +59,7 @@ async fn changing(flow: Flow) -> Output {
         3 => done.push(flow.call(Work(3)).await?),
         4 if flow.patched("three") => done.push(flow.call(Work(3)).await?),
         5 => return Ok(done),
+        7 => panic!("a bug"),
         _ => {}
     }
     done.push(flow.call(Work(2)).await?);
@@ -294,15 +295,17 @@ fn changed_code_is_quarantined_until_it_matches_again() {
 
 #[test]
 fn event_that_causes_a_panic_is_kept_for_the_next_release() {
-    let (mut kit, _) = start(Plan::Changing);
+    let (mut kit, calls) = start(Plan::Changing);
     assert!(ask(&kit, Signal(Note(13))).unwrap());
     kit.advance(secs(5));
     assert_eq!(kit.node().inspect().local_quarantined(1).total, 1);
     assert_eq!(quarantine(&kit), "the workflow panicked");
+    // A restart discards no step that a panic has kept the code from reaching.
+    deploy(&mut kit, 7);
     let restarted = change(&kit, WorkflowChange::Restart);
     assert!(matches!(restarted, Err(AskError::Quarantined { .. })), "{restarted:?}");
     deploy(&mut kit, 6);
-    assert_eq!(output(&mut kit), Ok(vec![1, 2, 13]));
+    assert_eq!((output(&mut kit), calls.inputs()), (Ok(vec![1, 2, 13]), vec![1, 2, 13]));
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub(super) enum Awaited {
 /// it as [`redact`](crate::inspect::redact) keeps.
 pub(super) struct Fault {
     pub(super) reason: String,
-    /// The step whose result the function cannot read.
+    /// The recorded step that the function does not match, or whose result it cannot read.
     pub(super) step: Option<u32>,
 }
 
@@ -151,7 +151,7 @@ impl Progress {
             let input = if same.is_some() { " with another input" } else { "" };
             let reason =
                 format!("workflow step {step} was {recorded}, but the code now has {what}{input}");
-            self.fail(reason, None);
+            self.fail(reason, Some(*step));
         }
         let bytes = match &work {
             Work::Call(call) | Work::Ask(_, call) => call.payload.len(),

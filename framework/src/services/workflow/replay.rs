@@ -100,7 +100,7 @@ impl Replay {
                 let does = if self.reply.is_some() { "returns" } else { "waits" };
                 progress.fail(
                     format!("workflow step {step} was {what}, but the code now {does}"),
-                    None,
+                    Some(*step),
                 );
             }
             return;

@@ -29,7 +29,7 @@ use crate::{
         error::AskError,
         event_sourced::{CommandSet, EventSourced},
         settings::EntitySettings,
-        system_state::{Origin, SystemRequest},
+        system_state::{Call, Origin, SystemRequest},
     },
 };
 
@@ -111,7 +111,7 @@ impl<W: Workflow> Handle<Start<W>> for Run<W> {
             return Effect::reply(false);
         }
         let started = |input| Record::Started { at: context.now(), version: W::VERSION, input };
-        Self::accept(history, start.encode().map(started), context)
+        Self::accept(history, Call::for_storage(&start).map(|call| started(call.payload)), context)
     }
 }
 
@@ -126,10 +126,13 @@ impl<W: Workflow, S: Command> Handle<Signal<S>> for Run<W> {
             let error = AskError::LimitReached { entity, what: "signals".into(), limit: MAX_STEPS };
             return Self::reject(error, false);
         }
-        let at = context.now();
-        let signalled =
-            |payload| Record::Signalled { at, name: S::NAME.into(), version: S::VERSION, payload };
-        Self::accept(history, it.encode().map(signalled), context)
+        let signalled = |Call { command: name, version, payload }| Record::Signalled {
+            at: context.now(),
+            name,
+            version,
+            payload,
+        };
+        Self::accept(history, Call::for_storage(&it).map(signalled), context)
     }
 }
 

@@ -96,9 +96,12 @@ impl Turn {
     fn restart(&mut self, code: Code, history: &mut History, context: &Context) {
         let replay = Replay::new(code, context.id(), history);
         let progress = replay.progress();
-        let unreadable = progress.fault.as_ref().and_then(|fault| fault.step);
-        let unmatched = progress.expected.iter().flatten().map(|recorded| recorded.step);
-        let discarded: Vec<_> = unreadable.into_iter().chain(unmatched).collect();
+        // After any other fault, such as a panic, the steps that were not reached may be right.
+        let mut discarded = Vec::from_iter(progress.fault.as_ref().and_then(|fault| fault.step));
+        if let [first] = discarded[..] {
+            let unmatched = progress.expected.iter().flatten().map(|recorded| recorded.step);
+            discarded.extend(unmatched.filter(|step| *step != first));
+        }
         let calls = history.steps(Action::Call).filter(|(step, _)| discarded.contains(step));
         self.requests.extend(calls.map(|(_, number)| cancel_call(number)));
         let record = Record::Restarted { discarded };
