@@ -190,7 +190,7 @@ pub mod entities {
             durable_state::{Replace, Replaced},
             event_sourced::CommandSet,
             metadata::{Metadata, MetadataError},
-            pending_work::{PendingDelivery, PendingReminder, PendingWork},
+            pending_work::{PendingCall, PendingDelivery, PendingReminder, PendingWork},
             settings::Eviction,
             trace::{TraceContext, Tracer},
         },

@@ -8,8 +8,8 @@ use crate::entity::system_state::{
     outbox::{DeadLetter, MIN_DEAD_LETTERS, Pending},
 };
 
-/// An entity's pending deliveries and reminders, and its dead-lettered deliveries. Returned by
-/// [`EntityRef::pending_work`](crate::EntityRef::pending_work).
+/// An entity's pending deliveries, reminders and calls, and its dead-lettered deliveries. Returned
+/// by [`EntityRef::pending_work`](crate::EntityRef::pending_work).
 // Exchanged between releases, so its fields and those of nested types must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -22,6 +22,9 @@ pub struct PendingWork {
     pub dead_letters: Vec<(PendingDelivery, String)>,
     /// The pending reminders, ordered by name.
     pub reminders: Vec<PendingReminder>,
+    /// The pending calls to activities, oldest first. They are not part of the serialized form.
+    #[serde(skip)]
+    pub calls: Vec<PendingCall>,
 }
 
 /// The former name of [`PendingWork`].
@@ -58,6 +61,20 @@ pub struct PendingReminder {
 #[deprecated(note = "renamed to `PendingReminder`")]
 pub type SetReminder = PendingReminder;
 
+/// A call to an [activity](crate::activity) whose result the entity has not handled yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PendingCall {
+    /// The call's number, unique per entity.
+    pub number: u64,
+    /// The activity's name.
+    pub activity: String,
+    /// The time at which the call was made.
+    pub since: Timestamp,
+    /// The number of failed attempts.
+    pub failures: u32,
+}
+
 impl PendingDelivery {
     pub(crate) fn of(number: u64, pending: &Pending) -> Self {
         let (to, command) = (pending.to.clone(), pending.call.command.clone());
@@ -83,6 +100,11 @@ impl PendingWork {
             let due = set.due;
             let command = set.call.command.clone();
             all.reminders.push(PendingReminder { name, due, command });
+        }
+        for (&number, call) in meta.calls() {
+            let activity = call.input.command.clone();
+            let failures = call.failures;
+            all.calls.push(PendingCall { number, activity, since: call.since, failures });
         }
         all
     }

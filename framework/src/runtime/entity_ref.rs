@@ -26,10 +26,10 @@ use crate::{
     },
     runtime::{
         all_voters,
-        dispatch::{self, await_reply},
+        dispatch::await_reply,
         history::{RecordedEvent, Records, read, read_with_metadata, records},
         mailbox::{EntityRegistry, Mailbox},
-        remote_inspect::{self, Outstanding},
+        remote_inspect,
         replica_cache::ReplicaRead,
     },
     sharding::router::{Outgoing, Route, Router, Unattended},
@@ -290,7 +290,7 @@ impl<E: EventSourced> EntityRef<E> {
         }
     }
 
-    /// Returns the entity's pending deliveries and reminders, and its dead-lettered deliveries.
+    /// Returns the entity's pending deliveries, reminders and calls, and its dead letters.
     ///
     /// Loads the entity into memory. Can be called on any node.
     ///
@@ -299,7 +299,7 @@ impl<E: EventSourced> EntityRef<E> {
     /// Fails like [`ask`](Self::ask).
     pub async fn pending_work(&self) -> Result<PendingWork, AskError> {
         let until = deadline(self.kind.settings().ask_timeout);
-        dispatch::ask(&self.kind.shared, &self.id, &Outstanding {}, (true, until)).await
+        remote_inspect::pending_work(&self.kind.shared, &self.id, until).await
     }
 
     /// The former name of [`pending_work`](Self::pending_work).

@@ -169,7 +169,7 @@ pub(crate) trait WakeupScheduler: Send + Sync {
     /// Schedules a wakeup no later than `after` from now, regardless of the due time.
     fn recheck(&self, entity: &EntityId, shard: ShardId, after: Duration);
 
-    /// Postpones the next check until `after` from now, unless the entity becomes due.
+    /// Postpones the next check until `after` from now, unless the check or the entity is due first.
     fn postpone(&self, entity: &EntityId, shard: ShardId, after: Duration);
 
     /// Records that the entity needs no wakeup before `due`, or none at all.

@@ -18,7 +18,10 @@ use tokio::time::Instant;
 use crate::{
     Command,
     codec::command::encode_reply,
-    entity::{error::AskError, pending_work::PendingWork},
+    entity::{
+        error::AskError,
+        pending_work::{PendingCall, PendingWork},
+    },
     runtime::{
         dispatch,
         history::Records,
@@ -58,7 +61,12 @@ struct HistoryRecord {
 /// Requests the entity's pending work.
 #[derive(Command)]
 #[command(reply = PendingWork, name = "duractor.follow-ups")]
-pub(super) struct Outstanding {}
+struct Outstanding {}
+
+/// Like [`Outstanding`], with the calls, which the encoding of [`PendingWork`] omits.
+#[derive(Command)]
+#[command(reply = (PendingWork, Vec<PendingCall>), name = "duractor.follow-ups-2")]
+struct OutstandingWithCalls {}
 
 /// Requests the source of the [backlog](crate::entity::backlog) to which deliveries to the entity
 /// add. A release that does not know this command rejects it without effect.
@@ -113,6 +121,21 @@ async fn batch(
     Ok(lines.into_iter().map(|line| line.record(entity)).collect())
 }
 
+/// Fetches an entity's pending work from the node that runs it.
+pub(crate) async fn pending_work(
+    shared: &Arc<NodeContext>,
+    entity: &EntityId,
+    until: Instant,
+) -> Result<PendingWork, AskError> {
+    match dispatch::ask(shared, entity, &OutstandingWithCalls {}, (true, until)).await {
+        // The owner runs a release without activities.
+        Err(AskError::UnknownCommand { .. }) => {
+            dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await
+        }
+        reply => reply.map(|(work, calls)| PendingWork { calls, ..work }),
+    }
+}
+
 /// Clears an entity's quarantine on the node that runs it. Returns `false` if it was not
 /// quarantined.
 pub(crate) async fn release(
@@ -127,7 +150,7 @@ pub(crate) async fn release(
 /// Returns whether `command` names one of the inspection commands.
 pub(crate) fn is_known(command: &str) -> bool {
     [History::NAME, Outstanding::NAME, Backlog::NAME, Release::NAME].contains(&command)
-        || command == HistoryWithMetadata::NAME
+        || [HistoryWithMetadata::NAME, OutstandingWithCalls::NAME].contains(&command)
 }
 
 /// Handles an inspection command for an entity that this node runs.
@@ -172,6 +195,12 @@ async fn execute(
         Outstanding::NAME => {
             Outstanding::decode(version, payload).map_err(AskError::Codec)?;
             encode_reply::<Outstanding>(&kind.follow_ups(entity).await?)
+        }
+        OutstandingWithCalls::NAME => {
+            OutstandingWithCalls::decode(version, payload).map_err(AskError::Codec)?;
+            let mut work = kind.follow_ups(entity).await?;
+            let calls = std::mem::take(&mut work.calls);
+            encode_reply::<OutstandingWithCalls>(&(work, calls))
         }
         Backlog::NAME => {
             Backlog::decode(version, payload).map_err(AskError::Codec)?;
@@ -249,6 +278,10 @@ mod tests {
         let follow_ups = encode_reply::<Outstanding>(&follow_ups).expect("encodes");
         let bytes = b"\x13duractor.follow-ups\x01\x01\x07\x05order\x011\x01C\xac\x02\x00\x00\x01\x01n\xac\x02\x01C";
         assert_eq!(&follow_ups[..], bytes);
+        let call = PendingCall { number: 7, activity: "A".into(), since, failures: 2 };
+        let calls = encode_reply::<OutstandingWithCalls>(&(PendingWork::default(), vec![call]));
+        let bytes = b"\x15duractor.follow-ups-2\x01\x00\x00\x00\x00\x01\x07\x01A\xac\x02\x02";
+        assert_eq!(&calls.expect("encodes")[..], bytes);
         golden_command(&[(&Backlog {}, 1, "duractor.backlog:")]);
         let source = encode_reply::<Backlog>(&EntityId::new("order", "1").ok()).expect("encodes");
         assert_eq!(&source[..], b"\x10duractor.backlog\x01\x01\x05order\x011");

@@ -3,8 +3,10 @@
 use duractor::{
     EntityId,
     activity::{ActivityError, ActivityFailure, ActivitySettings, Attempt, Finished},
+    cluster::event::{ClusterEvent, state_entity},
     inspect::{CallChange, CallInfo, Cursor},
 };
+use duractor_journal::{AppendBatch, NewEvent};
 
 use crate::common::*;
 
@@ -43,7 +45,7 @@ impl EventSourced for Order {
     type Commands = (Pay, Notify, Cancel, Close, Outcomes, Finished<Charge>, Finished<Email>);
 
     fn settings(&self) -> EntitySettings {
-        EntitySettings::default().snapshot_every(3).idle_timeout(secs(2))
+        EntitySettings::default().snapshot_every(3).idle_timeout(secs(2)).active_limit(1_700)
     }
 
     fn apply(outcomes: &mut Vec<Outcome>, Ended(outcome): &Ended) {
@@ -124,6 +126,10 @@ fn call_keeps_its_key_and_its_count_across_crashes() {
     kit.advance(secs(10));
     let [call] = &calls(&kit)[..] else { panic!("one call is pending") };
     assert_eq!((call.last_error.as_deref(), &*call.activity), (Some("it is down"), "Charge"));
+    let order = kit.node().entity::<Order>(call.from.key()).unwrap();
+    let [own] = &kit.block_on(order.pending_work()).unwrap().calls[..] else { panic!("one call") };
+    assert_eq!((own.number, own.failures, &*own.activity), (call.number, call.failures, "Charge"));
+    drop(order);
     assert!(metric(&kit, "duractor_activity_oldest_failing_seconds") >= 10.0);
     for _ in 0..6 {
         kit.crash();
@@ -229,6 +235,42 @@ fn backlog_leaves_memory_and_delays_no_other_activity() {
     assert_eq!((attempts.counts(), calls(&kit)), ((CALLS, CALLS), vec![]));
 }
 
+/// Cause: an entity that was passivated postponed the wakeup that its activity had just requested.
+/// Consequence: its call waited for ten minutes. Fix: a wakeup that is due is not postponed.
+#[test]
+fn parked_call_runs_although_its_entity_is_evicted_during_the_wakeup() {
+    const CALLS: usize = 2_000;
+    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default().concurrency(500));
+    let order = |node: &Node, key: usize| node.entity::<Order>(&key.to_string()).unwrap();
+    let pay = |key| order(kit.node(), key).ask(Pay(Plan::TakeMs(1_500))).into_future();
+    kit.block_on(futures_util::future::try_join_all((0..CALLS).map(pay))).unwrap();
+    // The parked entities become the next to be evicted, so waking some of them evicts the others.
+    kit.advance(millis(100));
+    let read = |key| order(kit.node(), key).ask(Outcomes).into_future();
+    kit.block_on(futures_util::future::try_join_all((0..1_024 + 500).map(read))).unwrap();
+    kit.advance(secs(10));
+    assert_eq!(attempts.counts(), (CALLS, CALLS));
+}
+
+#[test]
+fn entity_that_keeps_calling_writes_to_the_wakeup_index_once() {
+    let (mut kit, _) = kit(Order::default(), ActivitySettings::default());
+    let index_events = |kit: &EntityTestKit<Order>| {
+        let index = EntityId::new("duractor.agenda", "0-0").unwrap();
+        kit.block_on(kit.node().journal().head(&index)).unwrap().last_seq
+    };
+    for _ in 0..100 {
+        kit.run(Pay(Plan::SucceedAt(1)));
+        kit.advance(millis(700));
+    }
+    assert_eq!(index_events(&kit), Seq(1));
+    for _ in 0..70 {
+        kit.run(Outcomes);
+        kit.advance(secs(1));
+    }
+    assert_eq!(index_events(&kit), Seq(2), "an entity that has stopped calling leaves the index");
+}
+
 #[test]
 fn node_does_not_start_without_an_activity_that_its_entities_call() {
     let start = std::panic::catch_unwind(|| drop(EntityTestKit::new(Order::default())));
@@ -236,9 +278,7 @@ fn node_does_not_start_without_an_activity_that_its_entities_call() {
     assert_mentions(&error, &["\"order\"", "\"Charge\"", "NodeBuilder::activity"]);
 }
 
-#[test]
-fn calls_survive_failovers_and_a_split() {
-    let attempts = Attempts::default();
+fn cluster(attempts: &Attempts) -> Sim {
     let seen = attempts.clone();
     let app = move |node: NodeBuilder, _: &World| {
         let seen = seen.clone();
@@ -246,7 +286,52 @@ fn calls_survive_failovers_and_a_split() {
             .activity(ActivitySettings::default(), move |it, at| seen.clone().charge(it, at))
             .activity(ActivitySettings::default(), |_: Email, _| async { Ok(()) })
     };
-    passes(Sim::new(app).nodes(3).shards(3), 1, async |world: World| {
+    Sim::new(app).nodes(3).shards(3)
+}
+
+#[test]
+fn call_is_rejected_while_a_member_has_a_release_without_activities() {
+    let attempts = Attempts::default();
+    passes(cluster(&attempts), 1, async |world: World| {
+        world.shut_down(3).await;
+        // Let the node's last report expire, and record that it last ran a release of level 6.
+        world.advance(secs(5)).await;
+        let mut nodes = [1, 2].into_iter().filter_map(|node| world.node(node));
+        let leader = nodes.find(|node| node.leader().is_leader()).unwrap();
+        let state = leader.cluster().unwrap().state();
+        let member = *state.members.keys().find(|member| member.node == NodeId(3)).unwrap();
+        let (roles, zone, rack, version, reason) = Default::default();
+        let (weight, level) = (100, 6);
+        let event =
+            ClusterEvent::Described { member, roles, zone, rack, version, weight, level, reason };
+        let batch = AppendBatch {
+            entity: state_entity(3).unwrap(),
+            epoch: leader.site_runtime().confirm(ShardId(0)).await.unwrap(),
+            expected_seq: Seq(state.revision),
+            timestamp: world.now(),
+            request: None,
+            events: vec![NewEvent::new(event.schema().name, 1, event.encode().unwrap())],
+        };
+        leader.journal().append(batch).await.unwrap();
+        world.advance(secs(2)).await;
+
+        let order = leader.entity::<Order>("1").unwrap();
+        let error = order.ask(Pay(Plan::SucceedAt(1))).await.unwrap_err();
+        assert_mentions(&error.to_string(), &["needs cluster level 7"]);
+        assert_eq!((error.commit_status(), attempts.counts()), (CommitStatus::None, (0, 0)));
+
+        world.restart(3);
+        world.until("the upgrade", secs(30), async || leader.check_level(7).is_ok()).await;
+        world.ask::<Order, _>("1", Pay(Plan::SucceedAt(1))).await.unwrap();
+        world.advance(secs(2)).await;
+    });
+    assert_eq!(attempts.counts().1, 1);
+}
+
+#[test]
+fn calls_survive_failovers_and_a_split() {
+    let attempts = Attempts::default();
+    passes(cluster(&attempts), 1, async |world: World| {
         for key in 0..20 {
             let plan = [Plan::SucceedAt(4), Plan::TakeMs(3_000)][key % 2];
             world.ask::<Order, _>(key.to_string(), Pay(plan)).await.unwrap();

@@ -343,6 +343,12 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
+    fn backlog() {
+        bench("backlog --calls 200", 1, "active calls_per_s bytes_per_call rss_mib");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
     fn open() {
         let results = bench("open --events 500,1000", 4, "open_ms rss_mib log_mib");
         assert_eq!((&results[0]["events"], &results[2]["events"]), (&500.into(), &1000.into()));

@@ -39,9 +39,9 @@ use crate::{
 
 /// The delay before waking an entity that stopped with work pending.
 const REWAKE_DELAY: Duration = Duration::from_millis(200);
-/// The delay before waking an entity whose remaining work is unsupported on this node, or consists
-/// of calls that wait for their activity to have capacity.
-const UNSUPPORTED_WORK_DELAY: Duration = Duration::from_secs(600);
+/// The delay before checking an entity all of whose work is [left](Inner::left). An activity wakes
+/// the entity of a parked call earlier, as soon as it has capacity.
+const LEFT_WORK_DELAY: Duration = Duration::from_secs(600);
 
 /// The delay before waking an entity that was passivated while its work was backing off.
 const BACKOFF_WAKEUP_DELAY: Duration = Duration::from_secs(10);
@@ -73,6 +73,12 @@ struct Inner {
     turns: Arc<DeliveryLimits>,
     /// See [`CallWork::has_begun`], for each call that is running.
     begun: BTreeMap<u64, Arc<AtomicBool>>,
+    /// The calls that were already running at the last wakeup. If one of them reports that it is
+    /// parked, that wakeup may have been its last, so it is started again.
+    woken: BTreeSet<u64>,
+    /// Whether a call was started since the last wakeup that found no work. The entity then stays in
+    /// the wakeup index until the next one, because leaving and entering again costs two writes.
+    has_called: bool,
 }
 
 impl BackgroundWork {
@@ -198,7 +204,7 @@ impl Incarnation {
         if self.is_only_backing_off() && !forget {
             scheduler.postpone(id, shard, BACKOFF_WAKEUP_DELAY);
         } else if has_left && !self.background_work.is_busy() {
-            scheduler.postpone(id, shard, UNSUPPORTED_WORK_DELAY);
+            scheduler.postpone(id, shard, LEFT_WORK_DELAY);
         } else if forget || (known && due != Some(Timestamp(0))) {
             scheduler.leave(id, shard, due, forget);
         } else if known {
@@ -290,7 +296,9 @@ impl Incarnation {
         let Some(core) = &mut self.core else { return };
         if core.meta().due().is_none() {
             let settled = core.pipeline().is_empty() && !self.background_work.is_busy();
-            if settled && !self.mailbox.kind.settings().remember {
+            let inner = self.background_work.inner.as_mut();
+            let has_called = inner.is_some_and(|inner| mem::take(&mut inner.has_called));
+            if settled && !has_called && !self.mailbox.kind.settings().remember {
                 self.background_work.forget_registration();
                 if let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() {
                     scheduler.leave(&self.mailbox.id, self.mailbox.shard(), None, false);
@@ -300,6 +308,7 @@ impl Incarnation {
         }
         if let Some(inner) = &mut self.background_work.inner {
             inner.left.retain(|work_item| !matches!(work_item, WorkItem::Call(_)));
+            inner.woken = inner.begun.keys().copied().collect();
         }
         self.start_due_work(AssignedNumbers::default());
     }
@@ -308,10 +317,12 @@ impl Incarnation {
     pub(super) fn work_item_done(&mut self, work_item: WorkItem, done: WorkOutcome) {
         if let Some(inner) = &mut self.background_work.inner {
             inner.running.remove(&work_item);
+            let mut is_left = done == WorkOutcome::Left;
             if let WorkItem::Call(number) = &work_item {
                 inner.begun.remove(number);
+                is_left &= !inner.woken.remove(number);
             }
-            if done == WorkOutcome::Left {
+            if is_left {
                 inner.left.insert(work_item);
             } else if let WorkItem::To(receiver) = work_item {
                 inner.freed.push(receiver);
@@ -392,6 +403,7 @@ impl Incarnation {
                 let (mailbox, has_begun) = (self.mailbox.clone(), Arc::new(is_stopped.into()));
                 inner.left.remove(&work_item);
                 inner.begun.insert(number, Arc::clone(&has_begun));
+                inner.has_called = true;
                 let RunCall(run) = mailbox.kind.shared.state();
                 let work = (*run)(CallWork {
                     mailbox: mailbox.clone(),

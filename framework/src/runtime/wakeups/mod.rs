@@ -169,8 +169,9 @@ impl WakeupScheduler for Wakeups {
 
     fn postpone(&self, entity: &EntityId, shard: ShardId, after: Duration) {
         let Some(shared) = self.shared.upgrade() else { return };
-        let at = shared.millis(Instant::now() + after);
-        self.change(shard, |book| book.postpone(entity, at));
+        // The clock is read under the lock, so that an immediate recheck is never in the future.
+        let at = |after| shared.millis(Instant::now() + after);
+        self.change(shard, |book| book.postpone(entity, at(after), at(Duration::ZERO)));
     }
 
     fn leave(&self, entity: &EntityId, shard: ShardId, due: Option<Timestamp>, forget: bool) {

@@ -85,10 +85,11 @@ impl WakeupQueue {
         self.change(id, due, Some(recheck.map_or(at, |recheck| recheck.min(at))));
     }
 
-    /// Moves the recheck to `at` on the node's clock. The due time still applies.
-    pub(super) fn postpone(&mut self, id: &EntityId, at: u64) {
-        let (due, _) = self.of(id);
-        self.change(id, due, Some(at));
+    /// Moves the recheck to `at` on the node's clock, unless it is only waiting for its turn. The
+    /// due time still applies.
+    pub(super) fn postpone(&mut self, id: &EntityId, at: u64, now: u64) {
+        let (due, recheck) = self.of(id);
+        self.change(id, due, recheck.filter(|recheck| *recheck <= now).or(Some(at)));
     }
 
     /// Schedules a recheck at `now` for the entities that may have a repeating reminder whose
@@ -228,10 +229,10 @@ mod tests {
         assert_eq!(book.take(Timestamp(5), 0, 9), [id("a")]);
         book.woken(&id("a"), true, 0);
         book.plan(&id("a"), Timestamp(90));
-        book.postpone(&id("a"), 20 * RECHECK_MS);
+        book.postpone(&id("a"), 20 * RECHECK_MS, 0);
         assert_eq!(book.take(Timestamp(5), 19 * RECHECK_MS, 9), []);
         assert_eq!(book.take(Timestamp(90), 19 * RECHECK_MS, 9), [id("a")]);
-        book.postpone(&id("a"), 20 * RECHECK_MS);
+        book.postpone(&id("a"), 20 * RECHECK_MS, 19 * RECHECK_MS);
         assert_eq!(book.take(Timestamp(90), 20 * RECHECK_MS, 9), [id("a")]);
     }
 

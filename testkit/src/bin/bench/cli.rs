@@ -51,6 +51,7 @@ pub(crate) enum Benchmark {
     Replay(Replay),
     Recover(Recover),
     Spawn(Spawn),
+    Backlog(Backlog),
     Open(Open),
     Soak(Soak),
     Commands(Commands),
@@ -371,6 +372,19 @@ pub(crate) struct Spawn {
     /// Number of entities.
     #[arg(long, default_value_t = 100_000, value_parser = count)]
     pub entities: usize,
+}
+
+/// Pending calls: memory per call while an activity's service is down.
+///
+/// Each of that many entities on one node makes a call, which the service never answers. The node
+/// keeps 2,000 entities in memory, and as many calls come first as a warm-up. `bytes_per_call` is
+/// the growth of resident memory (/proc/self/statm) divided by the number of calls, and `active` is
+/// the number of entities in memory at the end.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Backlog {
+    /// Number of calls.
+    #[arg(long, default_value_t = 100_000, value_parser = count)]
+    pub calls: usize,
 }
 
 /// Startup: time and memory needed to open a log, by log size.

@@ -1,5 +1,6 @@
 //! Sites of one node each, which call each other directly.
 
+mod activities;
 mod clients;
 mod erasure;
 mod multi_site;

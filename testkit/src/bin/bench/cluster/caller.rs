@@ -11,7 +11,8 @@ use crate::{
     prelude::*,
 };
 
-pub(super) struct Caller;
+#[derive(Default)]
+pub(crate) struct Caller(pub(crate) EntitySettings);
 
 impl EventSourced for Caller {
     const KIND: &'static str = "caller";
@@ -21,6 +22,10 @@ impl EventSourced for Caller {
 
     fn apply(count: &mut u64, _: &Noted) {
         *count += 1;
+    }
+
+    fn settings(&self) -> EntitySettings {
+        self.0.clone()
     }
 }
 
@@ -38,7 +43,9 @@ impl Handle<Finished<Count>> for Caller {
 
 /// Registers the entity, and an activity that returns at once.
 pub(super) fn register(builder: NodeBuilder) -> NodeBuilder {
-    builder.register(Caller).activity(ActivitySettings::default(), |_: Count, _| async { Ok(0) })
+    builder
+        .register(Caller::default())
+        .activity(ActivitySettings::default(), |_: Count, _| async { Ok(0) })
 }
 
 /// Waits until no call waits for its turn.

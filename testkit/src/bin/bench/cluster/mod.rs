@@ -11,7 +11,7 @@
 
 pub(crate) mod append;
 pub(crate) mod ask;
-mod caller;
+pub(crate) mod caller;
 pub(crate) mod catchup;
 pub(crate) mod commands;
 pub(crate) mod compare;
