@@ -96,6 +96,7 @@
 //! | build a read model over all entities of a kind | [`projection`], [`NodeBuilder::projection`] |
 //! | keep the entities of different customers apart | [`tenant`], [`Node::tenant`] |
 //! | run one task, or a fixed number of tasks, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
+//! | run a ractor actor as a singleton, or keep existing ones compiling | [`actor`] |
 //! | run a task on a schedule | [`NodeBuilder::scheduled`], [`coordination::Schedule`] |
 //! | run work only on the leader | [`coordination::Leader`], [`NodeBuilder::leader_handler`] |
 //! | react to failures and other changes in the cluster | [`Node::events`] |
@@ -161,7 +162,7 @@ pub use runtime::{
     entity_ref::{Ask, EntityRef},
     error::NodeError,
 };
-pub use services::{activity, erasure, export, inspect, restore, site, store};
+pub use services::{activity, actor, erasure, export, inspect, restore, site, store};
 
 /// Sending commands from a process that is not a member of the cluster.
 pub mod client {

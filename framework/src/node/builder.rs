@@ -1,5 +1,6 @@
 //! The node builder.
 
+mod actors;
 mod join;
 mod settings;
 mod tasks;

@@ -46,6 +46,7 @@ use crate::{
         supervisor::Root,
     },
     services::{
+        actor::{SingletonActor, SingletonRef},
         coordination::{
             Barrier, CoordinationError, CoordinationService, Lock, Semaphore, Session,
             SessionOptions,
@@ -235,6 +236,12 @@ impl Node {
     #[must_use]
     pub fn leader(&self) -> &Leader {
         self.services.get::<LeaderService>().leader()
+    }
+
+    /// Returns a reference to a [singleton actor](NodeBuilder::singleton_actor).
+    #[must_use]
+    pub fn singleton_actor<A: SingletonActor>(&self) -> SingletonRef<A> {
+        SingletonRef::new(self.shared.clone())
     }
 
     /// Starts building a transaction, which executes commands on several entities atomically. See

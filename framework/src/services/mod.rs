@@ -4,6 +4,7 @@
 //! add one, write its module and add a line to [`all`]. `toy` is a complete example.
 
 pub mod activity;
+pub mod actor;
 pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod coordination;
@@ -43,6 +44,7 @@ pub(crate) fn all() -> Services {
         Box::new(lineage::LineageService),
         Box::<projection::ProjectionService>::default(),
         Box::<singleton::SingletonService>::default(),
+        Box::<actor::ActorService>::default(),
         Box::<leader::LeaderService>::default(),
         Box::new(query::QueryService),
         Box::new(inspect::InspectService),

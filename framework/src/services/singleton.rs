@@ -131,6 +131,8 @@ pub(crate) struct SingletonSpec {
 enum Place {
     /// The name determines the shard.
     Named,
+    /// The shard of the cluster leader.
+    Leader,
     /// The worker with this index among the workers with the same name.
     Worker { of: String, index: usize },
     /// One instance in each shard.
@@ -141,7 +143,13 @@ enum Place {
 
 impl SingletonSpec {
     pub(crate) fn new(name: &str, run: Arc<Run>) -> Result<Self, NodeError> {
-        Ok(Self { id: EntityId::new(KIND, name)?, place: Place::Named, run })
+        Self::placed(name, false, run)
+    }
+
+    /// Creates a singleton in the shard that [`shard_of`] returns.
+    pub(crate) fn placed(name: &str, on_leader: bool, run: Arc<Run>) -> Result<Self, NodeError> {
+        let place = if on_leader { Place::Leader } else { Place::Named };
+        Ok(Self { id: EntityId::new(KIND, name)?, place, run })
     }
 
     /// Creates `count` workers.
@@ -173,10 +181,16 @@ impl SingletonSpec {
     fn only_run(&self, shards: u16) -> Result<Option<(usize, ShardId)>, InvalidId> {
         Ok(match &self.place {
             Place::Named | Place::Schedule(_) => Some((0, self.id.shard(shards))),
+            Place::Leader => Some((0, shard_of(self.name(), true, shards)?)),
             Place::Worker { of, index } => Some((*index, spread(of, *index, shards)?)),
             Place::Each => None,
         })
     }
+}
+
+/// Returns a singleton's shard, given the initial number of shards.
+pub(crate) fn shard_of(name: &str, on_leader: bool, shards: u16) -> Result<ShardId, InvalidId> {
+    Ok(if on_leader { ShardId(0) } else { EntityId::new(KIND, name)?.shard(shards) })
 }
 
 pub(crate) fn erased<A, F>(run: impl Fn(A) -> F + Send + Sync + 'static) -> Arc<Run<A>>

@@ -94,5 +94,7 @@ duractor_journal::planted_bugs! {
         LostSnapshotsAccepted,
         /// Each attempt of a call to an activity has another idempotency key.
         KeyPerAttempt,
+        /// A command is sent to a singleton actor again although it may have been handled.
+        ActorAskedAgain,
     }
 }

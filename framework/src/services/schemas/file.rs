@@ -10,6 +10,7 @@ use crate::{
         declare::CommandLayout,
     },
     entity::{event_sourced::EventSourced, shapes},
+    services::actor::{self, SingletonActor},
 };
 
 /// A test helper that keeps the [shapes](crate::Shape) of an application's types in a file.
@@ -116,6 +117,12 @@ impl SchemaFile {
     /// Adds the command of a [leader handler](crate::NodeBuilder::leader_handler), and its reply.
     pub fn leader_command<C: Command>(mut self) -> Self {
         self.shapes.extend(CommandLayout::of::<C>().declare(LEADER_KIND));
+        self
+    }
+
+    /// Adds the commands and replies of a [singleton actor](crate::NodeBuilder::singleton_actor).
+    pub fn singleton_actor<A: SingletonActor>(mut self) -> Self {
+        self.shapes.extend(actor::shapes::<A>());
         self
     }
 

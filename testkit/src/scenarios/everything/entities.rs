@@ -77,7 +77,7 @@ pub(crate) struct Added {
 }
 
 commands! {
-    pub(crate) struct Add(Entry) -> ();
+    pub(crate) struct Add(pub(crate) Entry) -> ();
     pub(crate) struct Read -> Vec<Entry>;
     struct Fill -> ();
     pub(crate) struct Question(u64) -> ();
@@ -88,7 +88,7 @@ pub(crate) struct Diary<const KIND: usize>(EntitySettings);
 
 pub(crate) const KINDS: [&str; 4] = ["kept", "trimmed", "card", "draft"];
 pub(crate) type Kept = Diary<0>;
-type Trimmed = Diary<1>;
+pub(crate) type Trimmed = Diary<1>;
 /// An entity that deletes itself every few writes, and is then used again.
 type Draft = Diary<3>;
 

@@ -15,6 +15,7 @@ named_enum! {
         Transactions = "transactions",
         Deliveries = "deliveries",
         Activities = "activities",
+        Actors = "actors",
         Postgres = "postgres",
         ReadModels = "read_models",
         Export = "export",

@@ -35,6 +35,8 @@ bugs! {
         DeletionUnrecorded = "deletion-unrecorded", plants node_defect::DeletionUnrecorded;
         /// Each attempt of a call to an activity has another idempotency key.
         KeyPerAttempt = "key-per-attempt", plants node_defect::KeyPerAttempt;
+        /// A command is sent to a singleton actor again although it may have been handled.
+        ActorAskedAgain = "actor-asked-again", plants node_defect::ActorAskedAgain;
     }
     const ALL: &[Self];
 }
@@ -56,6 +58,7 @@ impl Defect {
             Self::ParkedEventsReplayed => (&[ReadModels], "reset_while_parked"),
             Self::DeletionUnrecorded => (&[ReadModels], "release_without_projection"),
             Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
+            Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
         };
         // The features that change the machines or the history would hide some bugs.
         plan.features.retain(|name| {

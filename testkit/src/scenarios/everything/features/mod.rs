@@ -1,6 +1,7 @@
 //! The features. Each is one module; `restoring` has what several of them do with a backup.
 
 mod activities;
+mod actors;
 mod backups;
 mod deliveries;
 mod encryption;
@@ -27,6 +28,7 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Transactions => Arc::new(transactions::Transactions::default()),
         Name::Deliveries => Arc::new(deliveries::Deliveries),
         Name::Activities => Arc::new(activities::Activities),
+        Name::Actors => Arc::new(actors::Actors::default()),
         Name::Postgres => Arc::new(postgres::Postgres::new(rng)),
         Name::ReadModels => Arc::new(read_models::ReadModels::new(rng)),
         Name::Export => Arc::new(export::Export),
