@@ -96,6 +96,7 @@
 //! | build a read model over all entities of a kind | [`projection`], [`NodeBuilder::projection`] |
 //! | keep the entities of different customers apart | [`tenant`], [`Node::tenant`] |
 //! | run one task, or a fixed number of tasks, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
+//! | run a ractor actor as a singleton, or keep existing ones compiling | [`actor`] |
 //! | run a task on a schedule | [`NodeBuilder::scheduled`], [`coordination::Schedule`] |
 //! | run work only on the leader | [`coordination::Leader`], [`NodeBuilder::leader_handler`] |
 //! | react to failures and other changes in the cluster | [`Node::events`] |
@@ -161,7 +162,9 @@ pub use runtime::{
     entity_ref::{Ask, EntityRef},
     error::NodeError,
 };
-pub use services::{activity, erasure, export, inspect, restore, site, store, watch, workflow};
+pub use services::{
+    activity, actor, erasure, export, inspect, restore, site, store, watch, workflow,
+};
 
 /// Sending commands from a process that is not a member of the cluster.
 pub mod client {
@@ -190,7 +193,7 @@ pub mod entities {
             durable_state::{Replace, Replaced},
             event_sourced::CommandSet,
             metadata::{Metadata, MetadataError},
-            pending_work::{PendingDelivery, PendingReminder, PendingWork},
+            pending_work::{PendingCall, PendingDelivery, PendingReminder, PendingWork},
             settings::Eviction,
             trace::{TraceContext, Tracer},
         },

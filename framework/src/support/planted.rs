@@ -98,5 +98,7 @@ duractor_journal::planted_bugs! {
         KeyPerAttempt,
         /// A replayed workflow sends a command that its history already has.
         StepRepeated,
+        /// A command is sent to a singleton actor again although it may have been handled.
+        ActorAskedAgain,
     }
 }

@@ -17,6 +17,7 @@ named_enum! {
         Activities = "activities",
         Workflows = "workflows",
         Watches = "watches",
+        Actors = "actors",
         Postgres = "postgres",
         ReadModels = "read_models",
         Export = "export",

@@ -39,6 +39,8 @@ bugs! {
         KeyPerAttempt = "key-per-attempt", plants node_defect::KeyPerAttempt;
         /// A replayed workflow sends a command that its history already has.
         StepRepeated = "step-repeated", plants node_defect::StepRepeated;
+        /// A command is sent to a singleton actor again although it may have been handled.
+        ActorAskedAgain = "actor-asked-again", plants node_defect::ActorAskedAgain;
     }
     const ALL: &[Self];
 }
@@ -62,6 +64,7 @@ impl Defect {
             Self::WatchSkipsDeleted => (&[Name::Watches], "snapshots_removed"),
             Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
+            Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
         };
         // The features that change the machines or the history would hide some bugs.
         plan.features.retain(|name| {

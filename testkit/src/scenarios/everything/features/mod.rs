@@ -1,6 +1,7 @@
 //! The features. Each is one module; `restoring` has what several of them do with a backup.
 
 mod activities;
+mod actors;
 mod backups;
 mod deliveries;
 mod encryption;
@@ -31,6 +32,7 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Activities => Arc::new(activities::Activities),
         Name::Workflows => Arc::new(workflows::Workflows),
         Name::Watches => Arc::new(watches::Watches::default()),
+        Name::Actors => Arc::new(actors::Actors::default()),
         Name::Postgres => Arc::new(postgres::Postgres::new(rng)),
         Name::ReadModels => Arc::new(read_models::ReadModels::new(rng)),
         Name::Export => Arc::new(export::Export),
