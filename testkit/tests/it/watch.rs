@@ -268,6 +268,8 @@ fn slow_watcher_gets_an_error_or_the_newest_state() {
 fn watch_keeps_to_its_tenant_and_ends_with_erasure_or_shutdown() {
     passes(sim(1, EntitySettings::default()), 1, async |world: World| {
         let node = world.node(1).unwrap();
+        // Tenants need the node's level to be recorded.
+        world.advance(secs(2)).await;
         let own = node.tenant(Tenant::new("acme").unwrap()).entity::<Player>("ann").unwrap();
         let mut watch = own.watch().started().await.unwrap();
         let mut behind = own.watch().started().await.unwrap();
@@ -301,9 +303,13 @@ fn watch_keeps_to_its_tenant_and_ends_with_erasure_or_shutdown() {
 }
 
 #[test]
-fn idle_watchers_load_no_entity_and_send_little() {
+fn idle_watchers_load_no_entity() {
+    check_idle_watchers(1);
+}
+
+fn check_idle_watchers(nodes: u32) {
     const WATCHERS: u64 = 200;
-    passes(sim(3, EntitySettings::default()), 1, async |world: World| {
+    passes(sim(nodes, EntitySettings::default()).shards(2), 1, async |world: World| {
         let frames_in_a_while = async || {
             let before = world.frames_sent();
             world.advance(secs(50)).await;
@@ -326,9 +332,9 @@ fn idle_watchers_load_no_entity_and_send_little() {
         assert!(watched < quiet + 3 * WATCHERS, "{watched} frames instead of {quiet}");
         assert_eq!(metric(&world, "duractor_entities_watched"), WATCHERS);
         let active = |node| world.node(node).unwrap().inspect().local_kinds()[0].active;
-        assert_eq!([1, 2, 3].map(active), [0; 3]);
+        assert!((1..=nodes).all(|node| active(node) == 0));
 
-        score(&player(&world, 2, "7"), &[1]).await;
+        score(&player(&world, nodes, "7"), &[1]).await;
         assert_eq!(timeout(secs(1), all.next()).await.unwrap().unwrap().unwrap().seq, Seq(1));
         drop(all);
         while metric(&world, "duractor_entities_watched") > 0 {
@@ -414,4 +420,12 @@ fn event_that_is_not_committed_is_never_shown() {
         world.heal();
         assert_eq!((points(&mut events).await, next(&mut states).await.unwrap().state), (3, 6));
     });
+}
+
+mod slow {
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn idle_remote_watchers_send_little() {
+        super::check_idle_watchers(3);
+    }
 }
