@@ -135,6 +135,8 @@ async fn client_of_a_tenant_is_isolated_and_rate_limited() {
 async fn client_watches_an_entity_across_the_loss_of_its_owner() {
     let (_site, mut members, client) = connected(3).await;
     let counter = client.tenant(Tenant::new("acme").unwrap()).entity::<Counter>("a").unwrap();
+    // This waits until the members' levels are recorded.
+    counter.ask(Get {}).timeout(TIMEOUT).await.unwrap();
     let mut events = counter.watch();
     let mut states = counter.watch_state().after(Seq::ZERO);
     for total in 1..=3 {

@@ -80,12 +80,26 @@ impl Watcher {
         Ok((watcher, is_complete))
     }
 
+    async fn check_erased(&self, swarm: &Swarm) -> Checked {
+        let is_refused = async |node: &Node| match self.clone().read(node, 1).await {
+            Err(QueryError::Failed(AskError::Erased { .. })) => Ok(true),
+            read => read.map(|()| false),
+        };
+        if !swarm.retry("a watch", is_refused).await? {
+            return violated(format!("A: diary {} is erased, but can be watched", self.diary));
+        }
+        swarm.run.acted(Name::Watches, [entities::id_of(self.diary)]);
+        Ok(())
+    }
+
     async fn check(mut self, swarm: &Swarm) -> Checked {
         let diary = self.diary;
-        let expected = swarm.contents().diaries.swap_remove(diary);
         // A history that has ended may have had more than was read from it.
-        let Some(expected) = expected.filter(|_| self.forks == swarm.forks()) else {
+        if self.forks != swarm.forks() {
             return Ok(());
+        }
+        let Some(expected) = swarm.contents().diaries.swap_remove(diary) else {
+            return self.check_erased(swarm).await;
         };
         let mut is_complete = false;
         if Arc::ptr_eq(&self.world, &swarm.primary()) {
