@@ -49,7 +49,7 @@ impl World {
     /// #         }
     /// #     }
     /// # } } }
-    /// # #[derive(Command)] #[command(reply = u64)] struct Deposit(u64);
+    /// # #[derive(Command)] #[command(reply = u64)] pub struct Deposit(u64);
     /// # version!(v1);
     /// # version!(v2);
     /// # fn main() {
