@@ -19,6 +19,7 @@ pages! {
     Coordination: "guides/coordination.md",
     EventQueries: "guides/event-queries.md",
     ReadModels: "guides/read-models.md",
+    Gateway: "guides/gateway.md",
     Tenants: "guides/tenants.md",
     Deleting: "guides/deleting.md",
     MultiSite: "guides/multi-site.md",

@@ -5,6 +5,7 @@
 //! checks that nothing is lost.
 //!
 //! [`listing`] queries orders through a read model, and [`feed`] streams their events.
+//! `gateway` offers the same commands and events to generated clients.
 //!
 //! [`checkout`] is a saga over several entities: a customer's [`account`], the order and the
 //! [`depot`]. It ends with a notice in the [`outbox`], which a cluster singleton sends to an
@@ -23,6 +24,7 @@ pub mod depot;
 pub mod domain;
 pub mod error;
 pub mod feed;
+mod gateway;
 pub mod http;
 pub mod invoices;
 pub mod leader;

@@ -46,7 +46,7 @@ use crate::{
     depot::Depots,
     domain::Orders,
     error::ApiError,
-    feed,
+    feed, gateway,
     http::router,
     invoices::{Book, LEASE},
     leader::{self, HttpForward, who_leads},
@@ -324,6 +324,7 @@ async fn run(
     let stopping = Arc::new(AtomicBool::new(false));
     let delay = outside.shutdown_delay;
     let feeds = feed::routes(node.clone(), stop.clone().then(move |()| sleep(delay)));
+    more = more.merge(gateway::routes(node.clone(), stop.clone().then(move |()| sleep(delay)))?);
     let routes =
         outside.routes(node, more.merge(feeds).merge(listing::routes(node.clone(), model)));
     let routes = routes.layer(from_fn_with_state(stopping.clone(), reject_when_stopping));

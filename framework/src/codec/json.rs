@@ -171,7 +171,7 @@ pub(super) fn from_text<T: DeserializeOwned>(text: &str) -> serde_json::Result<T
 }
 
 /// Returns the deepest nesting of arrays and objects in JSON, which may be incomplete.
-fn depth(json: &[u8]) -> usize {
+pub(super) fn depth(json: &[u8]) -> usize {
     let mut bytes = json.iter();
     let mut is_in_string = false;
     let mut depth = 0_usize;

@@ -31,6 +31,12 @@ use std::fmt;
 use duractor_journal::{CommitStatus, record::MAX_NAME_BYTES};
 
 use self::shape::layout::Fields;
+// For `duractor-gateway`.
+#[doc(hidden)]
+pub use self::shape::{
+    json_form::{JsonForm, JsonFormError},
+    json_schema::JsonSchemas,
+};
 pub(crate) use self::{
     binary::is_longer_than,
     fields::{read_state, write_state},

@@ -91,6 +91,13 @@ impl<E: EventSourced> EntityRef<E> {
         &self.id
     }
 
+    /// Returns whether a retry is executed again despite its request id. For `duractor-gateway`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ignores_request_ids(&self) -> bool {
+        self.kind.settings().dedup_count == 0
+    }
+
     /// Returns the node that runs the entity, or `None` if this node knows no leader for its shard.
     ///
     /// The result may already be out of date. It is not needed to send commands, which are routed

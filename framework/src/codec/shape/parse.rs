@@ -12,7 +12,7 @@ use serde::{
 use serde_json::value::RawValue;
 
 use super::model::{Member, Shape, Type};
-use crate::codec::nesting::TOO_DEEP;
+use crate::codec::{escape::Encoding, nesting::TOO_DEEP};
 
 /// The deepest nesting that is encoded. Each level reads its text once more.
 const MAX_DEPTH: usize = 256;
@@ -60,7 +60,19 @@ type Written = Result<(), Mismatch>;
 impl Shape {
     /// Encodes the fields of an event from valid JSON without surrounding whitespace.
     pub(crate) fn fields_from_json(&self, json: &str) -> Result<Vec<u8>, Mismatch> {
-        let mut writer = Writer { shape: self, out: Vec::new(), depth: 0, read_bytes: 0 };
+        self.encode_json(Encoding::Postcard, json)
+    }
+
+    /// Like [`fields_from_json`](Self::fields_from_json), for a command. If one of its types needs a
+    /// self-describing format, the fields stay JSON, and only decoding checks their contents.
+    pub(super) fn message_from_json(&self, json: &str) -> Result<Vec<u8>, Mismatch> {
+        let stays_json = self.contains(|ty| *ty == Type::Any);
+        self.encode_json(if stays_json { Encoding::Json } else { Encoding::Postcard }, json)
+    }
+
+    fn encode_json(&self, encoding: Encoding, json: &str) -> Result<Vec<u8>, Mismatch> {
+        let out = encoding.prefix();
+        let mut writer = Writer { shape: self, encoding, out, depth: 0, read_bytes: 0 };
         let has_no_fields = match &self.root {
             Type::Tuple(items) => items.is_empty(),
             Type::Struct(fields) => fields.is_empty(),
@@ -123,6 +135,7 @@ fn names(members: &[Member]) -> String {
 
 struct Writer<'a> {
     shape: &'a Shape,
+    encoding: Encoding,
     out: Vec<u8>,
     depth: usize,
     read_bytes: usize,
@@ -145,6 +158,7 @@ impl<'a> Writer<'a> {
         }
         self.depth += 1;
         match self.shape.resolve(ty) {
+            _ if self.encoding == Encoding::Json && self.depth > 1 => self.put(json),
             Type::Option(_) if json == "null" => self.put(false),
             Type::Option(inner) => self.put(true).and_then(|()| self.value(inner, json)),
             Type::Seq(item) => self.sequence(item, json),

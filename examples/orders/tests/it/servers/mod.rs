@@ -2,6 +2,7 @@
 //! `.ci/servers` installs the programs and runs them, and they fail if a program is missing.
 
 mod dashboard;
+mod gateway;
 mod journal;
 mod migration;
 mod postgres;

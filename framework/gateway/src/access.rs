@@ -1,0 +1,92 @@
+//! The input and output of the authorization hook.
+
+use std::{any::TypeId, sync::Arc};
+
+use axum::{body::Bytes, http::request::Parts};
+use duractor::{Command, codec::JsonForm, tenant::Tenant};
+
+/// What a request does to an entity or a workflow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operation {
+    /// Sends the command with this [name](Command::NAME). That of a workflow is `start`, `cancel`
+    /// or a signal.
+    Command(&'static str),
+    /// Streams the events.
+    Events,
+    /// Streams the state.
+    State,
+    /// Reads a workflow's status and result.
+    Status,
+}
+
+impl Operation {
+    /// Returns the last segment of the path.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Command(name) => name,
+            Self::Events => "events",
+            Self::State => "state",
+            Self::Status => "status",
+        }
+    }
+
+    /// Returns whether the operation changes nothing for certain. Its method is then `GET`, and
+    /// otherwise `POST`.
+    #[must_use]
+    pub fn is_read(self) -> bool {
+        matches!(self, Self::Events | Self::State | Self::Status)
+    }
+}
+
+/// A request that the application must allow or deny.
+#[non_exhaustive]
+pub struct Access {
+    /// The head of the request. The caller's credentials are in its headers, or in the extensions
+    /// that the application's middleware has added.
+    pub caller: Parts,
+    /// The tenant that the caller **claims**. It is the default tenant unless
+    /// [`Gateway::tenants`](crate::Gateway::tenants) was called.
+    pub tenant: Tenant,
+    /// The kind of the entity or workflow.
+    pub kind: &'static str,
+    /// Its key within the tenant.
+    pub key: String,
+    /// What the request does.
+    pub operation: Operation,
+    pub(crate) input: Option<Input>,
+    pub(crate) body: Bytes,
+}
+
+impl Access {
+    /// Returns the request's command, if it is a valid `C`. This is the value that the entity
+    /// receives if the request is allowed. For a workflow, `C` is a
+    /// [`Start`](duractor::workflow::Start) or a [`Signal`](duractor::workflow::Signal).
+    #[must_use]
+    pub fn command<C: Command>(&self) -> Option<C> {
+        let input = self.input.as_ref().filter(|input| input.ty == TypeId::of::<C>())?;
+        input.form.parse_command(&self.body, input.depth).ok()
+    }
+}
+
+/// The type of a request's body, and how to parse it.
+pub(crate) struct Input {
+    pub(crate) ty: TypeId,
+    pub(crate) form: Arc<JsonForm>,
+    pub(crate) depth: usize,
+}
+
+/// The reason why the hook denies a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Denied {
+    /// The credentials are missing or invalid. The response is 401, with the challenge `Bearer`.
+    #[error("the request has no valid credentials")]
+    Unauthenticated,
+    /// The caller may not do this. The response is 403.
+    #[error("the caller may not make this request")]
+    Forbidden,
+    /// The hook cannot decide at the moment. The response is 503, and the caller may retry.
+    #[error("the request cannot be authorized at the moment")]
+    Unavailable,
+}

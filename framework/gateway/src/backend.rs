@@ -1,0 +1,109 @@
+//! The node or client through which a gateway reaches entities.
+
+use std::time::Duration;
+
+use duractor::{
+    AskError, Command, EntityRef, EventSourced, Handle, Node, RequestId,
+    client::{Client, ClientRef},
+    entities::Metadata,
+    query::{Change, PastState},
+    tenant::Tenant,
+    watch::Watch,
+    workflow::{Run, Workflow},
+};
+
+/// A [`Node`] or a [`Client`].
+///
+/// A client does not know the settings of a kind. Do not expose a kind whose
+/// [`dedup_count`](duractor::EntitySettings::dedup_count) is 0 through one, because a command with
+/// an `Idempotency-Key` could be executed twice. A node rejects that header for such a kind.
+#[derive(Clone)]
+#[non_exhaustive]
+pub enum Backend {
+    /// A node, which may be a member of a cluster.
+    Node(Node),
+    /// A client of a cluster.
+    Client(Client),
+}
+
+impl From<Node> for Backend {
+    fn from(node: Node) -> Self {
+        Self::Node(node)
+    }
+}
+
+impl From<Client> for Backend {
+    fn from(client: Client) -> Self {
+        Self::Client(client)
+    }
+}
+
+impl Backend {
+    pub(crate) fn entity<E: EventSourced>(
+        &self,
+        tenant: Tenant,
+        key: &str,
+    ) -> Result<Entity<E>, AskError> {
+        match self {
+            Self::Node(node) => node.tenant(tenant).entity(key).map(Entity::Node),
+            Self::Client(client) => client.tenant(tenant).entity(key).map(Entity::Client),
+        }
+    }
+}
+
+/// A reference to an entity through either backend.
+pub(crate) enum Entity<E: EventSourced> {
+    Node(EntityRef<E>),
+    Client(ClientRef<E>),
+}
+
+/// Evaluates the same expression for either kind of reference.
+macro_rules! either {
+    ($entity:expr, $it:ident => $expression:expr) => {
+        match $entity {
+            Entity::Node($it) => $expression,
+            Entity::Client($it) => $expression,
+        }
+    };
+}
+
+impl<E: EventSourced> Entity<E> {
+    /// Returns whether the entity is known to ignore request ids.
+    pub(crate) fn ignores_request_ids(&self) -> bool {
+        matches!(self, Self::Node(entity) if entity.ignores_request_ids())
+    }
+
+    pub(crate) async fn ask<C: Command>(
+        self,
+        command: C,
+        request_id: Option<RequestId>,
+        metadata: Metadata,
+        timeout: Duration,
+    ) -> Result<C::Reply, AskError>
+    where
+        E: Handle<C>,
+    {
+        either!(self, entity => {
+            let ask = entity.ask(command).metadata(metadata).timeout(timeout);
+            match request_id {
+                Some(id) => ask.request_id(id).await,
+                None => ask.await,
+            }
+        })
+    }
+
+    pub(crate) fn watch(&self) -> Watch<Change<E::Event>> {
+        either!(self, entity => entity.watch())
+    }
+
+    pub(crate) fn watch_state(&self) -> Watch<PastState<E::State>> {
+        either!(self, entity => entity.watch_state())
+    }
+}
+
+impl<W: Workflow> Entity<Run<W>> {
+    /// Waits until the workflow has ended, or cannot be watched. Its status tells which.
+    pub(crate) async fn ended(&self) {
+        either!(self, run => drop(run.result().await));
+    }
+}

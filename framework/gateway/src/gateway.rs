@@ -1,0 +1,216 @@
+//! The builder, in which an application lists what it exposes.
+
+use std::{any::TypeId, collections::BTreeMap, future::pending, sync::Arc};
+
+use axum::Router;
+use duractor::{
+    AskError, Command, EventSourced, Handle,
+    codec::{JsonForm, JsonSchemas},
+    entities::{CommandSet, Metadata},
+    tenant::Tenant,
+    workflow::{Cancel, Run, Signal, Start, Workflow},
+};
+use futures_util::{FutureExt, future::BoxFuture};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+
+use crate::{
+    access::{Access, Denied, Operation},
+    backend::Backend,
+    endpoint::{Call, Context, Endpoint},
+    limits::Limits,
+    openapi,
+    server::{Hook, Server},
+    stream, workflow,
+};
+
+/// The reason why an operation cannot be exposed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot expose {:?} of kind {kind:?}: {reason}", operation.name())]
+#[non_exhaustive]
+pub struct ExposeError {
+    /// The kind of the entity or workflow.
+    pub kind: &'static str,
+    /// The operation.
+    pub operation: Operation,
+    reason: &'static str,
+}
+
+const NO_SHAPE: &str = "one of its types has a hand-written encoding or an untraceable shape";
+
+/// A builder for the routes of an HTTP gateway. It starts with nothing exposed.
+///
+/// # Examples
+///
+/// ```
+/// # use duractor::prelude::*;
+/// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/code/counter.rs"));
+/// use duractor::entities::Metadata;
+/// use duractor_gateway::{Access, Denied, ExposeError, Gateway};
+///
+/// async fn authorize(access: Access) -> Result<Metadata, Denied> {
+///     match access.command::<Add>() {
+///         Some(Add(by)) if by < 0 => Err(Denied::Forbidden),
+///         _ => Ok(Metadata::new()),
+///     }
+/// }
+///
+/// fn routes(node: Node) -> Result<axum::Router, ExposeError> {
+///     let gateway = Gateway::new(node, authorize).command::<Counter, Add>().events::<Counter>();
+///     Ok(axum::Router::new().nest("/api", gateway.into_router()?))
+/// }
+/// # fn main() {}
+/// ```
+#[must_use]
+pub struct Gateway {
+    backend: Backend,
+    hook: Box<Hook>,
+    limits: Limits,
+    has_tenants: bool,
+    info: Value,
+    shutdown: BoxFuture<'static, ()>,
+    schemas: JsonSchemas,
+    endpoints: Vec<Endpoint>,
+    /// The first operation that could not be exposed.
+    error: Option<ExposeError>,
+}
+
+impl Gateway {
+    /// Creates a gateway over a node or a client.
+    ///
+    /// `authorize` runs before each request reaches an entity. It returns the metadata to store
+    /// with the command's events, such as the caller's name, or denies the request.
+    pub fn new<A, F>(backend: impl Into<Backend>, authorize: A) -> Self
+    where
+        A: Fn(Access) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<Metadata, Denied>> + Send + 'static,
+    {
+        Self {
+            backend: backend.into(),
+            hook: Box::new(move |access| authorize(access).boxed()),
+            limits: Limits::default(),
+            has_tenants: false,
+            info: json!({ "title": "Duractor gateway", "version": "1" }),
+            shutdown: pending().boxed(),
+            schemas: JsonSchemas::default(),
+            endpoints: Vec::new(),
+            error: None,
+        }
+    }
+
+    /// Exposes a command as `POST /{kind}/{key}/{name}`. The response is its reply.
+    pub fn command<E: Handle<C>, C: Command>(mut self) -> Self {
+        let endpoint = match E::Commands::contains(TypeId::of::<C>()) {
+            true => command::<E, C>(&mut self.schemas).ok_or(NO_SHAPE),
+            false => Err("it is not in the entity's `Commands`"),
+        };
+        self.expose::<E>(Operation::Command(C::NAME), endpoint)
+    }
+
+    /// Exposes all events of a kind as server-sent events, at `GET /{kind}/{key}/events`.
+    pub fn events<E: EventSourced>(mut self) -> Self {
+        let endpoint = stream::events::<E>(&mut self.schemas);
+        self.expose::<E>(Operation::Events, endpoint.ok_or(NO_SHAPE))
+    }
+
+    /// Exposes the whole state of a kind as server-sent events, at `GET /{kind}/{key}/state`.
+    pub fn state<E: EventSourced>(mut self) -> Self {
+        let endpoint = stream::state::<E>(&mut self.schemas);
+        self.expose::<E>(Operation::State, endpoint.ok_or(NO_SHAPE))
+    }
+
+    /// Exposes a workflow as `POST /{kind}/{key}/start`, `POST /{kind}/{key}/cancel` and
+    /// `GET /{kind}/{key}/status`. With `?wait_ms=`, the latter waits for the workflow to end.
+    pub fn workflow<W: Workflow>(mut self) -> Self {
+        let status = workflow::status::<W>(&mut self.schemas).ok_or(NO_SHAPE);
+        let gateway = self.command::<Run<W>, Start<W>>().command::<Run<W>, Cancel>();
+        gateway.expose::<Run<W>>(Operation::Status, status)
+    }
+
+    /// Exposes one of a workflow's signals as `POST /{kind}/{key}/{name}`.
+    pub fn signal<W: Workflow, S: Command>(self) -> Self
+    where
+        Run<W>: Handle<Signal<S>>,
+    {
+        self.command::<Run<W>, Signal<S>>()
+    }
+
+    /// Lets callers name a tenant in the header `X-Tenant`, which is otherwise rejected. The hook
+    /// must then check [`Access::tenant`] against the caller's credentials.
+    pub fn tenants(self) -> Self {
+        Self { has_tenants: true, ..self }
+    }
+
+    /// Replaces the default limits.
+    pub fn limits(self, limits: Limits) -> Self {
+        Self { limits, ..self }
+    }
+
+    /// Sets the title and the version in the OpenAPI document.
+    pub fn title(self, title: &str, version: &str) -> Self {
+        Self { info: json!({ "title": title, "version": version }), ..self }
+    }
+
+    /// Ends all streams and waits when `signal` completes, so that they do not delay the server's
+    /// graceful shutdown.
+    pub fn shutdown_signal(self, signal: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self { shutdown: signal.boxed(), ..self }
+    }
+
+    /// Returns the routes. Serve them directly, or `nest` them below a prefix.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an operation is listed twice, its kind is not registered on the node, one of its
+    /// types has no shape, or its command is not in the entity's `Commands`.
+    pub fn into_router(self) -> Result<Router, ExposeError> {
+        let Self { backend, hook, limits, has_tenants, .. } = self;
+        self.error.map_or(Ok(()), Err)?;
+        let document = openapi::document(self.info, &self.endpoints, self.schemas, has_tenants);
+        let mut endpoints = BTreeMap::<_, Vec<_>>::new();
+        for endpoint in self.endpoints {
+            endpoints.entry(endpoint.kind).or_default().push(endpoint);
+        }
+        let watches = Arc::new(Semaphore::new(limits.watches.min(Semaphore::MAX_PERMITS)));
+        let shutdown = self.shutdown.shared();
+        let context = Arc::new(Context { backend, limits, watches, shutdown });
+        Ok(Server { context, hook, has_tenants, endpoints, document }.into_router())
+    }
+
+    fn expose<E: EventSourced>(
+        mut self,
+        operation: Operation,
+        endpoint: Result<Endpoint, &'static str>,
+    ) -> Self {
+        let route = |it: Operation| (it.name(), it.is_read());
+        let is_same = |it: &Endpoint| it.kind == E::KIND && route(it.operation) == route(operation);
+        let endpoint = match self.backend.entity::<E>(Tenant::DEFAULT, "any") {
+            Err(AskError::NotRegistered { .. }) => Err("the kind is not registered on the node"),
+            _ if self.endpoints.iter().any(is_same) => Err("its path is already exposed"),
+            _ => endpoint,
+        };
+        match endpoint {
+            Ok(endpoint) => self.endpoints.push(endpoint),
+            Err(reason) => {
+                self.error.get_or_insert(ExposeError { kind: E::KIND, operation, reason });
+            }
+        }
+        self
+    }
+}
+
+fn command<E: Handle<C>, C: Command>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
+    let form = Arc::new(JsonForm::of_command::<C>()?);
+    let reply = Arc::new(JsonForm::of_value::<C::Reply>()?);
+    Some(Endpoint {
+        kind: E::KIND,
+        operation: Operation::Command(C::NAME),
+        input: Some((TypeId::of::<C>(), form.clone())),
+        output: schemas.describe(&reply),
+        run: Box::new(move |call: Call| {
+            let command = call.parse::<C>(&form);
+            let reply = reply.clone();
+            async move { call.ask::<E, C>(command?, &reply).await }.boxed()
+        }),
+    })
+}

@@ -1,0 +1,113 @@
+//! The OpenAPI document.
+
+use duractor::codec::JsonSchemas;
+use serde_json::{Value, json};
+
+use crate::{
+    access::Operation,
+    endpoint::Endpoint,
+    problem::{self, Problem},
+};
+
+/// Returns the document for these endpoints. `schemas` has the types of their outputs.
+pub(crate) fn document(
+    info: Value,
+    endpoints: &[Endpoint],
+    mut schemas: JsonSchemas,
+    has_tenants: bool,
+) -> Value {
+    let problem = schemas.add("Problem", Problem::schema());
+    let mut paths = json!({});
+    for endpoint in endpoints {
+        let Endpoint { kind, operation, output, .. } = endpoint;
+        let name = operation.name();
+        let id = format!("{kind}_{}{name}", if operation.is_read() { "get_" } else { "" });
+        let mut item = json!({
+            "operationId": id,
+            "tags": [kind],
+            "parameters": parameters(*operation, has_tenants),
+            "responses": {
+                "200": success(*operation, output),
+                "default": {
+                    "description": "An error, in the format of RFC 9457.",
+                    "content": { problem::MEDIA_TYPE: { "schema": problem } },
+                },
+            },
+        });
+        if let Some((_, form)) = &endpoint.input {
+            let mut schema = schemas.describe(form);
+            if schema["type"] == "object" {
+                schema = schemas.add(&id, schema);
+            }
+            let content = json!({ "application/json": { "schema": schema } });
+            item["requestBody"] = json!({ "required": true, "content": content });
+        }
+        let path = format!("/{}/{{key}}/{}", escape(kind), escape(name));
+        paths[&path][if operation.is_read() { "get" } else { "post" }] = item;
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": info,
+        "paths": paths,
+        "components": { "schemas": schemas.into_map() },
+    })
+}
+
+fn success(operation: Operation, output: &Value) -> Value {
+    let description = match operation {
+        Operation::Events | Operation::State => {
+            // OpenAPI 3.1 cannot describe the items of a stream.
+            let stream = json!({ "schema": { "type": "string" }, "x-data-schema": output });
+            return json!({
+                "description": "Server-sent events with JSON data. One of type `problem` is the last.",
+                "content": { "text/event-stream": stream },
+            });
+        }
+        Operation::Command(_) => "The reply, which may be a rejection by the application's rules.",
+        Operation::Status => "The workflow's status, with its result once it has finished.",
+    };
+    json!({ "description": description, "content": { "application/json": { "schema": output } } })
+}
+
+fn parameters(operation: Operation, has_tenants: bool) -> Vec<Value> {
+    let text = |most: usize| json!({ "type": "string", "minLength": 1, "maxLength": most });
+    let number = |least: u8| json!({ "type": "integer", "minimum": least });
+    let parameter = |place: &str, name: &str, schema: Value, description: &str| {
+        json!({
+            "in": place,
+            "name": name,
+            "required": place == "path",
+            "schema": schema,
+            "description": description,
+        })
+    };
+    let mut all = vec![parameter("path", "key", text(255), "The key of the entity.")];
+    if has_tenants {
+        all.push(parameter("header", "X-Tenant", text(64), "The tenant, if not the default one."));
+    }
+    let wait = |description| parameter("query", "wait_ms", number(0), description);
+    match operation {
+        Operation::Events | Operation::State => all.extend([
+            parameter("header", "Last-Event-ID", text(64), "The id of the last message received."),
+            parameter("query", "after", text(64), "An id, or `now`. `Last-Event-ID` overrides it."),
+            parameter("query", "limit", number(1), "Ends the stream after this many messages."),
+            wait("Ends the stream after this time."),
+        ]),
+        Operation::Status => all.push(wait("How long to wait for the workflow to end.")),
+        Operation::Command(_) => {
+            let description = "A repeated request with this key gets the original reply.";
+            all.push(parameter("header", "Idempotency-Key", text(128), description));
+        }
+    }
+    all
+}
+
+/// Percent-encodes a segment of a path.
+fn escape(segment: &str) -> String {
+    let escape = |byte: u8| match byte {
+        b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
+        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    segment.bytes().map(escape).collect()
+}

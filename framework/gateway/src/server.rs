@@ -1,0 +1,166 @@
+//! The handling of a request: finding its endpoint, reading it and authorizing it.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use axum::{
+    Json, Router,
+    body::{Body, Bytes},
+    extract::{NestedPath, Path, Request, State, rejection::PathRejection},
+    http::{HeaderMap, Method, header, request::Parts},
+    response::{IntoResponse, Response},
+    routing::{any, get},
+};
+use duractor::{RequestId, entities::Metadata, tenant::Tenant};
+use futures_util::{StreamExt, future::BoxFuture};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::{
+    access::{Access, Denied, Input},
+    endpoint::{Call, Context, Endpoint, single_header},
+    problem::{Code, Problem},
+};
+
+pub(crate) type Hook = dyn Fn(Access) -> BoxFuture<'static, Result<Metadata, Denied>> + Send + Sync;
+
+/// The state of the router.
+pub(crate) struct Server {
+    pub(crate) context: Arc<Context>,
+    pub(crate) hook: Box<Hook>,
+    pub(crate) has_tenants: bool,
+    /// The endpoints of each kind.
+    pub(crate) endpoints: BTreeMap<&'static str, Vec<Endpoint>>,
+    pub(crate) document: Value,
+}
+
+/// The parameters of the path. The application's own prefix may add others.
+#[derive(Deserialize)]
+struct Target {
+    entity_kind: String,
+    entity_key: String,
+    operation: String,
+}
+
+impl Server {
+    pub(crate) fn into_router(self) -> Router {
+        // Kinds and commands may have any name, so they cannot be literal segments of routes.
+        Router::new()
+            .route("/openapi.json", get(document).fallback(async || wrong_method("GET")))
+            .route("/{entity_kind}/{entity_key}/{operation}", any(handle))
+            .fallback(async || not_found())
+            .with_state(Arc::new(self))
+    }
+
+    async fn call(
+        &self,
+        endpoint: &Endpoint,
+        key: String,
+        request: Request,
+    ) -> Result<Response, Problem> {
+        let (caller, body) = request.into_parts();
+        let limits = self.context.limits;
+        let tenant = self.tenant(&caller.headers)?;
+        let operation = endpoint.operation;
+        let (request_id, body) = if operation.is_read() {
+            (None, Bytes::new())
+        } else {
+            let request_id = request_id(&caller.headers)?;
+            check_content_type(&caller.headers)?;
+            let late = |_| Problem::new(Code::BodyTimeout, "the body came too slowly").retryable();
+            let body = timeout(limits.timeout, read(body, limits.body_bytes)).await;
+            (request_id, body.map_err(late)??)
+        };
+        let input =
+            endpoint.input.clone().map(|(ty, form)| Input { ty, form, depth: limits.depth });
+        let access = Access {
+            caller: caller.clone(),
+            tenant: tenant.clone(),
+            kind: endpoint.kind,
+            key: key.clone(),
+            operation,
+            input,
+            body: body.clone(),
+        };
+        let metadata = (self.hook)(access).await?;
+        let context = self.context.clone();
+        (endpoint.run)(Call { context, caller, tenant, key, request_id, metadata, body }).await
+    }
+
+    fn tenant(&self, headers: &HeaderMap) -> Result<Tenant, Problem> {
+        let invalid = |why| Problem::new(Code::BadRequest, format!("X-Tenant: {why}"));
+        match single_header(headers, "X-Tenant")? {
+            None => Ok(Tenant::DEFAULT),
+            Some(_) if !self.has_tenants => Err(invalid("this service has no tenants".to_owned())),
+            Some(name) => name.parse::<Tenant>().map_err(|error| invalid(error.to_string())),
+        }
+    }
+}
+
+async fn handle(
+    State(server): State<Arc<Server>>,
+    target: Result<Path<Target>, PathRejection>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let Path(target) = target.map_err(|error| Problem::new(Code::BadRequest, error.body_text()))?;
+    let endpoints = server.endpoints.get(&*target.entity_kind).map_or(&[][..], Vec::as_slice);
+    let mut methods = Vec::new();
+    for endpoint in endpoints {
+        if endpoint.operation.name() != target.operation {
+            continue;
+        }
+        let method = if endpoint.operation.is_read() { Method::GET } else { Method::POST };
+        if request.method() == method {
+            return server.call(endpoint, target.entity_key, request).await;
+        }
+        methods.push(method.to_string());
+    }
+    if methods.is_empty() { Err(not_found()) } else { Ok(wrong_method(&methods.join(", "))) }
+}
+
+async fn document(State(server): State<Arc<Server>>, request: Parts) -> Json<Value> {
+    let mut document = server.document.clone();
+    // A relative URL leads to the directory of the document, whatever its prefix is.
+    let prefix = request.extensions.get::<NestedPath>().map_or("/", NestedPath::as_str);
+    document["servers"] = json!([{ "url": if prefix.contains('{') { "." } else { prefix } }]);
+    Json(document)
+}
+
+fn not_found() -> Problem {
+    Problem::new(Code::NotFound, "no such operation is exposed; see openapi.json")
+}
+
+fn wrong_method(allowed: &str) -> Response {
+    let problem = Problem::new(Code::MethodNotAllowed, format!("use {allowed}"));
+    ([(header::ALLOW, allowed)], problem).into_response()
+}
+
+fn request_id(headers: &HeaderMap) -> Result<Option<RequestId>, Problem> {
+    let id = single_header(headers, "Idempotency-Key")?.map(RequestId::new).transpose();
+    id.map_err(|error| Problem::new(Code::BadRequest, format!("Idempotency-Key: {error}")))
+}
+
+/// Requires JSON even without a body, so that a browser sends no command for another site without
+/// asking first.
+fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
+    let media_type = single_header(headers, "Content-Type")?.and_then(|it| it.split(';').next());
+    if media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json")) {
+        return Ok(());
+    }
+    Err(Problem::new(Code::NotJson, "send the header `Content-Type: application/json`"))
+}
+
+/// Reads a body of at most `limit` bytes. An empty one stands for an object without fields.
+async fn read(body: Body, limit: usize) -> Result<Bytes, Problem> {
+    let mut parts = body.into_data_stream();
+    let mut bytes = Vec::new();
+    while let Some(part) = parts.next().await {
+        let broken = |error| Problem::new(Code::BadRequest, format!("incomplete body: {error}"));
+        let part = part.map_err(broken)?;
+        if bytes.len() + part.len() > limit {
+            return Err(Problem::new(Code::TooLarge, format!("the body exceeds {limit} bytes")));
+        }
+        bytes.extend_from_slice(&part);
+    }
+    Ok(if bytes.is_empty() { Bytes::from_static(b"{}") } else { bytes.into() })
+}

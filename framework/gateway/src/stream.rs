@@ -1,0 +1,154 @@
+//! An entity's events or states as server-sent events.
+
+use std::{collections::BTreeMap, convert::Infallible, num::NonZeroU64, sync::Arc, time::Duration};
+
+use axum::response::{
+    IntoResponse, Response,
+    sse::{Event as Message, KeepAlive, Sse},
+};
+use duractor::{
+    Event, EventSourced,
+    codec::{JsonForm, JsonSchemas},
+    query::{Change, PastState},
+    watch::{Watch, WatchCursor},
+};
+use futures_util::{FutureExt, StreamExt, stream};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::{
+    access::Operation,
+    endpoint::{Call, Endpoint, Handler, single_header},
+    problem::Problem,
+};
+
+/// How long a stream may be silent before it sends a comment, so that proxies keep it open.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// The query parameters. Others are left to the application, which may expect a token there.
+#[derive(Deserialize)]
+struct Parameters {
+    after: Option<String>,
+    limit: Option<NonZeroU64>,
+    wait_ms: Option<u64>,
+}
+
+/// Returns the endpoint for a kind's events, unless they have no shape.
+pub(crate) fn events<E: EventSourced>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
+    let forms: BTreeMap<_, _> = JsonForm::of_events::<E::Event>()?.into_iter().collect();
+    let variants = forms.iter().map(|(name, form)| {
+        let properties = json!({ *name: schemas.describe(form) });
+        let tagged = json!({ "type": "object", "required": [name], "properties": properties });
+        schemas.add(&format!("{} {name} event", E::KIND), tagged)
+    });
+    let variants: Vec<_> = variants.collect();
+    let message = json!({
+        "type": "object",
+        "required": ["seq", "time_ms", "deleted"],
+        "properties": {
+            "seq": { "type": "integer" },
+            "time_ms": { "type": "integer" },
+            "deleted": { "type": "boolean" },
+            "event": { "oneOf": variants },
+        },
+    });
+    let output = schemas.add(&format!("{} event message", E::KIND), message);
+    let render = Arc::new(move |change: Change<E::Event>| -> Rendered {
+        let deleted = change.event().is_none();
+        let mut message =
+            json!({ "seq": change.seq.0, "time_ms": change.timestamp.0, "deleted": deleted });
+        if let Some(event) = change.event() {
+            let name = event.schema().name;
+            let unknown = || Problem::internal(format!("the event {name:?} has no shape"));
+            let fields = forms.get(name).ok_or_else(unknown)?.render_event(event);
+            message["event"] = json!({ name: fields.map_err(Problem::internal)? });
+        }
+        Ok(message)
+    });
+    let operation = Operation::Events;
+    let run: Box<Handler> = Box::new(move |call: Call| {
+        let watch = call.entity::<E>().map(|entity| entity.watch());
+        respond(call, watch, render.clone()).boxed()
+    });
+    Some(Endpoint { kind: E::KIND, operation, input: None, output, run })
+}
+
+/// Returns the endpoint for a kind's state, unless that has no shape.
+pub(crate) fn state<E: EventSourced>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
+    let form = JsonForm::of_value::<E::State>()?;
+    let message = json!({
+        "type": "object",
+        "required": ["seq", "deleted", "state"],
+        "properties": {
+            "seq": { "type": "integer" },
+            "deleted": { "type": "boolean" },
+            "state": schemas.describe(&form),
+        },
+    });
+    let output = schemas.add(&format!("{} state message", E::KIND), message);
+    let render = Arc::new(move |past: PastState<E::State>| -> Rendered {
+        let state = form.render_value(&past.state).map_err(Problem::internal)?;
+        Ok(json!({ "seq": past.revision.0, "deleted": past.is_deleted, "state": state }))
+    });
+    let operation = Operation::State;
+    let run: Box<Handler> = Box::new(move |call: Call| {
+        let watch = call.entity::<E>().map(|entity| entity.watch_state());
+        respond(call, watch, render.clone()).boxed()
+    });
+    Some(Endpoint { kind: E::KIND, operation, input: None, output, run })
+}
+
+/// The data of a message.
+type Rendered = Result<Value, Problem>;
+
+async fn respond<T: Send + 'static>(
+    call: Call,
+    watch: Result<Watch<T>, Problem>,
+    render: Arc<dyn Fn(T) -> Rendered + Send + Sync>,
+) -> Result<Response, Problem> {
+    let Parameters { after, limit, wait_ms } = call.query()?;
+    // A browser that reconnects sends the header together with the original URL.
+    let resumed = single_header(&call.caller.headers, "Last-Event-ID")?;
+    let watch = match resumed.filter(|id| !id.is_empty()).or(after.as_deref()) {
+        None => watch?,
+        Some("now") => watch?.starting_now(),
+        Some(id) => watch?.after(id.parse::<WatchCursor>()?),
+    };
+    let permit = call.watch_permit()?;
+    let watch = watch.started().await?;
+
+    // The id lets a caller resume even if it is disconnected before the first item.
+    let first = with_id(Message::default().comment("connected"), watch.cursor());
+    let remaining = limit.map_or(u64::MAX, NonZeroU64::get);
+    let rest = stream::unfold((watch, remaining, permit), move |(mut watch, remaining, permit)| {
+        let render = render.clone();
+        async move {
+            if remaining == 0 {
+                return None;
+            }
+            let item = watch.next().await?.map_err(Problem::from).and_then(&*render);
+            let (message, remaining) = match item {
+                Ok(data) => {
+                    let message = Message::default().data(data.to_string());
+                    (with_id(message, watch.cursor()), remaining - 1)
+                }
+                Err(problem) => {
+                    (Message::default().event("problem").data(problem.to_json().to_string()), 0)
+                }
+            };
+            Some((message, (watch, remaining, permit)))
+        }
+    });
+    let rest = rest.take_until(call.end_of_wait(wait_ms.unwrap_or(u64::MAX)));
+    let all = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
+    let body = Sse::new(all).keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
+    // The header turns off buffering in nginx.
+    Ok(([("x-accel-buffering", "no")], body).into_response())
+}
+
+fn with_id(message: Message, cursor: Option<WatchCursor>) -> Message {
+    match cursor {
+        Some(cursor) => message.id(cursor.to_string()),
+        None => message,
+    }
+}

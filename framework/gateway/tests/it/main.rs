@@ -1,0 +1,9 @@
+//! All integration tests in one binary. They use a gateway over HTTP on a loopback port.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod commands;
+mod common;
+mod openapi;
+mod streams;
+mod workflows;

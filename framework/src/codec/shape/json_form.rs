@@ -1,0 +1,149 @@
+//! The JSON form of a Rust type, for programs that know only its JSON Schema.
+
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, value::RawValue};
+
+use super::{
+    layout::Layout,
+    model::{Shape, Type},
+    render::{RenderError, malformed},
+};
+use crate::codec::{
+    CodecError, Encoder,
+    command::Command,
+    event::Event,
+    json,
+    nesting::{MAX_DEPTH, with_max_depth},
+};
+
+/// The JSON form of a command, an event or a value, as its shape defines it.
+///
+/// The constructors return `None` if the type has a hand-written encoding or cannot be traced.
+#[derive(Debug, Clone)]
+pub struct JsonForm(pub(super) Shape);
+
+/// The reason why JSON is not a command or value.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum JsonFormError {
+    /// The text is not JSON.
+    #[error("invalid JSON: {0}")]
+    Syntax(String),
+    /// Arrays and objects are nested more deeply than this limit.
+    #[error("arrays and objects are nested more than {0} levels deep")]
+    TooDeep(usize),
+    /// The JSON does not fit the type.
+    #[error("{0}")]
+    Mismatch(String),
+}
+
+impl JsonForm {
+    /// Returns the form of a command's current version.
+    #[must_use]
+    pub fn of_command<C: Command>() -> Option<Self> {
+        Self::complete(current(&C::layouts(), C::NAME, C::VERSION)?)
+    }
+
+    /// Returns the name and form of each event's current version.
+    #[must_use]
+    pub fn of_events<V: Event>() -> Option<Vec<(&'static str, Self)>> {
+        let layouts = V::layouts();
+        // A retired event may have no shape, but it is never rendered.
+        let forms = V::schemas().iter().filter_map(|schema| {
+            let shape = current(&layouts, schema.name, schema.version)?;
+            Some(Self::complete(shape).map(|form| (schema.name, form)))
+        });
+        forms.collect::<Option<Vec<_>>>().filter(|forms| !forms.is_empty())
+    }
+
+    /// Returns the form of a reply or a state.
+    #[must_use]
+    pub fn of_value<T: DeserializeOwned>() -> Option<Self> {
+        let shape = Shape::of::<T>();
+        Self::complete(Shape { root: Type::Tuple(vec![shape.root]), ..shape })
+    }
+
+    fn complete(shape: Shape) -> Option<Self> {
+        shape.is_complete().then_some(Self(shape))
+    }
+
+    /// Returns the type of the payload's field if there is only one and it is unnamed. Such a field
+    /// has no array around it.
+    pub(super) fn only_field(&self) -> Option<&Type> {
+        match &self.0.root {
+            Type::Tuple(items) if items.len() == 1 => items.first(),
+            _ => None,
+        }
+    }
+
+    /// Parses the command that this is the form of.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless `json` is such a command, with at most `max_depth` levels.
+    pub fn parse_command<C: Command>(
+        &self,
+        json: &[u8],
+        max_depth: usize,
+    ) -> Result<C, JsonFormError> {
+        let payload = self.payload(json, max_depth)?;
+        with_max_depth(MAX_DEPTH, || C::decode(C::VERSION, &payload)).map_err(rejected)
+    }
+
+    fn payload(&self, json: &[u8], max_depth: usize) -> Result<Vec<u8>, JsonFormError> {
+        if json::depth(json) > max_depth {
+            return Err(JsonFormError::TooDeep(max_depth));
+        }
+        let json: &RawValue =
+            serde_json::from_slice(json).map_err(|it| JsonFormError::Syntax(it.to_string()))?;
+        let payload = match self.only_field() {
+            Some(_) => self.0.message_from_json(&format!("[{json}]")),
+            None => self.0.message_from_json(json.get()),
+        };
+        payload.map_err(|error| JsonFormError::Mismatch(error.to_string()))
+    }
+
+    /// Renders the event that this is the form of.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the event cannot be encoded.
+    pub fn render_event<V: Event>(&self, event: &V) -> Result<Value, RenderError> {
+        self.render(&event.encode().map_err(malformed)?)
+    }
+
+    /// Renders the value that this is the form of.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value cannot be encoded.
+    pub fn render_value<T>(&self, value: &T) -> Result<Value, RenderError>
+    where
+        T: Serialize + DeserializeOwned + 'static,
+    {
+        let payload = Encoder::command("value", &|out| out.checked_field("value", value));
+        self.render(&payload.map_err(malformed)?)
+    }
+
+    fn render(&self, payload: &[u8]) -> Result<Value, RenderError> {
+        Ok(match self.0.fields_to_json(payload)? {
+            Value::Array(mut fields) if fields.len() == 1 => fields.remove(0),
+            Value::Array(fields) if fields.is_empty() => Value::Object(Default::default()),
+            fields => fields,
+        })
+    }
+}
+
+fn current(layouts: &[Layout], name: &str, version: u16) -> Option<Shape> {
+    let is_current = |layout: &&Layout| layout.name == name && layout.versions.contains(&version);
+    let mut shapes = layouts.iter().find(is_current)?.shapes();
+    shapes.find_map(|(known, shape)| (known == version).then_some(shape))
+}
+
+/// Converts the error of a type that validates its input.
+fn rejected(error: CodecError) -> JsonFormError {
+    JsonFormError::Mismatch(match error {
+        CodecError::Malformed { reason, .. } => reason,
+        error => error.to_string(),
+    })
+}
