@@ -1,6 +1,6 @@
 //! The routes below `/api`, which `duractor-gateway` derives from the order's types.
 //!
-//! They do the same as those in [`http`](crate::http) and [`feed`](crate::feed), and
+//! They allow no more than those in [`http`](crate::http) and [`feed`](crate::feed), and
 //! `/api/openapi.json` describes them.
 
 use axum::Router;
