@@ -25,6 +25,7 @@ pub(crate) mod replay;
 mod service;
 mod start;
 mod whole;
+mod workflow;
 
 use duractor_testkit::process::wire::NodeConfig;
 
