@@ -27,7 +27,7 @@ pub(crate) fn document(
             "tags": [kind],
             "parameters": parameters(*operation, has_tenants),
             "responses": {
-                "200": success(*operation, output),
+                "200": success(*operation, output, &problem),
                 "default": {
                     "description": "An error, in the format of RFC 9457.",
                     "content": { problem::MEDIA_TYPE: { "schema": problem } },
@@ -53,14 +53,20 @@ pub(crate) fn document(
     })
 }
 
-fn success(operation: Operation, output: &Value) -> Value {
+fn success(operation: Operation, output: &Value, problem: &Value) -> Value {
     let description = match operation {
         Operation::Events | Operation::State => {
-            // OpenAPI 3.1 cannot describe the items of a stream.
-            let stream = json!({ "schema": { "type": "string" }, "x-data-schema": output });
+            let data = json!({
+                "type": "string",
+                "contentMediaType": "application/json",
+                "contentSchema": { "anyOf": [output, problem] },
+            });
+            // OpenAPI 3.1 has no schema for the items of a stream. Some tools apply this one to the
+            // whole text, and others to each message.
+            let schema = json!({ "type": ["string", "object"], "properties": { "data": data } });
             return json!({
                 "description": "Server-sent events with JSON data. One of type `problem` is the last.",
-                "content": { "text/event-stream": stream },
+                "content": { "text/event-stream": { "schema": schema } },
             });
         }
         Operation::Command(_) => "The reply, which may be a rejection by the application's rules.",

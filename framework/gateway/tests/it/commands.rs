@@ -175,15 +175,18 @@ async fn bad_input_is_rejected_without_effect() {
 #[tokio::test]
 async fn errors_say_whether_the_command_may_have_taken_effect() {
     let (node, _dir) = node(EntitySettings::default()).await;
-    let limits = Limits::default().timeout(Duration::from_millis(200));
+    let limits = Limits::default().timeout(Duration::from_secs(1));
     let hasty = Api::serve(adder(&node).command::<Counter, Hang>().limits(limits)).await;
-    let with_key = hasty.post("/counter/a/Hang", KEY, "").await;
-    assert_eq!(with_key.problem(), (503, "outcome-unknown", true, true));
-    let without = hasty.post("/counter/b/Hang", &[], "").await;
-    assert_eq!(without.problem(), (503, "outcome-unknown", true, false));
+    // An entity that is in memory takes a command before it can expire.
+    node.entity::<Counter>("a").unwrap().ask(Get).timeout(PATIENCE).await.unwrap();
     let endless = Body::from_stream(stream::iter([io::Result::Ok("1")]).chain(stream::pending()));
-    let json = [("content-type", "application/json")];
-    let slow = hasty.request("POST", "/counter/c/Add", &json, endless).await;
+    let (with_key, without, slow) = tokio::join!(
+        hasty.post("/counter/a/Hang", KEY, ""),
+        hasty.post("/counter/a/Hang", &[], ""),
+        hasty.request("POST", "/counter/a/Add", &[("content-type", "application/json")], endless),
+    );
+    assert_eq!(with_key.problem(), (503, "outcome-unknown", true, true));
+    assert_eq!(without.problem(), (503, "outcome-unknown", true, false));
     assert_eq!(slow.problem(), (408, "body-timeout", false, true));
 
     let api = Api::serve(adder(&node).command::<Counter, Panic>()).await;

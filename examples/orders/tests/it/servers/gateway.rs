@@ -146,7 +146,7 @@ async fn no_request_causes_a_server_error() {
     let checks = "not_a_server_error,response_schema_conformance,content_type_conformance";
     // The first run sends requests to an order that exists, and the second to any key.
     for key in [format!("\"path.key\" = \"{ID}\""), String::new()] {
-        let settings = format!("[parameters]\n\"query.wait_ms\" = 1\n{key}");
+        let settings = format!("[parameters]\n\"query.wait_ms\" = 20\n{key}");
         fs::write(cluster.dir.path().join("schemathesis.toml"), settings).unwrap();
         let status = Command::new("schemathesis")
             .current_dir(cluster.dir.path())
