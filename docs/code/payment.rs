@@ -18,7 +18,16 @@ impl Payments {
 enum OrderEvent {
     Placed,
     Paid { receipt: String },
-    Unpaid { reason: String },
+    Declined { reason: String },
+    NeedsReview { reason: String },
+}
+
+#[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
+enum Stage {
+    #[default]
+    New,
+    Placed,
+    Paid,
 }
 
 #[derive(Command)]
@@ -35,18 +44,18 @@ struct Order;
 
 impl EventSourced for Order {
     const KIND: &'static str = "order";
-    type State = bool;
+    type State = Stage;
     type Event = OrderEvent;
     type Commands = (Place, IsPaid, Finished<Charge>);
 
-    fn apply(is_paid: &mut bool, event: &OrderEvent) {
-        *is_paid = matches!(event, OrderEvent::Paid { .. });
+    fn apply(stage: &mut Stage, event: &OrderEvent) {
+        *stage = if let OrderEvent::Paid { .. } = event { Stage::Paid } else { Stage::Placed };
     }
 }
 
 impl Handle<IsPaid> for Order {
-    fn handle(&self, is_paid: &bool, _: IsPaid, _: &Context) -> Effect<Self, bool> {
-        Effect::reply(*is_paid)
+    fn handle(&self, stage: &Stage, _: IsPaid, _: &Context) -> Effect<Self, bool> {
+        Effect::reply(*stage == Stage::Paid)
     }
 }
 
