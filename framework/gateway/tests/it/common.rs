@@ -14,7 +14,10 @@ use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::{net::TcpListener, time::timeout};
+use tokio::{
+    net::TcpListener,
+    time::{Instant, timeout, timeout_at},
+};
 
 /// A limit on waiting, so that a broken test fails instead of hanging.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -209,9 +212,10 @@ pub(crate) struct Messages {
 impl Messages {
     /// Returns the data of the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<Value> {
+        let deadline = Instant::now() + PATIENCE;
         loop {
             let Some(end) = self.text.find("\n\n") else {
-                let part = timeout(PATIENCE, self.body.next()).await.unwrap()?.unwrap();
+                let part = timeout_at(deadline, self.body.next()).await.unwrap()?.unwrap();
                 self.text += str::from_utf8(&part).unwrap();
                 continue;
             };
