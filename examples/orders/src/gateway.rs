@@ -38,7 +38,7 @@ pub(crate) fn routes(
 /// This example has no credentials. A real service checks them here, and that the tenant and the
 /// order are the caller's.
 async fn authorize(access: Access) -> Result<Metadata, Denied> {
-    // An order's ID goes into URLs and the invoice book, so it must be like those of `POST /orders`.
+    // An ID goes into URLs and the invoice book, so it must be like those of `POST /orders`.
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_id = access.key.len() == 32 && access.key.bytes().all(is_digit);
     if access.operation == Operation::Command(Place::NAME) && !is_id {

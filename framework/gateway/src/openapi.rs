@@ -65,7 +65,7 @@ fn success(operation: Operation, output: &Value, problem: &Value) -> Value {
             // whole text, and others to each message.
             let schema = json!({ "type": ["string", "object"], "properties": { "data": data } });
             return json!({
-                "description": "Server-sent events with JSON data. One of type `problem` is the last.",
+                "description": "Server-sent events with JSON data. A `problem` ends the stream.",
                 "content": { "text/event-stream": { "schema": schema } },
             });
         }

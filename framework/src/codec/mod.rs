@@ -22,6 +22,7 @@ mod escape;
 pub mod event;
 mod fields;
 pub mod json;
+mod json_form;
 pub(crate) mod nesting;
 mod reader;
 pub(crate) mod shape;
@@ -32,11 +33,6 @@ use duractor_journal::{CommitStatus, record::MAX_NAME_BYTES};
 
 use self::shape::layout::Fields;
 // For `duractor-gateway`.
-#[doc(hidden)]
-pub use self::shape::{
-    json_form::{JsonForm, JsonFormError},
-    json_schema::JsonSchemas,
-};
 pub(crate) use self::{
     binary::is_longer_than,
     fields::{read_state, write_state},
@@ -45,6 +41,11 @@ pub use self::{
     error::CodecError,
     fields::{Decoder, Encoder},
     shape::Shape,
+};
+#[doc(hidden)]
+pub use self::{
+    json_form::{JsonForm, JsonFormError},
+    shape::json_schema::JsonSchemas,
 };
 
 /// The stable name of an event or command, and the schema version of its payload.

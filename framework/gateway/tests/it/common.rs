@@ -184,8 +184,8 @@ impl Api {
 }
 
 impl Reply {
-    /// Returns the status and type of a problem, whether it may have taken effect, and whether it is
-    /// retryable.
+    /// Returns the status and type of a problem, whether it may have taken effect, and whether it
+    /// is retryable.
     pub(crate) fn problem(&self) -> (u16, &str, bool, bool) {
         assert_eq!(self.headers["content-type"], "application/problem+json", "{self:?}");
         assert_eq!(self.json["status"], self.status);

@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::{
-    json_form::JsonForm,
-    model::{Member, Shape, Type},
-};
+use super::model::{Member, Shape, Type};
 
 /// The named schemas of an OpenAPI document. A type that occurs in several shapes is defined once.
 #[derive(Debug, Default)]
@@ -19,13 +16,11 @@ pub struct JsonSchemas {
 }
 
 impl JsonSchemas {
-    /// Returns the schema of a form, and adds the named types in it.
-    pub fn describe(&mut self, form: &JsonForm) -> Value {
-        match form.only_field().unwrap_or(&form.0.root) {
-            Type::Tuple(items) if items.is_empty() && form.only_field().is_none() => {
-                object(Map::new(), Vec::new())
-            }
-            root => self.schema(&form.0, root, ""),
+    /// Returns the schema of a payload, and adds the named types in it.
+    pub(crate) fn payload(&mut self, shape: &Shape) -> Value {
+        match &shape.root {
+            Type::Tuple(items) if items.is_empty() => object(Map::new(), Vec::new()),
+            root => self.schema(shape, shape.only_field().unwrap_or(root), ""),
         }
     }
 
@@ -161,7 +156,10 @@ fn primitive(ty: &Type) -> Value {
         }
         schema
     };
-    let or_text = |number: Value, pattern: &str| json!({ "oneOf": [number, { "type": "string", "pattern": pattern }] });
+    let or_text = |number: Value, pattern: &str| {
+        let text = json!({ "type": "string", "pattern": pattern });
+        json!({ "oneOf": [number, text] })
+    };
     match ty {
         Type::Unit | Type::Empty => json!({ "type": "null" }),
         Type::Bool => json!({ "type": "boolean" }),

@@ -1,7 +1,6 @@
 //! Shapes: descriptions of encoded types, traced from their `Deserialize` implementations.
 
 pub(crate) mod compare;
-pub(super) mod json_form;
 pub(super) mod json_schema;
 pub(crate) mod layout;
 mod model;

@@ -134,6 +134,19 @@ impl Shape {
         Self { root: Type::Unknown, types: Vec::new(), sorted: false }
     }
 
+    /// Returns the shape of a payload whose only field is a value of this shape.
+    pub(crate) fn into_payload(self) -> Self {
+        Self { root: Type::Tuple(vec![self.root]), ..self }
+    }
+
+    /// Returns the type of a payload's field, if there is only one and it is unnamed.
+    pub(super) fn only_field(&self) -> Option<&Type> {
+        match &self.root {
+            Type::Tuple(items) if items.len() == 1 => items.first(),
+            _ => None,
+        }
+    }
+
     pub(super) fn contains(&self, test: fn(&Type) -> bool) -> bool {
         self.root.contains(test) || self.types.iter().any(|named| named.ty.contains(test))
     }

@@ -63,11 +63,15 @@ impl Shape {
         self.encode_json(Encoding::Postcard, json)
     }
 
-    /// Like [`fields_from_json`](Self::fields_from_json), for a command. If one of its types needs a
-    /// self-describing format, the fields stay JSON, and only decoding checks their contents.
-    pub(super) fn message_from_json(&self, json: &str) -> Result<Vec<u8>, Mismatch> {
+    /// Encodes the fields of a command. A single unnamed field never has an array around it. If a
+    /// type needs a self-describing format, all fields stay JSON, and only decoding checks them.
+    pub(crate) fn message_from_json(&self, json: &str) -> Result<Vec<u8>, Mismatch> {
         let stays_json = self.contains(|ty| *ty == Type::Any);
-        self.encode_json(if stays_json { Encoding::Json } else { Encoding::Postcard }, json)
+        let encoding = if stays_json { Encoding::Json } else { Encoding::Postcard };
+        match self.only_field() {
+            Some(_) => self.encode_json(encoding, &format!("[{json}]")),
+            None => self.encode_json(encoding, json),
+        }
     }
 
     fn encode_json(&self, encoding: Encoding, json: &str) -> Result<Vec<u8>, Mismatch> {

@@ -52,7 +52,8 @@ def watch(events):
 events = queue.Queue()
 threading.Thread(target=watch, args=[events], daemon=True).start()
 nodes = clients()
-place = models.OrderPlace(customer="ada", lines=[models.Line(sku="tea", quantity=2, unit_cents=150)])
+tea = models.Line(sku="tea", quantity=2, unit_cents=150)
+place = models.OrderPlace(customer="ada", lines=[tea])
 placed = call(nodes, order_place, body=place, idempotency_key="place")
 assert placed.ok.status == "open", placed
 seen = [events.get(timeout=60) for _ in range(2)]

@@ -4,23 +4,26 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, value::RawValue};
 
 use super::{
-    layout::Layout,
-    model::{Shape, Type},
-    render::{RenderError, malformed},
-};
-use crate::codec::{
-    CodecError, Encoder,
     command::Command,
+    error::CodecError,
     event::Event,
+    fields::Encoder,
     json,
     nesting::{MAX_DEPTH, with_max_depth},
+    shape::{
+        Shape,
+        json_schema::JsonSchemas,
+        layout::Layout,
+        render::{RenderError, malformed},
+    },
 };
 
-/// The JSON form of a command, an event or a value, as its shape defines it.
+/// The JSON form of a command, an event or a value, as its shape defines it. A single unnamed
+/// field has no array around it.
 ///
 /// The constructors return `None` if the type has a hand-written encoding or cannot be traced.
 #[derive(Debug, Clone)]
-pub struct JsonForm(pub(super) Shape);
+pub struct JsonForm(Shape);
 
 /// The reason why JSON is not a command or value.
 #[derive(Debug, thiserror::Error)]
@@ -59,21 +62,11 @@ impl JsonForm {
     /// Returns the form of a reply or a state.
     #[must_use]
     pub fn of_value<T: DeserializeOwned>() -> Option<Self> {
-        let shape = Shape::of::<T>();
-        Self::complete(Shape { root: Type::Tuple(vec![shape.root]), ..shape })
+        Self::complete(Shape::of::<T>().into_payload())
     }
 
     fn complete(shape: Shape) -> Option<Self> {
         shape.is_complete().then_some(Self(shape))
-    }
-
-    /// Returns the type of the payload's field if there is only one and it is unnamed. Such a field
-    /// has no array around it.
-    pub(super) fn only_field(&self) -> Option<&Type> {
-        match &self.0.root {
-            Type::Tuple(items) if items.len() == 1 => items.first(),
-            _ => None,
-        }
     }
 
     /// Parses the command that this is the form of.
@@ -96,10 +89,7 @@ impl JsonForm {
         }
         let json: &RawValue =
             serde_json::from_slice(json).map_err(|it| JsonFormError::Syntax(it.to_string()))?;
-        let payload = match self.only_field() {
-            Some(_) => self.0.message_from_json(&format!("[{json}]")),
-            None => self.0.message_from_json(json.get()),
-        };
+        let payload = self.0.message_from_json(json.get());
         payload.map_err(|error| JsonFormError::Mismatch(error.to_string()))
     }
 
@@ -131,6 +121,13 @@ impl JsonForm {
             Value::Array(fields) if fields.is_empty() => Value::Object(Default::default()),
             fields => fields,
         })
+    }
+}
+
+impl JsonSchemas {
+    /// Returns the schema of a form, and adds the named types in it.
+    pub fn describe(&mut self, form: &JsonForm) -> Value {
+        self.payload(&form.0)
     }
 }
 
