@@ -210,10 +210,8 @@ fn cursor_resumes_after_every_item_and_is_checked() {
         // Applications store these texts. Never change them.
         let texts = ["0", "0-0.1", "0-1", "0-2", "0-3"];
         for (expected, texts) in (1..).zip(texts.windows(2)) {
-            let mut watch = after(texts[0]).json();
-            let Action::Event(event) = next(&mut watch).await.unwrap().action else { panic!() };
-            assert_eq!((event.name, event.version), ("Scored", 2));
-            assert_eq!(event.fields, serde_json::json!({ "points": expected }));
+            let mut watch = after(texts[0]);
+            assert_eq!(points(&mut watch).await, expected);
             assert_eq!(watch.cursor().unwrap().to_string(), texts[1]);
         }
         let mut now = ann.watch().starting_now().started().await.unwrap();

@@ -6,14 +6,13 @@
 
 mod cursor;
 mod items;
-mod json;
 mod node;
 mod owner;
 pub(crate) mod reader;
 mod stream;
 pub(crate) mod wire;
 
-pub use self::{cursor::WatchCursor, json::JsonEvent, stream::Watch};
+pub use self::{cursor::WatchCursor, stream::Watch};
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -96,21 +96,6 @@ impl<T> Watch<T> {
         Self { items, decode, rest: VecDeque::new() }
     }
 
-    /// Converts each value.
-    pub(super) fn convert<U>(
-        self,
-        convert: impl Fn(T) -> Result<U, QueryError> + Send + Sync + 'static,
-    ) -> Watch<U>
-    where
-        T: 'static,
-    {
-        let decode = self.decode;
-        let decode = move |item: &Item| -> Result<Vec<U>, QueryError> {
-            decode(item)?.into_iter().map(&convert).collect()
-        };
-        Watch::new(self.items, Box::new(decode))
-    }
-
     /// Resumes after a sequence number or a [cursor](Self::cursor). No event is repeated or
     /// skipped. A watch of states waits until the entity has changed since then.
     pub fn after(self, cursor: impl Into<WatchCursor>) -> Self {
