@@ -91,6 +91,8 @@
 //! | send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
 //! | send commands from a process outside the cluster | [`client`] |
 //! | attach a correlation id or a trace context to commands and events | [`entities::Metadata`], [`entities::Tracer`] |
+//! | call an outside system, or write a long process as an async function | [`activity`], [`workflow`] |
+//! | follow one entity as it changes | [`watch`] |
 //! | keep values by key, without events | [`store::Store`] |
 //! | list all entities of a kind | [`Node::keys`] |
 //! | build a read model over all entities of a kind | [`projection`], [`NodeBuilder::projection`] |
