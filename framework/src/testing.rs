@@ -188,7 +188,7 @@ pub fn context(
     now: Timestamp,
     request_id: Option<RequestId>,
 ) -> Context {
-    Context { request_id, ..Context::new(entity, revision, now) }
+    Context { request_id, ..Context::new(entity, revision, now) }.with_noted_numbers()
 }
 
 /// Returns the settings of the entity's kind.

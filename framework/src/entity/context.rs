@@ -121,8 +121,8 @@ impl Context {
     }
 }
 
-/// The revisions and times at which handlers saw each request.
-type Seen = BTreeMap<(EntityId, RequestId), Vec<(Seq, Timestamp)>>;
+/// The revisions, times and numbers with which handlers saw each request.
+type Seen = BTreeMap<(EntityId, RequestId), Vec<(Seq, Timestamp, AssignedNumbers)>>;
 
 thread_local! {
     /// The requests seen by this thread's handlers, or `None` if recording is off. Simulations use
@@ -137,9 +137,17 @@ impl Context {
         SEEN.with_borrow_mut(|seen| {
             if let Some(seen) = seen {
                 let at = seen.entry((self.entity.clone(), request.clone())).or_default();
-                at.push((self.revision, self.now));
+                at.push((self.revision, self.now, self.numbers));
             }
         });
+    }
+
+    /// Takes the numbers with which a handler saw this context, if that was recorded.
+    pub(crate) fn with_noted_numbers(self) -> Self {
+        let mut all = self.request_id.iter().flat_map(|request| noted(&self.entity, request));
+        let same = all.rfind(|(revision, now, _)| (*revision, *now) == (self.revision, self.now));
+        let numbers = same.map_or(self.numbers, |(_, _, numbers)| numbers);
+        Self { numbers, ..self }
     }
 }
 
@@ -153,6 +161,10 @@ pub fn note_seen(begin: bool) {
 /// started. There are several if an attempt had no effect.
 #[must_use]
 pub fn seen(entity: &EntityId, request: &RequestId) -> Vec<(Seq, Timestamp)> {
+    noted(entity, request).into_iter().map(|(revision, now, _)| (revision, now)).collect()
+}
+
+fn noted(entity: &EntityId, request: &RequestId) -> Vec<(Seq, Timestamp, AssignedNumbers)> {
     let of = (entity.clone(), request.clone());
     SEEN.with_borrow(|seen| seen.as_ref()?.get(&of).cloned()).unwrap_or_default()
 }

@@ -159,13 +159,12 @@ fn builder(calls: &Calls) -> EntityTestKitBuilder<Run<Script>> {
         .with(Till)
         .activity(ActivitySettings::default(), move |it, attempt| seen.clone().work(it, attempt))
         .activity(ActivitySettings::default(), |_: Tally, _| async { Ok(()) })
-        .without_checks()
 }
 
 fn start(plan: Plan) -> (Kit, Calls) {
     RELEASE.set(1);
     let calls = Calls::default();
-    let mut kit = builder(&calls).start();
+    let mut kit = builder(&calls).without_checks().start();
     assert!(ask(&kit, Start(Script(plan))).unwrap());
     kit.advance(millis(500));
     (kit, calls)
@@ -353,6 +352,44 @@ fn code_that_could_never_continue_is_quarantined() {
     assert_mentions(&quarantine(&kit), &["a loop that waits for nothing"]);
 }
 
+#[test]
+fn runs_survive_failovers_and_a_split() {
+    let calls = Calls::default();
+    let seen = calls.clone();
+    let app = move |node: NodeBuilder, world: &World| {
+        let seen = seen.clone();
+        let work = world.mock(move |it, attempt| seen.clone().work(it, attempt));
+        node.workflow::<Script>()
+            .register(Till)
+            .activity(ActivitySettings::default(), work)
+            .activity(ActivitySettings::default(), |_: Tally, _| async { Ok(()) })
+    };
+    passes(Sim::new(app).nodes(3).shards(3), 1, async |world: World| {
+        let runs = [0, 1, 2, 3, 4, 5].map(|key| world.entity::<Run<Script>>(key.to_string()));
+        for run in &runs {
+            run.ask(Start(Script(Plan::Saga))).await.unwrap();
+        }
+        world.cluster(1).unwrap().split(ShardId(1), "a test").await.unwrap();
+        for (node, run) in (1..).zip(&runs[..3]) {
+            run.ask(Cancel).await.unwrap();
+            world.crash(node);
+            world.advance(secs(1)).await;
+            world.restart(node);
+        }
+        for run in &runs[3..] {
+            run.ask(Signal(Note(7))).await.unwrap();
+        }
+        world.until("the restart", secs(10), async || world.node(2).is_some()).await;
+        for key in 0..6 {
+            let run = world.node(2).unwrap().entity::<Run<Script>>(&key.to_string()).unwrap();
+            let note = run.result().await.unwrap().map(|output| output[1]);
+            assert_eq!(note, if key < 3 { Err(StepError::Cancelled) } else { Ok(7) });
+        }
+        assert_eq!(world.ask::<Till, _>("till", Deposit { cents: 0 }).await.unwrap(), 30);
+    });
+    assert_eq!(calls.inputs().len(), 6);
+}
+
 /// A run of [`Plan::Saga`] that waits for its signal, and then one event of each other kind.
 const STORED: [(&str, &str); 10] = [
     ("started", "81d095ffbc31010001"),
@@ -380,6 +417,6 @@ fn stored_history_keeps_replaying() {
         }
     }
     let mut kit = kit.start();
-    ask(&kit, Signal(Note(7))).unwrap();
+    kit.run(Signal(Note(7)));
     assert_eq!((output(&mut kit), kit.state_of::<Till>("till")), (Ok(vec![5, 7]), 0));
 }
