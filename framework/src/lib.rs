@@ -145,14 +145,14 @@ mod support;
 pub mod testing;
 
 // The root documents only what nearly every application uses. Add other items to a module.
-pub use codec::{Payload, command::Command, event::Event};
+pub use codec::{command::Command, event::Event};
 pub use duractor_derive::{Command, Event, Payload};
 #[doc(inline)]
 pub use duractor_journal::{CommitStatus, EntityId, RequestId, Seq, Timestamp, encryption};
 pub use entity::{
     context::Context,
     durable_state::DurableState,
-    effect::{Effect, EffectBuilder, Handle, Persist},
+    effect::{Effect, Handle, Persist},
     erased_effect::BoxError,
     error::AskError,
     event_sourced::EventSourced,
@@ -160,10 +160,7 @@ pub use entity::{
 };
 pub use net::link;
 pub use node::{Node, NodeBuilder};
-pub use runtime::{
-    entity_ref::{Ask, EntityRef},
-    error::NodeError,
-};
+pub use runtime::{entity_ref::EntityRef, error::NodeError};
 pub use services::{
     activity, actor, erasure, export, inspect, restore, site, store, watch, workflow,
 };
@@ -193,13 +190,14 @@ pub mod entities {
             context::SideEffectContext,
             delivery_outcome::{DeliveryError, Outcome},
             durable_state::{Replace, Replaced},
+            effect::EffectBuilder,
             event_sourced::CommandSet,
             metadata::{Metadata, MetadataError},
             pending_work::{PendingCall, PendingDelivery, PendingReminder, PendingWork},
             settings::Eviction,
             trace::{TraceContext, Tracer},
         },
-        runtime::entity_ref::{AskStale, Stale},
+        runtime::entity_ref::{Ask, AskStale, Stale},
         services::batch::AskBatch,
     };
 }
@@ -321,7 +319,7 @@ pub use self::{
     client::{Client, ClientAsk, ClientRef, ClientTransaction},
     cluster::{Lineage, Member, NodeId, NotReady, load},
     codec::{
-        CodecError, Schema, SchemaError, Shape, check_schemas,
+        CodecError, Payload, Schema, SchemaError, Shape, check_schemas,
         command::{self, decode_reply, encode_reply},
         event::{self, Upcast},
         json::{self, Json},
@@ -332,9 +330,9 @@ pub use self::{
         Session, SessionId, SessionOptions, Singleton,
     },
     entities::{
-        AskBatch, AskStale, CommandSet, DeliveryError, Eviction, Metadata, MetadataError, Outcome,
-        PendingDelivery, PendingReminder, PendingWork, Replace, Replaced, SideEffectContext, Stale,
-        TraceContext, Tracer,
+        Ask, AskBatch, AskStale, CommandSet, DeliveryError, EffectBuilder, Eviction, Metadata,
+        MetadataError, Outcome, PendingDelivery, PendingReminder, PendingWork, Replace, Replaced,
+        SideEffectContext, Stale, TraceContext, Tracer,
     },
     monitoring::{
         ClusterHealth, CommandStats, EncryptionStatus, InvalidNodeEventId, NodeEvent, NodeEventId,

@@ -4,6 +4,7 @@
 //! any site has the entity, no backup restores it, and none has its key.
 
 use bytes::Bytes;
+use duractor_backup::BackupError;
 
 use super::{
     super::{entities::DIARIES, prelude::*},
@@ -162,7 +163,11 @@ impl Feature for Erasure {
 async fn erase_backups(swarm: &Swarm) -> Result<(), String> {
     let ids: Vec<_> = swarm.state().erasing.iter().copied().map(entities::id_of).collect();
     for bucket in swarm.worlds().iter().filter_map(|world| world.bucket()) {
-        restoring::outside(&bucket).erase(&ids).await.map_err(|error| error.to_string())?;
+        match restoring::outside(&bucket).erase(&ids).await {
+            // A deployment may never have written a backup.
+            Ok(()) | Err(BackupError::Empty { .. }) => {}
+            Err(error) => return Err(error.to_string()),
+        }
     }
     swarm.run.recorder.count("backups_erased_by_hand");
     wait(1_000).await;

@@ -70,10 +70,12 @@ impl Watcher {
     /// Reads the rest, and returns whether that was possible.
     async fn finish(&self, swarm: &Swarm, node: &Node) -> Result<(Self, bool), QueryError> {
         let mut watcher = self.clone();
+        // A promotion or a database's failover can begin a lineage without losing a write.
+        let may_fork = swarm.has(Name::Sites) || swarm.has(Name::Postgres);
         let is_complete = match watcher.read(node, u64::MAX).await {
             Ok(()) => true,
             Err(QueryError::MissedEvents { .. }) if entities::kind_of(self.diary) == 1 => false,
-            Err(QueryError::OtherLineage { .. }) if swarm.has(Name::Sites) => false,
+            Err(QueryError::OtherLineage { .. }) if may_fork => false,
             Err(QueryError::Failed(AskError::Erased { .. })) if swarm.has(Name::Erasure) => false,
             Err(error) => return Err(error),
         };
