@@ -76,7 +76,7 @@ pub(super) struct Inner {
 #[derive(Default)]
 pub(super) struct ManualFaults {
     pub(super) down: BTreeSet<NodeId>,
-    /// Whether a restore is under way, during which the nemesis injects nothing.
+    /// Whether a restore is in progress, during which the nemesis injects nothing.
     pub(super) is_restoring: bool,
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Nodes whose disks are full.

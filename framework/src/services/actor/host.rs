@@ -92,7 +92,7 @@ async fn deliver(
 ) -> Result<Bytes, AskError> {
     let name = entity.key().rsplit_once('/').map_or("", |(name, _)| name);
     let host = shared.state::<Hosts>().0.get(name);
-    // A split can move the address while the command is under way, but never moves the actor.
+    // A split can move the address while the command is in flight, but never moves the actor.
     let running = host.and_then(|host| host.current());
     let shard = running.map_or_else(|| shared.map.of(&entity), |it| it.singleton.shard());
     shared.check_accepts(shard)?;
@@ -119,7 +119,7 @@ async fn deliver(
     let sent = (door.send)(&instance.actor, call.version, &call.payload, timeout);
     let reply = sent.map_err(AskError::Codec)?.ok_or_else(not_running)?;
 
-    // An actor can keep a reply port for ever, which must not keep the node's components alive.
+    // An actor can keep a reply port indefinitely, which must not keep the node alive.
     let node = member(&shared);
     drop(shared);
     let reply = reply.await.ok_or(AskError::Lost { entity })?;
