@@ -33,6 +33,8 @@ pub(super) struct Chain<'a> {
     erasures: Arc<Erasures>,
     /// Snapshots in the archive may be newer than a cut that began before this.
     compacted_at: Option<Instant>,
+    /// A cut that began before this may lack an erasure that has hidden events from the archive.
+    hidden_at: Option<Instant>,
 }
 
 impl<'a> Chain<'a> {
@@ -85,7 +87,7 @@ impl<'a> Chain<'a> {
             (last.chain, last.points, last.restorable) = (last.number + 1, Vec::new(), false);
             last.chain_id = Some(location.env.entropy.next_u64());
         }
-        Ok(Self { session, last, erasures, compacted_at: None })
+        Ok(Self { session, last, erasures, compacted_at: None, hidden_at: None })
     }
 
     /// Archives cuts until another writer, or this cluster's data, contradicts the location.
@@ -121,7 +123,7 @@ impl<'a> Chain<'a> {
         let has_full = self.last.has_full();
         let improves = is_settled && (copied.is_some() || (has_full && !self.last.restorable));
         let is_idle = points.iter().all(|point| point.positions == self.last.positions());
-        if is_idle && !(is_first || improves || has_news) {
+        if is_idle && !(is_first || improves || has_news || self.last.hides_events) {
             self.last.confirm(confirmed);
             session.change(|work| work.last = Some(self.last.clone()));
             return Ok(());
@@ -144,6 +146,11 @@ impl<'a> Chain<'a> {
             duractor::sometimes!(true, "backup_compacted_catch_ups");
             self.compacted_at = Some(Instant::now());
             session.work().cuts.clear();
+            session.context.change(|state| state.cut_wanted = true);
+        }
+        self.hidden_at = upload.hides_events.then(Instant::now).or(self.hidden_at);
+        next.hides_events = self.hidden_at.is_some_and(|at| at >= began);
+        if next.hides_events {
             session.context.change(|state| state.cut_wanted = true);
         }
         let is_exact = is_settled && !next.compacted;

@@ -6,8 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use duractor::{cluster::NodeQuery, erasure::Erasure};
-use duractor_journal::{EntityId, Journal, ReplayRange, Seq, erasure::register_of};
-use futures_util::TryStreamExt;
+use duractor_journal::EntityId;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
@@ -19,9 +18,6 @@ use crate::{
     error::{BackupError, Result},
     format::{envelope, erasures::Erasures, manifest::ObjectRef, names},
 };
-
-/// The number of a register's events that are read at a time.
-const REGISTER_PAGE: u64 = 64;
 
 /// Asks a node to advance tasks by about `max_bytes`.
 #[derive(Serialize, Deserialize)]
@@ -43,6 +39,9 @@ pub(super) struct Copied {
     /// The erasures among the events, and those after the cut.
     pub(super) erased: BTreeSet<Erasure>,
     pub(super) keys_used: bool,
+    /// Whether there is an erasure after the cut.
+    #[serde(default)]
+    pub(super) hides_events: bool,
 }
 
 impl NodeQuery for CopyStep {
@@ -61,13 +60,23 @@ impl Call<Copied> for CopyStep {
         let shards = context.node.journal().shard_map().initial();
         let mut erased: BTreeSet<_> =
             data.events.iter().filter_map(|it| Erasure::recorded_by(it, shards)).collect();
+        let mut hides_events = false;
         for task in &tasks {
-            erased.extend(erased_after(&*context.node.journal(), task).await?);
+            let later = reader::erased_after(&*context.node.journal(), task).await?;
+            hides_events |= !later.is_empty();
+            erased.extend(later);
         }
         let events = data.events.len() as u64;
         let deletions = data.deletions.len() as u64;
         if events + deletions == 0 {
-            return Ok(Copied { tasks, object: None, bytes, erased, keys_used: false });
+            return Ok(Copied {
+                tasks,
+                object: None,
+                bytes,
+                erased,
+                keys_used: false,
+                hides_events,
+            });
         }
 
         let name = names::unique(&prefix, context.random());
@@ -83,26 +92,8 @@ impl Call<Copied> for CopyStep {
         context.location.put(&name, contents).await?;
         context.state().uploaded += size;
         let object = Some(ObjectRef { name, bytes: size, events, deletions });
-        Ok(Copied { tasks, object, bytes, erased, keys_used })
+        Ok(Copied { tasks, object, bytes, erased, keys_used, hides_events })
     }
-}
-
-/// Returns a shard's erasures after the task's cut. The log already hides their entities' events,
-/// so the cut is a state that existed only together with them.
-async fn erased_after(journal: &dyn Journal, task: &Task) -> Result<Vec<Erasure>> {
-    let map = journal.shard_map().get();
-    let register = register_of(task.shard, &map);
-    let mut erased = Vec::new();
-    let mut to = journal.head(&register).await?.last_seq;
-    while to > Seq::ZERO {
-        let before = Seq(to.0.saturating_sub(REGISTER_PAGE));
-        let range = ReplayRange { to, ..ReplayRange::from(before.next()) };
-        let records = journal.replay(&register, range).try_concat().await?;
-        let later = &records[records.partition_point(|it| it.position <= task.through)..];
-        erased.extend(later.iter().filter_map(|it| Erasure::recorded_by(it, map.initial())));
-        to = if later.len() < records.len() { Seq::ZERO } else { before };
-    }
-    Ok(erased)
 }
 
 /// Returns the erasures. Reading them also proves that this node uses the leader's location and key.

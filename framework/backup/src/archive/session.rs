@@ -85,6 +85,8 @@ pub(super) struct Work {
 pub(super) struct Upload {
     pub(super) objects: Vec<ObjectRef>,
     pub(super) tasks: Vec<Task>,
+    /// Whether an erasure after the cut may have hidden some events.
+    pub(super) hides_events: bool,
 }
 
 impl Upload {
@@ -92,7 +94,7 @@ impl Upload {
     pub(super) fn between(since: &[Position], through: &Manifest) -> Self {
         let map = through.map_of(through.positions());
         let through = through.positions();
-        Self { objects: Vec::new(), tasks: Task::between(&map, since, through) }
+        Self { tasks: Task::between(&map, since, through), ..Self::default() }
     }
 }
 
@@ -221,6 +223,7 @@ impl Session {
                         Some(began.max(work.throttled_until.unwrap_or(began)) + cost);
                 }
                 upload.objects.extend(copied.object);
+                upload.hides_events |= copied.hides_events;
                 for task in copied.tasks {
                     if let Some(known) = upload.tasks.get_mut(usize::from(task.shard.0)) {
                         *known = task;

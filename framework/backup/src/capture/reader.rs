@@ -2,10 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use duractor::{Node, ShardMap, erasure::is_erased, restore::RestoreTarget};
-use duractor_journal::{EntityId, Position, Seq, ShardId, check::bytes_of};
+use duractor::{
+    Node, ShardMap,
+    erasure::{Erasure, is_erased},
+    restore::RestoreTarget,
+};
+use duractor_journal::{
+    EntityId, Journal, Position, ReplayRange, Seq, ShardId, check::bytes_of, erasure::register_of,
+};
 use duractor_snapshot::{Criteria, Snapshot};
-use futures_util::{StreamExt, future::try_join_all, stream};
+use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -17,6 +23,8 @@ use crate::{
 const LISTED_AT_ONCE: usize = 1024;
 /// The number of snapshots that are loaded concurrently.
 const LOADED_AT_ONCE: usize = 4;
+/// The number of a register's events that are read at a time.
+const REGISTER_PAGE: u64 = 64;
 
 /// The copy of one shard's changes after `since`, up to `through`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +112,24 @@ pub(crate) async fn read(
         return Err(BackupError::unavailable(format!("{} was split", task.shard)));
     }
     Ok((data, bytes))
+}
+
+/// Returns a shard's erasures after the task's cut. The log already hides their entities' events,
+/// so the cut is a state that existed only together with them.
+pub(crate) async fn erased_after(journal: &dyn Journal, task: &Task) -> Result<Vec<Erasure>> {
+    let map = journal.shard_map().get();
+    let register = register_of(task.shard, &map);
+    let mut erased = Vec::new();
+    let mut to = journal.head(&register).await?.last_seq;
+    while to > Seq::ZERO {
+        let before = Seq(to.0.saturating_sub(REGISTER_PAGE));
+        let range = ReplayRange { to, ..ReplayRange::from(before.next()) };
+        let records = journal.replay(&register, range).try_concat().await?;
+        let later = &records[records.partition_point(|it| it.position <= task.through)..];
+        erased.extend(later.iter().filter_map(|it| Erasure::recorded_by(it, map.initial())));
+        to = if later.len() < records.len() { Seq::ZERO } else { before };
+    }
+    Ok(erased)
 }
 
 struct Reader<'a> {

@@ -109,6 +109,10 @@ pub(crate) struct Manifest {
     pub(crate) compacted: bool,
     /// Whether the points can be restored.
     pub(crate) restorable: bool,
+    /// Whether an erasure after the last point may have hidden earlier events. A restore applies
+    /// that erasure, but a standby must wait for a later manifest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) hides_events: bool,
     /// The retained full backups and ranges, oldest first.
     pub(crate) fulls: Vec<Full>,
     pub(crate) ranges: Vec<Range>,

@@ -88,7 +88,7 @@ pub(super) async fn fetch(
         at.objects = 0;
         if at.full.take().is_none() {
             at.manifest = at.manifest.max(manifest.number + 1);
-            if manifest.restorable && manifest.number >= at.first {
+            if manifest.restorable && !manifest.hides_events && manifest.number >= at.first {
                 // An idle primary extends its last range.
                 let range = newest.ranges.last().filter(|it| it.last.manifest == manifest.number);
                 let time = range.map_or(manifest.time(), |range| range.last.time);

@@ -109,7 +109,7 @@ pub(super) async fn pull(
     Ok(Pulled { began, tasks, frame, shapes: context.runtime.shape_count().await?, origin })
 }
 
-/// Advances tasks. Returns the changes, and whether snapshots stand in for some events.
+/// Advances tasks. Returns the changes, and whether they are [compacted](Frame::compacted).
 pub(super) async fn read(
     context: &Context,
     tasks: &mut Vec<Task>,
@@ -161,6 +161,7 @@ pub(super) async fn read_here(
     for snapshot in data.deletions.iter_mut().filter_map(|it| it.snapshot.as_mut()) {
         context.runtime.mark_outdated(snapshot);
     }
-    let compacted = task.compacted && !data.deletions.is_empty();
+    let compacted = task.compacted && !data.deletions.is_empty()
+        || !reader::erased_after(&*context.node.journal(), &task).await?.is_empty();
     Ok((task, (data.into_plain()?, compacted)))
 }

@@ -245,7 +245,8 @@ pub(super) struct Frame {
     /// Identifies the source's log.
     pub(super) log: u64,
     pub(super) map: ShardMap,
-    /// Whether snapshots stand in for some events. They may be newer than the cut.
+    /// Whether snapshots or erasures stand in for some events. They may be newer than the cut, so
+    /// only a later cut is complete.
     pub(super) compacted: bool,
     pub(super) data: Packed,
     /// The cut that this frame completes. The standby sets it.

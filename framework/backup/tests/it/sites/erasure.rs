@@ -63,6 +63,31 @@ async fn an_erasure_is_complete_once_the_standby_has_purged_it() {
     stop([a, b]).await;
 }
 
+/// The source hides an erased entity's events even from a cut that precedes the erasure.
+#[tokio::test]
+async fn a_standby_applies_no_cut_without_the_erasure_that_hid_its_events() {
+    let (net, disks) = setup();
+    let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+    let mut slow = one_of_two("b", "a");
+    slow.bytes_per_s = 512 << 10;
+    let (b, site) = net.start_with(builder(&disks, "b"), slow, None).await;
+    note::<KEPT>(&a, "k", "old").await;
+    caught_up(&site).await;
+    net.set_down(true);
+    has_problem(&site, "unreachable").await;
+    note::<KEPT>(&a, "large", &"first frame".repeat(50_000)).await;
+    note::<KEPT>(&a, "k", "cause").await;
+    note::<KEPT>(&a, "other", "effect").await;
+
+    net.deliver("first frame").await;
+    a.erase(&EntityId::new("kept", "k").unwrap()).await.unwrap();
+    net.deliver("effect").await;
+    promote(&site).await;
+    assert_eq!(note::<KEPT>(&b, "k", "").await, ["old"]);
+    assert_eq!(note::<KEPT>(&b, "other", "").await, [""; 0]);
+    stop([a, b]).await;
+}
+
 #[tokio::test]
 async fn an_erasure_stops_waiting_for_a_site_that_is_removed_from_the_peers() {
     let (net, disks) = setup();

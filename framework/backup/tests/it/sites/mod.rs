@@ -25,7 +25,9 @@ use crate::{prelude::*, support::Site as Disks};
 #[derive(Default)]
 struct Network {
     sites: Mutex<BTreeMap<String, Site>>,
-    is_down: AtomicBool,
+    is_down: Arc<AtomicBool>,
+    /// The network goes down after a reply that has this text.
+    last_reply: Mutex<Option<&'static str>>,
     /// Whether requests take much longer than a local write.
     is_slow: AtomicBool,
 }
@@ -35,11 +37,16 @@ impl SiteLink for Network {
         let site =
             self.sites.lock().unwrap().get(url).cloned().filter(|_| !self.is_down.load(SeqCst));
         let is_slow = self.is_slow.load(SeqCst);
+        let last_reply = *self.last_reply.lock().unwrap();
+        let is_down = self.is_down.clone();
         Box::pin(async move {
             if is_slow {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
-            Ok(site.ok_or("unreachable")?.answer(&request).await?)
+            let reply = site.ok_or("unreachable")?.answer(&request).await?;
+            let is_last = last_reply.is_some_and(|it| String::from_utf8_lossy(&reply).contains(it));
+            is_down.fetch_or(is_last, SeqCst);
+            Ok(reply)
         })
     }
 }
@@ -77,6 +84,13 @@ impl Network {
 
     fn set_down(&self, is_down: bool) {
         self.is_down.store(is_down, SeqCst);
+    }
+
+    /// Restores the network until a reply has this text.
+    async fn deliver(&self, text: &'static str) {
+        *self.last_reply.lock().unwrap() = Some(text);
+        self.set_down(false);
+        eventually(async || self.is_down.load(SeqCst)).await;
     }
 }
 
