@@ -19,10 +19,7 @@ use crate::{
         erased_effect::{BoxError, SideEffect, TimerChange},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{
-            Call, SystemRequest, Then, When,
-            activities::{CallFilter, CallKey},
-        },
+        system_state::{Call, SystemRequest, Then, When, activities::CallFilter},
     },
 };
 
@@ -76,7 +73,7 @@ fn call<E: Handle<Finished<A>>, A: Command>(input: &A) -> SystemRequest {
     let request = || {
         check_known::<E, Finished<A>>()?;
         let input = Call::for_storage(input).map_err(AskError::Codec)?;
-        Ok(SystemRequest::Call { key: CallKey::default(), input })
+        Ok(SystemRequest::Call { key: None, input })
     };
     request().unwrap_or_else(SystemRequest::Invalid)
 }

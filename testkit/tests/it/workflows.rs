@@ -405,6 +405,26 @@ const STORED: [(&str, &str); 10] = [
 ];
 
 #[test]
+fn run_that_has_lost_its_steps_repeats_them_with_the_same_keys() {
+    let keys = |key, started: &[u8]| {
+        let calls = Calls::default();
+        // The record of a start with `Plan::FanOut`.
+        let started = [started, &[1, 1, 1]].concat();
+        let mut kit = builder(&calls).key(key).given_stored("started", 1, started).start();
+        ask(&kit, Signal(Note(0))).unwrap();
+        output(&mut kit).unwrap();
+        let keys = calls.0.lock().unwrap().iter().map(|it| it.0.clone()).collect();
+        keys
+    };
+    let first: BTreeSet<_> = keys("17", &[1]);
+    assert_eq!(first.len(), 40);
+    assert_eq!(first, keys("17", &[1]));
+    assert!(first.is_disjoint(&keys("18", &[1])) && first.is_disjoint(&keys("17", &[2])));
+    // Outside systems have stored these keys, so their derivation must not change.
+    assert_eq!(first.first().unwrap(), "KEY");
+}
+
+#[test]
 fn stored_history_keeps_replaying() {
     let mut kit = builder(&Calls::default());
     for (index, (name, hex)) in STORED.into_iter().enumerate() {

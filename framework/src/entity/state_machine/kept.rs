@@ -64,7 +64,7 @@ impl StateMachine {
         }
         for request in &mut requests {
             if let SystemRequest::Call { key, .. } = request {
-                *key = (rules.call_key)().map_err(Halt::Refuse)?;
+                key.get_or_insert((rules.call_key)().map_err(Halt::Refuse)?);
             }
         }
         let limits = (!is_accepted || planted!(OutboxBlocksWork)).then_some(&rules.settings);

@@ -33,9 +33,9 @@ pub(crate) enum SystemRequest {
     CancelReminder {
         name: String,
     },
-    /// Calls an activity. The state machine fills in the key.
+    /// Calls an activity. The state machine draws a key if there is none.
     Call {
-        key: CallKey,
+        key: Option<CallKey>,
         input: Call,
     },
     CancelCalls(CallFilter),
@@ -178,7 +178,7 @@ impl SystemState {
                 }
                 SystemRequest::Call { key, input } => {
                     (deliveries, call) = (deliveries + 1, call + 1);
-                    Reserved::Called { number: call, key, input }
+                    Reserved::Called { number: call, key: key.unwrap_or_default(), input }
                 }
                 SystemRequest::CancelCalls(CallFilter(matches)) => {
                     for (&number, pending) in self.calls() {

@@ -68,7 +68,7 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// Returns a random UUID that identifies the call. It is stored with the call, so every attempt
+    /// Returns a UUID that identifies the call. It is stored with the call, so every attempt
     /// has the same one, on any node and after a restore.
     #[must_use]
     pub fn idempotency_key(&self) -> &str {

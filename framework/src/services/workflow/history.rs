@@ -2,11 +2,15 @@
 
 use std::fmt;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use duractor_journal::Timestamp;
+use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::{Event, entity::activity_result::ActivityFailure};
+use crate::{
+    Event,
+    entity::{activity_result::ActivityFailure, system_state::activities::CallKey},
+};
 
 /// The reason why a step has no value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -99,6 +103,7 @@ pub struct History {
     /// The highest number that a step has had.
     pub(super) last_step: u32,
     pub(super) must_restart: bool,
+    restarts: u32,
     /// The encoded reply, or the reason for the termination.
     pub(super) end: Option<Result<Bytes, String>>,
 }
@@ -111,6 +116,7 @@ impl History {
             Record::RestartRequested { .. } => self.must_restart = self.end.is_none(),
             Record::Restarted { discarded } => {
                 self.must_restart = false;
+                self.restarts += 1;
                 self.records.retain(|record| match record {
                     Record::Began { step, .. } | Record::Ended { step, .. } => {
                         !discarded.contains(step)
@@ -133,6 +139,27 @@ impl History {
 
     pub(super) fn is_running(&self) -> bool {
         self.records.iter().any(|record| matches!(record, Record::Started { .. }))
+    }
+
+    /// Returns the idempotency key of a call that follows the history and the `new` records.
+    ///
+    /// The key depends on the run's start, the input, and the number of equal calls before it. A run
+    /// that has lost its last steps in a restore therefore repeats them with the same keys.
+    pub(super) fn call_key(&self, id: &EntityId, new: &[Record], call: &Signature) -> CallKey {
+        let mut started = 0;
+        let mut equal = 0;
+        for record in self.records.iter().chain(new) {
+            match record {
+                Record::Started { at, .. } => started = at.0,
+                Record::Began { what, .. } if what == call => equal += 1,
+                _ => {}
+            }
+        }
+        let Signature { name, digest: input, .. } = call;
+        let numbers = [started, self.restarts.into(), *input, equal].map(u64::to_be_bytes).concat();
+        let texts = [id.kind(), id.key(), name].join("\0");
+        let hash = digest(&SHA256, &[&numbers, texts.as_bytes()].concat());
+        std::array::from_fn(|at| hash.as_ref()[at])
     }
 
     /// Returns each step that has this action, with its `number`.

@@ -19,7 +19,7 @@ use crate::{
         erased_effect::ErasedEffect,
         system_state::{
             Call, SystemRequest, Then, When,
-            activities::{CallFilter, CallKey, Stop},
+            activities::{CallFilter, Stop},
         },
     },
 };
@@ -118,7 +118,8 @@ impl Turn {
         for (step, what, work) in mem::take(&mut replay.progress().new) {
             let number = match work {
                 Work::Call(input) => {
-                    self.requests.push(SystemRequest::Call { key: CallKey::default(), input });
+                    let key = Some(history.call_key(context.id(), &self.records, &what));
+                    self.requests.push(SystemRequest::Call { key, input });
                     numbers.call += 1;
                     calls.insert(step, numbers.call);
                     numbers.call

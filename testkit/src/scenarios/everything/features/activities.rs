@@ -21,10 +21,8 @@ impl Feature for Activities {
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         let is_answer = |entry| matches!(entry, Entry::Answered(_));
         swarm.run.acted(Name::Activities, swarm.contents().having(is_answer));
-        // If a history loses a call, its client's retry is a new call. So is that of a workflow
-        // whose start is in a backup, but whose call is not.
-        let may_repeat = swarm.has(Name::Workflows) && swarm.has(Name::Backups);
-        let may_lose = swarm.has(Name::Sites) || swarm.has(Name::Postgres) || may_repeat;
+        // If a history loses a call, its client's retry is a new call.
+        let may_lose = swarm.has(Name::Sites) || swarm.has(Name::Postgres);
         let (mut keys, mut writes) = (BTreeSet::new(), BTreeSet::new());
         let calls = swarm.run.outside.lock().clone();
         let wrong = calls
