@@ -99,8 +99,11 @@ impl Cluster {
     /// Waits until every node is ready and every shard has its replicas.
     pub(crate) async fn wait_healthy(&self) {
         let n = self.processes.len();
+        let began = Instant::now();
         let is_complete = async || {
-            let (_, status) = self.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
+            let reply = self.ask_admin(Method::GET, "/api/v1/cluster/status").await;
+            assert!(began.elapsed() < PATIENCE, "the cluster is not healthy: {reply:?}");
+            let (_, status) = reply?;
             let ready = status["nodes"].as_array()?.iter().filter(|node| node["ready"] == true);
             let spare = if status["replication"] == 0 { n - 1 } else { (n.min(3) - 1) / 2 };
             let is_replicated = status["failures_survived"] == spare;
