@@ -40,13 +40,29 @@ impl Location {
     /// to it meanwhile. The call can then be repeated.
     pub async fn erase(&self, entities: &[EntityId]) -> Result<(), BackupError> {
         let erasures: Vec<_> = entities.iter().map(|entity| Erasure::of(entity, 1)).collect();
+        self.erase_everywhere(&erasures).await
+    }
+
+    /// Like [`erase`](Self::erase), for every entity that the newest lineage has erased. Use it if
+    /// their keys are no longer known, as after the erasure of a tenant. Returns their number.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`erase`](Self::erase).
+    pub async fn repeat_erasures(&self) -> Result<usize, BackupError> {
+        let newest = self.latest().await?.manifest.ok_or_else(|| self.empty())?;
+        let erasures = Vec::from_iter(self.read_erasures(&newest.erasures).await?.erased);
+        self.erase_everywhere(&erasures).await.map(|()| erasures.len())
+    }
+
+    async fn erase_everywhere(&self, erasures: &[Erasure]) -> Result<()> {
         let mut attempts = 1..5;
         loop {
             let latest = self.latest().await?;
             if latest.manifest.is_none() {
                 return Err(self.empty());
             }
-            match apply(self, latest, &erasures, Scope::AllLineages).await {
+            match apply(self, latest, erasures, Scope::AllLineages).await {
                 Err(BackupError::Unavailable { .. }) if attempts.next().is_some() => {}
                 applied => return applied,
             }

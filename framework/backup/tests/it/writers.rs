@@ -164,7 +164,8 @@ async fn restored_copy_needs_permission_and_its_erasures_stay_in_its_lineage() {
     }
     node.erase(&id[0]).await.unwrap();
     backup.flush().await.unwrap();
-    site.location().erase(&id).await.unwrap();
+    assert!(backup.check_erased(&id).await.is_err());
+    assert_eq!(site.location().repeat_erasures().await.unwrap(), 1);
     eventually(async || backup.check_erased(&id).await.is_ok()).await;
     note::<KEPT>(&node, "b", "later").await;
     backup.flush().await.unwrap();

@@ -58,10 +58,14 @@ pub(crate) struct RestoreBackup {
 #[derive(Args)]
 pub(crate) struct EraseFromBackups {
     /// The entity kind
-    kind: String,
+    #[arg(required_unless_present = "all_erased")]
+    kind: Option<String>,
     /// The entity's key; put `--` before one that starts with `-`
-    #[arg(value_name = "KEY")]
-    entity_key: String,
+    #[arg(value_name = "KEY", required_unless_present = "all_erased")]
+    entity_key: Option<String>,
+    /// Instead of one entity, erase all that are erased in the newest backups, such as a tenant's
+    #[arg(long, conflicts_with_all = ["kind", "entity_key", "tenant"])]
+    all_erased: bool,
     /// The entity's tenant
     #[arg(long, value_name = "NAME", default_value = "default")]
     tenant: String,
@@ -153,9 +157,19 @@ pub(crate) async fn init(out: &Output, url: &str) -> Result {
 
 impl EraseFromBackups {
     pub(crate) async fn run(self, out: &Output) -> Result {
-        let entity = EntityId::in_tenant(&self.tenant, &self.kind, &self.entity_key);
-        let entity = entity.map_err(|error| Exit::Usage.because(error))?;
+        let named = self.kind.as_ref().zip(self.entity_key.as_ref());
+        let entity = named.map(|(kind, key)| EntityId::in_tenant(&self.tenant, kind, key));
+        let entity = entity.transpose().map_err(|error| Exit::Usage.because(error))?;
         let location = open(&self.from, &self.keys)?;
+        let Some(entity) = entity else {
+            let warning = "No backup in the location will restore the entities that the cluster \
+                           which last wrote there has erased.";
+            out.confirm(self.yes, warning, "erase")?;
+            let count = location.repeat_erasures().await.map_err(failure)?;
+            let report = json!({ "location": location.name(), "count": count });
+            out.result(&report, |_| out.line(format!("Erased from all backups there: {count}")));
+            return Ok(());
+        };
         let warning = "No backup in the location will restore the entity, even if it still exists.";
         out.confirm(self.yes, warning, "erase")?;
         location.erase(std::slice::from_ref(&entity)).await.map_err(failure)?;

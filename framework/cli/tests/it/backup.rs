@@ -39,6 +39,8 @@ async fn backup_is_taken_verified_and_restored() {
     }
 
     offline("backup erase notes b --yes").await.exits(0).says("notes/b is erased");
+    offline("backup erase --all-erased --yes").await.exits(0).says("all backups there: 1");
+    offline("backup erase notes --yes").await.exits(2);
     offline("backup verify").await.exits(0);
     fs::write(dir.path().join("my backups/head"), "").unwrap();
     offline("backup verify").await.exits(7).says("object head is damaged");

@@ -163,7 +163,9 @@ impl Feature for Erasure {
 async fn erase_backups(swarm: &Swarm) -> Result<(), String> {
     let ids: Vec<_> = swarm.state().erasing.iter().copied().map(entities::id_of).collect();
     for bucket in swarm.worlds().iter().filter_map(|world| world.bucket()) {
-        match restoring::outside(&bucket).erase(&ids).await {
+        let location = restoring::outside(&bucket);
+        // A tenant also has entities whose keys the operator does not know.
+        match location.erase(&ids).await.and(location.repeat_erasures().await.map(drop)) {
             // A deployment may never have written a backup.
             Ok(()) | Err(BackupError::Empty { .. }) => {}
             Err(error) => return Err(error.to_string()),
