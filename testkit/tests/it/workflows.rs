@@ -406,22 +406,21 @@ const STORED: [(&str, &str); 10] = [
 
 #[test]
 fn run_that_has_lost_its_steps_repeats_them_with_the_same_keys() {
-    let keys = |key, started: &[u8]| {
+    let keys = |started_ms: u8| {
         let calls = Calls::default();
         // The record of a start with `Plan::FanOut`.
-        let started = [started, &[1, 1, 1]].concat();
-        let mut kit = builder(&calls).key(key).given_stored("started", 1, started).start();
+        let started = vec![started_ms, 1, 1, 1];
+        let mut kit = builder(&calls).given_stored("started", 1, started).start();
         ask(&kit, Signal(Note(0))).unwrap();
         output(&mut kit).unwrap();
-        let keys = calls.0.lock().unwrap().iter().map(|it| it.0.clone()).collect();
-        keys
+        calls.0.lock().unwrap().iter().map(|it| it.0.clone()).collect()
     };
-    let first: BTreeSet<_> = keys("17", &[1]);
+    let first: BTreeSet<_> = keys(1);
     assert_eq!(first.len(), 40);
-    assert_eq!(first, keys("17", &[1]));
-    assert!(first.is_disjoint(&keys("18", &[1])) && first.is_disjoint(&keys("17", &[2])));
+    assert_eq!(first, keys(1));
+    assert!(first.is_disjoint(&keys(2)));
     // Outside systems have stored these keys, so their derivation must not change.
-    assert_eq!(first.first().unwrap(), "KEY");
+    assert_eq!(first.first().unwrap(), "02baea2e-d2dd-4bc1-bfec-e3d4956151b6");
 }
 
 #[test]

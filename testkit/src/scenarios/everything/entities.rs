@@ -22,12 +22,16 @@ pub(crate) const SECRET: u64 = 0xd6e8_feb8_6659_fd80;
 const DISCARD_EVERY: u64 = 4;
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The idempotency keys that an outside system has seen, each with the number of its write.
-pub(crate) type Outside = Arc<Lock<BTreeSet<(String, u64)>>>;
+/// The idempotency keys that an outside system has seen, each with the fields of its question.
+pub(crate) type Outside = Arc<Lock<BTreeSet<(String, (u64, u64))>>>;
 
 /// Takes up to 90 ms, and fails up to twice.
-async fn ask_outside(outside: Outside, write: u64, attempt: Attempt) -> Result<(), ActivityError> {
-    outside.lock().insert((attempt.idempotency_key().to_owned(), write));
+async fn ask_outside(
+    outside: Outside,
+    Question(write, started): Question,
+    attempt: Attempt,
+) -> Result<(), ActivityError> {
+    outside.lock().insert((attempt.idempotency_key().to_owned(), (write, started)));
     tokio::time::sleep(Duration::from_millis(write % 10 * 10)).await;
     if u64::from(attempt.number()) <= write % 3 { Err("it is down".into()) } else { Ok(()) }
 }
@@ -40,9 +44,7 @@ pub(crate) fn register(
     let delay = Duration::from_millis(100);
     let calls = ActivitySettings::default().backoff(delay, delay).concurrency(2);
     builder
-        .activity(calls, move |Question(write), attempt| {
-            ask_outside(outside.clone(), write, attempt)
-        })
+        .activity(calls, move |question, attempt| ask_outside(outside.clone(), question, attempt))
         .register(Purse { settings: settings.clone() })
         .register::<Kept>(Diary(settings.clone().delete_events(false)))
         .register::<Trimmed>(Diary(settings.clone()))
@@ -85,7 +87,8 @@ commands! {
     pub(crate) struct Add(pub(crate) Entry) -> ();
     pub(crate) struct Read -> Vec<Entry>;
     struct Fill -> ();
-    pub(crate) struct Question(u64) -> ();
+    /// The number of a write and, if a workflow asks, the time at which its run started.
+    pub(crate) struct Question(u64, u64) -> ();
     struct Errand { write: u64, diary: usize } -> Result<(), StepError>;
     struct Go -> ();
 }
@@ -98,7 +101,7 @@ impl Workflow for Errand {
     async fn run(self, flow: Flow) -> Result<(), StepError> {
         let Self { write, diary } = self;
         let sleep = flow.sleep(Duration::from_millis(write % 7 * 100));
-        tokio::try_join!(flow.call(Question(write)), sleep, flow.signal::<Go>())?;
+        tokio::try_join!(flow.call(Question(write, flow.now().0)), sleep, flow.signal::<Go>())?;
         let answer = Add(Entry::Answered(write));
         match kind_of(diary) {
             0 => flow.ask::<Kept, _>(&diary.to_string(), answer).await,
@@ -142,7 +145,7 @@ impl<const KIND: usize> Handle<Add> for Diary<KIND> {
             return effect.delete().no_reply();
         }
         if let Entry::Called(write) = entry {
-            return effect.call(Question(write)).no_reply();
+            return effect.call(Question(write, 0)).no_reply();
         }
         if let (Entry::Started(write), Some(diary)) = (entry, diary_of(cx.id())) {
             let key = write.to_string();

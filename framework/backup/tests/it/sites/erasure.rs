@@ -67,7 +67,7 @@ async fn an_erasure_is_complete_once_the_standby_has_purged_it() {
 #[tokio::test]
 async fn a_standby_applies_no_cut_without_the_erasure_that_hid_its_events() {
     let (net, disks) = setup();
-    let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+    let (a, _) = net.start_with(builder(&disks, "a").shards(1), one_of_two("a", ""), None).await;
     let mut slow = one_of_two("b", "a");
     slow.bytes_per_s = 512 << 10;
     let (b, site) = net.start_with(builder(&disks, "b"), slow, None).await;

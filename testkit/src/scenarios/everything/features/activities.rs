@@ -29,7 +29,7 @@ impl Feature for Activities {
             .into_iter()
             .find(|(key, write)| !keys.insert(key.clone()) || !writes.insert(*write) && !may_lose);
         Box::pin(async move {
-            let Some((_, write)) = wrong else { return Ok(()) };
+            let Some((_, (write, _))) = wrong else { return Ok(()) };
             violated(format!("A: call {write} has two idempotency keys, or another call's"))
         })
     }
