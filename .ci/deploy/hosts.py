@@ -26,6 +26,10 @@ def run(*command, **options):
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
 
 
+def new_directory():
+    return Path(tempfile.mkdtemp())
+
+
 def until(what, is_done):
     deadline = time.monotonic() + PATIENCE_S
     while not is_done():
@@ -81,7 +85,7 @@ class Host:
         number = len(network.hosts) + 1
         self.name, self.address, self.process = name, f"10.77.0.{number}", None
         network.names[dns_name or name] = self.address
-        space, directory = f"host{number}", Path(tempfile.mkdtemp())
+        space, directory = f"host{number}", new_directory()
         run("ip", "netns", "add", space)
         run("ip", "link", "add", "name", space, "up", "master", "br0", "type", "veth",
             "peer", "name", "eth0", "netns", space)
@@ -89,7 +93,7 @@ class Host:
         for link in ["lo", "eth0"]:
             run("ip", "-n", space, "link", "set", link, "up")
         self.log, resolver = directory / "log", directory / "resolv.conf"
-        resolver.write_text(f"nameserver {GATEWAY}\nsearch {SEARCH_DOMAIN}\n")
+        resolver.write_text(f"nameserver {GATEWAY}\nsearch {SEARCH_DOMAIN} cluster.local\n")
         self.command = ["ip", "netns", "exec", space, "bwrap", "--unshare-uts", "--hostname", name]
         for path in ["/usr", "/bin", "/lib", "/lib64", "/etc/alternatives"]:
             self.command += ["--ro-bind-try", path, path]

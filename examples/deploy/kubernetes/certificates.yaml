@@ -1,6 +1,7 @@
 # A CA for this cluster alone, and a certificate for each node. cert-manager renews the node
 # certificates, and the nodes reload them. To add a node, add its certificate here and its volume to
-# the StatefulSet.
+# the StatefulSet, and raise `replicas`. Before you lower `replicas`, decommission the last node;
+# afterwards, remove it and delete its volume claim.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata: { name: orders-self-signed }
