@@ -46,7 +46,8 @@ storage:
   className: ""
 
 # The Job that restarts the changed pods, one at a time, after an upgrade or a rollback. To restart
-# all pods in this way, change `podAnnotations`; `kubectl rollout restart` restarts none.
+# all pods in this way, change `podAnnotations`; `kubectl rollout restart` restarts none. Helm waits
+# for this Job, but `helm install --wait` does not wait for the nodes.
 rollout:
   # An image with kubectl 1.31 or later. It needs no shell.
   image: registry.k8s.io/kubectl:v1.34.3

@@ -1,14 +1,18 @@
 {{- $name := include "duractor.name" . }}
 {{- $nodes := untilStep 1 (add1 .Values.replicas | int) 1 }}
+{{- $sets := list }}
 {{- $pods := list }}
 {{- range $nodes }}
+  {{- $sets = append $sets (printf "%s-node-%d" $name .) }}
   {{- $pods = append $pods (printf "%s-node-%d-0" $name .) }}
 {{- end }}
 {{- $timeout := printf "--timeout=%ds" (int .Values.rollout.timeoutSeconds) }}
 {{- $exist := list "wait" "--for=create" $timeout "pods" }}
 {{- $ready := list "wait" "--for=condition=Ready" $timeout "pods" }}
 
-{{- $steps := list (dict "name" "all-exist" "args" (concat $exist $pods)) }}
+{{- /* `--for=create` fails at once if several pods are missing. */}}
+{{- $havePods := list "wait" "--for=jsonpath={.status.replicas}=1" $timeout "statefulsets" }}
+{{- $steps := list (dict "name" "all-exist" "args" (concat $havePods $sets)) }}
 {{- range $node := reverse $nodes }}
   {{- /* The previous node comes first, so that the rest are checked just before the restart. */}}
   {{- with concat (slice $pods $node) (slice $pods 0 (sub $node 1)) }}
@@ -25,7 +29,8 @@
 {{- $surplus := printf "--selector=duractor/cluster=%s,duractor/node notin (%s)" $name (join "," $nodes) }}
 {{- $step := dict "name" "check" "args" (list "wait" "--for=delete" "--timeout=0" "pods" $surplus) }}
 # Fails a rollback that would delete running nodes. A rollback skips the checks in _validate.tpl.
-# Helm then rejects upgrades until you roll back to the revision that is deployed.
+# Helm then rejects upgrades until you roll back to the revision that is deployed. Helm 3 can need
+# two attempts at that.
 {{ include "duractor.job" (dict "root" . "name" "no-surplus-nodes" "hooks" "pre-rollback" "steps" (list $step)) }}
 ---
 apiVersion: v1
@@ -37,6 +42,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: { name: {{ $name }}-rollout }
 rules:
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get, list, watch] }
   - { apiGroups: [""], resources: [pods], verbs: [get, list, watch] }
   - { apiGroups: [""], resources: [pods], verbs: [delete], resourceNames: {{ toJson $pods }} }
 ---
