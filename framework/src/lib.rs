@@ -217,6 +217,7 @@ pub mod monitoring {
                 recorder::TARGET,
                 series::{Series, Traffic, Value},
             },
+            recent_commands::{RecentCommands, SampledCommand},
         },
     };
 }

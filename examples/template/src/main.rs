@@ -23,7 +23,8 @@ use crate::counter::{Add, Counter};
 #[tokio::main]
 async fn main() -> ExitCode {
     let filter = duractor_admin::log_filter("info,openraft=error,ractor_cluster=error");
-    tracing_subscriber::registry().with(filter).with(fmt::layer()).init();
+    let recorder = duractor_admin::log_recorder();
+    tracing_subscriber::registry().with(filter).with(recorder).with(fmt::layer()).init();
     if let Err(error) = serve().await {
         eprintln!("error: {error}");
         return ExitCode::FAILURE;

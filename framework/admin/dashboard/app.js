@@ -1,9 +1,9 @@
 // Sign-in, navigation and polling.
 
 const PAGES = new Map(Object.entries({
-  overview: overviewPage, shards: shardsPage, entities: entitiesPage, events: eventsPage,
-  problems: problemsPage, projections: projectionsPage, tenants: tenantsPage, backups: backupsPage,
-  encryption: encryptionPage, audit: auditPage,
+  overview: overviewPage, top: topPage, machines: machinesPage, shards: shardsPage, entities: entitiesPage,
+  events: eventsPage, problems: problemsPage, projections: projectionsPage, tenants: tenantsPage,
+  backups: backupsPage, encryption: encryptionPage, audit: auditPage,
 }));
 /** The pages of a user who is limited to a tenant. */
 const TENANT_PAGES = new Map(Object.entries({ entities: entitiesPage, tenants: tenantsPage }));
@@ -62,7 +62,7 @@ function shell() {
     h("main", null,
       h("header.row", null, h("h1", null, page.title), h("span.end"),
         status && h("span.muted", null, status.cluster_id ? `${status.cluster} · via node ${status.node}` : "standalone"),
-        health, page.load && h("button", { onclick: () => load() }, "Refresh")),
+        status?.site && siteRole(status.site), health, page.load && h("button", { onclick: () => load() }, "Refresh")),
       h("div.stack", null,
         [state.error, data.page === page && data.error].filter(Boolean).map((error) => notice("bad", error)),
         isLoaded ? page.render(data.value, parameters) : !state.error && !data.error && empty("Loading…"))));

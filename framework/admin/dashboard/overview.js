@@ -40,15 +40,30 @@ function eventFeed() {
 }
 
 /** Describes a restore or a forced cluster, and offers to resume the work that it has paused. */
-function lineageCard({ number, began_ms: began, restore_point_ms: point, work_paused: isPaused }) {
+function lineageCard({ number, began_ms: began, restore_point_ms: point, work_paused: isPaused, site_role: role }) {
   if (!number) return null;
   const resume = action("Resume work", "Resume deliveries, reminders and schedules",
     "Those that ran after the restore point run again. They cannot be paused again.",
     async (reason) => (await post("/cluster/work/resume", { reason })).message);
-  const work = isPaused ? pill("warn", "paused") : pill("good", "running");
+  const work = role !== "primary" ? pill("warn", "only at the primary")
+    : isPaused ? pill("warn", "paused") : pill("good", "running");
   return card("Lineage", isPaused && resume,
     table(["Number", "Began", "Origin", "Deliveries, reminders and schedules"],
       [[number, time(began), point == null ? "Forced, or a change of site" : ["Restored to ", time(point)], work]]));
+}
+
+const siteRole = ({ name, role }) => pill({ primary: "good", fenced: "bad" }[role] ?? "warn", `${name}: ${role}`);
+
+/** Says that a site is not the primary, and which splits and erasures are in progress. */
+function progressNotices({ site, splitting, pending_erasures: erasures }) {
+  const lag = site?.lag_ms == null ? "has no complete copy yet" : `is ${duration(site.lag_ms)} behind`;
+  return [
+    site?.role === "standby" && notice("warn", `This site is a standby of ${site.primary ?? "another"}, and ${lag}.`),
+    site?.role === "fenced" && notice("bad", "This site is fenced, because another was promoted."),
+    site?.problems.map((problem) => notice("bad", problem)),
+    splitting != null && notice("warn", `Shard ${splitting} is being split.`),
+    erasures > 0 && notice("warn", [h("a", { href: "#problems" }, plural(erasures, "erasure")), " in progress."]),
+  ];
 }
 
 const overviewPage = {
@@ -69,6 +84,7 @@ const overviewPage = {
       bytes(state.stats.get(node.node)?.disk_used_bytes), node.version || "–",
     ]);
     return [
+      progressNotices(state.status),
       lineageCard(state.status.lineage),
       h("div.tiles", null,
         share(nodes, "Nodes up", (node) => node.up),

@@ -29,6 +29,7 @@ use crate::{
     dashboard,
     error::{AdminError, ApiError},
     http::{Bounds, server::serve_with, strangers::Strangers, tls::ServerTls},
+    machine::{self, Sample},
     prometheus,
     registry::{Install, Registry, admit, observed},
     routes::{self, Document, readiness},
@@ -278,6 +279,7 @@ impl Admin {
             );
         }
         webhook::start(context.clone(), node.clone());
+        tokio::spawn(sample_machine(context.clone(), node.clone()));
         let (admin, node) = (self.clone(), node.clone());
         tokio::spawn(async move {
             tokio::select! {
@@ -318,6 +320,15 @@ impl Admin {
             }
         };
         routes.route_layer(axum::middleware::from_fn_with_state(self.0.context.clone(), record))
+    }
+}
+
+async fn sample_machine(context: Shared, node: Node) {
+    loop {
+        context.machine.add(Sample::take(&node, &context.free_space.read().await).await);
+        if tokio::time::timeout(machine::INTERVAL, node.stopping()).await.is_ok() {
+            return;
+        }
     }
 }
 

@@ -25,6 +25,7 @@ use crate::{
     disk::{self, DiskMeter},
     error::ApiError,
     fsync_probe::FsyncProbe,
+    machine::History,
 };
 
 /// How long another node has to answer.
@@ -76,6 +77,7 @@ pub(crate) struct Context {
     pub(crate) disk: DiskMeter,
     /// Measures only the file system, which is quick however many files there are.
     pub(crate) free_space: DiskMeter,
+    pub(crate) machine: History,
     pub(crate) limiter: RateLimiter,
     pub(crate) event_streams: Arc<Semaphore>,
     /// Set when the application announces that it is about to stop.
@@ -101,6 +103,7 @@ impl Context {
             free_space: DiskMeter::new(env.clone(), data_dir, disk::measure_file_system),
             env,
             fsync: FsyncProbe::default(),
+            machine: History::default(),
             limiter: RateLimiter::default(),
             event_streams: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
             stopping: OnceLock::new(),

@@ -20,6 +20,8 @@ const SCRIPT: &str = concat!(
     include_str!("../dashboard/dom.js"),
     include_str!("../dashboard/api.js"),
     include_str!("../dashboard/overview.js"),
+    include_str!("../dashboard/top.js"),
+    include_str!("../dashboard/machines.js"),
     include_str!("../dashboard/shards.js"),
     include_str!("../dashboard/entities.js"),
     include_str!("../dashboard/query.js"),

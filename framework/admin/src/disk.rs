@@ -1,6 +1,7 @@
 //! The disk space that a node uses and has left.
 
 use std::{
+    cmp::Reverse,
     fs,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
@@ -22,8 +23,10 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_DEPTH: u32 = 3;
 
 /// A measurement in bytes. A value is `None` if it is unknown.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct DiskUse {
+    /// The name and size of each entry of the data directory, largest first.
+    pub(crate) entries: Vec<(String, u64)>,
     /// The size of the files in the data directory.
     pub(crate) used: Option<u64>,
     /// The free space of the log's file system that an unprivileged process can use.
@@ -75,7 +78,14 @@ impl DiskMeter {
 }
 
 pub(crate) fn measure(dir: &Path) -> DiskUse {
-    DiskUse { used: Some(size(dir, MAX_DEPTH)), ..measure_file_system(dir) }
+    let entry = |it: fs::DirEntry| {
+        (it.file_name().to_string_lossy().into_owned(), size(&it.path(), MAX_DEPTH - 1))
+    };
+    let mut entries: Vec<_> =
+        fs::read_dir(dir).into_iter().flatten().flatten().map(entry).collect();
+    entries.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    let used = Some(entries.iter().map(|(_, bytes)| bytes).sum());
+    DiskUse { used, entries, ..measure_file_system(dir) }
 }
 
 pub(crate) fn measure_file_system(dir: &Path) -> DiskUse {
@@ -84,6 +94,7 @@ pub(crate) fn measure_file_system(dir: &Path) -> DiskUse {
     // Some file systems do not track their usage.
     let system = system.filter(|system| system.f_blocks > 0);
     DiskUse {
+        entries: Vec::new(),
         used: None,
         available: system.as_ref().map(|it| it.f_bavail.saturating_mul(it.f_frsize)),
         size: system.as_ref().map(|it| it.f_blocks.saturating_mul(it.f_frsize)),
@@ -108,7 +119,8 @@ mod tests {
 
     #[test]
     fn space_is_low_below_five_percent_or_four_segments() {
-        let free = |bytes| DiskUse { used: None, available: Some(bytes), size: Some(1_000) };
+        let free =
+            |bytes| DiskUse { available: Some(bytes), size: Some(1_000), ..DiskUse::default() };
         assert_eq!([free(30).is_low(1), free(50).is_low(1)], [Some(true), Some(false)]);
         assert_eq!([free(399).is_low(100), free(400).is_low(100)], [Some(true), Some(false)]);
         assert_eq!(DiskUse::default().is_low(1), None);

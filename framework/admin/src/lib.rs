@@ -20,8 +20,8 @@
 //! needs a bearer token or a client certificate. `/openapi.json` describes the routes, and [`api`]
 //! has the types of their bodies.
 
-// Each module imports only those before it: api, error, http, audit, logging, disk, prometheus,
-// access, context, registry, routes, dashboard, webhook, admin.
+// Each module imports only those before it: api, error, http, audit, logging, logged, disk,
+// machine, prometheus, access, context, registry, routes, dashboard, webhook, admin.
 
 mod access;
 mod admin;
@@ -33,7 +33,9 @@ mod disk;
 mod error;
 mod fsync_probe;
 pub mod http;
+mod logged;
 mod logging;
+mod machine;
 mod prometheus;
 mod registry;
 mod routes;
@@ -42,4 +44,5 @@ mod webhook;
 
 pub use admin::{Admin, WithAdmin};
 pub use error::AdminError;
+pub use logged::log_recorder;
 pub use logging::log_filter;

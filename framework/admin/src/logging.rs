@@ -15,6 +15,7 @@ static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 ///
 /// tracing_subscriber::registry()
 ///     .with(duractor_admin::log_filter("info"))
+///     .with(duractor_admin::log_recorder())
 ///     .with(tracing_subscriber::fmt::layer())
 ///     .init();
 /// ```

@@ -142,6 +142,14 @@ enum ApiCommand {
     Status,
     /// Look for the usual mistakes, and say what to do about them
     Doctor,
+    /// Show the entities, commands, kinds and tenants that are busiest, slowest or failing now
+    Top {
+        /// The length of each ranking, up to 50 [default: 5]
+        #[arg(long)]
+        limit: Option<usize>,
+    },
+    /// Show each machine's load, what stands out, and when its disk will be full
+    Machines,
     /// List the nodes
     Nodes,
     /// List the shards with their leaders and replication lag
@@ -396,6 +404,8 @@ impl ApiCommand {
         match self {
             Self::Status => remote.status().await,
             Self::Doctor => doctor::run(&remote.client, remote.out).await,
+            Self::Top { limit } => remote.top(limit).await,
+            Self::Machines => remote.machines().await,
             Self::Nodes => remote.nodes().await,
             Self::Shards => remote.shards().await,
             Self::Problems => remote.problems().await,

@@ -76,6 +76,11 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
+/// Formats microseconds as milliseconds.
+pub(crate) fn micros(us: u64) -> String {
+    format!("{:.1} ms", us as f64 / 1000.0)
+}
+
 pub(crate) fn bytes(bytes: u64) -> String {
     bytesize::ByteSize(bytes).to_string()
 }

@@ -9,6 +9,7 @@ use super::{
     planner::split_advice::{SplitAdvice, advise},
     protocol::wire::Operation,
 };
+use crate::support::locks::lock;
 
 impl Cluster {
     /// Splits a shard while it serves commands, and returns the new shard. Can be called on any
@@ -53,6 +54,12 @@ impl Cluster {
             })
         })
         .await
+    }
+
+    /// Returns the shard that is being split, as far as this node knows.
+    #[must_use]
+    pub fn splitting(&self) -> Option<ShardId> {
+        *lock(&self.shared.splitting)
     }
 
     /// Returns the mapping from entities to shards, as far as this node knows.

@@ -101,6 +101,12 @@ impl Node {
         caller::pending(&self.shared, limit).await
     }
 
+    /// Returns the number of incomplete erasures in the shards that this node owns. It does no I/O.
+    #[must_use]
+    pub fn local_pending_erasures(&self) -> u64 {
+        self.shared.observed.pending_erasures.load(Relaxed)
+    }
+
     /// Returns the number of overdue erasures in the shards that this node owns. It does no I/O.
     #[must_use]
     pub fn local_overdue_erasures(&self) -> u64 {

@@ -42,6 +42,7 @@ use crate::{
             series::{Series, Traffic},
         },
         node_context::{AllKinds, NodeContext},
+        recent_commands::RecentCommands,
         service::Services,
         supervisor::Root,
     },
@@ -290,6 +291,12 @@ impl Node {
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         self.metrics.traffic()
+    }
+
+    /// Returns a sample of the commands that this node has recently completed or rejected.
+    #[must_use]
+    pub fn recent_commands(&self) -> RecentCommands {
+        self.shared.recent.report()
     }
 
     /// The former name of [`command_stats`](Self::command_stats).

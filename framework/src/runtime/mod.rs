@@ -27,6 +27,7 @@ pub(crate) mod observed;
 pub(crate) mod ownership_watcher;
 pub(crate) mod quarantine_log;
 pub(crate) mod readers;
+pub(crate) mod recent_commands;
 pub(crate) mod registry;
 pub(crate) mod remote_inspect;
 pub(crate) mod replica_cache;

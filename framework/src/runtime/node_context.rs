@@ -41,6 +41,7 @@ use crate::{
         erased_effect::{Completion, Options},
         error::{AskError, has_stopped},
         pending_work::PendingWork,
+        rejection::Rejection,
         system_state::is_reserved,
         trace::Tracer,
         txn::RawStep,
@@ -48,7 +49,7 @@ use crate::{
     runtime::{
         clock_watch::ClockWatch, command_counters::CommandCounters, feeds::Feeds,
         lineage_watch::LineageWatch, observed::Observed, quarantine_log::QuarantineLog,
-        tenant_limiter::TenantLimiter, watchdog::Watchdog,
+        recent_commands::Sampler, tenant_limiter::TenantLimiter, watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -265,6 +266,7 @@ pub(crate) struct NodeContext {
     /// The maximum number of pending commands on the node.
     pub(crate) max_open: u64,
     pub(crate) counters: CommandCounters,
+    pub(crate) recent: Sampler,
     /// The number of pending commands that are accepted work, and do not count against `max_open`.
     pub(crate) accepted_work: AtomicU64,
     pub(crate) backlogs: Arc<Backlogs>,
@@ -347,6 +349,7 @@ impl NodeContext {
             permits: Arc::new(Semaphore::new(recoveries.clamp(1, Semaphore::MAX_PERMITS))),
             max_open,
             counters: CommandCounters::default(),
+            recent: Sampler::new(),
             accepted_work: AtomicU64::new(0),
             backlogs: Arc::default(),
             remote_deliveries: AtomicU64::new(0),
@@ -481,7 +484,10 @@ impl NodeContext {
         if !self.tenant_limiter.may_limit(entity.tenant()) || is_reserved(entity.kind()) {
             return Ok(());
         }
-        self.admit_tenant(&Tenant::of(entity), commands)
+        self.admit_tenant(&Tenant::of(entity), commands).inspect_err(|error| {
+            let ended = (Instant::now(), Duration::ZERO);
+            self.recent.record((entity, None), ended, Some(Rejection::of(error)));
+        })
     }
 
     /// Counts a caller's commands against a tenant's rate limit.

@@ -3,6 +3,7 @@
 pub(crate) mod clock_step;
 pub(crate) mod coverage;
 pub(crate) mod hangup;
+pub(crate) mod hash;
 pub(crate) mod listing;
 pub(crate) mod locks;
 #[cfg(feature = "planted")]

@@ -35,6 +35,30 @@ pub struct NodeDiagnostics {
     /// The value of `site.delay_ms`.
     #[serde(default)]
     pub site_delay_ms: u64,
+    /// The warnings and errors that Duractor has logged, or null unless the application has
+    /// installed `log_recorder`.
+    #[serde(default)]
+    pub logged: Option<Vec<LoggedProblem>>,
+    /// For each activity with a call that is being retried, the age of the oldest in milliseconds.
+    #[serde(default)]
+    pub failing_activities: BTreeMap<String, u64>,
+    /// The number of deliveries that the node has abandoned since it started.
+    #[serde(default)]
+    pub abandoned_deliveries: u64,
+}
+
+/// A warning or an error in a node's log, without its fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct LoggedProblem {
+    /// Whether it is an error.
+    pub error: bool,
+    /// The message.
+    pub message: String,
+    /// How often it has been logged.
+    pub count: u64,
+    /// The time since it was last logged.
+    pub age_ms: u64,
 }
 
 /// The difference between two nodes' clocks.

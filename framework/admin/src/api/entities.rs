@@ -128,7 +128,7 @@ pub struct KeyPage {
 }
 
 /// The name of an entity.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct EntityName {
     /// The kind.

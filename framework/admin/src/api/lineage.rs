@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::site::SiteRole;
+
 /// The history that the data belongs to. A restore or a forced cluster starts a new one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
@@ -15,4 +17,7 @@ pub struct LineageStatus {
     pub restore_point_ms: Option<u64>,
     /// Whether deliveries, reminders and schedules wait for an operator to resume them.
     pub work_paused: bool,
+    /// The cluster's role among its sites. Only the primary runs that work.
+    #[serde(default)]
+    pub site_role: SiteRole,
 }

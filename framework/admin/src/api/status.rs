@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{common::Problem, lineage::LineageStatus};
+use super::{common::Problem, lineage::LineageStatus, site::SiteStatus};
 
 /// The status of the whole cluster. A standalone node appears as a cluster with one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -37,6 +37,15 @@ pub struct Status {
     /// The lineage of the data.
     #[serde(default)]
     pub lineage: LineageStatus,
+    /// The cluster's state as a site, or null if replication between sites is off.
+    #[serde(default)]
+    pub site: Option<SiteStatus>,
+    /// The shard that is being split.
+    #[serde(default)]
+    pub splitting: Option<u16>,
+    /// The number of erasures that are not complete.
+    #[serde(default)]
+    pub pending_erasures: u64,
 }
 
 /// The overall health of a cluster.

@@ -2,7 +2,12 @@
 
 use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
-use duractor::{cluster::Cluster, config::Config, link::Validity};
+use duractor::{
+    cluster::Cluster,
+    config::Config,
+    link::Validity,
+    monitoring::{Series, Value},
+};
 use futures_util::future::{join, join_all};
 use rustix::process::{Resource, getrlimit};
 use tokio::time::{Instant, timeout};
@@ -10,6 +15,8 @@ use tokio::time::{Instant, timeout};
 use crate::{
     api::{CertificateValidity, ClockOffset, DiskSpace, NodeDiagnostics, PeerLink},
     http::tls,
+    logged,
+    machine::system::open_files,
     routes::prelude::*,
 };
 
@@ -100,6 +107,15 @@ impl Answer for Measure {
         let unread =
             settings.iter().filter(|setting| read.iter().all(|it| it.setting != **setting));
         errors.extend(unread.map(|setting| format!("cannot read the certificate in {setting}")));
+        let metrics = node.metrics();
+        let abandoned = metrics.iter().find_map(|it| match it {
+            Series {
+                name: "duractor_deliveries_abandoned_total",
+                value: Value::Counter(count),
+                ..
+            } => Some(*count),
+            _ => None,
+        });
         NodeDiagnostics {
             node: context.me().node.0,
             at_ms: env.clock.now().0,
@@ -113,8 +129,21 @@ impl Answer for Measure {
             timings: cluster.map(|cluster| timings(cluster.config())).unwrap_or_default(),
             site_delay_ms: policy.config.site.delay_ms,
             errors,
+            logged: logged::recent(),
+            failing_activities: metrics.iter().filter_map(failing_activity).collect(),
+            abandoned_deliveries: abandoned.unwrap_or_default(),
         }
     }
+}
+
+fn failing_activity(series: &Series) -> Option<(String, u64)> {
+    let ("duractor_activity_oldest_failing_seconds", Value::Gauge(age)) =
+        (series.name, &series.value)
+    else {
+        return None;
+    };
+    let (_, activity) = series.labels.iter().find(|(label, _)| *label == "activity")?;
+    (*age > 0.0).then(|| (activity.clone(), (age * 1_000.0) as u64))
 }
 
 fn peers(cluster: &Cluster) -> Vec<PeerLink> {
@@ -134,10 +163,6 @@ fn disk_space(dir: &Path, segment_bytes: u64) -> io::Result<Option<DiskSpace>> {
     let total_bytes = bytes(disk.f_blocks);
     // Some file systems do not track their usage.
     Ok((total_bytes > 0).then_some(DiskSpace { free_bytes, total_bytes, segment_bytes }))
-}
-
-fn open_files() -> Option<u64> {
-    Some(std::fs::read_dir("/dev/fd").ok()?.count() as u64)
 }
 
 fn certificates(cluster: &Cluster) -> Vec<CertificateValidity> {

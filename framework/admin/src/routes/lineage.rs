@@ -32,5 +32,6 @@ pub(super) fn lineage_status(node: &Node) -> LineageStatus {
         began_ms: lineage.began().map(|at| at.0),
         restore_point_ms: lineage.restore_point().map(|at| at.0),
         work_paused: node.is_work_paused(),
+        site_role: super::site::role(node.site_role()),
     }
 }

@@ -9,6 +9,7 @@ mod entities;
 mod events;
 mod export;
 mod lineage;
+mod machines;
 mod meta;
 mod metrics;
 mod nodes;
@@ -35,6 +36,7 @@ pub(crate) fn register(registry: &mut Registry) {
     diagnostics::register(registry);
     lineage::register(registry);
     export::register(registry);
+    machines::register(registry);
     meta::register(registry);
     metrics::register(registry);
     nodes::register(registry);

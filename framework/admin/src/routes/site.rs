@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use duractor_backup::site::{self, Promotion, SiteError};
+use tokio::time::timeout;
 
 use crate::{
     api::{
@@ -12,6 +13,8 @@ use crate::{
     },
     routes::prelude::*,
 };
+
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(site_status));
@@ -108,7 +111,22 @@ fn millis(time: Duration) -> u64 {
     time.as_millis() as u64
 }
 
-fn role(role: duractor::site::SiteRole) -> SiteRole {
+/// Returns the state of the site if it has a name, without waiting long for the cluster leader.
+pub(super) async fn summary(context: &Shared, node: &Node) -> Option<SiteStatus> {
+    let asked = timeout(SUMMARY_TIMEOUT, context.site.get()?.status()).await;
+    let known = asked.ok().and_then(|it| status(it.ok()?).ok());
+    Some(known.map_or_else(
+        || SiteStatus {
+            name: Some(context.policy().config.site.name.clone()),
+            role: role(node.site_role()),
+            problems: vec!["the cluster leader did not report the site's state".to_owned()],
+            ..SiteStatus::default()
+        },
+        |Json(status)| status,
+    ))
+}
+
+pub(super) fn role(role: duractor::site::SiteRole) -> SiteRole {
     match role {
         duractor::site::SiteRole::Primary => SiteRole::Primary,
         duractor::site::SiteRole::Paused => SiteRole::Paused,

@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use duractor::{
     Member, ShardId,
     cluster::{self, BalanceStatus, Cluster, DrainMode, moves::MovePhase},
+    restore::RestoreTarget,
 };
 use duractor_journal::{GroupStatus, ReplicaStats, Role};
+use futures_util::future::join;
 
 use super::{
     entities::quarantine_problem,
     lineage::lineage_status,
     node_of,
     probes::{is_disk_full, node_readiness, readiness},
+    site,
 };
 use crate::{
     api::{
@@ -35,7 +38,14 @@ pub(super) fn register(registry: &mut Registry) {
 #[utoipa::path(get, path = "/api/v1/cluster/status", tag = "cluster",
     responses((status = OK, description = "The status", body = Status)))]
 async fn status(State(context): State<Shared>) -> ApiResult<Status> {
-    collect(&context).await.map(Json)
+    if context.node.get().is_none() {
+        let dir = context.policy().config.node.data_dir.clone();
+        if let Ok(Some(from)) = RestoreTarget::unfinished(&dir, &context.env).await {
+            return Err(ErrorCode::Unavailable.because(format!("this node is restoring {from}")));
+        }
+    }
+    let (status, site) = join(collect(&context), site::summary(&context, context.node()?)).await;
+    Ok(Json(Status { site, ..status? }))
 }
 
 /// Lists the members.
@@ -104,6 +114,8 @@ struct View {
     problems: Vec<String>,
     /// The shards of which the node has a replica.
     shards: Vec<ShardStatus>,
+    #[serde(default)]
+    pending_erasures: u64,
 }
 
 impl Answer for GetView {
@@ -159,7 +171,14 @@ impl Answer for GetView {
         if let overdue @ 1.. = node.local_overdue_erasures() {
             problems.push(format!("erasures are overdue: {overdue}; see `duractor erasures`"));
         }
-        View { node: me.node.0, ready: readiness(&context).await.is_ok(), disk, problems, shards }
+        View {
+            node: me.node.0,
+            ready: readiness(&context).await.is_ok(),
+            disk,
+            problems,
+            shards,
+            pending_erasures: node.local_pending_erasures(),
+        }
     }
 }
 
@@ -260,6 +279,9 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         problems,
         rebalance: own.and_then(|own| own.balance).map(rebalance_status),
         lineage: lineage_status(node),
+        site: None,
+        splitting: node.cluster().and_then(Cluster::splitting).map(|shard| shard.0),
+        pending_erasures: views.nodes.iter().map(|view| view.pending_erasures).sum(),
     })
 }
 

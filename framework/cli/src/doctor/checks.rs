@@ -37,6 +37,11 @@ pub(super) enum Check {
     PausedWork,
     Backups,
     Sites,
+    Machines,
+    Commands,
+    Projections,
+    PendingWork,
+    Logs,
     Health,
 }
 

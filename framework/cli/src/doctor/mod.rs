@@ -1,14 +1,19 @@
 //! `doctor`: finding the usual mistakes in a deployment.
 
+mod background;
 mod checks;
 mod copies;
 mod coverage;
+mod load;
 #[cfg(test)]
 mod tests;
 
 use clap::ValueEnum;
-use duractor_admin::api::{Backups, NodeDiagnostics, PerNode, SiteRole, SiteStatus, Status};
+use duractor_admin::api::{
+    Backups, Machine, NodeDiagnostics, PerNode, SiteRole, SiteStatus, Status,
+};
 use futures_util::future::try_join;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 pub(crate) use self::checks::{examine, expiry};
@@ -20,7 +25,7 @@ use crate::{
     client::{Client, Route},
     failure::{Failure, Result, problems},
     output::{Output, row},
-    text::{bytes, duration, name, optional},
+    text::{bytes, duration, micros, name, optional},
 };
 
 pub(crate) async fn run(client: &Client, out: &Output) -> Result {
@@ -45,6 +50,7 @@ pub(crate) async fn run(client: &Client, out: &Output) -> Result {
         Ok(site) => findings.extend(copies::sites(site, delay_ms)),
         Err(failure) => findings.push(unknown(Check::Sites, &failure)),
     }
+    findings.extend(examine_activity(client, &status, &measured.nodes).await);
     let report = json!({ "findings": findings, "skipped": skipped, "diagnostics": measured });
     out.result(&report, |_| {
         show_measurements(out, &measured.nodes);
@@ -54,7 +60,53 @@ pub(crate) async fn run(client: &Client, out: &Output) -> Result {
     problems(findings.len())
 }
 
-/// Reports that the cluster did not say how its backups or sites are doing.
+/// Examines what the other commands show: the load, the work in the background, and the logs.
+async fn examine_activity(
+    client: &Client,
+    status: &Status,
+    nodes: &[NodeDiagnostics],
+) -> Vec<Finding> {
+    let machines = |all: PerNode<Machine>| all.nodes.iter().flat_map(load::machine).collect();
+    let erasures = |all| background::erasures(all, status.at_ms);
+    let deliveries = async {
+        // The list is the result of a scan, which is worth it only if there can be any.
+        match nodes.iter().any(|it| it.abandoned_deliveries > 0) {
+            true => {
+                ask(client, Check::PendingWork, "deliveries/abandoned", background::deliveries)
+                    .await
+            }
+            false => Vec::new(),
+        }
+    };
+    let asked = tokio::join!(
+        ask(client, Check::Machines, "cluster/machines", machines),
+        ask(client, Check::Commands, "cluster/top", load::commands),
+        ask(client, Check::Projections, "projections", background::projections),
+        ask(client, Check::PendingWork, "erasures", erasures),
+        ask(client, Check::PendingWork, "transactions", background::transactions),
+        ask(client, Check::PendingWork, "singletons", background::singletons),
+        ask(client, Check::PendingWork, "schedules", background::schedules),
+        deliveries,
+    );
+    let asked = <[_; 8]>::from(asked).into_iter().flatten();
+    let own = nodes.iter().flat_map(|it| load::logged(it).chain(background::calls(it)));
+    asked.chain(own).chain(background::rebalancing(status)).collect()
+}
+
+/// Reads a route, and judges the reply.
+async fn ask<T: DeserializeOwned>(
+    client: &Client,
+    check: Check,
+    route: &str,
+    judge: impl FnOnce(T) -> Vec<Finding>,
+) -> Vec<Finding> {
+    match client.get(Route::api(route)).await {
+        Ok(reply) => judge(reply.value),
+        Err(failure) => vec![unknown(check, &failure)],
+    }
+}
+
+/// Reports that the cluster did not say how the subjects of a check are doing.
 fn unknown(check: Check, failure: &Failure) -> Finding {
     let message = format!("their state is unknown: {}", failure.message);
     check.found(Severity::Warning, None, message, "fix the other findings, and try again")
@@ -73,7 +125,7 @@ fn show_measurements(out: &Output, nodes: &[NodeDiagnostics]) {
             optional(it.clock.map(|clock| format!("{:+} ms", clock.ahead_ms))),
             optional(expiry),
             optional(disk),
-            optional(it.fsync_us.map(|us| format!("{:.1} ms", us as f64 / 1000.0))),
+            optional(it.fsync_us.map(micros)),
             format!("{} of {}", optional(it.open_files), optional(it.file_limit)),
         ]
     });

@@ -10,6 +10,7 @@ mod erasure;
 pub(crate) mod events;
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod machines;
 pub(crate) mod migrate;
 pub(crate) mod nodes;
 pub(crate) mod operations;
@@ -22,6 +23,7 @@ mod stats;
 mod status;
 pub(crate) mod stuck;
 pub(crate) mod tenants;
+pub(crate) mod top;
 pub(crate) mod work;
 
 use clap::Args;

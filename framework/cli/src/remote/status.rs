@@ -1,7 +1,8 @@
 //! The status of the cluster, its nodes and its shards.
 
 use duractor_admin::api::{
-    DiskState, DrainKind, History, NodeStatus, Phase, Problem, RebalanceStatus, ShardStatus, Status,
+    DiskState, DrainKind, History, NodeStatus, Phase, Problem, RebalanceStatus, ShardStatus,
+    SiteStatus, Status,
 };
 
 use super::{Remote, work::lineage_fields};
@@ -51,6 +52,11 @@ fn show_status(out: &Output, status: &Status) {
     let led = shards.iter().filter(|shard| shard.leader.is_some()).count();
     let id = status.cluster_id.as_ref().map_or("standalone".to_owned(), |id| format!("id {id}"));
     let [lineage, work] = lineage_fields(&status.lineage);
+    let erasures = status.pending_erasures as usize;
+    let in_progress = [
+        status.splitting.map(|shard| format!("a split of shard {shard}")),
+        (erasures > 0).then(|| count(erasures, "erasure")),
+    ];
     out.fields([
         ("Cluster", format!("{cluster} ({id})")),
         ("Health", name(status.health)),
@@ -58,6 +64,11 @@ fn show_status(out: &Output, status: &Status) {
         ("Shards", format!("{led} of {} with a leader, {storage}", shards.len())),
         ("Survives", count(status.failures_survived as usize, "node failure")),
         ("Rebalancing", optional(status.rebalance.as_ref().map(describe_rebalance))),
+        ("Site", optional(status.site.as_ref().map(describe_site))),
+        (
+            "In progress",
+            optional(Some(list(in_progress.into_iter().flatten())).filter(|it| !it.is_empty())),
+        ),
         lineage,
         work,
     ]);
@@ -79,6 +90,15 @@ fn show_status(out: &Output, status: &Status) {
         out.line("");
         show_problems(out, &status.problems);
     }
+}
+
+fn describe_site(site: &SiteStatus) -> String {
+    let mut parts = vec![optional(site.name.as_ref()), name(site.role)];
+    if let Some(source) = &site.source {
+        let lag = site.lag_ms.map(|ms| format!("{} behind {source}", duration(ms)));
+        parts.push(lag.unwrap_or_else(|| format!("taking its first copy from {source}")));
+    }
+    list(parts.iter().chain(site.problems.first()))
 }
 
 fn describe_rebalance(rebalance: &RebalanceStatus) -> String {

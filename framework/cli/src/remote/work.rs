@@ -1,7 +1,7 @@
 //! The work that a restore has paused, and the lineage that it began.
 
 use clap::Subcommand;
-use duractor_admin::api::LineageStatus;
+use duractor_admin::api::{LineageStatus, SiteRole};
 
 use super::{Remote, Why};
 use crate::{client::Route, failure::Result, output::Output, text::time};
@@ -34,9 +34,11 @@ pub(super) fn lineage_fields(it: &LineageStatus) -> [(&'static str, String); 2] 
         (Some(began), None) => format!("forced, or a change of site, at {began}"),
         (Some(began), Some(point)) => format!("restored to {point} at {began}"),
     };
-    let work = match it.work_paused {
-        true => "paused: deliveries, reminders and schedules wait for `duractor work resume`",
-        false => "running",
+    let work = match (it.site_role, it.work_paused) {
+        (_, true) => "paused: deliveries, reminders and schedules wait for `duractor work resume`",
+        (SiteRole::Primary, false) => "running",
+        (SiteRole::Paused, false) => "stopped for a switchover",
+        (_, false) => "stopped, because this site is not the primary",
     };
     [("Lineage", format!("{} ({origin})", it.number)), ("Work", work.to_owned())]
 }

@@ -11,6 +11,7 @@ mod exit_codes;
 mod export;
 #[path = "../../../admin/tests/it/notes.rs"]
 mod notes;
+mod on_call;
 mod prelude;
 mod projections;
 mod sites;

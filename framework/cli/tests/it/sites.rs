@@ -61,6 +61,8 @@ async fn sites_migrate_switch_over_and_promote() {
     at(&east, "site switchover --yes").await.exits(0);
     at(&west, "site switchover --yes").await.exits(0);
     assert_eq!(at(&east, "site --json").await.json()["source"], "west");
+    at(&east, "status").await.says("east, standby").says("this site is not the primary");
+    until_says("behind west", async || at(&east, "status").await).await;
 
     assert_eq!(west.note(KEY, PAYLOAD).await, 3);
     at(&west, "export --divergent").await.exits(5).says("not a fenced primary");

@@ -141,6 +141,8 @@ pub(crate) struct ClusterContext {
     unhealthy: Mutex<BTreeMap<Member, String>>,
     /// The latest balance status from the leader of shard 0, with its sender and arrival time.
     overview: Mutex<Option<(Overview, Member, Instant)>>,
+    /// The shard that is being split, according to the cluster state.
+    pub(crate) splitting: Mutex<Option<ShardId>>,
     /// This node's load counters.
     pub(crate) load: OnceLock<Weak<Load>>,
     /// Whether this node is about to stop and is transferring its leaderships.
@@ -215,6 +217,7 @@ impl ClusterContext {
             lost: Mutex::default(),
             unhealthy: Mutex::default(),
             overview: Mutex::default(),
+            splitting: Mutex::default(),
             load: OnceLock::new(),
             stopping: AtomicBool::new(false),
             problems: Mutex::default(),

@@ -36,7 +36,11 @@ use crate::{
     cluster::{
         data_dir::identity::{Identity, Stage},
         model::{
-            error::ClusterError, event::ClusterEvent, mirror::Offer, state::Phase, view::View,
+            error::{ClusterError, list},
+            event::ClusterEvent,
+            mirror::Offer,
+            state::Phase,
+            view::View,
         },
         planner::{
             balance::{Balancer, Rules},
@@ -52,6 +56,7 @@ use crate::{
         protocol::wire::{Message, Order, Overview, Reply, Request, encode},
     },
     net::link::JOINING_INCARNATION,
+    support::locks::lock,
 };
 
 /// The interval at which an essentially unchanged balance status is resent. The next leader
@@ -211,6 +216,7 @@ impl ManagerState {
         let shared = &self.shared;
         let state = &self.decider.records.state;
         shared.set_state(state);
+        *lock(&shared.splitting) = self.decider.records.splitting;
         if let HookLookup::HandoffHooks(hooks) = shared.hook_registry.present() {
             hooks.set_mixed(state.is_mixed());
             hooks.set_level(state.common_level());
@@ -350,7 +356,7 @@ impl ManagerState {
         let silent =
             self.shared.silent_for(&view.groups).into_iter().filter(|(_, since)| *since > 2 * TICK);
         let silent: Vec<_> = silent.map(|(shard, _)| shard).collect();
-        let what = format!("no node reports leading {silent:?}");
+        let what = format!("no node reports leading {}", list(&silent));
         self.shared.problem("shards", (!silent.is_empty()).then_some(what));
         Ok(())
     }

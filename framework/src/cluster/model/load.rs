@@ -19,7 +19,7 @@ use duractor_journal::{EntityId, ShardId, SharedShardMap, shard_map::PerShard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::support::locks::lock;
+use crate::support::{hash::mix, locks::lock};
 
 /// One in this many commands is sampled. A power of two.
 const SAMPLE_RATE: u64 = 16;
@@ -90,7 +90,6 @@ impl Load {
             return;
         };
         let n = counter.commands.fetch_add(1, Relaxed);
-        // Sample by hash: a fixed stride would miss entities that are addressed round-robin.
         if mix(n).is_multiple_of(SAMPLE_RATE) {
             lock(&counter.top).take(entity);
         }
@@ -174,12 +173,6 @@ impl Top {
         let per_s = |count: u64| count * SAMPLE_RATE * 1_000 / ms.max(1);
         rows.into_iter().map(|(entity, count)| (entity.to_string(), per_s(count))).collect()
     }
-}
-
-/// Hashes a counter value.
-fn mix(n: u64) -> u64 {
-    let n = (n ^ (n >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (n ^ (n >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40
 }
 
 #[cfg(test)]

@@ -300,7 +300,7 @@ impl Basis {
                 group.term, self.term
             )
         } else if group.voters != self.voters || group.learners != self.learners {
-            format!("the group now has voters {:?} and learners {:?}", group.voters, group.learners)
+            "the group's voters or learners have changed".to_owned()
         } else {
             return Ok(());
         };

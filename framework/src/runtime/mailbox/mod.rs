@@ -29,12 +29,13 @@ use std::{
             Ordering::{Relaxed, SeqCst},
         },
     },
+    time::Duration,
 };
 
 use dashmap::DashMap;
 use duractor_journal::{EntityId, JournalError, Seq, ShardId};
 use ractor::ActorRef;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use self::hibernation::SpareActors;
 pub(crate) use self::{
@@ -44,8 +45,9 @@ pub(crate) use self::{
 use crate::{
     entity::{
         erased::BoxEntity,
-        erased_effect::BoxEnvelope,
+        erased_effect::{BoxEnvelope, Sent},
         error::AskError,
+        rejection::Rejection,
         settings::EntitySettings,
         state_machine::Rules,
         system_state::{
@@ -300,8 +302,7 @@ impl Mailbox {
                 let (entity, reason) = (self.id.clone(), quarantine.reason.clone());
                 let quarantined = AskError::Quarantined { entity, reason };
                 let error = self.check_owned().err().unwrap_or(quarantined);
-                shared.counters.refuse(&error);
-                return Err(RejectedCommand { error, envelope });
+                return Err(self.refuse(envelope, error));
             }
             _ => {}
         }
@@ -315,8 +316,7 @@ impl Mailbox {
                 // behind.
                 self.discard(&mut inner);
             }
-            shared.counters.refuse(&error);
-            return Err(RejectedCommand { error, envelope });
+            return Err(self.refuse(envelope, error));
         }
         self.load.fetch_add(1, Relaxed);
         shared.counters.accept();
@@ -333,6 +333,18 @@ impl Mailbox {
         }
         inner.wake();
         Ok(None)
+    }
+
+    /// Counts a command that is not accepted.
+    fn refuse(&self, envelope: BoxEnvelope, error: AskError) -> RejectedCommand {
+        let shared = &self.kind.shared;
+        shared.counters.refuse(&error);
+        let reason = Rejection::of(&error);
+        if !reason.is_counted_by_caller() && !is_reserved(self.id.kind()) {
+            let ended = (Instant::now(), Duration::ZERO);
+            shared.recent.record((&self.id, Some(envelope.handler_name())), ended, Some(reason));
+        }
+        RejectedCommand { error, envelope }
     }
 
     /// Returns the shard under whose epoch the current incarnation runs.
@@ -474,15 +486,24 @@ impl Mailbox {
                 self.lock().crowding.remove(&delivery);
             }
         }
+        let shared = &self.kind.shared;
         // The framework's own entities keep some commands waiting on purpose, such as for a lock.
-        if let Some(arrived) = envelope.options().arrived
-            && !is_reserved(self.kind.rules.entity.kind())
-        {
-            self.kind.shared.counters.took(arrived.elapsed());
-        }
-        match envelope.send() {
-            Some(sent) => self.kind.shared.counters.finish(sent),
-            None => tracing::error!(entity = %self.id, "a command finished without a reply"),
+        let arrived = envelope.options().arrived.filter(|_| !is_reserved(self.id.kind()));
+        let ended = arrived.map(|at| (Instant::now(), at)).map(|(now, at)| (now, now - at));
+        ended.inspect(|(_, latency)| shared.counters.took(*latency));
+        let command = envelope.handler_name();
+        let has_caller = envelope.options().deadline.is_some();
+        let Some(sent) = envelope.send() else {
+            return tracing::error!(entity = %self.id, "a command finished without a reply");
+        };
+        shared.counters.finish(sent);
+        if let Some(ended) = ended {
+            let failure = match sent {
+                Sent::Replied => None,
+                Sent::Rejected(reason) => Some(reason),
+                Sent::DeadLettered => has_caller.then_some(Rejection::Timeout),
+            };
+            shared.recent.record((&self.id, Some(command)), ended, failure);
         }
     }
 

@@ -145,6 +145,19 @@ async fn operator_watches_inspects_and_drains() {
     .await;
     browser.screenshot("overview").await;
 
+    browser.touch("nav [href='#top']", None).await;
+    until("the top page has the account", async || {
+        post(&format!("/accounts/{key}-top/deposit"), json!({ "cents": 1 })).await;
+        browser.evaluate("document.body.innerText.includes('account/<img')").await == true
+    })
+    .await;
+    browser.shows("account deposit").await;
+    browser.screenshot("top").await;
+    browser.touch("nav [href='#machines']", None).await;
+    browser.shows("snapshots.redb").await;
+    browser.until("/^3\\t\\d+%/m.test(document.body.innerText)").await;
+    browser.screenshot("machines").await;
+
     let leads = "document.querySelectorAll('[data-node=\"2\"] .chip.leader').length";
     browser.touch("nav [href='#shards']", None).await;
     browser.until(&format!("{leads} > 0")).await;
@@ -174,7 +187,7 @@ async fn operator_watches_inspects_and_drains() {
     browser.screenshot("audit").await;
 
     browser.evaluate("location.hash = '#entities?kind=account'").await;
-    browser.touch(".keys a[title^='<img']", None).await;
+    browser.touch(".keys a[title^='<img'][title$='..']", None).await;
     browser.shows(&format!("account/{MARKUP}\\u202e/..")).await;
     browser.shows("\"cents\": 7").await;
     let open_order = format!("location.hash = '#entities?kind=order&key=' + {}", order["id"]);

@@ -10,6 +10,7 @@ mod projections;
 mod query;
 mod repair;
 mod tenants;
+mod top;
 mod workflows;
 
 use duractor::{
@@ -36,6 +37,7 @@ pub(super) fn register(registry: &mut Registry) {
     query::register(registry);
     repair::register(registry);
     tenants::register(registry);
+    top::register(registry);
     workflows::register(registry);
 }
 

@@ -1,0 +1,118 @@
+//! The operating system's counters. Except for the open files, they exist only on Linux.
+
+use std::fs;
+
+/// The ticks per second in `/proc`, which Linux keeps fixed.
+const TICKS_PER_S: f64 = 100.0;
+
+/// The counters at one time. A value is `None` if it is unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) struct System {
+    /// The machine's busy and total CPU ticks.
+    pub(super) ticks: Option<(u64, u64)>,
+    /// The process's CPU seconds, divided by the number of cores that it may use.
+    pub(super) quota_s: Option<f64>,
+    pub(super) memory_share: Option<f64>,
+    pub(super) resident_bytes: Option<u64>,
+    pub(super) open_files: Option<u64>,
+    /// The bytes that the machine has received and sent.
+    pub(super) traffic: Option<(u64, u64)>,
+}
+
+impl System {
+    /// Reads the counters. Call this on a thread that may block.
+    pub(super) fn read() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let parsed = Self::parse(|path| fs::read_to_string(path).unwrap_or_default(), cores);
+        Self { open_files: open_files(), ..parsed }
+    }
+
+    fn parse(file: impl Fn(&str) -> String, cores: usize) -> Self {
+        let status = file("/proc/self/status");
+        let resident_bytes = kibibytes(&status, "VmRSS:");
+        let memory = file("/proc/meminfo");
+        let machine = kibibytes(&memory, "MemAvailable:").zip(kibibytes(&memory, "MemTotal:"));
+        let machine = machine.map(|(free, all)| 1.0 - free as f64 / all.max(1) as f64);
+        let group = file("/proc/self/cgroup");
+        let group = group.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
+        let limit = numbers(&file(&format!("/sys/fs/cgroup{group}/memory.max"))).next();
+        let own = resident_bytes.zip(limit).map(|(used, limit)| used as f64 / limit.max(1) as f64);
+        Self {
+            ticks: machine_ticks(&file("/proc/stat")),
+            quota_s: process_seconds(&file("/proc/self/stat")).map(|it| it / cores as f64),
+            memory_share: machine.into_iter().chain(own).reduce(f64::max),
+            resident_bytes,
+            open_files: None,
+            traffic: traffic(&file("/proc/net/dev")),
+        }
+    }
+}
+
+pub(crate) fn open_files() -> Option<u64> {
+    Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
+}
+
+fn numbers(text: &str) -> impl Iterator<Item = u64> {
+    text.split_whitespace().filter_map(|word| word.parse().ok())
+}
+
+/// Returns the size on the line that has a label, in bytes.
+fn kibibytes(text: &str, label: &str) -> Option<u64> {
+    numbers(text.lines().find_map(|line| line.strip_prefix(label))?).next()?.checked_mul(1024)
+}
+
+fn machine_ticks(stat: &str) -> Option<(u64, u64)> {
+    // The fields after the eighth are part of earlier ones. The fourth and fifth are idle time.
+    let ticks: Vec<_> = numbers(stat.lines().next()?).take(8).collect();
+    let all: u64 = ticks.iter().sum();
+    Some((all - ticks.get(3..5)?.iter().sum::<u64>(), all))
+}
+
+fn process_seconds(stat: &str) -> Option<f64> {
+    // The program's name may contain spaces and parentheses.
+    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_S)
+}
+
+fn traffic(devices: &str) -> Option<(u64, u64)> {
+    let devices = devices.lines().filter_map(|line| line.split_once(':'));
+    let bytes = |(name, counters): (&str, &str)| match name.trim() {
+        "lo" => Some((0, 0)),
+        _ => numbers(counters).next().zip(numbers(counters).nth(8)),
+    };
+    devices.filter_map(bytes).reduce(|a, b| (a.0 + b.0, a.1 + b.1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_are_read_from_the_files_of_linux() {
+        let file = |limit: &'static str| {
+            move |path: &str| {
+                match path {
+                    "/proc/stat" => "cpu  10 1 5 70 10 1 1 2 9 9\ncpu0 1 1 1 1 1",
+                    "/proc/self/stat" => "7 (a) b) S 1 7 7 0 -1 4 5 0 0 0 300 100 9 9 20",
+                    "/proc/self/status" => "Name:\ta\nVmRSS:\t     100 kB",
+                    "/proc/meminfo" => "MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 750 kB",
+                    "/proc/self/cgroup" => "0::/pod",
+                    "/sys/fs/cgroup/pod/memory.max" => limit,
+                    _ => "Inter-| Receive\n  lo: 9 0 0 0 0 0 0 0 9\neth0:20 1 0 0 0 0 0 0 30 1",
+                }
+                .to_owned()
+            }
+        };
+        let expected = System {
+            ticks: Some((20, 100)),
+            quota_s: Some(2.0),
+            memory_share: Some(0.25),
+            resident_bytes: Some(102_400),
+            open_files: None,
+            traffic: Some((20, 30)),
+        };
+        assert_eq!(System::parse(file("max\n"), 2), expected);
+        assert_eq!(System::parse(file("204800\n"), 2).memory_share, Some(0.5));
+        assert_eq!(System::parse(|_| String::new(), 2), System::default());
+    }
+}
