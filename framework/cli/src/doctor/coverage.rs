@@ -34,7 +34,10 @@ pub(super) fn unmeasured(measured: &PerNode<NodeDiagnostics>) -> Vec<Skipped> {
         skipped(Check::FsyncSpeed, |node| node.fsync_us.is_some()),
         skipped(Check::FileLimit, |node| node.open_files.is_some()),
         skipped(Check::Timings, |node| !node.timings.is_empty()),
-        skipped(Check::Logs, |node| node.logged.is_some()),
+        skipped(Check::Logs, |node| node.logged.is_some()).map(|it| {
+            let message = it.message + "; the application needs `duractor_admin::log_recorder`";
+            Skipped { message, ..it }
+        }),
     ];
     all.into_iter().flatten().collect()
 }

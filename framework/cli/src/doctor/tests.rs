@@ -25,7 +25,7 @@ fn healthy() -> Value {
             "peers": peers.collect::<Vec<_>>(), "certificates": [],
             "disk": { "free_bytes": 50 * GIB, "total_bytes": 100 * GIB, "segment_bytes": 64 << 20 },
             "fsync_us": 2_000, "file_limit": 65_536, "open_files": 100,
-            "timings": { "timing.heartbeat_ms": 50 }, "errors": [] })
+            "timings": { "timing.heartbeat_ms": 50 }, "errors": [], "logged": [] })
     };
     let (members, measured) = ([1, 2, 3].map(member), [1, 2, 3].map(measured));
     json!({
@@ -181,7 +181,7 @@ fn what_was_not_measured_is_skipped() {
         let expected = [(check, "no data from node 2".to_owned())];
         assert_eq!(skipped(&format!("/nodes/1/{field}"), value), expected);
     }
-    assert_eq!(skipped("/unreachable", json!([{ "node": 4, "message": "" }])).len(), 5);
+    assert_eq!(skipped("/unreachable", json!([{ "node": 4, "message": "" }])).len(), 6);
 }
 
 /// Returns the messages for a healthy value in which one field is changed.
@@ -228,4 +228,56 @@ fn sites_that_lag_differ_or_do_not_respond_are_reported() {
     ] {
         assert!(found(field, value).contains(text), "{text}");
     }
+}
+
+fn parsed<T: serde::de::DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).expect("a reply")
+}
+
+fn graded(findings: impl IntoIterator<Item = Finding>) -> Vec<(Severity, String)> {
+    findings.into_iter().map(|it| (it.severity, it.message)).collect()
+}
+
+#[test]
+fn logged_errors_are_reported_for_longer_than_warnings() {
+    let line =
+        |error, age_ms| json!({ "error": error, "message": "m", "count": 2, "age_ms": age_ms });
+    let mut node = healthy()["nodes"][0].take();
+    node["logged"] = json!([line(true, 300_000), line(true, 700_000), line(false, 300_000)]);
+    let expected = "node 1 logged 5 min ago (2 times in all): m".to_owned();
+    assert_eq!(graded(super::load::logged(&parsed(node))), [(Severity::Error, expected)]);
+}
+
+#[test]
+fn disk_that_will_be_full_within_a_day_is_reported_with_its_contents() {
+    let found = |full_in_ms: u64| {
+        let space = json!([{ "name": "log", "bytes": 2048 }]);
+        let machine =
+            json!({ "node": 2, "readings": [], "space": space, "full_in_ms": full_in_ms });
+        graded(super::load::machine(&parsed(machine)))
+    };
+    let expected = "node 2's disk will be full in 5 h; it holds log 2.0 KiB".to_owned();
+    assert_eq!(found(5 * 3_600_000), [(Severity::Warning, expected)]);
+    assert_eq!((found(60_000)[0].0, found(30 * 3_600_000).len()), (Severity::Error, 0));
+}
+
+#[test]
+fn background_work_is_reported_once_it_is_a_minute_late() {
+    let found = |ms: u64| {
+        let projection = json!({ "name": "totals", "version": 1, "phase": "active", "paused": false,
+            "local": false, "kinds": [], "lag_events": 1, "lag_ms": ms, "parked": 0, "workers": [],
+            "missing_workers": 0 });
+        let mut node = healthy()["nodes"][0].take();
+        node["failing_activities"] = json!({ "Charge": ms });
+        let projections =
+            super::background::projections(parsed(json!({ "projections": [projection] })));
+        let found = graded(projections.into_iter().chain(super::background::calls(&parsed(node))));
+        found.into_iter().map(|(_, message)| message).collect::<Vec<_>>()
+    };
+    let expected = [
+        "version 1 of totals is 2 min behind",
+        "a call to Charge has been failing for 2 min on node 1",
+    ];
+    assert_eq!(found(120_000), expected);
+    assert!(found(59_000).is_empty());
 }
