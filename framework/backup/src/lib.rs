@@ -52,7 +52,9 @@ mod verify;
 /// The entry points of the fuzz targets.
 #[doc(hidden)]
 pub mod fuzzing {
-    pub use crate::format::{data::fuzz as data, envelope::fuzz as envelope};
+    pub use crate::format::{
+        data::fuzz as data, envelope::fuzz as envelope, fragment::fuzz as fragment,
+    };
 }
 
 pub use archive::{Backup, BackupStatus, FullProgress};

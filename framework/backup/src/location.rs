@@ -21,7 +21,7 @@ use crate::{
         manifest::{Head, Manifest, ObjectRef},
         names,
     },
-    store::{self, Store, StoreError, StoreFuture},
+    store::{self, Redundant, Store, StoreError, StoreFuture},
 };
 
 /// The time limit for one request to the store, without the time to transfer a large object.
@@ -36,6 +36,8 @@ const MAX_DAMAGED_MANIFESTS: usize = 16;
 pub struct Location {
     name: Arc<str>,
     pub(crate) store: Arc<dyn Store>,
+    /// The same store, if it spans several locations.
+    pub(crate) redundant: Option<Redundant>,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) env: Env,
     /// How long a failed read is repeated.
@@ -75,23 +77,61 @@ impl Location {
     /// Opens the location at a `file://`, `s3://`, `gs://` or `az://` URL. Credentials come from
     /// the provider's usual environment variables, or from the machine's role.
     ///
+    /// Several URLs with commas between them are [redundant](Self::redundant) locations. They are
+    /// mirrors, unless the list ends with a parity, as in `URL, URL, URL, parity=1`.
+    ///
     /// With a keyring, new objects are encrypted. Unencrypted ones can still be read.
     ///
     /// # Errors
     ///
     /// Returns [`BackupError::InvalidUrl`]. The store is not contacted.
     pub fn open(url: &str, keyring: Option<Keyring>, env: Env) -> Result<Self, BackupError> {
-        Ok(Self::new(url, store::open(url, &env)?, keyring, env))
+        Ok(match store::open_list(url, &env)? {
+            Some(store) => Self::spanning(url, store, keyring, env),
+            None => Self::new(url, store::open(url, &env)?, keyring, env),
+        })
     }
 
     /// Creates a location in any store. `name` appears in messages.
     pub fn new(name: &str, store: Arc<dyn Store>, keyring: Option<Keyring>, env: Env) -> Self {
-        Self { name: name.into(), store, keyring, env, patience: Duration::ZERO, is_strict: false }
+        let patience = Duration::ZERO;
+        Self { name: name.into(), store, redundant: None, keyring, env, patience, is_strict: false }
     }
 
-    /// Returns this location with reads that outlast an outage of the store.
+    /// Creates a location that spans 2 to 16 named stores, of which any `parity` can be lost. Writes
+    /// also need a majority of them. The stores must keep their order and their parity.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BackupError::InvalidUrl`] if a name repeats, or a number is out of range.
+    pub fn redundant(
+        stores: Vec<(String, Arc<dyn Store>)>,
+        parity: usize,
+        keyring: Option<Keyring>,
+        env: Env,
+    ) -> Result<Self, BackupError> {
+        let names: Vec<_> = stores.iter().map(|(name, _)| name.as_str()).collect();
+        let name = format!("{}, parity={parity}", names.join(", "));
+        Ok(Self::spanning(&name, Redundant::new(stores, parity, env.clone())?, keyring, env))
+    }
+
+    fn spanning(name: &str, store: Redundant, keyring: Option<Keyring>, env: Env) -> Self {
+        Self { redundant: Some(store.clone()), ..Self::new(name, Arc::new(store), keyring, env) }
+    }
+
+    /// Returns this location with another view of its redundant store, if it has one.
+    pub(crate) fn viewed(&self, view: fn(&Redundant) -> Redundant) -> Option<Self> {
+        let store = view(self.redundant.as_ref()?);
+        Some(Self { redundant: Some(store.clone()), store: Arc::new(store), ..self.clone() })
+    }
+
+    fn read_only(&self) -> Self {
+        self.viewed(Redundant::read_only).unwrap_or_else(|| self.clone())
+    }
+
+    /// Returns this location with reads that outlast an outage of the store, and change nothing.
     pub(crate) fn patient(&self) -> Self {
-        Self { patience: PATIENCE, ..self.clone() }
+        Self { patience: PATIENCE, ..self.read_only() }
     }
 
     /// Returns this location as a new process with the configured keys would read it.
@@ -100,12 +140,16 @@ impl Location {
     }
 
     /// Marks a new location, so that `backup.restore_if_empty` can tell it from a share that is not
-    /// mounted. A location that is in use stays unchanged.
+    /// mounted. A location that is in use stays unchanged. Of [redundant](Self::redundant)
+    /// locations, this also admits an empty directory that replaces a lost one.
     ///
     /// # Errors
     ///
     /// Fails if the store cannot be written.
     pub async fn init(&self) -> Result<(), BackupError> {
+        if let Some(store) = &self.redundant {
+            request(names::LAYOUT, Box::pin(store.init())).await?;
+        }
         // It has no secrets, and must be readable with any key.
         let head = serde_json::to_vec(&Head::default()).map_err(BackupError::unavailable)?;
         self.create(names::HEAD, envelope::seal(names::HEAD, &head, None)?).await.map(drop)
@@ -123,7 +167,7 @@ impl Location {
     ///
     /// Fails if the store cannot be read, or the key does not fit.
     pub async fn catalog(&self) -> Result<Catalog, BackupError> {
-        Ok(self.latest().await?.manifest.as_ref().map(Catalog::of).unwrap_or_default())
+        Ok(self.read_only().latest().await?.manifest.as_ref().map(Catalog::of).unwrap_or_default())
     }
 
     pub(crate) fn empty(&self) -> BackupError {
@@ -141,7 +185,7 @@ impl Location {
     }
 
     /// Repeats a read while the store fails, for as long as this location's patience lasts.
-    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, BackupError>
+    pub(crate) async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, BackupError>
     where
         F: Future<Output = Result<T, BackupError>>,
     {

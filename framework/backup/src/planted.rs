@@ -27,5 +27,7 @@ duractor_journal::planted_bugs! {
         ErasureIgnoresSites,
         /// A source does not check that it continues what its reader has received.
         FollowsRollback,
+        /// The scrub counts an object as repaired without writing its missing fragments.
+        RepairUnwritten,
     }
 }

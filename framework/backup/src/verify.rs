@@ -17,14 +17,16 @@ use crate::{
         data::Data,
         erasures::Erasures,
         manifest::{Full, ObjectRef},
+        names,
     },
-    location::Location,
+    location::{Location, request},
     mixed::{Continuity, Step},
     restore::{
         OnProgress, Progress, Target,
         apply::batches,
         plan::{CONCURRENCY, Part, Plan},
     },
+    store::Redundancy,
 };
 
 /// A verification that is ready to run. Created by [`Location::verify`].
@@ -50,6 +52,9 @@ pub struct Verified {
     /// The objects that are missing or damaged, any sign that a chain mixes two histories, and any
     /// difference that a deep verification found.
     pub problems: Vec<BackupError>,
+    /// The state of [redundant](Location::redundant) locations. Their faults are not `problems` as
+    /// long as every object can be rebuilt.
+    pub redundancy: Option<Redundancy>,
 }
 
 impl Verified {
@@ -159,6 +164,11 @@ impl Verify {
         }
         if verified.problems.is_empty() {
             verified.note(continuity.finish(&steps))?;
+        }
+        if let Some(store) = &location.redundant {
+            store.recheck().await;
+            let found = location.retry(|| request(names::LAYOUT, Box::pin(store.redundancy())));
+            verified.redundancy = Some(found.await?);
         }
         Ok(verified)
     }

@@ -83,6 +83,7 @@ groups! {
     backup_object, 2 * SERDE, [
         |data| run(backup::envelope, data),
         |data| run(backup::data, data),
+        |data| run(backup::fragment, data),
     ];
     /// Fuzzes the messages between sites.
     site_message, 2 * SERDE, [|data| run(duractor_backup::site::fuzz_wire, data)];

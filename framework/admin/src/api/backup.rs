@@ -21,6 +21,10 @@ pub struct Backups {
     pub running: Option<BackupProgress>,
     /// What keeps failing.
     pub problems: Vec<String>,
+    /// How many more redundant locations can be lost without losing a backup. Absent for a single
+    /// location, and until they have been checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spare_locations: Option<usize>,
 }
 
 /// A complete full backup.

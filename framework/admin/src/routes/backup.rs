@@ -69,6 +69,7 @@ fn respond(status: Result<BackupStatus, BackupError>) -> ApiResult<Backups> {
         now_ms: status.now.0,
         running,
         problems: status.problems,
+        spare_locations: status.spare_locations,
         ..status.catalog.into()
     }))
 }

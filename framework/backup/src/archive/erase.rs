@@ -14,6 +14,7 @@ use crate::{
         names,
     },
     location::{Latest, Location},
+    store::Redundant,
 };
 
 /// The backups that a caller may change.
@@ -139,6 +140,17 @@ async fn apply(
     }
     if scope > Scope::Foreign {
         sweep::erasures(location, &last).await?;
+    }
+    if scope > Scope::Foreign
+        && lacking.is_none()
+        && let Some(everywhere) = location.viewed(Redundant::everywhere)
+    {
+        sweep::erasures(&everywhere, &last).await.map_err(|error| BackupError::NotErased {
+            location: location.name().to_owned(),
+            reason: format!(
+                "a location may still have the keys; bring it back or replace it: {error}"
+            ),
+        })?;
     }
     let reason = match lacking {
         None => return Ok(()),

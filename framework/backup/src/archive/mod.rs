@@ -8,6 +8,7 @@ mod copy;
 mod erase;
 mod full;
 mod health;
+mod scrub;
 mod session;
 mod status;
 mod sweep;
@@ -286,7 +287,16 @@ impl Call<BackupStatus> for Request {
         if is_stale && problems.is_empty() && state.status.running.is_none() && state.writes {
             problems.push(format!("the newest restore point is {} s old", age.as_secs()));
         }
-        Ok(BackupStatus { location, now, active: state.writes, problems, ..state.status.clone() })
+        let active = state.writes;
+        let spare_locations = state.status.spare_locations.filter(|_| active);
+        Ok(BackupStatus {
+            location,
+            now,
+            active,
+            problems,
+            spare_locations,
+            ..state.status.clone()
+        })
     }
 }
 
@@ -352,7 +362,7 @@ async fn write_location(
         }
     };
     let helpers = async {
-        tokio::join!(biased; started, session.keep_cutting(), session.keep_taking_fulls(), session.keep_sweeping(), session.keep_reading_back());
+        tokio::join!(biased; started, session.keep_cutting(), session.keep_taking_fulls(), session.keep_sweeping(), session.keep_reading_back(), session.keep_scrubbing());
         pending().await
     };
     tokio::select! {

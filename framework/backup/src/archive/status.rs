@@ -31,6 +31,9 @@ pub struct BackupStatus {
     /// What keeps failing, and the damage that reading the location back has found. The archiver
     /// retries or repairs all of it.
     pub problems: Vec<String>,
+    /// How many more [redundant](crate::Location::redundant) locations can be lost without losing a
+    /// backup. `None` for a single location, and until the archiver has checked them.
+    pub spare_locations: Option<usize>,
 }
 
 /// The progress of a full backup.
@@ -59,6 +62,7 @@ pub(super) enum Activity {
     Watch,
     Read,
     Damage,
+    Redundancy,
 }
 
 impl Activity {
@@ -73,7 +77,13 @@ impl Activity {
             Self::Watch => "cannot check the newest objects",
             Self::Read => "cannot read the backups back",
             Self::Damage => "some backups cannot be restored",
+            Self::Redundancy => "redundancy is reduced",
         }
+    }
+
+    /// Returns whether a failure is a finding about the stored objects, which stops no archiving.
+    fn is_finding(self) -> bool {
+        matches!(self, Self::Damage | Self::Redundancy)
     }
 }
 
@@ -93,11 +103,14 @@ impl Problems {
         let failure = self.0.entry(activity).or_insert(first);
         failure.message = format!("{}: {error}", activity.describe());
         let is_lasting = failure.since.elapsed() >= REPORT_AFTER
-            || activity == Activity::Damage
+            || activity.is_finding()
             || matches!(error, BackupError::InUse { .. });
         if is_lasting && failure.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             match error {
                 BackupError::Waiting => tracing::info!("backups have not started: {error}"),
+                _ if activity == Activity::Redundancy => {
+                    tracing::warn!(problem = failure.message, "a backup location is not intact");
+                }
                 _ => tracing::error!(problem = failure.message, "backups are failing; will retry"),
             }
             failure.logged = Some(Instant::now());
@@ -115,12 +128,12 @@ impl Problems {
     /// Forgets the failures of an earlier attempt to write. Only reading back shows that damage has
     /// ended.
     pub(super) fn restart(&mut self) {
-        self.0.retain(|activity, _| *activity == Activity::Damage);
+        self.0.retain(|activity, _| activity.is_finding());
     }
 
     /// Returns whether new events reach the location.
     pub(super) fn is_archiving(&self) -> bool {
-        self.0.iter().all(|(activity, it)| it.logged.is_none() || *activity == Activity::Damage)
+        self.0.iter().all(|(activity, it)| it.logged.is_none() || activity.is_finding())
     }
 
     pub(super) fn reported(&self) -> Vec<String> {

@@ -13,16 +13,13 @@ const DELETED_AT_ONCE: usize = 1000;
 
 /// Removes the erasures that `manifest` has replaced, and with them the erased entities' keys.
 pub(super) async fn erasures(location: &Location, manifest: &Manifest) -> Result<()> {
-    let is_listed = |name: &str| {
-        name == manifest.erasures || manifest.retired.iter().any(|it| it.erasures == name)
-    };
     // A writer stores erasures only for the next manifest. Later ones were written after the
     // location was emptied, for manifests that never followed. The manifests are listed last,
     // because a writer may advance meanwhile.
     let mut later = Vec::new();
     let is_old = |name: &str, number| {
         later.extend((number > manifest.number + 1).then(|| (name.to_owned(), number)));
-        number <= manifest.number && !is_listed(name)
+        number <= manifest.number && !manifest.lists_erasures(name)
     };
     remove(location, names::ERASURES, is_old).await?;
     if !later.is_empty()

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use duractor_journal::encryption::{KeyId, Keyring};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::fragment::Fragment;
 use crate::error::{BackupError, Result};
 
-const MAGIC: &[u8; 8] = b"DURABAK\n";
+pub(crate) const MAGIC: &[u8; 8] = b"DURABAK\n";
 /// The newest format. Every format from 1 up to this one is read. Objects are written in the
 /// oldest format that can express them.
 pub(crate) const VERSION: u8 = 2;
@@ -52,6 +53,11 @@ pub(crate) fn seal_as(
 }
 
 pub(crate) fn open(name: &str, object: &[u8], keys: Option<&Keyring>) -> Result<Vec<u8>> {
+    if let Some(layout) = Fragment::layout_of(name, object) {
+        let reason =
+            format!("it is one of {} redundant locations; give the whole list", layout.locations);
+        return Err(BackupError::InvalidUrl { reason });
+    }
     let damaged = |reason: &str| BackupError::damaged(name, reason);
     let checked = object.split_last_chunk().filter(|(rest, sum)| checksum(name, rest) == **sum);
     let (rest, _) = checked.ok_or_else(|| damaged("its checksum does not match"))?;

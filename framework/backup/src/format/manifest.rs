@@ -170,6 +170,11 @@ impl Manifest {
         self.fulls.last().is_some_and(|full| full.chain == self.chain)
     }
 
+    /// Returns whether an object has the erasures of this lineage or of a retired one.
+    pub(crate) fn lists_erasures(&self, name: &str) -> bool {
+        name == self.erasures || self.retired.iter().any(|it| it.erasures == name)
+    }
+
     /// Returns the manifests that are needed with the full backup at this index, for the listed
     /// points up to the next full backup.
     pub(crate) fn needed_with(&self, at: usize) -> RangeInclusive<u64> {

@@ -3,5 +3,6 @@
 pub(crate) mod data;
 pub(crate) mod envelope;
 pub(crate) mod erasures;
+pub(crate) mod fragment;
 pub(crate) mod manifest;
 pub(crate) mod names;

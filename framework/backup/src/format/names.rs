@@ -1,6 +1,8 @@
 //! The names of objects. Within its directory, each name begins with a manifest's number.
 
 pub(crate) const HEAD: &str = "head";
+/// The mark of one of several redundant locations.
+pub(crate) const LAYOUT: &str = "layout";
 pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const DATA: &str = "data";
 pub(crate) const FULL: &str = "full";
@@ -17,6 +19,11 @@ pub(crate) fn prefix(dir: &str, number: u64) -> String {
 /// Returns a name that no other attempt to write the same data uses.
 pub(crate) fn unique(prefix: &str, random: u64) -> String {
     format!("{prefix}-{random:016x}")
+}
+
+/// Returns whether an object has items. No attempt to write one reuses a name.
+pub(crate) fn is_data(name: &str) -> bool {
+    name.starts_with("data/") || name.contains("/data-")
 }
 
 /// Returns the manifest number in a name, or `None` if the object is not part of a backup.

@@ -3,6 +3,7 @@
 mod directory;
 mod memory;
 mod objects;
+mod redundant;
 mod url;
 
 use std::time::Duration;
@@ -10,8 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 
-pub use self::memory::MemoryStore;
-pub(crate) use self::{objects::is_permanent, url::open};
+pub use self::{memory::MemoryStore, redundant::Redundancy};
+pub(crate) use self::{
+    objects::is_permanent,
+    redundant::{Redundant, Stalled},
+    url::{open, open_list},
+};
 
 /// The rate below which a transfer whose progress is unknown counts as stalled.
 const MIN_BYTES_PER_S: u64 = 16 << 10;

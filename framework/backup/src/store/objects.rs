@@ -42,10 +42,14 @@ fn found<T>(result: Result<T, Error>) -> Result<Option<T>, StoreError> {
     }
 }
 
+/// Begins the reason of a failure that a wrong list of redundant locations has caused.
+pub(super) const UNUSABLE: &str = "too few locations can be used";
+
 /// Returns whether the reason of a failure shows that only an operator can end it.
 pub(crate) fn is_permanent(reason: &str) -> bool {
     let codes = ["NoSuchBucket", "AccessDenied", "InvalidAccessKeyId", "SignatureDoesNotMatch"];
-    reason.split_once(':').is_some_and(|(code, _)| codes.contains(&code))
+    reason.starts_with(UNUSABLE)
+        || reason.split_once(':').is_some_and(|(code, _)| codes.contains(&code))
 }
 
 /// Limits a step that uploads this many bytes. The progress of an upload cannot be observed.

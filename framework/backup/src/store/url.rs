@@ -6,11 +6,53 @@ use duractor_journal::Env;
 use object_store::{ObjectStore, local::LocalFileSystem, path::Path, prefix::PrefixStore};
 use url::Url;
 
-use super::{Store, directory::Directory, objects::Objects};
+use super::{Store, directory::Directory, objects::Objects, redundant::Redundant};
 use crate::error::BackupError;
 
 fn invalid(reason: impl ToString) -> BackupError {
     BackupError::InvalidUrl { reason: reason.to_string() }
+}
+
+/// Returns whether a text has a second URL or a parity. A single path may have commas and spaces.
+fn is_list(text: &str) -> bool {
+    let starts = ["file://", "s3://", "gs://", "az://", "parity="];
+    text.split([',', ';', ' ']).skip(1).any(|part| starts.iter().any(|it| part.starts_with(it)))
+}
+
+/// Opens a list such as `URL, URL, URL, parity=1`. Returns `None` if the text is a single URL.
+pub(crate) fn open_list(text: &str, env: &Env) -> Result<Option<Redundant>, BackupError> {
+    if !is_list(text) {
+        return Ok(None);
+    }
+    let mut parts: Vec<_> = text.split(',').map(str::trim).collect();
+    let parity = match parts.pop_if(|last| last.starts_with("parity=")) {
+        Some(last) => {
+            last["parity=".len()..].parse().map_err(|_| invalid("parity must be a number"))?
+        }
+        None => parts.len() - 1,
+    };
+    let mut stores = Vec::new();
+    let mut places = Vec::new();
+    for (part, number) in parts.into_iter().zip(1..) {
+        if is_list(part) || part.starts_with("parity=") {
+            return Err(invalid("separate the URLs with commas, and put parity=N last"));
+        }
+        let store = open(part, env).map_err(|error| match error {
+            BackupError::InvalidUrl { reason } => invalid(format!("in URL {number}, {reason}")),
+            other => other,
+        })?;
+        let url = Url::parse(part).map_err(invalid)?;
+        let endpoint = url.query_pairs().find(|(name, _)| name == "endpoint");
+        let endpoint = endpoint.map(|(_, value)| value.trim_end_matches('/').to_owned());
+        let path = Path::from_url_path(url.path()).map_err(invalid)?;
+        let place = (url[..url::Position::BeforePath].to_owned(), endpoint, path);
+        if places.contains(&place) {
+            return Err(invalid(format!("{part} is in the list twice")));
+        }
+        places.push(place);
+        stores.push((part.to_owned(), store));
+    }
+    Redundant::new(stores, parity, env.clone()).map(Some)
 }
 
 /// Opens the store of a URL. Nothing is read or written yet.
@@ -134,5 +176,27 @@ mod tests {
             let error = open(url, &Env::production()).err().expect(url).to_string();
             assert!(error.contains(cause) && !error.contains("hunter2"), "{url}: {error}");
         }
+    }
+
+    #[test]
+    fn unusable_lists_are_explained() {
+        let env = Env::production();
+        let many = (0..17).map(|n| format!("file:///{n}")).collect::<Vec<_>>().join(",");
+        for (list, cause) in [
+            ("file:///a, file:///b, file:///a/", "twice"),
+            ("file:///a, parity=1", "needs 2 to 16"),
+            (&many, "needs 2 to 16"),
+            ("file:///a,file:///b,parity=2", "from 1 to 1"),
+            ("file:///a,file:///b,parity=0", "from 1 to 1"),
+            ("file:///a,file:///b,parity=two", "a number"),
+            ("file:///a,parity=1,file:///b", "last"),
+            ("file:///a file:///b", "commas"),
+            ("file:///a,file:///b,", "in URL 3"),
+            ("file:///a,s3://id:hunter2@bucket", "in URL 2"),
+        ] {
+            let error = open_list(list, &env).err().expect(list).to_string();
+            assert!(error.contains(cause) && !error.contains("hunter2"), "{list}: {error}");
+        }
+        assert!(open_list("file:///my backups,old", &env).unwrap().is_none());
     }
 }

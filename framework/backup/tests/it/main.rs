@@ -7,6 +7,7 @@ mod format;
 mod health;
 mod prelude;
 mod privacy;
+mod redundant;
 mod restore;
 #[cfg(feature = "s3")]
 mod servers;

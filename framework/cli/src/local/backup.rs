@@ -189,13 +189,17 @@ impl VerifyBackup {
             verify = verify.deep(scratch.path());
         }
         let verified = verify.run().await.map_err(failure)?;
-        let found: Vec<_> = verified.problems.iter().map(ToString::to_string).collect();
+        let mut found: Vec<_> = verified.problems.iter().map(ToString::to_string).collect();
+        let redundancy = verified.redundancy.as_ref();
+        found.extend(redundancy.into_iter().flat_map(|it| it.faults.clone()));
+        let spare = redundancy.map(|it| it.spare_locations);
         let report = json!({
             "full_backups": verified.catalog.fulls.len(),
             "objects": verified.objects,
             "bytes": verified.bytes,
             "events_compared": verified.compared,
             "problems": found,
+            "spare_locations": spare,
         });
         out.result(&report, |_| {
             found.iter().for_each(|problem| out.line(problem));
@@ -210,6 +214,11 @@ impl VerifyBackup {
             }
             if found.is_empty() {
                 out.line("The backups are intact.");
+            } else if verified.problems.is_empty() {
+                out.line("The backups can still be restored.");
+            }
+            if let Some(spare) = spare.filter(|_| verified.problems.is_empty()) {
+                out.line(format!("Locations that can still fail without a loss: {spare}"));
             }
         });
         problems(found.len()).map_err(|it| {

@@ -96,6 +96,9 @@ fn show_status(out: &Output, backups: &Backups) {
         ("Newest full backup", ago(backups.fulls.last().map(|full| full.time_ms))),
         ("Activity", activity(backups)),
     ]);
+    if let Some(spare) = backups.spare_locations {
+        out.line(format!("Locations that can still fail without a loss: {spare}"));
+    }
     backups.problems.iter().for_each(|problem| out.line(format!("Problem: {problem}")));
 }
 

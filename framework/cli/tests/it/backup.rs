@@ -46,3 +46,23 @@ async fn backup_is_taken_verified_and_restored() {
     offline("backup verify").await.exits(7).says("object head is damaged");
     offline("restore --data-dir no").await.exits(7).says("object head is damaged");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_location_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let urls = ["a", "b", "c"].map(|name| format!("file://{}/{name}", dir.path().display()));
+    let list = urls.join(",");
+    run(dir.path(), &format!("backup init {list}")).await.exits(0);
+    fs::remove_dir_all(dir.path().join("b")).unwrap();
+    let served = standalone(&[("backup.url", &list)]).await;
+    served.note("a", "first").await;
+    served.run("backup create").await.exits(0);
+    let lost = format!("{} is lost", urls[1]);
+    until_says(&lost, async || served.run("backup status").await).await;
+    served.run("backup status").await.exits(7).says("can still fail without a loss: 1");
+    served.run("doctor").await.says(&lost).says("1 more location can fail");
+    served.node.shutdown().await;
+
+    let verified = run(dir.path(), &format!("backup verify --deep --from {list}")).await.exits(7);
+    verified.says(&lost).says("can still be restored").says("without a loss: 1");
+}

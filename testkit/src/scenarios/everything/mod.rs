@@ -8,6 +8,7 @@
 //!
 //! - Two sites that can reach each other never both accept writes.
 //! - A restore yields one history that really existed, and a backup reported as healthy restores.
+//! - A redundant backup restores without as many locations as its status says are spare.
 //! - An erasure reported as complete has left no readable copy.
 //! - A cluster survives as many failures as its status claims.
 
@@ -55,6 +56,7 @@ pub(crate) fn simulate(
 ) -> Report {
     simulate_with_marks(seed, async |rng| {
         let mut plan = Plan::draw(preset, rng);
+        plan.is_redundant = preset == Preset::Everything && seed % 8 == 7;
         adjust(&mut plan);
         let run = Run::new(plan, trace);
         let features = run.plan.features.iter();

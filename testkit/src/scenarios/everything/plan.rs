@@ -68,6 +68,8 @@ pub(crate) struct Plan {
     /// The most by which a clock is wrong.
     pub(crate) skew_ms: u64,
     pub(crate) backup: BackupSection,
+    /// Whether each backup spans six locations.
+    pub(crate) is_redundant: bool,
 }
 
 impl Plan {
@@ -93,6 +95,7 @@ impl Plan {
             snapshot_every: 2 + rng.below(5),
             skew_ms: [0, 0, 0, 20, 300][rng.index(5)],
             backup,
+            is_redundant: false,
         };
         for name in Name::optional() {
             if rng.chance(chance_of(name, preset)) {

@@ -41,6 +41,8 @@ bugs! {
         StepRepeated = "step-repeated", plants node_defect::StepRepeated;
         /// A command is sent to a singleton actor again although it may have been handled.
         ActorAskedAgain = "actor-asked-again", plants node_defect::ActorAskedAgain;
+        /// A lost fragment of a redundant backup counts as repaired without being written.
+        RepairUnwritten = "repair-unwritten", plants backup::RepairUnwritten;
     }
     const ALL: &[Self];
 }
@@ -65,7 +67,9 @@ impl Defect {
             Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
+            Self::RepairUnwritten => (&[Backups], "snapshots_removed"),
         };
+        plan.is_redundant = self == Self::RepairUnwritten;
         // The features that change the machines or the history would hide some bugs.
         plan.features.retain(|name| {
             matches!(name, Name::Nodes | Name::Tenants | Name::Transactions | Name::Deliveries)

@@ -1,4 +1,7 @@
 //! An object store that is slow and fails. A failed write may take effect, also much later.
+//!
+//! If the plan has redundant backups, a bucket holds all six locations, and each name ends with `@`
+//! and its location's number.
 
 use bytes::Bytes;
 use duractor_backup::{
@@ -16,6 +19,13 @@ use crate::scenarios::prelude::*;
 
 /// The longest delay of a write that takes effect after it has failed.
 const LATEST_MS: u64 = 1_500;
+pub(crate) const LOCATIONS: usize = 6;
+pub(crate) const PARITY: usize = 2;
+
+/// Returns the location of an object in a redundant bucket.
+pub(crate) fn location_of(name: &str) -> usize {
+    name.split(['@', '#']).nth(1).and_then(|it| it.parse().ok()).unwrap_or(LOCATIONS)
+}
 
 pub(crate) struct Bucket {
     run: Arc<Run>,
@@ -30,6 +40,8 @@ struct State {
     down_until: Instant,
     /// Whether this is a shared directory, which looks empty while it is not mounted.
     is_share: bool,
+    /// The redundant locations that are down.
+    disconnected: Vec<usize>,
 }
 
 impl Bucket {
@@ -42,6 +54,7 @@ impl Bucket {
             failure_rate: 0.0,
             down_until,
             is_share: false,
+            disconnected: Vec::new(),
         };
         let objects = MemoryStore::default();
         Arc::new(Self { run: run.clone(), objects, state: Lock::new(state) })
@@ -65,6 +78,11 @@ impl Bucket {
         self.state.lock().down_until = Instant::now() + time;
     }
 
+    /// Takes some redundant locations down, and brings all others back.
+    pub(crate) fn disconnect(&self, locations: &[usize]) {
+        self.state.lock().disconnected = locations.to_vec();
+    }
+
     pub(crate) fn make_share(&self) {
         self.state.lock().is_share = true;
     }
@@ -76,23 +94,46 @@ impl Bucket {
 
     /// Returns a location for a tool, which has the operator's keys.
     pub(crate) fn for_tool(self: &Arc<Self>, env: Env) -> Location {
-        let client = Arc::new(Client { bucket: self.clone(), process: None });
-        Location::new("simulated", client, self.run.keyring(&env), env)
+        self.location(None, self.run.keyring(&env), env)
     }
 
     /// Returns a location for a node. It sends no more requests once the process has ended.
     pub(crate) fn for_node(self: &Arc<Self>, process: &Arc<Process>, node: &Node) -> Location {
-        let client = Arc::new(Client { bucket: self.clone(), process: Some(process.clone()) });
-        Location::new("simulated", client, node.keyring(), node.env().clone())
+        self.location(Some(process), node.keyring(), node.env().clone())
+    }
+
+    fn location(
+        self: &Arc<Self>,
+        process: Option<&Arc<Process>>,
+        keyring: Option<Keyring>,
+        env: Env,
+    ) -> Location {
+        let client = |location| -> Arc<dyn Store> {
+            Arc::new(Client { bucket: self.clone(), process: process.cloned(), location })
+        };
+        if !self.run.plan.is_redundant {
+            return Location::new("simulated", client(None), keyring, env);
+        }
+        let stores = (0..LOCATIONS).map(|it| (format!("location {it}"), client(Some(it))));
+        Location::redundant(stores.collect(), PARITY, keyring, env).expect("the layout is valid")
     }
 }
 
 struct Client {
     bucket: Arc<Bucket>,
     process: Option<Arc<Process>>,
+    /// The number of a redundant location.
+    location: Option<usize>,
 }
 
 impl Client {
+    /// Returns an object's name in the bucket. That of a temporary file still ends with `#N`.
+    fn stored(&self, name: &str) -> String {
+        let Some(location) = self.location else { return name.to_owned() };
+        let (name, temporary) = name.split_at(name.find('#').unwrap_or(name.len()));
+        format!("{name}@{location}{temporary}")
+    }
+
     /// Sends a request, which proceeds even if the caller stops waiting for it.
     fn send<T: Send + 'static>(
         &self,
@@ -102,6 +143,7 @@ impl Client {
         + 'static,
     ) -> StoreFuture<'static, T> {
         let (bucket, process, name) = (self.bucket.clone(), self.process.clone(), name.to_owned());
+        let location = self.location;
         Box::pin(async move {
             let failed = || StoreError("an injected failure".into());
             if process.is_some_and(|process| process.is_dead()) {
@@ -109,7 +151,8 @@ impl Client {
             }
             let (mut rng, latency_ms, failure_rate, is_down) = {
                 let mut state = bucket.state.lock();
-                let is_down = Instant::now() < state.down_until;
+                let is_down = Instant::now() < state.down_until
+                    || location.is_some_and(|it| state.disconnected.contains(&it));
                 (state.rng.fork(), state.latency_ms, state.failure_rate, is_down)
             };
             let (fails, run) = (is_down || rng.chance(failure_rate), bucket.run.clone());
@@ -146,39 +189,49 @@ impl Store for Client {
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
-        self.send(("get", name), |store, name| async move { store.get(&name).await }.boxed())
+        self.send(("get", &self.stored(name)), |store, name| {
+            async move { store.get(&name).await }.boxed()
+        })
     }
 
     fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
-        self.send(("size", name), |store, name| async move { store.size(&name).await }.boxed())
+        self.send(("size", &self.stored(name)), |store, name| {
+            async move { store.size(&name).await }.boxed()
+        })
     }
 
     fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
-        self.send(("put", name), |store, name| {
+        self.send(("put", &self.stored(name)), |store, name| {
             async move { store.put(&name, contents).await }.boxed()
         })
     }
 
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
-        self.send(("create", name), |store, name| {
+        self.send(("create", &self.stored(name)), |store, name| {
             async move { store.create(&name, contents).await }.boxed()
         })
     }
 
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
+        let names: Vec<_> = names.iter().map(|name| self.stored(name)).collect();
         self.send(("delete", names.join(" ").as_str()), |store, _| {
             async move { store.delete(names).await }.boxed()
         })
     }
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
-        let after = after.to_owned();
+        let after = if after.is_empty() { String::new() } else { self.stored(after) };
+        let location = self.location;
+        let own = move |name: String| match location {
+            Some(it) => (location_of(&name) == it).then(|| name.replace(&format!("@{it}"), "")),
+            None => Some(name),
+        };
         let listed = self.send(("list", dir), move |store, dir| {
             store.list(&dir, &after).try_collect::<Vec<_>>().boxed()
         });
         // The order of a listing is unspecified.
         listed
-            .map_ok(|names| stream::iter(names.into_iter().rev()).map(Ok))
+            .map_ok(move |names| stream::iter(names.into_iter().rev().filter_map(own)).map(Ok))
             .try_flatten_stream()
             .boxed()
     }

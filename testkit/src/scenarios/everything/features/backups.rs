@@ -6,6 +6,7 @@
 
 use super::{
     super::prelude::*,
+    redundancy,
     restoring::{self, Archive, Point},
 };
 
@@ -107,6 +108,9 @@ impl Feature for Backups {
     fn check<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
         Box::pin(async move {
             self.sample(swarm, Archive::check_healthy(swarm, &mut rng).await?);
+            if self.run.plan.is_redundant && swarm.state().load == 0 {
+                redundancy::lose_locations(swarm, rng).await?;
+            }
             Ok(())
         })
     }

@@ -10,6 +10,7 @@ mod export;
 mod nodes;
 mod postgres;
 mod read_models;
+mod redundancy;
 mod restores;
 mod restoring;
 mod sites;

@@ -133,10 +133,15 @@ impl Archive {
         Self { bucket, shards: world.shards(), erased: swarm.state().erased.clone(), history: None }
     }
 
+    /// Requires the copy to have points, all from the current history.
+    pub(crate) fn of_the_present(self, swarm: &Swarm) -> Self {
+        Self { history: Some(swarm.forks()), ..self }
+    }
+
     /// Checks that the primary's backup becomes healthy, and then restores the present.
     pub(crate) async fn check_healthy(swarm: &Swarm, rng: &mut Rng) -> Checked<Self> {
         let archive = Self::new(swarm, &swarm.primary(), archived(swarm, false, rng).await?);
-        let present = Self { history: Some(swarm.forks()), ..archive.clone() };
+        let present = archive.clone().of_the_present(swarm);
         present.check_later(swarm, |catalog, _, _| vec![Point::latest(catalog)]);
         Ok(archive)
     }
