@@ -10,37 +10,62 @@ use tokio::time::{Instant, sleep};
 use super::{claim::HEARTBEAT, session::Session, status::Activity};
 use crate::{
     error::BackupError,
-    format::{
-        manifest::{Full, Manifest},
-        names,
-    },
+    format::{manifest::Manifest, names},
     store::{Redundant, Stalled, Store, StoreError},
 };
 
-/// The longest time before a failed repair is repeated, and the least between two surveys of
-/// locations that seem intact.
+/// The longest time before a failed repair is repeated, and the least between two complete surveys
+/// of locations that seem intact.
 const LONG_PAUSE: Duration = Duration::from_secs(600);
 
-fn is_needed(last: &Manifest, name: &str) -> bool {
+/// Returns whether a manifest, or the full backup in the directory `running`, needs an object.
+fn is_needed(last: &Manifest, running: Option<&String>, name: &str) -> bool {
     let Some(number) = names::number(name) else { return name == names::HEAD };
     if name.starts_with(names::ERASURES) {
         last.lists_erasures(name)
     } else if name.starts_with(names::FULL) {
-        last.fulls.iter().any(|full| name.starts_with(&full.dir))
+        last.fulls.iter().map(|full| &full.dir).chain(running).any(|dir| name.starts_with(dir))
     } else {
         last.fulls.first().is_none_or(|oldest| number > oldest.after)
     }
 }
 
+/// Returns the directories with objects that a survey of `known` has not seen, each with a name that
+/// sorts before them.
+fn unsurveyed(
+    known: Option<&Manifest>,
+    last: &Manifest,
+    running: Option<&String>,
+) -> Vec<(&'static str, String)> {
+    let Some(known) = known else {
+        let all = [names::ERASURES, names::MANIFESTS, names::FULL, names::DATA];
+        return all.map(|dir| (dir, String::new())).into();
+    };
+    let mut dirs = Vec::new();
+    if known.number < last.number {
+        dirs.push((names::MANIFESTS, names::manifest(known.number)));
+        dirs.push((names::DATA, names::prefix(names::DATA, known.number + 1)));
+    }
+    if known.erasures != last.erasures {
+        dirs.push((names::ERASURES, String::new()));
+    }
+    let fulls = last.fulls.iter().filter(|full| !known.fulls.contains(full));
+    let oldest = fulls.map(|full| &full.dir).chain(running).min();
+    dirs.extend(oldest.map(|dir| (names::FULL, dir.clone())));
+    dirs
+}
+
 struct Scrub<'a> {
     session: &'a Session,
     store: &'a Redundant,
-    /// When the last survey ended, and the pause that limits surveys to a twentieth of the time.
-    surveyed: Option<(Instant, Duration)>,
-    /// The full backups at that time.
-    fulls: Vec<Full>,
-    /// Why that survey is incomplete.
+    /// The newest manifest whose objects were surveyed, or `None` if all need a survey.
+    surveyed: Option<Manifest>,
     survey_error: Option<StoreError>,
+    /// The times of the next survey and the next complete one. Each takes a twentieth of the time.
+    survey_at: Instant,
+    complete_at: Instant,
+    /// Until this time, other nodes may still skip a location that has returned.
+    settles_at: Option<Instant>,
     stalled: Stalled,
     retry_at: Instant,
     backoff: Duration,
@@ -51,19 +76,22 @@ impl Session {
         let context = &self.context;
         let Some(store) = &context.location.redundant else { return };
         context.state().status.spare_locations = None;
+        let now = Instant::now();
         let mut scrub = Scrub {
             session: self,
             store,
             surveyed: None,
-            fulls: Vec::new(),
             survey_error: None,
+            survey_at: now,
+            complete_at: now,
+            settles_at: None,
             stalled: Stalled::default(),
-            retry_at: Instant::now(),
+            retry_at: now,
             backoff: HEARTBEAT,
         };
+        context.until(|| self.work().last.as_ref().map(drop)).await;
         loop {
-            let last = context.until(|| self.work().last.clone()).await;
-            match scrub.round(&last).await {
+            match scrub.round().await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(error) => scrub.publish(0, Some(error.0)),
@@ -75,21 +103,22 @@ impl Session {
 
 impl Scrub<'_> {
     /// Checks the locations, and repairs for a few seconds. Returns whether more can be repaired.
-    async fn round(&mut self, last: &Manifest) -> Result<bool, StoreError> {
-        let session = self.session;
-        if self.store.inspect().await? {
-            (self.surveyed, self.retry_at) = (None, Instant::now());
-            session.change(|work| work.sweep_expired = true);
+    async fn round(&mut self) -> Result<bool, StoreError> {
+        let has_returned = self.store.inspect().await?;
+        let now = Instant::now();
+        if has_returned {
+            let has_reported = self.session.context.state().status.spare_locations.is_some();
+            self.settles_at = has_reported.then(|| now + Redundant::MAX_SKIP);
+            (self.survey_at, self.complete_at, self.retry_at) = (now, now, now);
+            self.session.change(|work| work.sweep_expired = true);
         }
-        let is_suspect =
-            self.store.has_findings() || self.survey_error.is_some() || self.fulls != last.fulls;
-        let is_due = self.surveyed.is_none_or(|(at, pause)| {
-            at.elapsed() >= if is_suspect { pause } else { pause.max(LONG_PAUSE) }
-        });
-        if is_due {
-            self.survey(last).await?;
+        if now >= self.complete_at {
+            self.surveyed = None;
         }
-        let is_retry = Instant::now() >= self.retry_at;
+        if now >= self.survey_at {
+            self.survey().await?;
+        }
+        let is_retry = now >= self.retry_at;
         if is_retry {
             self.stalled = Stalled::default();
         }
@@ -100,34 +129,54 @@ impl Scrub<'_> {
             self.retry_at = Instant::now() + self.backoff;
             self.backoff = (2 * self.backoff).min(LONG_PAUSE);
         }
-        self.report(true).await?;
+        self.report(self.settles_at.is_none()).await?;
         Ok(has_more)
     }
 
-    async fn survey(&mut self, last: &Manifest) -> Result<(), StoreError> {
+    /// Finds the missing fragments, which includes those that other nodes failed to upload.
+    async fn survey(&mut self) -> Result<(), StoreError> {
         let began = Instant::now();
-        // The head shows a location that was away, long before a large survey ends.
-        self.store.get(names::HEAD).await?;
-        self.report(false).await?;
+        let (last, running) = {
+            let work = self.session.work();
+            (work.last.clone(), work.running.clone())
+        };
+        let Some(last) = last else { return Ok(()) };
+        let is_complete = self.surveyed.is_none();
+        if is_complete {
+            // The head shows a location that was away, long before a large survey ends.
+            self.store.get(names::HEAD).await?;
+            self.report(false).await?;
+        }
         // Later objects may still be on their way.
-        let is_committed =
-            |name: &str| names::number(name) <= Some(last.number) && is_needed(last, name);
+        let is_due = |name: &str| {
+            names::number(name) <= Some(last.number) && is_needed(&last, running.as_ref(), name)
+        };
         self.survey_error = None;
-        for dir in [names::ERASURES, names::MANIFESTS, names::FULL, names::DATA] {
-            if let Err(error) = self.store.survey(dir, &is_committed).await {
+        for (dir, after) in unsurveyed(self.surveyed.as_ref(), &last, running.as_ref()) {
+            if let Err(error) = self.store.survey(dir, &after, &is_due).await {
                 self.survey_error = Some(error);
             }
         }
-        self.surveyed = Some((Instant::now(), 20 * began.elapsed()));
-        self.fulls.clone_from(&last.fulls);
+        let pause = 20 * began.elapsed();
+        if is_complete && self.survey_error.is_none() {
+            self.complete_at = Instant::now() + pause.max(LONG_PAUSE);
+        } else {
+            self.survey_at = Instant::now() + pause;
+        }
+        if self.survey_error.is_none() {
+            self.surveyed = Some(last);
+            self.settles_at.take_if(|at| *at <= began);
+        }
         Ok(())
     }
 
     async fn repair(&mut self) -> Result<bool, StoreError> {
         let session = self.session;
         let rate = session.context.settings.bytes_per_s;
-        let is_wanted =
-            |name: &str| session.work().last.as_ref().is_some_and(|last| is_needed(last, name));
+        let is_wanted = |name: &str| {
+            let work = session.work();
+            work.last.as_ref().is_some_and(|last| is_needed(last, work.running.as_ref(), name))
+        };
         let began = Instant::now();
         let mut has_more = true;
         while began.elapsed() < HEARTBEAT {

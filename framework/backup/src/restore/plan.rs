@@ -174,7 +174,8 @@ pub(crate) async fn check_size(location: &Location, object: &ObjectRef) -> Resul
     let ObjectRef { name, bytes, .. } = object;
     match location.size(name).await? {
         None => Err(BackupError::Missing { object: name.clone() }),
-        Some(size) if size == *bytes => Ok(()),
+        // Fragments tell only roughly how large their object is.
+        Some(size) if size == *bytes || location.redundant.is_some() => Ok(()),
         Some(size) => Err(BackupError::damaged(name, format!("it has {size} bytes, not {bytes}"))),
     }
 }

@@ -286,7 +286,7 @@ impl Store for Redundant {
         })
     }
 
-    /// The size of a sharded object includes its padding.
+    /// Estimates the size from the largest fragment, which may be padded or damaged.
     fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
         Box::pin(async move {
             let layout = self.layout();

@@ -15,7 +15,7 @@ use futures_util::{FutureExt, future::join_all};
 use super::{
     Mode, Redundant,
     list::Listing,
-    roster::{Answer, Roster, Seat, Set, set_of, within},
+    roster::{Answer, MAX_AGE, Roster, Seat, Set, set_of, within},
     tally::fragment_of,
 };
 use crate::store::{Store, StoreError, transfer_time};
@@ -85,6 +85,9 @@ pub(crate) struct Stalled {
 }
 
 impl Redundant {
+    /// How long a process skips a location that has returned.
+    pub(crate) const MAX_SKIP: Duration = MAX_AGE;
+
     pub(super) fn findings(&self) -> MutexGuard<'_, Findings> {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -111,12 +114,13 @@ impl Redundant {
     pub(crate) async fn survey(
         &self,
         dir: &str,
+        after: &str,
         is_needed: &(dyn Fn(&str) -> bool + Sync),
     ) -> Answer<()> {
         let roster = self.roster().await?;
         let count = self.layout().locations;
         let usable = set_of(&roster.seats, |seat| seat.check().is_ok());
-        let mut listing = Listing::new(&self.locations, &roster, (dir, ""), count);
+        let mut listing = Listing::new(&self.locations, &roster, (dir, after), count);
         let mut holders = BTreeMap::<String, Set>::new();
         while let Some((index, name)) = listing.next().await {
             if is_needed(&name) {

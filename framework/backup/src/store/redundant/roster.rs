@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// How long a roster is used before the marks are read again.
-const MAX_AGE: Duration = Duration::from_secs(10);
+pub(super) const MAX_AGE: Duration = Duration::from_secs(10);
 /// The least time that a request waits for the remaining locations once it has enough answers.
 pub(super) const GRACE: Duration = Duration::from_secs(2);
 /// How long reading or writing a mark may take.

@@ -311,7 +311,7 @@ async fn least_redundant_objects_are_repaired_first() {
         archive.stores[lost].iter().for_each(|it| drop(it.objects().remove(name)));
     }
     let is_needed = |name: &str| name < "data/3";
-    store.survey("data", &is_needed).await.unwrap();
+    store.survey("data", "", &is_needed).await.unwrap();
     let mut stalled = Stalled::default();
     for spare in [0, 1] {
         assert_eq!(store.redundancy().await.unwrap().spare_locations, spare);

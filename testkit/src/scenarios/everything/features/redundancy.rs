@@ -14,11 +14,8 @@ use super::{
 pub(super) async fn lose_locations(swarm: &Swarm, mut rng: Rng) -> Checked {
     let world = swarm.primary();
     let Some(bucket) = world.bucket() else { return Ok(()) };
-    restoring::archived(swarm, false, &mut rng).await?;
-    // A check of the locations that began under the faults may not have seen what they caused.
-    bucket.disconnect(&[0]);
-    until_spare(&world, PARITY - 1, &[0]).await?;
-    bucket.disconnect(&[]);
+    // The status takes a few seconds to cover what was written under the faults.
+    wait(12_000).await;
     until_spare(&world, PARITY, &[]).await?;
 
     let mut left: Vec<_> = (0..LOCATIONS).collect();
