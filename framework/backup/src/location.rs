@@ -77,7 +77,7 @@ impl Location {
     /// Opens the location at a `file://`, `s3://`, `gs://` or `az://` URL. Credentials come from
     /// the provider's usual environment variables, or from the machine's role.
     ///
-    /// Several URLs with commas between them are [redundant](Self::redundant) locations. They are
+    /// Several URLs with commas between them are [redundant](Self::redundant()) locations. They are
     /// mirrors, unless the list ends with a parity, as in `URL, URL, URL, parity=1`.
     ///
     /// With a keyring, new objects are encrypted. Unencrypted ones can still be read.
@@ -140,7 +140,7 @@ impl Location {
     }
 
     /// Marks a new location, so that `backup.restore_if_empty` can tell it from a share that is not
-    /// mounted. A location that is in use stays unchanged. Of [redundant](Self::redundant)
+    /// mounted. A location that is in use stays unchanged. Of [redundant](Self::redundant())
     /// locations, this also admits an empty directory that replaces a lost one.
     ///
     /// # Errors

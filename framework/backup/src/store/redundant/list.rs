@@ -18,10 +18,12 @@ use crate::store::StoreError;
 /// How long a location may take for its next name.
 const STALL: Duration = Duration::from_secs(60);
 
+/// A location's next name, or else its error or `None`.
+type Item = (usize, Answer<Option<String>>);
+
 /// The names in a directory, from all locations as they arrive.
 pub(super) struct Listing {
-    /// Each location's names, and then its error or `None`.
-    items: SelectAll<BoxStream<'static, (usize, Answer<Option<String>>)>>,
+    items: SelectAll<BoxStream<'static, Item>>,
     /// Whether each location's listing is complete.
     pub(super) ends: Vec<Answer<()>>,
     /// The number of complete listings after which the others must keep up.

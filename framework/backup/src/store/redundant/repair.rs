@@ -29,7 +29,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most findings that could all come from writes that were in progress.
 const MAX_RECHECKED: usize = 32;
 
-/// How intact the [redundant locations](crate::Location::redundant) of a backup are.
+/// How intact the [redundant locations](crate::Location::redundant()) of a backup are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Redundancy {
