@@ -98,8 +98,8 @@ impl Location {
         Self { name: name.into(), store, redundant: None, keyring, env, patience, is_strict: false }
     }
 
-    /// Creates a location that spans 2 to 16 named stores, of which any `parity` can be lost. Writes
-    /// also need a majority of them. The stores must keep their order and their parity.
+    /// Creates a location that spans 2 to 16 named stores, of which any `parity` can be lost.
+    /// Writes also need a majority of them. The stores must keep their order and their parity.
     ///
     /// # Errors
     ///

@@ -52,8 +52,8 @@ pub struct Verified {
     /// The objects that are missing or damaged, any sign that a chain mixes two histories, and any
     /// difference that a deep verification found.
     pub problems: Vec<BackupError>,
-    /// The state of [redundant](Location::redundant()) locations. Their faults are not `problems` as
-    /// long as every object can be rebuilt.
+    /// The state of [redundant](Location::redundant()) locations. Their faults are not `problems`
+    /// as long as every object can be rebuilt.
     pub redundancy: Option<Redundancy>,
 }
 

@@ -30,8 +30,8 @@ fn is_needed(last: &Manifest, running: Option<&String>, name: &str) -> bool {
     }
 }
 
-/// Returns the directories with objects that a survey of `known` has not seen, each with a name that
-/// sorts before them.
+/// Returns the directories with objects that a survey of `known` has not seen, each with a name
+/// that sorts before them.
 fn unsurveyed(
     known: Option<&Manifest>,
     last: &Manifest,
@@ -192,7 +192,7 @@ impl Scrub<'_> {
         Ok(has_more)
     }
 
-    /// Publishes the redundancy. Unless the findings are complete, it is published only as a problem.
+    /// Publishes the redundancy. If the findings are incomplete, publishes it only as a problem.
     async fn report(&self, is_complete: bool) -> Result<(), StoreError> {
         let mut redundancy = self.store.redundancy().await?;
         let stalled = self.stalled.reason.as_ref().filter(|_| self.store.has_findings());

@@ -31,8 +31,8 @@ pub struct BackupStatus {
     /// What keeps failing, and the damage that reading the location back has found. The archiver
     /// retries or repairs all of it.
     pub problems: Vec<String>,
-    /// How many more [redundant](crate::Location::redundant()) locations can be lost without losing a
-    /// backup. `None` for a single location, and until the archiver has checked them.
+    /// How many more [redundant](crate::Location::redundant()) locations can be lost without losing
+    /// a backup. `None` for a single location, and until the archiver has checked them.
     pub spare_locations: Option<usize>,
 }
 

@@ -111,8 +111,8 @@ impl Fragment {
         Self::decode(name, &stored).ok().map(|fragment| fragment.layout)
     }
 
-    /// Checks and decodes a fragment without allocating. The body's length must fit the stated size,
-    /// which therefore bounds what [`join`] allocates.
+    /// Checks and decodes a fragment without allocating. The body's length must fit the stated
+    /// size, which therefore bounds what [`join`] allocates.
     pub(crate) fn decode(name: &str, stored: &Bytes) -> Result<Self, Flaw> {
         let checked = stored.split_last_chunk().filter(|(rest, sum)| checksum(name, rest) == **sum);
         let mut rest = match checked.and_then(|(rest, _)| rest.strip_prefix(MAGIC)) {

@@ -330,7 +330,7 @@ impl Locations {
         roster.seats.iter().enumerate().map(request).collect()
     }
 
-    /// Awaits requests. A location that lags far behind the others is skipped until the next roster.
+    /// Awaits requests. A location that lags far behind is skipped until the next roster.
     pub(super) async fn ask<T: Send + 'static>(
         &self,
         requests: Vec<StoreFuture<'_, T>>,
