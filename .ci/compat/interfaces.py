@@ -13,7 +13,7 @@ BINARIES = ("bench", "counter", "crash", "devices", "duractor", "orders", "sim")
 
 # These match the layout of clap's `--help`, in which descriptions are indented further.
 OPTION = re.compile(r"(?:  (-\w), | {6}|  )(--[\w-]+)( <|\[=| \[<)?")
-SUBCOMMAND = re.compile(r"  ([a-z][\w-]*)(?:  |$)")
+SUBCOMMAND = re.compile(r"(?:  ){1,2}([a-z][\w-]*)(?:  |$)")
 INLINE_VALUES = re.compile(r"\[possible values: ([^\]]*)\]")
 LISTED_VALUE = re.compile(r" {10}- ([\w-]+)(?::|$)")
 

@@ -1,13 +1,14 @@
 //! The `duractor` command, for operating Duractor nodes and clusters.
 
 // Each module imports only those before it: text, failure, output, connection, client, doctor,
-// local, remote, commands.
+// local, remote, commands, help.
 
 mod client;
 mod commands;
 mod connection;
 mod doctor;
 mod failure;
+mod help;
 mod local;
 mod output;
 mod remote;
@@ -15,7 +16,7 @@ mod text;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::{
     commands::Cli,
@@ -24,7 +25,8 @@ use crate::{
 };
 
 fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let matches = help::grouped(Cli::command()).try_get_matches();
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };
