@@ -38,6 +38,8 @@ pub(super) struct Memory {
     /// The number of its latest claim, which fences its own requests that timed out but may still
     /// arrive.
     pub(super) claim: u64,
+    /// The position that it last read or wrote.
+    pub(super) position: u64,
     /// The active version, as it last read or set it.
     pub(super) seen_active: u32,
 }

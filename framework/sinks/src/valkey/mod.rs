@@ -9,6 +9,7 @@ mod cache;
 mod fold;
 mod keys;
 mod scripts;
+mod sentinel;
 mod server;
 mod sink;
 

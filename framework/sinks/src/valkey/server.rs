@@ -4,11 +4,12 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use duractor::SinkError;
 use redis::{
-    AsyncConnectionConfig, Client, ClientTlsConfig, Cmd, ConnectionInfo, FromRedisValue,
-    RedisResult, ScriptInvocation, TlsCertificates, aio::MultiplexedConnection,
+    Client, ClientTlsConfig, Cmd, ConnectionInfo, FromRedisValue, RedisResult, ScriptInvocation,
+    TlsCertificates, aio::MultiplexedConnection,
 };
 use tokio::{sync::Mutex, time::timeout};
 
+use super::sentinel::{Sentinels, open};
 use crate::ConfigError;
 
 /// The reason that a cache could not be read. It never contains a password.
@@ -34,9 +35,14 @@ impl From<CacheError> for SinkError {
 #[derive(Clone)]
 pub struct Valkey {
     client: Client,
+    sentinels: Option<Arc<Sentinels>>,
     timeout: Duration,
-    connection: Arc<Mutex<Option<MultiplexedConnection>>>,
+    connection: Arc<Slot>,
+    /// A second connection for waiting on replicas, which would delay readers on the first.
+    waiting: Arc<Slot>,
 }
+
+type Slot = Mutex<Option<MultiplexedConnection>>;
 
 impl Valkey {
     /// Parses a URL such as `redis://USER:PASSWORD@HOST:PORT/DATABASE`. With `rediss://`, the
@@ -71,7 +77,46 @@ impl Valkey {
     }
 
     fn with_client(client: Client) -> Self {
-        Self { client, timeout: Duration::from_secs(5), connection: Arc::default() }
+        let timeout = Duration::from_secs(5);
+        Self {
+            client,
+            sentinels: None,
+            timeout,
+            connection: Arc::default(),
+            waiting: Arc::default(),
+        }
+    }
+
+    /// Finds the server through Sentinel, and follows its failovers. It does not connect.
+    ///
+    /// The host in the server's URL is then the name under which the sentinels monitor the primary,
+    /// and its port is ignored. Each sentinel's URL has that sentinel's own credentials. One with
+    /// `rediss://` uses the server's [certificates](Self::with_certificates).
+    ///
+    /// A failover can lose the newest writes. The positions are lost with them, so the workers repeat
+    /// those events. Deletions of events and erasures wait until a replica has the writes. If the
+    /// primary's only replica hangs, the cache is therefore stale until the primary disconnects it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ConfigError::Address`] if there is no URL, or one is malformed or has a database.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use duractor_sinks::valkey::Valkey;
+    ///
+    /// let valkey = Valkey::new("redis://:secret@mymaster")?
+    ///     .sentinels(["redis://10.0.0.1:26379", "redis://10.0.0.2:26379"])?;
+    /// # Ok::<(), duractor_sinks::ConfigError>(())
+    /// ```
+    pub fn sentinels(
+        self,
+        urls: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<Self, ConfigError> {
+        let urls = urls.into_iter().map(|url| parse(url.as_ref())).collect::<Result<_, _>>()?;
+        let sentinels = Some(Arc::new(Sentinels::new(self.client.get_connection_info(), urls)?));
+        Ok(Self { sentinels, timeout: self.timeout, ..Self::with_client(self.client) })
     }
 
     /// Sets the time limit of a request, including the time to connect. Defaults to 5 seconds.
@@ -91,19 +136,51 @@ impl Valkey {
         self.request(|mut to| async move { command.query_async(&mut to).await }).await
     }
 
+    /// Returns whether a replica can become the server.
+    pub(super) fn can_fail_over(&self) -> bool {
+        self.sentinels.is_some()
+    }
+
+    /// Runs a script that returns whether it has written. With Sentinel, also waits until a replica
+    /// has that write, and therefore all earlier ones.
+    pub(super) async fn invoke_replicated(
+        &self,
+        script: &ScriptInvocation<'_>,
+    ) -> Result<bool, CacheError> {
+        let Some(sentinels) = &self.sentinels else { return self.invoke(script).await };
+        let send = |mut to| async move {
+            let is_written: bool = script.invoke_async(&mut to).await?;
+            sentinels.replicate(&mut to, self.timeout / 2).await.map(|()| is_written)
+        };
+        let written = self.request_on(&self.waiting, send).await;
+        if written != Ok(true) {
+            // One of the connections may lead to a former primary that has not been demoted yet.
+            self.disconnect().await;
+        }
+        written
+    }
+
     /// Sends a request that is safe to repeat. It is sent again once if the connection was closed.
     pub(super) async fn request<T, F: Future<Output = RedisResult<T>>>(
         &self,
         send: impl Fn(MultiplexedConnection) -> F,
     ) -> Result<T, CacheError> {
+        self.request_on(&self.connection, send).await
+    }
+
+    async fn request_on<T, F: Future<Output = RedisResult<T>>>(
+        &self,
+        slot: &Slot,
+        send: impl Fn(MultiplexedConnection) -> F,
+    ) -> Result<T, CacheError> {
         let attempts = async {
-            let first = send(self.connect().await?).await;
+            let first = send(self.connect(slot).await?).await;
             match first {
                 Err(error) if error.is_connection_dropped() => {}
                 result => return result,
             }
-            self.disconnect().await;
-            send(self.connect().await?).await
+            *slot.lock().await = None;
+            send(self.connect(slot).await?).await
         };
         let reason = match timeout(self.timeout, attempts).await {
             Ok(Ok(reply)) => return Ok(reply),
@@ -112,25 +189,27 @@ impl Valkey {
         };
         // After a failover, the address leads to another server. If the lock is held, a new
         // connection is already being opened.
-        if let Ok(mut connection) = self.connection.try_lock() {
+        if let Ok(mut connection) = slot.try_lock() {
             *connection = None;
         }
         Err(CacheError::Unavailable(reason))
     }
 
-    async fn connect(&self) -> RedisResult<MultiplexedConnection> {
-        let mut slot = self.connection.lock().await;
+    async fn connect(&self, slot: &Slot) -> RedisResult<MultiplexedConnection> {
+        let mut slot = slot.lock().await;
         if let Some(connection) = &*slot {
             return Ok(connection.clone());
         }
-        let config =
-            AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        let connection = self.client.get_multiplexed_async_connection_with_config(&config).await?;
+        let connection = match &self.sentinels {
+            Some(sentinels) => sentinels.connect().await?,
+            None => open(&self.client).await?,
+        };
         Ok(slot.insert(connection).clone())
     }
 
     pub(super) async fn disconnect(&self) {
         *self.connection.lock().await = None;
+        *self.waiting.lock().await = None;
     }
 }
 

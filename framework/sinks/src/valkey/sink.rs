@@ -43,6 +43,26 @@ impl<E: EventSourced> StateCache<E> {
         is_written.then_some(()).ok_or_else(|| self.fenced(worker))
     }
 
+    /// Like [`write`](Self::write), but a failover does not lose this write or an earlier one.
+    async fn write_replicated(
+        &self,
+        script: &ScriptInvocation<'_>,
+        worker: &Worker,
+    ) -> Result<(), SinkError> {
+        let is_written = self.server.invoke_replicated(script).await?;
+        is_written.then_some(()).ok_or_else(|| self.fenced(worker))
+    }
+
+    /// Returns the script that moves the shard's position, without any entries yet.
+    fn advance(&self, worker: &Worker, after: u64, through: u64) -> ScriptInvocation<'static> {
+        let claim = self.memory(worker, |it| it.claim);
+        let ttl = self.ttl.map_or(0, |ttl| ttl.as_millis().clamp(1, MAX_TTL_MS) as u64);
+        let mut write = WRITE.key((self.position_key(worker), self.keys.active()));
+        write.arg((token(worker), claim, after, through));
+        write.arg((self.own_if_active(worker), worker.shard().0, ttl));
+        write
+    }
+
     fn position_key(&self, worker: &Worker) -> String {
         self.keys.position(worker.version(), worker.shard())
     }
@@ -61,7 +81,7 @@ impl<E: EventSourced> StateCache<E> {
         claim.arg((token(worker), self.own_if_active(worker)));
         let claimed: Option<(u64, u64)> = self.server.invoke(&claim).await?;
         let (number, position) = claimed.ok_or_else(|| self.fenced(worker))?;
-        self.memory(worker, |it| it.claim = number);
+        self.memory(worker, |it| (it.claim, it.position) = (number, position));
         Ok(Position::from_u64(position))
     }
 
@@ -109,19 +129,28 @@ impl<E: EventSourced> Sink<E::Event> for StateCache<E> {
     }
 
     async fn apply(&self, batch: Batch<E::Event>, worker: &Worker) -> Result<(), SinkError> {
-        let (version, shard) = (worker.version(), worker.shard());
-        let claim = self.memory(worker, |it| it.claim);
-        let ttl = self.ttl.map_or(0, |ttl| ttl.as_millis().clamp(1, MAX_TTL_MS) as u64);
-        let mut write = WRITE.key((self.position_key(worker), self.keys.active()));
-        write.arg((token(worker), claim, batch.after.to_u64(), batch.through.to_u64()));
-        write.arg((self.own_if_active(worker), shard.0, ttl));
+        let version = worker.version();
+        let mut write = self.advance(worker, batch.after.to_u64(), batch.through.to_u64());
         for (entity, (seq, state)) in self.updates(&batch.changes, worker).await? {
             let json = state.as_ref().map(serde_json::to_string).transpose().map_err(|error| {
                 SinkError::rejected(format!("cannot encode a {} as JSON: {error}", E::KIND))
             })?;
             write.key(self.keys.entry(version, entity)).arg((seq.0, json.unwrap_or_default()));
         }
-        self.write(&write, worker).await
+        self.write(&write, worker).await?;
+        self.memory(worker, |it| it.position = batch.through.to_u64());
+        Ok(())
+    }
+
+    /// After a flush, the cluster may delete the events and forget the keys of erased entities, so a
+    /// worker could not repeat what a failover has lost. Writing the position again also detects a
+    /// failover that has already happened.
+    async fn flush(&self, worker: &Worker) -> Result<(), SinkError> {
+        if !self.server.can_fail_over() {
+            return Ok(());
+        }
+        let position = self.memory(worker, |it| it.position);
+        self.write_replicated(&self.advance(worker, position, position), worker).await
     }
 
     async fn reset(&self, worker: &Worker) -> Result<(), SinkError> {
@@ -133,6 +162,7 @@ impl<E: EventSourced> Sink<E::Event> for StateCache<E> {
             clear.key(keys).arg((token(worker), worker.shard().0));
             self.write(&clear, worker).await?;
         }
+        self.memory(worker, |it| it.position = 0);
         Ok(())
     }
 
@@ -140,7 +170,7 @@ impl<E: EventSourced> Sink<E::Event> for StateCache<E> {
         let seen = self.memory(worker, |it| it.seen_active);
         let mut activate = ACTIVATE.key((self.position_key(worker), self.keys.active()));
         activate.arg((token(worker), worker.version(), seen));
-        self.write(&activate, worker).await?;
+        self.write_replicated(&activate, worker).await?;
         self.memory(worker, |it| it.seen_active = worker.version());
         Ok(())
     }

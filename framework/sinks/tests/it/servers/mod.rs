@@ -4,5 +4,6 @@
 mod postgres;
 mod postgres_server;
 mod proxy;
+mod sentinel;
 mod tls;
 mod valkey;

@@ -26,6 +26,7 @@ pub(super) const PASSWORD: &str = "test-password";
 pub(super) struct ValkeyServer {
     pub(super) dir: TempDir,
     pub(super) address: SocketAddr,
+    pub(super) config_file: Option<&'static str>,
     pub(super) options: Vec<String>,
     process: RefCell<Option<Child>>,
     pub(super) valkey: Valkey,
@@ -36,7 +37,7 @@ impl ValkeyServer {
         let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).unwrap()[0]);
         let valkey = Valkey::new(&format!("redis://:{PASSWORD}@{address}")).unwrap();
         let options = vec!["--port".to_owned(), address.port().to_string()];
-        Self { dir, address, options, process: None.into(), valkey }
+        Self { dir, address, config_file: None, options, process: None.into(), valkey }
     }
 
     async fn start() -> Self {
@@ -45,12 +46,12 @@ impl ValkeyServer {
         server
     }
 
-    fn command<T: FromRedisValue>(&self, words: &[&str]) -> T {
+    pub(super) fn command<T: FromRedisValue>(&self, words: &[&str]) -> T {
         let client = redis::Client::open(format!("redis://:{PASSWORD}@{}", self.address)).unwrap();
         redis::cmd(words[0]).arg(&words[1..]).query(&mut client.get_connection().unwrap()).unwrap()
     }
 
-    fn signal(&self, signal: &str) {
+    pub(super) fn signal(&self, signal: &str) {
         let id = self.process.borrow().as_ref().unwrap().id().to_string();
         assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
     }
@@ -83,6 +84,7 @@ impl Backend for ValkeyServer {
 
     async fn revive(&self) {
         let process = Command::new("valkey-server")
+            .args(self.config_file)
             .args(["--bind", &self.address.ip().to_string(), "--requirepass", PASSWORD])
             .args(["--save", ""])
             .args(&self.options)

@@ -1,0 +1,107 @@
+//! Finding the primary through Sentinel.
+
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use redis::{
+    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, ErrorKind, RedisError,
+    RedisResult, Role, aio::MultiplexedConnection, cmd,
+};
+
+use crate::ConfigError;
+
+/// The sentinels that monitor one primary.
+pub(super) struct Sentinels {
+    /// The primary's credentials, database and TLS settings. Its host is the monitored name.
+    primary: ConnectionInfo,
+    name: String,
+    /// Never empty.
+    sentinels: Vec<Client>,
+}
+
+impl Sentinels {
+    pub(super) fn new(
+        primary: &ConnectionInfo,
+        sentinels: Vec<ConnectionInfo>,
+    ) -> Result<Self, ConfigError> {
+        let (name, roots) = match primary.addr() {
+            ConnectionAddr::Tcp(name, _) => (name, None),
+            ConnectionAddr::TcpTls { host, tls_params, .. } => (host, tls_params.as_ref()),
+            _ => return Err(ConfigError::address("with Sentinel, the host is the primary's name")),
+        };
+        if sentinels.is_empty() {
+            return Err(ConfigError::address("expected the URL of at least one sentinel"));
+        }
+        let open = |sentinel: ConnectionInfo| {
+            if sentinel.redis_settings().db() != 0 {
+                return Err(ConfigError::address("a sentinel's URL has no database"));
+            }
+            let mut address = sentinel.addr().clone();
+            if let ConnectionAddr::TcpTls { tls_params, .. } = &mut address {
+                *tls_params = roots.cloned();
+            }
+            Client::open(sentinel.set_addr(address)).map_err(ConfigError::address)
+        };
+        let sentinels = sentinels.into_iter().map(open).collect::<Result<_, _>>()?;
+        Ok(Self { primary: primary.clone(), name: name.clone(), sentinels })
+    }
+
+    /// Connects to the primary. All sentinels are asked at once, so a silent one delays nothing.
+    pub(super) async fn connect(&self) -> RedisResult<MultiplexedConnection> {
+        let attempts: Vec<_> = self.sentinels.iter().map(|it| Box::pin(self.ask(it))).collect();
+        Ok(select_ok(attempts).await?.0)
+    }
+
+    async fn ask(&self, sentinel: &Client) -> RedisResult<MultiplexedConnection> {
+        let mut question = cmd("SENTINEL");
+        question.arg(("GET-MASTER-ADDR-BY-NAME", &self.name));
+        let found: Option<(String, u16)> = question.query_async(&mut open(sentinel).await?).await?;
+        let found = found.ok_or_else(|| self.error("the sentinel monitors no such primary"))?;
+        let mut address = self.primary.addr().clone();
+        if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } =
+            &mut address
+        {
+            (*host, *port) = found;
+        }
+        let mut connection = open(&Client::open(self.primary.clone().set_addr(address))?).await?;
+        // The sentinel may not know of a failover yet.
+        self.replicas(&mut connection).await?;
+        Ok(connection)
+    }
+
+    /// Returns the number of a server's replicas, or an error if it is not a primary.
+    async fn replicas(&self, server: &mut MultiplexedConnection) -> RedisResult<usize> {
+        match cmd("ROLE").query_async(server).await? {
+            Role::Primary { replicas, .. } => Ok(replicas.len()),
+            _ => Err(self.error("the server is no longer the primary")),
+        }
+    }
+
+    /// Waits until a replica has this connection's writes, unless the primary has no replica. One
+    /// is enough, because Sentinel promotes the most advanced of the replicas of equal priority.
+    pub(super) async fn replicate(
+        &self,
+        primary: &mut MultiplexedConnection,
+        within: Duration,
+    ) -> RedisResult<()> {
+        let needed = self.replicas(primary).await?.min(1);
+        // A time limit of 0 would wait forever.
+        let within_ms = within.as_millis().clamp(1, u32::MAX.into()) as u64;
+        let confirmed: usize = cmd("WAIT").arg((needed, within_ms)).query_async(primary).await?;
+        if confirmed < needed {
+            return Err(self.error("no replica has confirmed the latest writes"));
+        }
+        Ok(())
+    }
+
+    fn error(&self, what: &'static str) -> RedisError {
+        (ErrorKind::Client, what, self.name.clone()).into()
+    }
+}
+
+/// Opens a connection without time limits of its own.
+pub(super) async fn open(client: &Client) -> RedisResult<MultiplexedConnection> {
+    let config =
+        AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+    client.get_multiplexed_async_connection_with_config(&config).await
+}
