@@ -91,11 +91,12 @@ impl Valkey {
     ///
     /// The host in the server's URL is then the name under which the sentinels monitor the primary,
     /// and its port is ignored. Each sentinel's URL has that sentinel's own credentials. One with
-    /// `rediss://` uses the server's [certificates](Self::with_certificates).
+    /// `rediss://` uses the server's [certificates](Self::with_certificates). The server must allow
+    /// `ROLE` and `WAIT`.
     ///
-    /// A failover can lose the newest writes. The positions are lost with them, so the workers repeat
-    /// those events. Deletions of events and erasures wait until a replica has the writes. If the
-    /// primary's only replica hangs, the cache is therefore stale until the primary disconnects it.
+    /// A failover can lose the newest writes. The positions are lost with them, so the workers
+    /// repeat those events. Deletions of events and erasures wait until a replica has the writes.
+    /// If the only replica hangs, the cache is therefore stale until the primary disconnects it.
     ///
     /// # Errors
     ///

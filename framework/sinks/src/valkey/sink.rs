@@ -142,9 +142,9 @@ impl<E: EventSourced> Sink<E::Event> for StateCache<E> {
         Ok(())
     }
 
-    /// After a flush, the cluster may delete the events and forget the keys of erased entities, so a
-    /// worker could not repeat what a failover has lost. Writing the position again also detects a
-    /// failover that has already happened.
+    /// After a flush, the cluster may delete the events and forget the keys of erased entities, so
+    /// a worker could not repeat what a failover has lost. Writing the position again also detects
+    /// a failover that has already happened.
     async fn flush(&self, worker: &Worker) -> Result<(), SinkError> {
         if !self.server.can_fail_over() {
             return Ok(());

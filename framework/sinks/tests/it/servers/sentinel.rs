@@ -6,7 +6,7 @@ use duractor::link::dev::free_addresses;
 use duractor_sinks::{ConfigError, valkey::Valkey};
 
 use super::valkey::{PASSWORD, ValkeyServer};
-use crate::contract::{Backend, Rig, eventually, id, tally::Tally};
+use crate::contract::{self, Backend, Rig, eventually, id, tally::Tally};
 
 /// Starts a server with further options.
 async fn start(options: &str) -> ValkeyServer {
@@ -56,7 +56,7 @@ async fn cache_follows_a_failover_that_loses_writes() {
     rig.add_to_all(1).await;
     rig.verify().await;
 
-    // The key of an erased entity must not be forgotten while a failover could bring its entry back.
+    // An erased entity's key must not be forgotten while a failover could bring its entry back.
     replica.signal("-STOP");
     rig.node.erase(&id("b1")).await.unwrap();
     rig.error_with("no replica has confirmed").await;
@@ -92,11 +92,14 @@ async fn cache_follows_a_failover_that_loses_writes() {
 
 #[tokio::test]
 #[ignore = "needs Valkey; .ci/servers installs it"]
-async fn demoted_primary_is_not_used() {
-    let server = start("").await;
+async fn primary_meets_the_contract_and_is_not_used_once_demoted() {
+    let mut server = start("").await;
     let sentinel = monitor(&server).await;
     let url = format!("redis://:{PASSWORD}@{}", sentinel.address);
     let valkey = || Valkey::new(&format!("redis://:{PASSWORD}@Cache")).unwrap().sentinels([&url]);
+    server.valkey = valkey().unwrap();
+    contract::check(&server).await;
+
     let read = async || valkey().unwrap().cache::<Tally>("demoted").get("a1").await;
     assert_eq!(read().await, Ok(None));
     let nobody = free_addresses(1).unwrap()[0];
