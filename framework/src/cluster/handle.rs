@@ -701,15 +701,19 @@ async fn find(
         shared.problem("discovery", problem);
         let own = [shared.address.as_str(), shared.config.net.listen.as_str()];
         found.retain(|address| !own.contains(&address.as_str()));
-        let is_unreachable =
-            |address: &str| errors.is_empty() && connect.unreached(address).is_some();
+        // A wrong seed would keep the node linked to a second cluster, and so not ready, even after
+        // the seed was removed.
+        let sees_second = shared.second_cluster().is_some();
+        let is_useless = |address: &str| {
+            errors.is_empty() && (sees_second || connect.unreached(address).is_some())
+        };
         // Include the peers from the previous run, which matter until the state is loaded.
         let is_member = |address: &str| {
             let last = shared.identity().peers;
             let now = shared.state().present();
             last.iter().map(|(_, known)| known).chain(now.values()).any(|known| known == address)
         };
-        dialled.follow(found, &shared.gate, is_unreachable, is_member);
+        dialled.follow(found, &shared.gate, is_useless, is_member);
         let jitter = shared.env.entropy.next_u64() % (pause / 2 + 1);
         tokio::time::sleep(Duration::from_millis(pause + jitter)).await;
         pause = (pause * 2).min(longest);

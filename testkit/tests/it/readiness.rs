@@ -65,9 +65,12 @@ fn node_that_cannot_store_what_it_missed_is_not_ready() {
         world.ask::<Counter, _>("one", Count).await.unwrap();
         world.heal();
         world.stall_disk(3, TIMEOUT);
-        stay_ready(&world, &[1, 2], secs(12)).await;
-        let reason = readiness(&world, 3);
-        assert!(matches!(reason, Err(NotReady::CatchingUp { .. })), "{reason:?}");
+        // The node is no longer cut off, even before its first barriers have timed out.
+        for wait in [2, 10] {
+            stay_ready(&world, &[1, 2], secs(wait)).await;
+            let reason = readiness(&world, 3);
+            assert!(matches!(reason, Err(NotReady::CatchingUp { .. })), "{reason:?}");
+        }
         world.heal();
         ready(&world, &[3]).await;
 
@@ -110,6 +113,34 @@ fn unavailable_shard_makes_no_node_unready() {
             rest.iter().for_each(|node| world.kill(*node));
             rest.iter().for_each(|node| world.restart(*node));
             ready(&world, &rest).await;
+        });
+    }
+}
+
+/// The placement may change while a node is away, and a pause keeps it from changing back.
+#[test]
+fn node_that_was_replaced_or_wiped_becomes_ready_while_rebalancing_is_paused() {
+    for is_wiped in [false, true] {
+        let sim =
+            sim(4).config("cluster.replace_after_ms", 1_000).config("cluster.state_replicas", 3);
+        passes(sim, 1, async move |world: World| {
+            ready(&world, &[1, 2, 3, 4]).await;
+            let away = world.cluster(3).unwrap().me();
+            world.partition(&[3], &[1, 2, 4]);
+            let cluster = world.cluster(1).unwrap();
+            let is_replaced = async || {
+                let replicas = |shard| cluster.groups().group(shard).voters;
+                SHARDS.map(replicas).iter().all(|it| it.len() == 3 && !it.contains(&away))
+            };
+            world.until("node 3 has no replicas", TIMEOUT, is_replaced).await;
+            assert_eq!(readiness(&world, 3), Err(NotReady::CutOff));
+            cluster.rebalance_pause("a test").await.unwrap();
+            world.heal();
+            if is_wiped {
+                world.replace_disk(3);
+            }
+            ready(&world, &[1, 2, 3, 4]).await;
+            cluster.rebalance_resume("a test").await.unwrap();
         });
     }
 }

@@ -46,3 +46,19 @@ async fn attached_components_keep_a_node_ready() {
     assert_eq!(served.node.readiness(), Ok(()));
     served.node.shutdown().await;
 }
+
+#[tokio::test]
+async fn node_becomes_ready_when_a_missing_component_starts() {
+    let dir = tempfile::tempdir().unwrap();
+    let location = format!("file://{}/backups", dir.path().display());
+    let config = config(&dir, &[("backup.url", &location), ("site.name", "east")]);
+    let node = Node::builder(&config.node.data_dir).storage(&config).start().await.unwrap();
+    assert_eq!(node.readiness(), Ok(()));
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(11)).await;
+    tokio::time::resume();
+    assert!(matches!(node.readiness(), Err(duractor::NotReady::MissingComponent { .. })));
+    Admin::new(config).unwrap().attach(&node);
+    assert_eq!(node.readiness(), Ok(()));
+    node.shutdown().await;
+}

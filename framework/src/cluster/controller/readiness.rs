@@ -89,7 +89,12 @@ impl Readiness {
                 Ok(()) => check_replicas(shared, is_new, &mut progress).await,
                 Err(reason) => {
                     progress.fill(Progress::default());
-                    Err(reason)
+                    // `check` finds the reason itself while it holds. Afterwards, it reports this
+                    // result until the barriers return, which can take seconds.
+                    Err(match reason {
+                        NotReady::Starting => reason,
+                        _ => NotReady::CatchingUp { shards: replicated_here(shared) },
+                    })
                 }
             };
             lock(&self.replicas).clone_from(&result);
@@ -99,6 +104,13 @@ impl Readiness {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Returns the shards of this node's replicas, and shard 0, whose state every node follows.
+fn replicated_here(shared: &ClusterContext) -> Vec<ShardId> {
+    let groups = shared.all_groups().into_iter();
+    let here = groups.filter(|group| group.role != Role::Outside || group.shard == ShardId(0));
+    here.map(|group| group.shard).collect()
 }
 
 /// Checks everything except the replicas.

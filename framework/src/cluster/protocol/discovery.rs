@@ -191,7 +191,7 @@ pub(crate) struct Dialled(pub(crate) BTreeSet<String>);
 
 impl Dialled {
     /// Dials the discovered addresses, and stops dialling those that are no longer discovered and
-    /// are unreachable.
+    /// are useless, such as unreachable ones.
     ///
     /// Nodes behind a DNS name return with new addresses, and the old ones would otherwise be
     /// dialled forever. Members' addresses are always dialled.
@@ -199,14 +199,14 @@ impl Dialled {
         &mut self,
         found: BTreeSet<String>,
         gate: &PeerFilter,
-        is_unreachable: impl Fn(&str) -> bool,
+        is_useless: impl Fn(&str) -> bool,
         is_member: impl Fn(&str) -> bool,
     ) {
         for address in &found {
             gate.reach(address);
         }
         self.0.retain(|address| {
-            let keep = found.contains(address) || is_member(address) || !is_unreachable(address);
+            let keep = found.contains(address) || is_member(address) || !is_useless(address);
             if !keep {
                 gate.forget(address);
                 // It may have just become a member's address, in which case that code saw it as
