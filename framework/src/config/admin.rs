@@ -67,6 +67,8 @@ section_with_defaults! {
         /// The bearer token to send to the webhook.
         #[serde(skip_serializing)]
         pub webhook_token: Secret,
+        /// The size in bytes beyond which the audit log's oldest files are removed.
+        pub audit_bytes: u64 = 64 << 20,
     }
 }
 

@@ -91,6 +91,9 @@ pub struct Config {
     /// The value of `cluster.state_replicas`.
     #[serde(default = "default_state_replicas")]
     pub state_replicas: u16,
+    /// The value of `net.compress`. [`NetSection`] cannot gain fields.
+    #[serde(default)]
+    pub net_compress: bool,
 }
 
 fn default_state_replicas() -> u16 {
@@ -412,6 +415,7 @@ impl Config {
         tree["cluster"]["auto_split"] = self.auto_split.into();
         tree["cluster"]["state_replicas"] = self.state_replicas.into();
         tree["log"]["compression"] = tree["log_compression"].take();
+        tree["net"]["compress"] = self.net_compress.into();
         tree["encryption"]["key_command"] = self.encryption.key_command.expose().into();
         tree["site"]["token"] = self.site.token.expose().into();
         tree["journal"]["url"] = self.journal.url.expose().into();
@@ -432,6 +436,7 @@ impl Config {
                     tree[name] = value.clone();
                 }
                 ("log", "compression") => tree["log_compression"] = value.clone(),
+                ("net", "compress") => tree["net_compress"] = value.clone(),
                 (section, name) => tree[section][name] = value.clone(),
             }
         }
