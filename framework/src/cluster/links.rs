@@ -115,7 +115,7 @@ impl TcpConnector {
         links.silence_ms = config.timing.peer_timeout_ms;
         links.max_clients = config.net.max_clients;
         links.heartbeat_ms = (links.silence_ms / 5).clamp(1, 24_000);
-        let links = Links::start_denying(links, deny_list(&config)).await;
+        let links = Links::start_with(links, deny_list(&config), config.net_compress).await;
         links.map(Some).map_err(|error| links_error(error.to_string()))
     }
 }

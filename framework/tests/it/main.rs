@@ -34,6 +34,7 @@ mod golden_names;
 mod leader;
 mod lifecycle;
 mod lineage;
+mod link_compression;
 mod link_contract;
 mod link_kit;
 mod link_peers;

@@ -254,7 +254,7 @@ mod tests {
         });
         let mut config = config(node, Security::Insecure);
         (config.heartbeat_ms, config.silence_ms) = (20_000, 60_000);
-        (Links::start_inner(config, Default::default(), resolver).await.unwrap(), sender)
+        (Links::start_inner(config, Default::default(), false, resolver).await.unwrap(), sender)
     }
 
     async fn expect(events: &mut MembershipEvents, wanted: Membership) {

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::transport::Priority;
+use duractor_journal::transport::{Priority, ProtocolVersion};
 use tokio::time::MissedTickBehavior;
 
 use super::{
@@ -43,9 +43,10 @@ pub(crate) fn announce_if_complete(core: &LinkContext, link: &Arc<Link>) {
     if !core.hub.up(link) {
         return;
     }
+    let compress = core.policy.get().compress && link.version >= ProtocolVersion::V6;
     for (class, wire) in [(Priority::Data, data), (Priority::Bulk, bulk)] {
         if let Some(wire) = wire {
-            lane::start(link, class, wire);
+            lane::start(link, class, wire, compress);
         }
     }
     watch_for_silence(&core.config, link);

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use duractor_journal::{
     Member, NodeId,
     transport::{Channel, Event, Receiver},
@@ -19,7 +19,7 @@ use super::{
     connection::Secured,
     fixtures::{Ones, link},
     handshake::{PeerInfo, accept, dial},
-    lane::next_record,
+    lane_codec::Decoder,
     peer::Phase,
     peer_identity::Certified,
     receivers::Receivers,
@@ -102,12 +102,12 @@ pub(crate) fn records(data: &[u8]) {
 /// Parses these pieces into records, each with its header and bytes. The flag is false if the input
 /// was malformed.
 fn lane<'a>(pieces: impl Iterator<Item = &'a [u8]>, limit: usize) -> (Vec<(String, Bytes)>, bool) {
-    let mut buffer = BytesMut::new();
+    let mut decoder = Decoder::default();
     let mut found = Vec::new();
     for piece in pieces {
-        buffer.extend_from_slice(piece);
+        decoder.received.extend_from_slice(piece);
         loop {
-            match next_record(&mut buffer, limit) {
+            match decoder.next(limit) {
                 Ok(Some((head, bytes))) => found.push((format!("{head:?}"), bytes)),
                 Ok(None) => break,
                 Err(_) => return (found, false),

@@ -3,30 +3,27 @@
 
 use std::{collections::VecDeque, io, sync::Arc};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use duractor_journal::transport::Priority;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf};
 
 use super::{
     connection::Wire,
+    lane_codec::{BUFFER_BYTES, Decoder, Encoder, MAX_COPY_BYTES},
     peer::{LaneQueue, Link},
     wire::{Head, Kind, RECORD_HEAD},
 };
 use crate::support::locks::lock;
 
-/// The size of the read and write buffers.
-const BUFFER_BYTES: usize = 64 << 10;
-/// Frames larger than this are not copied: they are written directly and received as slices of the
-/// read buffer.
-const MAX_COPY_BYTES: usize = 16 << 10;
 /// After this many consecutive single-frame batches, the writer stops yielding to other senders.
 const LONE_BATCH_LIMIT: u32 = 8;
 /// How often the writer yields to other senders before one write.
 const MAX_YIELDS: u32 = 4;
 
 /// Starts a lane's reader and writer tasks. They end with the link, and the link ends with them.
-pub(crate) fn start(link: &Arc<Link>, class: Priority, wire: Wire) {
-    let (read, write) = tokio::io::split(wire);
+pub(crate) fn start(link: &Arc<Link>, class: Priority, wire: Wire, compress: bool) {
+    let (read, wire) = tokio::io::split(wire);
+    let write = Encoder { wire, compress, traffic: link.traffic.clone() };
     let (reader, writer) = (link.clone(), link.clone());
     let (read_ends, write_ends) = (CloseOnDrop(link.clone()), CloseOnDrop(link.clone()));
     let reading = tokio::spawn(async move {
@@ -61,7 +58,7 @@ fn queue(link: &Link, class: Priority) -> &LaneQueue {
     if class == Priority::Bulk { &link.bulk } else { &link.data }
 }
 
-async fn transmit(queue: &LaneQueue, class: Priority, mut wire: WriteHalf<Wire>) -> io::Result<()> {
+async fn transmit(queue: &LaneQueue, class: Priority, mut out: Encoder) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     let mut batch: VecDeque<(u8, Bytes)> = VecDeque::new();
     // The number of consecutive single-frame batches.
@@ -82,22 +79,20 @@ async fn transmit(queue: &LaneQueue, class: Priority, mut wire: WriteHalf<Wire>)
         for (channel, frame) in batch.drain(..) {
             let head = Head { kind: Kind::Frame(class), channel, length: frame.len() };
             buffer.extend_from_slice(&head.encode());
-            if frame.len() <= MAX_COPY_BYTES {
-                buffer.extend_from_slice(&frame);
+            if frame.len() > MAX_COPY_BYTES {
+                out.write_parts([&buffer, &frame]).await?;
+                buffer.clear();
+                continue;
             }
-            if frame.len() > MAX_COPY_BYTES
-                || buffer.len() > BUFFER_BYTES - MAX_COPY_BYTES - RECORD_HEAD
-            {
-                wire.write_all(&buffer).await?;
+            buffer.extend_from_slice(&frame);
+            if buffer.len() > BUFFER_BYTES - MAX_COPY_BYTES - RECORD_HEAD {
+                out.write_records(&buffer).await?;
                 buffer.clear();
             }
-            if frame.len() > MAX_COPY_BYTES {
-                wire.write_all(&frame).await?;
-            }
         }
-        wire.write_all(&buffer).await?;
+        out.write_records(&buffer).await?;
         buffer.clear();
-        wire.flush().await?;
+        out.wire.flush().await?;
     }
 }
 
@@ -114,9 +109,9 @@ async fn gather(queue: &LaneQueue) {
 }
 
 async fn receive(link: &Link, class: Priority, mut wire: ReadHalf<Wire>) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
+    let mut decoder = Decoder::default();
     loop {
-        while let Some((head, frame)) = next_record(&mut buffer, link.max_frame_bytes)? {
+        while let Some((head, frame)) = decoder.next(link.max_frame_bytes)? {
             if matches!(head.kind, Kind::Unknown(_)) {
                 continue;
             }
@@ -127,46 +122,21 @@ async fn receive(link: &Link, class: Priority, mut wire: ReadHalf<Wire>) -> io::
                 return Ok(());
             }
         }
-        if wire.read_buf(&mut buffer).await? == 0 {
-            return Ok(());
+        match wire.read_buf(&mut decoder.received).await? {
+            0 => return Ok(()),
+            bytes => link.traffic.received(bytes),
         }
         link.heartbeat.saw_activity();
     }
 }
 
-/// Returns the next complete record, or reserves buffer space for it if it is incomplete.
-pub(crate) fn next_record(
-    buffer: &mut BytesMut,
-    limit: usize,
-) -> io::Result<Option<(Head, Bytes)>> {
-    if buffer.len() < RECORD_HEAD {
-        buffer.reserve(BUFFER_BYTES);
-        return Ok(None);
-    }
-    let head = Head::decode(buffer).filter(|head| head.length <= limit);
-    let head = head.ok_or(io::ErrorKind::InvalidData)?;
-    let whole = RECORD_HEAD + head.length;
-    if buffer.len() < whole {
-        // The length is only the peer's claim, so at most double the data received so far.
-        let missing = (whole - buffer.len()).min(buffer.len().max(BUFFER_BYTES));
-        buffer.reserve(missing.max(BUFFER_BYTES / 4));
-        return Ok(None);
-    }
-    buffer.advance(RECORD_HEAD);
-    if head.length > MAX_COPY_BYTES {
-        return Ok(Some((head, buffer.split_to(head.length).freeze())));
-    }
-    // A slice would keep the whole buffer in memory for as long as the frame is retained.
-    let frame = Bytes::copy_from_slice(&buffer[..head.length]);
-    buffer.advance(head.length);
-    Ok(Some((head, frame)))
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::net::link::lane_codec::next_record;
 
     #[test]
     fn records_are_reassembled_from_fragments() {
@@ -232,7 +202,8 @@ mod tests {
     async fn lone_sender_does_not_yield() {
         let (near, mut far) = tokio::io::duplex(1 << 10);
         let wire: Wire = Box::new(near);
-        let (_read, write) = tokio::io::split(wire);
+        let (_read, wire) = tokio::io::split(wire);
+        let write = Encoder { wire, compress: false, traffic: Arc::default() };
         let queue = LaneQueue::default();
         let mut writer = std::pin::pin!(transmit(&queue, Priority::Data, write));
         assert!(writer.as_mut().now_or_never().is_none(), "the writer has nothing to write");

@@ -26,6 +26,7 @@
 //! | `core` | the link table, and the choice between duplicate links |
 //! | `gateway` | the only actor that peers can send to |
 //! | `stream` | the session's connection, adapted for ractor_cluster |
+//! | `lane_codec` | writing and parsing the records of a lane, with optional compression |
 //! | `lane` | a dedicated connection for Data or Bulk frames |
 //! | `review` | renewing certificates on a link, and closing it if its peer is no longer trusted |
 //! | `forming` | link establishment, from first connection to announcement; heartbeats |
@@ -108,6 +109,7 @@ mod handshake;
 mod heartbeat;
 mod hub;
 mod lane;
+mod lane_codec;
 mod listener;
 mod peer;
 mod peer_identity;
@@ -175,21 +177,24 @@ impl Links {
     ///
     /// Nothing is left running after an error.
     pub async fn start(config: LinkConfig) -> Result<Arc<Self>, LinkError> {
-        Self::start_denying(config, DenyList::default()).await
+        Self::start_with(config, DenyList::default(), false).await
     }
 
-    /// Starts links that reject the given peers from the first connection on.
+    /// Starts links that reject the given peers from the first connection on, and that compress
+    /// their lanes if `compress` is set.
     #[inline(never)]
-    pub(crate) fn start_denying(
+    pub(crate) fn start_with(
         config: LinkConfig,
         deny: DenyList,
+        compress: bool,
     ) -> Boxed<'static, Result<Arc<Self>, LinkError>> {
-        Boxed::new(Self::start_inner(config, deny, system_resolver()))
+        Boxed::new(Self::start_inner(config, deny, compress, system_resolver()))
     }
 
     async fn start_inner(
         config: LinkConfig,
         deny: DenyList,
+        compress: bool,
         resolver: Resolver,
     ) -> Result<Arc<Self>, LinkError> {
         config.check()?;
@@ -203,7 +208,7 @@ impl Links {
         };
         let secure = tls.is_some();
         let max_clients = config.max_clients;
-        let policy = Policy { tls, deny: Arc::new(deny), max_clients, grace: GRACE };
+        let policy = Policy { tls, deny: Arc::new(deny), max_clients, compress, grace: GRACE };
         let core = LinkContext::new(config, policy, resolver);
         let weak = Arc::downgrade(&core);
         let overseer =

@@ -65,6 +65,13 @@ pub(crate) struct LaneQueue {
     pub(crate) more: Notify,
 }
 
+impl LaneQueue {
+    fn push(&self, channel: Channel, frame: Bytes) {
+        lock(&self.frames).push_back((channel as u8, frame));
+        self.more.notify_one();
+    }
+}
+
 /// The connections established so far, while the link is incomplete.
 #[derive(Default)]
 pub(crate) struct Forming {
@@ -113,7 +120,7 @@ pub(crate) struct Link {
     renewal: Mutex<Option<Bytes>>,
     /// The name in the peer's certificate, and what is wrong with that certificate.
     problem: Mutex<Option<(String, String)>>,
-    traffic: Arc<Counters>,
+    pub(crate) traffic: Arc<Counters>,
 }
 
 impl Link {
@@ -275,16 +282,10 @@ impl Link {
         }
         match class {
             Priority::Control => self.record(Kind::Frame(class), channel as u8, &frame),
-            Priority::Data => self.enqueue(&self.data, channel, frame),
-            Priority::Bulk => self.enqueue(&self.bulk, channel, frame),
+            Priority::Data => self.data.push(channel, frame),
+            Priority::Bulk => self.bulk.push(channel, frame),
         }
         Ok(())
-    }
-
-    fn enqueue(&self, lane: &LaneQueue, channel: Channel, frame: Bytes) {
-        self.traffic.sent(frame.len());
-        lock(&lane.frames).push_back((channel as u8, frame));
-        lane.more.notify_one();
     }
 
     pub(crate) fn send_renewal(&self, record: &[u8]) {
@@ -292,7 +293,7 @@ impl Link {
     }
 
     fn record(&self, kind: Kind, channel: u8, bytes: &[u8]) {
-        self.traffic.sent(bytes.len());
+        self.traffic.sent(RECORD_HEAD + bytes.len());
         let mut outbox = lock(&self.outbox);
         let head = Head { kind, channel, length: bytes.len() };
         outbox.records.extend_from_slice(&head.encode());
@@ -383,7 +384,7 @@ impl Link {
 
     /// Handles one record. Returns false if it is invalid.
     fn take_record(&self, head: Head, bytes: Bytes) -> bool {
-        self.traffic.received(bytes.len());
+        self.traffic.received(RECORD_HEAD + bytes.len());
         match head.kind {
             Kind::Beat => {
                 self.heartbeat.record_heartbeat();
@@ -403,8 +404,8 @@ impl Link {
                 self.dispatch(Priority::Control, head.channel, bytes);
                 true
             }
-            // These classes have their own lanes.
-            Kind::Frame(Priority::Data | Priority::Bulk) => false,
+            // These belong on the lanes.
+            Kind::Frame(Priority::Data | Priority::Bulk) | Kind::Compressed => false,
         }
     }
 
@@ -427,7 +428,6 @@ impl Link {
         if *phase != Phase::Up {
             return false;
         }
-        self.traffic.received(frame.len());
         self.dispatch(class, channel, frame);
         true
     }

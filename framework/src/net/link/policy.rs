@@ -53,6 +53,8 @@ pub(crate) struct Policy {
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) deny: Arc<DenyList>,
     pub(crate) max_clients: usize,
+    /// Whether new links compress what they send, if the peer can decompress it.
+    pub(crate) compress: bool,
     /// [`GRACE`], except in tests.
     pub(crate) grace: Duration,
 }

@@ -11,7 +11,7 @@ use std::{
 
 use duractor_journal::{Member, NodeId};
 
-use super::{peer_identity::is_client, wire::RECORD_HEAD};
+use super::peer_identity::is_client;
 use crate::support::locks::lock;
 
 /// The other side of some links.
@@ -33,7 +33,8 @@ impl fmt::Display for TrafficPeer {
     }
 }
 
-/// The bytes exchanged with a peer since this node started, without the overhead of TLS and TCP.
+/// The bytes exchanged with a peer since this node started, after compression and without the
+/// overhead of TLS and TCP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkTraffic {
@@ -53,14 +54,12 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Counts an outgoing record with this many bytes after its header.
     pub(crate) fn sent(&self, bytes: usize) {
-        self.sent.fetch_add((RECORD_HEAD + bytes) as u64, Relaxed);
+        self.sent.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// Counts an incoming record with this many bytes after its header.
     pub(crate) fn received(&self, bytes: usize) {
-        self.received.fetch_add((RECORD_HEAD + bytes) as u64, Relaxed);
+        self.received.fetch_add(bytes as u64, Relaxed);
     }
 }
 

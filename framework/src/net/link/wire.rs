@@ -288,6 +288,9 @@ pub(crate) enum Kind {
     Beat,
     /// The sender's new certificate. Only peers of version 2 or later understand it.
     Renewal,
+    /// A [compressed piece](super::lane_codec) of a lane's records. Only peers of version 6 or
+    /// later understand it.
+    Compressed,
     /// A kind that a later release added. The record is skipped, and uses no credit.
     Unknown(u8),
 }
@@ -302,12 +305,13 @@ impl Kind {
             Self::Credit => 5,
             Self::Beat => 6,
             Self::Renewal => 7,
+            Self::Compressed => 8,
             Self::Unknown(number) => number,
         }
     }
 
     fn of(number: u8) -> Option<Self> {
-        if number > Self::Renewal.number() {
+        if number > Self::Compressed.number() {
             return Some(Self::Unknown(number));
         }
         [
@@ -317,6 +321,7 @@ impl Kind {
             Self::Credit,
             Self::Beat,
             Self::Renewal,
+            Self::Compressed,
         ]
         .into_iter()
         .find(|kind| kind.number() == number)
@@ -402,6 +407,7 @@ mod tests {
             (Kind::Credit, 5),
             (Kind::Beat, 6),
             (Kind::Renewal, 7),
+            (Kind::Compressed, 8),
         ] {
             assert_eq!(Head { kind, channel: 4, length: 300 }.encode(), [number, 4, 44, 1, 0, 0]);
         }
