@@ -19,10 +19,19 @@ use duractor::{
     NodeId, ShardId,
     cluster::{Cluster, ClusterError, DrainMode, DrainStatus, RebalancePlan, RejectReason, WhatIf},
 };
+use duractor_admin::Admin;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::{domain::check_text, error::ApiError, http::Body};
+
+/// Warns, in the log and in `duractor doctor`, that these routes are served.
+pub(crate) fn warn(admin: &Admin) {
+    const WARNING: &str = "the routes under /cluster let anyone who reaches this service drain or \
+                           remove a node; turn them off with --no-cluster-routes";
+    tracing::warn!("{WARNING}");
+    admin.add_warning(WARNING);
+}
 
 /// Returns the routes that change a cluster. `GET /cluster`, which shows it, is defined separately.
 pub(crate) fn routes() -> Router<Cluster> {

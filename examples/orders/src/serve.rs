@@ -229,6 +229,9 @@ pub async fn serve_configured(
     let stop = stop();
     let admin = Admin::new(config.clone())?;
     admin.set_ready(false);
+    if mode != Mode::Standalone && !outside.no_cluster_routes {
+        control::warn(&admin);
+    }
     let admin_address = admin.listen().await?;
     let data = &config.node.data_dir;
     if mode == Mode::Standalone && data.is_relative() && !data.exists() {

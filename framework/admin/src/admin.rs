@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, PoisonError, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -302,6 +302,14 @@ impl Admin {
         if self.0.context.stopping.set(()).is_ok() {
             notify_systemd(NotifyState::Stopping);
         }
+    }
+
+    /// Makes `duractor doctor` report a weakness of the application's setup, such as routes without
+    /// authentication, until the process ends. The cluster's health and the node's readiness do not
+    /// change. Every viewer can read the message, which should include the remedy.
+    pub fn add_warning(&self, message: impl Into<String>) {
+        let warnings = &self.0.context.warnings;
+        warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(message.into());
     }
 
     /// Records the changes made through the application's own operator routes in the audit log,

@@ -6,7 +6,11 @@
 //! node's log too, for comparison.
 
 mod encrypted;
+mod files;
 mod rejections;
+mod rotation;
+#[cfg(test)]
+mod tests;
 
 use std::{
     io,
@@ -15,11 +19,18 @@ use std::{
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
-use duractor::{Env, cluster::ADMIN_AUDIT_FILE, config::EncryptionSection};
+use duractor::{
+    Env,
+    cluster::ADMIN_AUDIT_FILE,
+    config::{Config, EncryptionSection},
+    encryption::Keyring,
+};
+use duractor_journal::disk::{Disk, ReadOnlyDisk};
 
 pub use self::encrypted::decrypt;
 #[doc(hidden)]
 pub use self::encrypted::fuzz as fuzz_encrypted;
+use self::files::File;
 pub(crate) use self::rejections::{Rejections, Source};
 use crate::api::{AuditEntry, AuditOutcome, AuditPage};
 
@@ -62,6 +73,8 @@ pub enum ChainError {
 
 /// Verifies a complete log, given as consecutive pages. Returns its last entry, if it has any.
 ///
+/// The log may lack its oldest entries only if a later entry records that rotation removed them.
+///
 /// # Errors
 ///
 /// Returns the first break in the chain.
@@ -70,10 +83,15 @@ pub fn verify(pages: &[AuditPage]) -> Result<Option<&AuditEntry>, ChainError> {
         return Err(ChainError::InvalidLine { line: *line });
     }
     let entries = || pages.iter().flat_map(|page| &page.entries);
+    let removed = entries().filter_map(rotation::removed_through).max().unwrap_or(0);
     let mut last: Option<&AuditEntry> = None;
     for entry in entries() {
         let seq = entry.seq;
-        let (after, previous) = last.map_or((0, ""), |it| (it.seq, &it.hash));
+        let (after, previous) = match last {
+            Some(last) => (last.seq, last.hash.as_str()),
+            None if seq > 1 => (removed.min(seq - 1), entry.previous.as_str()),
+            None => (0, ""),
+        };
         if entry.hash != hash_of(entry) {
             return Err(ChainError::Changed { seq });
         }
@@ -91,30 +109,24 @@ pub fn verify(pages: &[AuditPage]) -> Result<Option<&AuditEntry>, ChainError> {
 /// Parses the contents of an audit file as one page, for [`verify`].
 #[must_use]
 pub fn parse(bytes: &[u8]) -> AuditPage {
-    page(bytes, Some(1), usize::MAX)
+    files::page(File::active(1).lines(bytes), usize::MAX)
 }
 
-/// Parses `limit` lines, starting at line `from`, or the last lines.
-fn page(bytes: &[u8], from: Option<u64>, limit: usize) -> AuditPage {
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
-    let lines: Vec<_> = lines.filter(|(_, line)| !line.trim_ascii().is_empty()).collect();
-    let skip = match from {
-        Some(from) => lines.partition_point(|(number, _)| *number < from),
-        None => lines.len().saturating_sub(limit),
-    };
-    let mut entries = Vec::<AuditEntry>::new();
-    let mut invalid_lines = Vec::new();
-    let mut rest = lines[skip..].iter();
-    for (number, line) in rest.by_ref().take(limit) {
-        match serde_json::from_slice(line) {
-            Ok(entry) => entries.push(entry),
-            Err(_) => invalid_lines.push(*number),
-        }
+/// Reads the log in a data directory as one page, including its rotated files. Changes nothing.
+///
+/// # Errors
+///
+/// Fails with [`io::ErrorKind::NotFound`] if the directory has no audit log. Also fails if a file
+/// is unreadable, or needs a key that is not in the keyring.
+pub fn read_directory(dir: &Path, keyring: Option<&Keyring>) -> io::Result<AuditPage> {
+    let all = files::list(&ReadOnlyDisk, dir)?;
+    if let [only] = &all[..] {
+        ReadOnlyDisk.open(&dir.join(&only.name))?;
     }
-    let node = entries.last().map_or(0, |it| it.node);
-    let next = rest.next().map(|it| it.0);
-    AuditPage { node, entries, invalid_lines, next, head: None }
+    let load = |file: &File| {
+        decrypt(&file.contents(&ReadOnlyDisk, dir)?, keyring).map_err(io::Error::other)
+    };
+    files::read_page(&all, load, Some(1), usize::MAX)
 }
 
 /// Hashes the JSON array of an entry's other fields.
@@ -137,6 +149,10 @@ fn hash_of(entry: &AuditEntry) -> String {
 
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
     digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn trace(AuditEntry { seq, user, action, reason, outcome, hash, .. }: &AuditEntry) {
+    tracing::info!(target: "duractor::audit", seq, ?user, ?action, ?reason, ?outcome, hash);
 }
 
 /// Who changes what, and why.
@@ -168,20 +184,22 @@ impl Change {
     }
 }
 
-/// A node's audit file.
+/// A node's audit log.
 pub(crate) struct AuditLog {
     env: Env,
     dir: PathBuf,
+    max_bytes: u64,
     encryption: Mutex<EncryptionSection>,
-    /// The number and hash of the last entry, once the file has been read. The lock also
-    /// serializes access to the file.
+    /// The number and hash of the last entry, once the log has been read. The lock also
+    /// serializes access to the files.
     head: Mutex<Option<(u64, String)>>,
 }
 
 impl AuditLog {
-    pub(crate) fn new(env: Env, dir: &Path, encryption: EncryptionSection) -> Arc<Self> {
-        let encryption = encryption.into();
-        Arc::new(Self { env, dir: dir.to_owned(), encryption, head: Mutex::default() })
+    pub(crate) fn new(env: Env, dir: &Path, config: &Config) -> Arc<Self> {
+        let max_bytes = config.admin.audit_bytes;
+        let encryption = config.encryption.clone().into();
+        Arc::new(Self { env, dir: dir.to_owned(), max_bytes, encryption, head: Mutex::default() })
     }
 
     pub(crate) fn path(&self) -> PathBuf {
@@ -195,9 +213,11 @@ impl AuditLog {
         outcome: AuditOutcome,
     ) -> io::Result<()> {
         let change = change.cut_for(outcome);
-        let AuditEntry { seq, user, action, reason, hash, .. } =
-            self.locked(move |log, head| log.write(head, change, outcome)).await?;
-        tracing::info!(target: "duractor::audit", seq, ?user, ?action, ?reason, ?outcome, hash);
+        let entry = self.locked(move |log, head| {
+            log.make_room(head, change.node)?;
+            log.write(head, change, outcome)
+        });
+        trace(&entry.await?);
         Ok(())
     }
 
@@ -209,12 +229,13 @@ impl AuditLog {
     ) -> io::Result<AuditPage> {
         self.locked(move |log, (_, hash)| {
             let head = Some(hash.clone()).filter(|hash| !hash.is_empty());
-            Ok(AuditPage { head, ..page(&log.decrypted(&log.contents()?)?, from, limit) })
+            let load = |file: &File| log.decrypted(&log.contents(file)?);
+            Ok(AuditPage { head, ..files::read_page(&log.files()?, load, from, limit)? })
         })
         .await
     }
 
-    /// Runs blocking work with exclusive access to the file and its head.
+    /// Runs blocking work with exclusive access to the files and the head.
     async fn locked<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self, &mut (u64, String)) -> io::Result<T> + Send + 'static,
@@ -231,19 +252,17 @@ impl AuditLog {
         done.await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
     }
 
-    fn contents(&self) -> io::Result<Vec<u8>> {
-        let file = match self.env.disk.open(&self.path()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            file => file?,
-        };
-        let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
-        file.read_exact_at(0, &mut bytes)?;
-        Ok(bytes)
+    fn files(&self) -> io::Result<Vec<File>> {
+        files::list(&*self.env.disk, &self.dir)
+    }
+
+    fn contents(&self, file: &File) -> io::Result<Vec<u8>> {
+        file.contents(&*self.env.disk, &self.dir)
     }
 
     /// Removes a last line that a crash left incomplete, and returns the head.
     fn recover(&self) -> io::Result<(u64, String)> {
-        let bytes = self.contents()?;
+        let bytes = self.contents(&File::active(1))?;
         let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         if complete < bytes.len() {
             let file = self.env.disk.open(&self.path())?;
@@ -254,8 +273,12 @@ impl AuditLog {
                 file.write_at(bytes.len() as u64, b"\n")?;
             }
         }
-        let last = parse(&self.decrypted(&bytes)?).entries.pop();
-        Ok(last.map(|last| (last.seq, last.hash)).unwrap_or_default())
+        for file in self.files()?.iter().rev() {
+            if let Some(last) = parse(&self.decrypted(&self.contents(file)?)?).entries.pop() {
+                return Ok((last.seq, last.hash));
+            }
+        }
+        Ok(Default::default())
     }
 
     fn write(

@@ -1,8 +1,9 @@
 //! The state that all routes share, and asking other nodes.
 
 use std::{
+    collections::BTreeSet,
     path::Path,
-    sync::{Arc, OnceLock, PoisonError, RwLock, atomic::AtomicBool},
+    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -82,6 +83,8 @@ pub(crate) struct Context {
     pub(crate) stopping: OnceLock<()>,
     /// Whether the application itself is ready.
     pub(crate) application_ready: AtomicBool,
+    /// The application's warnings about its own setup.
+    pub(crate) warnings: Mutex<BTreeSet<String>>,
     /// Set once the node has started.
     pub(crate) node: OnceLock<Node>,
     /// Set before `node`, if backups are configured.
@@ -95,7 +98,7 @@ impl Context {
     pub(crate) fn new(env: Env, data_dir: &Path, policy: Policy) -> Shared {
         Arc::new(Self {
             started_ms: env.clock.now().0,
-            audit: AuditLog::new(env.clone(), data_dir, policy.config.encryption.clone()),
+            audit: AuditLog::new(env.clone(), data_dir, &policy.config),
             rejections: Rejections::default(),
             disk: DiskMeter::new(env.clone(), data_dir, disk::measure),
             free_space: DiskMeter::new(env.clone(), data_dir, disk::measure_file_system),
@@ -105,6 +108,7 @@ impl Context {
             event_streams: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
             stopping: OnceLock::new(),
             application_ready: AtomicBool::new(true),
+            warnings: Mutex::default(),
             node: OnceLock::new(),
             backup: OnceLock::new(),
             site: OnceLock::new(),

@@ -1,6 +1,9 @@
 //! Tests of `cluster.bootstrap_expect`, and of nodes that form a cluster at the same time.
 
-use duractor::cluster::Phase;
+use duractor::cluster::{
+    Phase,
+    discovery::{Discovery, DiscoveryError},
+};
 use futures_util::{future::try_join_all, stream};
 
 use crate::{
@@ -211,6 +214,18 @@ async fn standalone_directory_is_converted_although_nodes_are_expected() {
     }
 }
 
+/// Seeds that a test can change.
+struct Seeds(Mutex<Vec<String>>);
+
+impl Discovery for Seeds {
+    fn find(&self) -> BoxFuture<'static, Result<Vec<String>, DiscoveryError>> {
+        std::future::ready(Ok(self.0.lock().unwrap().clone())).boxed()
+    }
+}
+
+/// Cause: a node kept dialing every address that it had ever discovered, as long as that responded.
+/// Consequence: a wrong seed left both clusters not ready after it was corrected. Fix: a node that
+/// sees a second cluster drops the addresses that are no longer discovered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_not_ready_while_they_see_a_second_cluster() {
     let (home, ca) = home_with_ca();
@@ -218,8 +233,10 @@ async fn members_are_not_ready_while_they_see_a_second_cluster() {
     let config = |node| {
         let mut config = tcp_config(home.path(), &ca, node, &seeds);
         config.bootstrap_expect = 0;
+        config.discovery.retry_max_ms = 100;
         config
     };
+    let discovered = Arc::new(Seeds(seeds.clone().into()));
     let until = async |cluster: &Cluster, done: &dyn Fn(&Cluster) -> bool| {
         let reached = async {
             while !done(cluster) {
@@ -232,10 +249,15 @@ async fn members_are_not_ready_while_they_see_a_second_cluster() {
     for node in [1, 2] {
         // The second node cannot find the first, as in a partition. The first dials it later.
         let mut parts = ClusterComponents::configured(config(node), Env::production()).unwrap();
-        if node == 2 {
-            parts.discovery = vec![Arc::new(Fixed(Vec::new()))];
-        }
+        parts.discovery = match node {
+            1 => vec![discovered.clone()],
+            _ => vec![Arc::new(Fixed(Vec::new()))],
+        };
         parts.entities = false;
+        // A rotated audit log does not count as data.
+        let dir = &parts.config.node.data_dir;
+        fs::create_dir_all(dir).unwrap();
+        fs::write(dir.join("admin-audit.jsonl.000000000001-000000000009"), "").unwrap();
         clusters.push(Cluster::bootstrap_with(parts).await.unwrap());
     }
     let sees_other = |cluster: &Cluster| {
@@ -246,7 +268,14 @@ async fn members_are_not_ready_while_they_see_a_second_cluster() {
         until(cluster, &sees_other).await;
         assert_eq!(cluster.readiness(), Err(NotReady::SecondCluster));
     }
+    let is_ready = |cluster: &Cluster| cluster.status().ready && cluster.readiness().is_ok();
+    discovered.0.lock().unwrap().clear();
+    for cluster in &clusters {
+        until(cluster, &is_ready).await;
+    }
+    discovered.0.lock().unwrap().clone_from(&seeds);
+    until(&clusters[0], &sees_other).await;
     clusters[1].shutdown().await;
-    until(&clusters[0], &|cluster| cluster.status().ready && cluster.readiness().is_ok()).await;
+    until(&clusters[0], &is_ready).await;
     clusters[0].shutdown().await;
 }

@@ -32,14 +32,20 @@ fn change<'a>(what: &'a str, node: &'a str, reason: &'a str, at: &'a str) -> [&'
 
 /// Starts a single-node cluster and returns the process and its URL.
 async fn start(data_dir: &Path) -> (Child, String) {
+    start_with(data_dir, &[], "off").await
+}
+
+async fn start_with(data_dir: &Path, flags: &[&str], log: &str) -> (Child, String) {
     let dir = data_dir.to_owned();
     let options = certs::Options { dir, cluster: "one".into(), nodes: 1, first_port: 0 };
     let configs = certs::write(&options, &free_addresses(1).unwrap()).unwrap();
     let mut node = Command::new(env!("CARGO_BIN_EXE_orders"))
         .args(["serve", "--bootstrap", "--listen", "127.0.0.1:0", "--config"])
         .arg(&configs[0])
-        .env("RUST_LOG", "off")
+        .args(flags)
+        .env("RUST_LOG", log)
         .stdout(Stdio::piped())
+        .stderr(if log == "off" { Stdio::inherit() } else { Stdio::piped() })
         .kill_on_drop(true)
         .spawn()
         .unwrap();
@@ -101,6 +107,17 @@ async fn operator_pauses_rebalancing_and_chooses_leaders() {
         fails(1, &arguments, cause).await;
     }
     node.kill().await.unwrap();
+}
+
+#[tokio::test]
+async fn open_cluster_routes_cause_a_warning() {
+    for (flags, warns) in [(&[][..], true), (&["--no-cluster-routes"], false)] {
+        let data_dir = tempfile::tempdir().unwrap();
+        let (mut node, _) = start_with(data_dir.path(), flags, "orders=warn").await;
+        node.start_kill().unwrap();
+        let log = String::from_utf8(node.wait_with_output().await.unwrap().stderr).unwrap();
+        assert_eq!(log.contains("--no-cluster-routes"), warns, "{log}");
+    }
 }
 
 /// Starts a mock node that serves `routes` until it is aborted, and returns its URL.

@@ -35,6 +35,9 @@ pub struct NodeDiagnostics {
     /// The value of `site.delay_ms`.
     #[serde(default)]
     pub site_delay_ms: u64,
+    /// The application's warnings about its own setup. They do not affect the cluster's health.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// The difference between two nodes' clocks.

@@ -16,7 +16,7 @@ use duractor::{
     encryption::{EncryptionError, KeyUsage, Keyring, MasterKey},
 };
 
-use super::AuditLog;
+use super::{AuditLog, files::File};
 
 const PREFIX: &str = "enc:";
 const CONTEXT: &[u8] = b"duractor audit line";
@@ -105,12 +105,19 @@ impl AuditLog {
         }
     }
 
-    /// Returns the keys that the file needs.
+    /// Returns the keys that each file needs.
     pub(crate) async fn key_usage(self: &Arc<Self>) -> io::Result<Vec<KeyUsage>> {
-        self.locked(|log, _| Ok(usage(&log.contents()?))).await
+        self.locked(|log, _| {
+            let mut all = Vec::new();
+            for file in log.files()? {
+                all.extend(usage(&log.contents(&file)?));
+            }
+            Ok(all)
+        })
+        .await
     }
 
-    /// Uses the node's keys from now on. The returned future keeps the file encrypted under the
+    /// Uses the node's keys from now on. The returned future keeps the files encrypted under the
     /// current one.
     pub(crate) fn follow(self: &Arc<Self>, keyring: Keyring) -> impl Future<Output = ()> + use<> {
         self.encryption.lock().unwrap_or_else(PoisonError::into_inner).set_keyring(keyring.clone());
@@ -119,7 +126,10 @@ impl AuditLog {
             loop {
                 let current = keyring.current();
                 let keys = keyring.clone();
-                match log.locked(move |log, _| log.rekey(&keys)).await {
+                let rekeyed = log.locked(move |log, _| {
+                    log.files()?.iter().try_for_each(|file| log.rekey(file, &keys))
+                });
+                match rekeyed.await {
                     Ok(()) => keyring.rotated(current).await,
                     Err(error) => {
                         tracing::warn!(%error, "failed to re-encrypt the audit log; will retry");
@@ -130,9 +140,9 @@ impl AuditLog {
         }
     }
 
-    /// Replaces the file if any line is not encrypted under the current key.
-    fn rekey(&self, keyring: &Keyring) -> io::Result<()> {
-        let bytes = self.contents()?;
+    /// Replaces a file if any line is not encrypted under the current key.
+    fn rekey(&self, file: &File, keyring: &Keyring) -> io::Result<()> {
+        let bytes = self.contents(file)?;
         if usage(&bytes).iter().all(|usage| usage.key == Some(keyring.current())) {
             return Ok(());
         }
@@ -141,10 +151,10 @@ impl AuditLog {
         let temporary = self.dir.join(format!("{ADMIN_AUDIT_FILE}.tmp"));
         // If this fails although the file exists, so does the next step.
         let _ = disk.remove(&temporary);
-        let file = disk.create(&temporary)?;
-        file.write_at(0, &stored)?;
-        file.sync_data()?;
-        disk.rename(&temporary, &self.path())?;
+        let copy = disk.create(&temporary)?;
+        copy.write_at(0, &stored)?;
+        copy.sync_data()?;
+        disk.rename(&temporary, &self.dir.join(&file.name))?;
         disk.sync_dir(&self.dir)
     }
 }

@@ -13,7 +13,8 @@ pub(super) fn register(registry: &mut Registry) {
 struct Params {
     /// Read only this node's log.
     node: Option<u32>,
-    /// The first line to read, starting at 1. Without it, the newest entries are returned.
+    /// The first line to read, starting at 1. A line keeps its number when older ones are removed.
+    /// Without it, the newest entries are returned.
     from: Option<u64>,
     /// The maximum number of entries for each node. Defaults to 100.
     #[param(minimum = 1)]

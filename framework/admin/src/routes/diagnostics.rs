@@ -1,6 +1,6 @@
 //! The route that measures each node's environment.
 
-use std::{collections::BTreeMap, io, path::Path, time::Duration};
+use std::{collections::BTreeMap, io, path::Path, sync::PoisonError, time::Duration};
 
 use duractor::{cluster::Cluster, config::Config, link::Validity};
 use futures_util::future::{join, join_all};
@@ -100,6 +100,7 @@ impl Answer for Measure {
         let unread =
             settings.iter().filter(|setting| read.iter().all(|it| it.setting != **setting));
         errors.extend(unread.map(|setting| format!("cannot read the certificate in {setting}")));
+        let warnings = context.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone();
         NodeDiagnostics {
             node: context.me().node.0,
             at_ms: env.clock.now().0,
@@ -113,6 +114,7 @@ impl Answer for Measure {
             timings: cluster.map(|cluster| timings(cluster.config())).unwrap_or_default(),
             site_delay_ms: policy.config.site.delay_ms,
             errors,
+            warnings: Vec::from_iter(warnings),
         }
     }
 }

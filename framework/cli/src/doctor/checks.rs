@@ -37,6 +37,7 @@ pub(super) enum Check {
     PausedWork,
     Backups,
     Sites,
+    Application,
     Health,
 }
 
@@ -79,6 +80,7 @@ pub(crate) fn examine(status: &Status, measured: &PerNode<NodeDiagnostics>) -> V
         findings.extend(disk_space(node, is_full));
         findings.extend(fsync_speed(node));
         findings.extend(file_limit(node));
+        findings.extend(node.warnings.iter().map(|it| application(node.node, it)));
     }
     findings.extend(timings(&measured.nodes));
     findings.extend(failure_tolerance(status));
@@ -213,6 +215,11 @@ fn file_limit(node: &NodeDiagnostics) -> Option<Finding> {
     let remedy = "raise the hard limit to 65536 or more (LimitNOFILE in systemd, or `ulimit -n`), \
                   and restart the node";
     Some(Check::FileLimit.found(severity, node.node, message, remedy))
+}
+
+fn application(node: u32, warning: &str) -> Finding {
+    let remedy = "change the application's settings, and restart the nodes one at a time";
+    Check::Application.found(Warning, node, format!("node {node}: {warning}"), remedy)
 }
 
 fn timings(nodes: &[NodeDiagnostics]) -> Vec<Finding> {

@@ -1,6 +1,9 @@
 //! `verify`: checking the checksums in a stopped node's directory.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::ErrorKind::NotFound,
+    path::{Path, PathBuf},
+};
 
 use duractor::cluster::{ADMIN_AUDIT_FILE, ClusterError};
 use duractor_admin::audit;
@@ -58,7 +61,7 @@ pub(crate) fn run(out: &Output, path: &Path, keyring: Option<Keyring>) -> Result
     }));
     files.extend(check_log(out, dir.log(), owner.and_then(|owner| owner.log_id), keyring.clone())?);
     files.extend(check_snapshots(&path.join("snapshots.redb"), keyring.clone()));
-    files.extend(check_audit(&path.join(ADMIN_AUDIT_FILE), keyring.as_ref()));
+    files.extend(check_audit(path, keyring.as_ref()));
     out.result(&files, |files| {
         let rows = files.iter();
         let rows = rows.map(|it| row![it.file, name(it.state), optional(it.offset), it.detail]);
@@ -115,19 +118,15 @@ fn check_snapshots(file: &Path, keyring: Option<Keyring>) -> Option<Checked> {
     })
 }
 
-fn check_audit(file: &Path, keyring: Option<&Keyring>) -> Option<Checked> {
-    file.exists().then(|| {
-        let bytes = match std::fs::read(file) {
-            Ok(bytes) => bytes,
-            Err(error) => return State::Unchecked.of(file, None, error),
-        };
-        let pages = match audit::decrypt(&bytes, keyring) {
-            Ok(bytes) => [audit::parse(&bytes)],
-            Err(error) => return State::Unchecked.of(file, None, error),
-        };
-        match audit::verify(&pages) {
-            Ok(_) => State::Intact.of(file, None, count(pages[0].entries.len(), "line")),
-            Err(error) => State::Damaged.of(file, None, error),
-        }
+fn check_audit(dir: &Path, keyring: Option<&Keyring>) -> Option<Checked> {
+    let file = &dir.join(ADMIN_AUDIT_FILE);
+    let pages = match audit::read_directory(dir, keyring) {
+        Ok(page) => [page],
+        Err(error) if error.kind() == NotFound => return None,
+        Err(error) => return Some(State::Unchecked.of(file, None, error)),
+    };
+    Some(match audit::verify(&pages) {
+        Ok(_) => State::Intact.of(file, None, count(pages[0].entries.len(), "line")),
+        Err(error) => State::Damaged.of(file, None, error),
     })
 }

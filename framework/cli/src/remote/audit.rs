@@ -1,6 +1,9 @@
 //! Listing and verifying audit logs, through the API or in a file.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::ErrorKind::NotFound,
+    path::{Path, PathBuf},
+};
 
 use clap::Subcommand;
 use duractor::cluster::ADMIN_AUDIT_FILE;
@@ -90,15 +93,25 @@ impl AuditCommand {
     }
 }
 
-/// Reads an audit file, or that of a data directory, which has none before its first change.
+/// Reads the log of a data directory, which has none before its first change, or one file. A path
+/// to the active file includes the rotated files beside it.
 fn read(path: &Path, keys: &KeyArgs) -> Result<AuditPage> {
-    let file = if path.is_dir() { path.join(ADMIN_AUDIT_FILE) } else { path.to_owned() };
-    if path.join("log/META").exists() && file.try_exists().is_ok_and(|exists| !exists) {
-        return Ok(audit::parse(b""));
+    let keyring = keys.keyring()?;
+    let dir = match path.parent().filter(|_| path.ends_with(ADMIN_AUDIT_FILE)) {
+        Some(parent) => Path::new(".").join(parent),
+        None if path.is_dir() => path.to_owned(),
+        None => {
+            let bytes = std::fs::read(path).map_err(|error| Failure::file(path, error))?;
+            let bytes = audit::decrypt(&bytes, keyring.as_ref());
+            return Ok(audit::parse(&bytes.map_err(|error| Failure::file(path, error))?));
+        }
+    };
+    match audit::read_directory(&dir, keyring.as_ref()) {
+        Err(error) if error.kind() == NotFound && path.join("log/META").exists() => {
+            Ok(audit::parse(b""))
+        }
+        read => read.map_err(|error| Failure::file(&dir.join(ADMIN_AUDIT_FILE), error)),
     }
-    let bytes = std::fs::read(&file).map_err(|error| Failure::file(&file, error))?;
-    let bytes = audit::decrypt(&bytes, keys.keyring()?.as_ref());
-    Ok(audit::parse(&bytes.map_err(|error| Failure::file(&file, error))?))
 }
 
 async fn verify_nodes(

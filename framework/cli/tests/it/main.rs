@@ -17,4 +17,5 @@ mod sites;
 mod stopped;
 mod support;
 mod tenants;
+mod upkeep;
 mod work;

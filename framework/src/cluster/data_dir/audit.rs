@@ -7,11 +7,16 @@ use duractor_journal::{Env, disk::create_dir_durably};
 use crate::cluster::model::error::{ClusterError, file_error};
 
 /// The file name.
-pub(crate) const FILE: &str = "audit.log";
+const FILE: &str = "audit.log";
 
-/// The file in the data directory in which the admin API records changes. It stays in place when a
-/// damaged directory is set aside.
+/// The file in the data directory in which the admin API records changes. The names of its rotated
+/// files start with this one. All stay in place when a damaged directory is set aside.
 pub const ADMIN_AUDIT_FILE: &str = "admin-audit.jsonl";
+
+/// Returns whether a file in the data directory belongs to one of the two audit logs.
+pub(crate) fn is_audit_file(name: &str) -> bool {
+    name == FILE || name.starts_with(ADMIN_AUDIT_FILE)
+}
 
 /// Appends a line durably. Lines are never changed or removed.
 pub(crate) fn write(env: &Env, dir: &Path, line: &str) -> Result<(), ClusterError> {

@@ -251,10 +251,10 @@ pub(crate) fn first_file(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
     for (sub, dir) in [("", dir.to_owned()), ("log/", dir.join("log"))] {
         let names = if_found(disk.list(&dir)).map_err(|error| file_error(dir, &error))?;
         // Ignore the files that a process can leave if it dies before it has an identity.
-        let ignored =
-            [concat!("identity", ".tmp"), super::audit::FILE, super::audit::ADMIN_AUDIT_FILE];
         let counts = |name: &String| {
-            !ignored.contains(&name.as_str()) && !name.starts_with(RESTORE_LEFTOVER)
+            name != "identity.tmp"
+                && !super::audit::is_audit_file(name)
+                && !name.starts_with(RESTORE_LEFTOVER)
         };
         if let Some(name) = names.into_iter().flatten().find(counts) {
             return Ok(Some(format!("{sub}{name}")));

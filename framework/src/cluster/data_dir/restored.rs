@@ -107,11 +107,10 @@ impl Contents {
 
 /// Checks that a directory is missing, or has only what can be there before a node's first start.
 pub(crate) fn expect_empty(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
-    let is_audit = |name: &str| name == audit::FILE || name.starts_with(audit::ADMIN_AUDIT_FILE);
     let is_leftover = |name: &str| name.starts_with(RESTORE_LEFTOVER) || name == "identity.tmp";
     for (sub, at) in [("", dir.to_owned()), ("log/", dir.join("log"))] {
         let mut entries = files(disk, &at)?;
-        entries.retain(|name| !is_leftover(name) && !is_audit(name));
+        entries.retain(|name| !is_leftover(name) && !audit::is_audit_file(name));
         let dirs = or_empty(disk.list_dirs(&at), &at)?.into_iter();
         entries.extend(
             dirs.filter(|name| name != LOST_AND_FOUND && !(sub.is_empty() && name == "log")),

@@ -11,14 +11,15 @@ use std::{
 
 use duractor_journal::disk::{Disk, create_dir_durably};
 
-use super::files::{if_found, read_file};
+use super::{
+    audit::is_audit_file,
+    files::{if_found, read_file},
+};
 use crate::cluster::model::error::{ClusterError, file_error};
 
 const MARKER: &str = "setting-aside";
 /// The subdirectories of the data directory that contain files.
 const SUBDIRS: [&str; 2] = ["log", ""];
-/// The files that belong to the node rather than to the damaged disk, and are not moved.
-const KEPT_FILES: [&str; 3] = [MARKER, super::audit::FILE, super::audit::ADMIN_AUDIT_FILE];
 
 /// Moves the contents of a data directory to `<dir>.damaged-N`, or to `<dir>/damaged-N` if the
 /// former is on another file system. Returns the destination.
@@ -114,7 +115,8 @@ fn read_marker(disk: &dyn Disk, marker: &Path) -> io::Result<Option<PathBuf>> {
 fn move_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     let Some(names) = if_found(disk.list(from))? else { return Ok(()) };
     create_dir_durably(disk, to)?;
-    for name in names.iter().filter(|name| !KEPT_FILES.contains(&name.as_str())) {
+    // The audit logs belong to the node rather than to the damaged disk.
+    for name in names.iter().filter(|name| *name != MARKER && !is_audit_file(name)) {
         disk.rename(&from.join(name), &to.join(name))?;
     }
     disk.sync_dir(to)?;
@@ -139,6 +141,7 @@ mod tests {
         {
             fs::write(dir.join(name), text).expect("writes");
         }
+        fs::write(dir.join("admin-audit.jsonl.000000000001-000000000009"), "r").expect("writes");
         (home, dir)
     }
 
@@ -155,6 +158,7 @@ mod tests {
         assert_eq!(text(to.join("log/1.log")), "l");
         assert_eq!(first_file(&StdDisk, &dir).expect("lists"), None);
         assert_eq!(text(dir.join("audit.log")), "a", "the audit log stays with the node");
+        assert_eq!(text(dir.join("admin-audit.jsonl.000000000001-000000000009")), "r");
         fs::write(dir.join("identity"), "j").expect("writes");
         let again = set_aside(&StdDisk, &dir).expect("moves");
         assert!(again.ends_with("data.damaged-2"));
