@@ -65,8 +65,12 @@ fn node_that_cannot_store_what_it_missed_is_not_ready() {
         world.ask::<Counter, _>("one", Count).await.unwrap();
         world.heal();
         world.stall_disk(3, TIMEOUT);
-        // The node is no longer cut off, even before its first barriers have timed out.
-        for wait in [2, 10] {
+        let transport = world.cluster(3).unwrap().transport();
+        while transport.peers().is_empty() {
+            world.advance(millis(1)).await;
+        }
+        // The reason changes with its cause, and not only once the first barriers have returned.
+        for wait in [0, 12] {
             stay_ready(&world, &[1, 2], secs(wait)).await;
             let reason = readiness(&world, 3);
             assert!(matches!(reason, Err(NotReady::CatchingUp { .. })), "{reason:?}");
