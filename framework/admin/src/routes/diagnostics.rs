@@ -1,6 +1,6 @@
 //! The route that measures each node's environment.
 
-use std::{collections::BTreeMap, io, path::Path, time::Duration};
+use std::{collections::BTreeMap, io, path::Path, sync::PoisonError, time::Duration};
 
 use duractor::{
     cluster::Cluster,
@@ -107,6 +107,7 @@ impl Answer for Measure {
         let unread =
             settings.iter().filter(|setting| read.iter().all(|it| it.setting != **setting));
         errors.extend(unread.map(|setting| format!("cannot read the certificate in {setting}")));
+        let warnings = context.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let metrics = node.metrics();
         let abandoned = metrics.iter().find_map(|it| match it {
             Series {
@@ -129,6 +130,7 @@ impl Answer for Measure {
             timings: cluster.map(|cluster| timings(cluster.config())).unwrap_or_default(),
             site_delay_ms: policy.config.site.delay_ms,
             errors,
+            warnings: Vec::from_iter(warnings),
             logged: logged::recent(),
             failing_activities: metrics.iter().filter_map(failing_activity).collect(),
             abandoned_deliveries: abandoned.unwrap_or_default(),
