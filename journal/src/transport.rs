@@ -154,7 +154,7 @@ impl ProtocolVersion {
     pub const V4: Self = Self(4);
     /// Adds the compact forms of reachability in cluster reports.
     pub const V5: Self = Self(5);
-    /// Adds the frame that has several routed commands and replies.
+    /// Adds the frame that has several routed commands and replies, and compressed records.
     pub const V6: Self = Self(6);
     /// The highest version that this release supports.
     pub const CURRENT: Self = Self::V6;

@@ -24,7 +24,7 @@ use super::{
     protocol::groups::Groups,
     start::ClusterComponents,
 };
-use crate::cluster::model::error::file_error;
+use crate::cluster::model::error::{file_error, list};
 
 /// The file name of the snapshot store in a node's data directory.
 pub(crate) const SNAPSHOTS: &str = "snapshots.redb";
@@ -75,8 +75,11 @@ impl ClusterComponents {
         let log = self.log_config(&identity).await?;
         let left = self.open.left(log.clone(), self.env.clone(), me).await?;
         if !left.is_empty() {
-            self.audit(&format!("the local replicas of {left:?} are outdated or incomplete"))
-                .await?;
+            self.audit(&format!(
+                "the local replicas of {} are outdated or incomplete",
+                list(&left)
+            ))
+            .await?;
         }
         let kept = self.open.force_single_voter(log.clone(), self.env.clone(), me).await?;
         let snapshots = self.drop_lost_snapshots(&identity, &kept).await?;
@@ -97,7 +100,8 @@ impl ClusterComponents {
             shards.filter(|shard| !kept.contains(shard) || left.contains(shard)).collect();
         let shards = kept.len();
         self.audit(&format!(
-            "{shards} shards kept; local replica missing or outdated for {lost:?}; {snapshots}"
+            "{shards} shards kept; local replica missing or outdated for [{}]; {snapshots}",
+            list(&lost)
         ))
         .await?;
         if !lost.is_empty() {

@@ -67,8 +67,9 @@ section_with_defaults! {
         /// The bearer token to send to the webhook.
         #[serde(skip_serializing)]
         pub webhook_token: Secret,
-        /// The size in bytes beyond which the audit log's oldest files are removed.
-        pub audit_bytes: u64 = 64 << 20,
+        /// The size in bytes beyond which the audit log's oldest files are removed. The default
+        /// is high enough to keep every entry.
+        pub audit_bytes: u64 = 1 << 40,
     }
 }
 

@@ -362,7 +362,12 @@ pub const KEYS: &[Key] = &[
     ),
     key("admin.webhook_url", "", Path, "URL to which cluster events are posted"),
     key("admin.webhook_token", "", Path, "Bearer token to send to the webhook"),
-    key("admin.audit_bytes", "67108864", Number(16 << 10, 1 << 40), "Size limit of the audit log"),
+    key(
+        "admin.audit_bytes",
+        "1099511627776",
+        Number(16 << 10, 1 << 40),
+        "Size limit of the audit log",
+    ),
     key("encryption.key_file", "", Path, "File with the encryption keys; enables encryption"),
     key("encryption.key_env", "", Name, "Environment variable with the encryption keys"),
     key("encryption.key_command", "", Path, "Shell command that prints the encryption keys"),

@@ -114,8 +114,9 @@ impl RepairWorker {
         }
         let silent =
             responses.iter().filter_map(|(peer, response)| Some((peer, response.as_ref().err()?)));
-        let silent: Vec<_> = silent.map(|(peer, error)| format!("{peer}: {error}")).collect();
-        Err(format!("the other replicas do not form a quorum without this one {silent:?}"))
+        let silent: String =
+            silent.map(|(peer, error)| format!("; node {peer}: {error}")).collect();
+        Err(format!("the other replicas do not form a quorum without this one{silent}"))
     }
 }
 
