@@ -4,9 +4,9 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{Mutex, MutexGuard, OnceLock, PoisonError},
-    time::Instant,
 };
 
+use tokio::time::Instant;
 use tracing::{Event, Level, Subscriber, field::Field};
 use tracing_subscriber::layer::{Context, Layer};
 

@@ -1,5 +1,10 @@
 //! Finding a hot entity, a slow command, a failing one and a slow disk.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the slow disk and the slow handler block on purpose"
+)]
+
 use std::{io, time::Duration};
 
 use duractor::{NodeBuilder, prelude::*};

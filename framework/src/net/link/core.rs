@@ -441,7 +441,7 @@ mod tests {
 
         link.control_frame(records(1).concat().into());
         let (near, mut far) = duplex(1 << 10);
-        lane::start(&link, Priority::Data, Box::new(near));
+        lane::start(&link, Priority::Data, Box::new(near), false);
         far.write_all(&records(2).concat()).await.unwrap();
 
         for _ in 0..2 {
