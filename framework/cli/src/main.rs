@@ -1,11 +1,12 @@
 //! The `duractor` command, for operating Duractor nodes and clusters.
 
-// Each module imports only those before it: text, failure, output, connection, client, doctor,
-// local, remote, commands, help.
+// Each module imports only those before it: text, describe, failure, output, connection, client,
+// doctor, local, remote, commands, help.
 
 mod client;
 mod commands;
 mod connection;
+mod describe;
 mod doctor;
 mod failure;
 mod help;

@@ -7,7 +7,7 @@ use super::checks::{
     Severity::{Error, Warning},
 };
 use crate::{
-    remote::{machines, top::describe},
+    describe,
     text::{count, duration, micros},
 };
 
@@ -27,7 +27,7 @@ pub(super) fn commands(top: Top) -> Vec<Finding> {
     let mut warn =
         |message, remedy| findings.push(Check::Commands.found(Warning, None, message, remedy));
     for row in &top.rows {
-        let (kind, name) = describe(&row.subject);
+        let (kind, name) = describe::subject(&row.subject);
         let is_command = matches!(row.subject, Subject::Command { .. });
         let is_hot = row.per_s >= HOT_PER_S.max(HOT_SHARE * top.commands_per_s);
         if is_hot && matches!(row.subject, Subject::Entity(_)) {
@@ -69,9 +69,9 @@ pub(super) fn machine(machine: &Machine) -> Vec<Finding> {
     let remedy = "look for other work or failing hardware there; `duractor drain` moves its \
                   leaderships away";
     let odd =
-        machines::oddities(machine).map(|it| Check::Machines.found(Warning, node, it, remedy));
+        describe::oddities(machine).map(|it| Check::Machines.found(Warning, node, it, remedy));
     let full = machine.full_in_ms.filter(|ms| *ms < FULL_WARNING_MS).map(|ms| {
-        let (left, space) = (duration(ms), machines::space(machine));
+        let (left, space) = (duration(ms), describe::space(machine));
         let message = format!("node {node}'s disk will be full in {left}; it holds {space}");
         let severity = if ms < FULL_ERROR_MS { Error } else { Warning };
         Check::DiskSpace.found(severity, node, message, "enlarge the disk, or free some space")

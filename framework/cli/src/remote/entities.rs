@@ -5,8 +5,7 @@ use std::io::{IsTerminal, stdin};
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use duractor::Tenant;
 use duractor_admin::api::{
-    Deleted, EntityEvent, EntityEvents, EntityName, EntityState, EntitySummary, KeyPage,
-    KindSchemas, Kinds,
+    Deleted, EntityEvent, EntityEvents, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
 };
 
 use super::{
@@ -17,6 +16,7 @@ use super::{
 };
 use crate::{
     client::Route,
+    describe::{entity_name, full_name},
     failure::Result,
     output::{Output, row},
     text::{escape_json, list, name, optional, parse_time, time, yes_no},
@@ -203,18 +203,6 @@ impl Remote<'_> {
             page.previous.iter().for_each(|seq| out.note(format!("Older events: --before {seq}")));
         })
         .await
-    }
-}
-
-pub(super) fn entity_name(entity: &EntityName) -> String {
-    full_name(entity.tenant.as_ref(), &entity.kind, &entity.key)
-}
-
-/// Formats an entity like its `EntityId`.
-fn full_name(tenant: Option<&Tenant>, kind: &str, key: &str) -> String {
-    match tenant.filter(|tenant| !tenant.is_default()) {
-        Some(tenant) => format!("/{tenant}/{kind}/{key}"),
-        None => format!("{kind}/{key}"),
     }
 }
 

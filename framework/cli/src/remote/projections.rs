@@ -5,12 +5,10 @@ use duractor_admin::api::{
     DeadLetterRequest, DeadLetters, ProjectionInfo, ProjectionList, ProjectionRequest,
 };
 
-use super::{
-    Confirmed, Remote, Why,
-    entities::{Entity, entity_name},
-};
+use super::{Confirmed, Remote, Why, entities::Entity};
 use crate::{
     client::Route,
+    describe::entity_name,
     failure::{Exit, Result},
     output::{Output, row},
     text::{count, duration, list, name, optional, time},

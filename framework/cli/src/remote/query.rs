@@ -9,12 +9,13 @@ use tokio::time::sleep;
 
 use super::{
     Remote,
-    entities::{entity_name, payload},
+    entities::payload,
     paging::{Extent, Page, Paging},
 };
 use crate::{
     client::{Client, Route},
     connection::Connection,
+    describe::entity_name,
     failure::{Exit, Result},
     output::{Output, row},
     text::{exact_time, list, parse_time},

@@ -4,11 +4,12 @@ use duractor_admin::api::{LockPage, Schedules, Singletons, Transactions};
 
 use super::{
     Remote,
-    entities::{entity_name, tenant_name},
+    entities::tenant_name,
     paging::{Extent, Page, Paging, note_skipped},
 };
 use crate::{
     client::Route,
+    describe::entity_name,
     failure::Result,
     output::row,
     text::{duration, list, optional, time, yes_no},

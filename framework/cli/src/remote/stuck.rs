@@ -9,11 +9,12 @@ use duractor_admin::api::{
 
 use super::{
     Confirmed, Remote, Why,
-    entities::{Entity, entity_name, tenant_name},
+    entities::{Entity, tenant_name},
     paging::{Extent, Page, Paging},
 };
 use crate::{
     client::Route,
+    describe::entity_name,
     failure::Result,
     output::{Output, row},
     text::{list, time},

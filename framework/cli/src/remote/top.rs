@@ -1,10 +1,11 @@
 //! `top`: the busiest, slowest and most failing entities, commands, kinds and tenants.
 
-use duractor_admin::api::{Subject, Top};
+use duractor_admin::api::Top;
 
-use super::{Remote, entities::entity_name, note_unreachable};
+use super::{Remote, note_unreachable};
 use crate::{
     client::Route,
+    describe,
     failure::Result,
     output::{Output, row},
     text::{micros, optional},
@@ -16,26 +17,17 @@ impl Remote<'_> {
     }
 }
 
-/// Returns the type and the name of a subject.
-pub(crate) fn describe(subject: &Subject) -> (&'static str, String) {
-    match subject {
-        Subject::Entity(entity) => ("entity", entity_name(entity)),
-        Subject::Command { kind, name } => ("command", format!("{name} of {kind}")),
-        Subject::Kind(kind) => ("kind", kind.clone()),
-        Subject::Tenant(tenant) => ("tenant", tenant.clone()),
-        _ => ("", String::new()),
-    }
-}
-
 fn show_top(out: &Output, top: &Top) {
     out.line(format!("{:.1} commands/s in the last 10 to 20 seconds", top.commands_per_s));
     for subject in ["entity", "command", "kind", "tenant"].iter().filter(|_| !top.rows.is_empty()) {
-        let rows = top.rows.iter().filter(|it| describe(&it.subject).0 == *subject).map(|it| {
-            let failed = it.failure.as_ref().map(|why| format!("{:.2} ({why})", it.failed_per_s));
-            let (_, name) = describe(&it.subject);
-            let rate = format!("{:.2}", it.per_s);
-            row![name, rate, micros(it.mean_us), micros(it.max_us), optional(failed)]
-        });
+        let rows =
+            top.rows.iter().filter(|it| describe::subject(&it.subject).0 == *subject).map(|it| {
+                let failed =
+                    it.failure.as_ref().map(|why| format!("{:.2} ({why})", it.failed_per_s));
+                let (_, name) = describe::subject(&it.subject);
+                let rate = format!("{:.2}", it.per_s);
+                row![name, rate, micros(it.mean_us), micros(it.max_us), optional(failed)]
+            });
         out.line("");
         out.table([&subject.to_uppercase(), "COMMANDS/S", "MEAN", "SLOWEST", "FAILED/S"], rows, "");
     }
