@@ -205,6 +205,12 @@ pub enum JournalError {
         /// The problem with the key.
         error: EncryptionError,
     },
+    /// The events are in [object storage](crate::tier), which cannot be used now. Retry later.
+    #[error("tiered history is not available: {reason}")]
+    Tier {
+        /// The cause.
+        reason: String,
+    },
 }
 
 impl JournalError {
@@ -228,7 +234,13 @@ impl JournalError {
 
     /// Creates an error for a failed read of `path`.
     pub fn read(path: impl Into<PathBuf>, error: &io::Error) -> Self {
-        JournalError::Read { path: path.into(), message: error.to_string() }
+        Self::within(error)
+            .unwrap_or_else(|| JournalError::Read { path: path.into(), message: error.to_string() })
+    }
+
+    /// Returns the error that a tiered file has passed through the disk's interface.
+    fn within(error: &io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref().cloned()
     }
 
     /// Creates an error for a failure to create or open a file.
@@ -242,7 +254,7 @@ impl JournalError {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 JournalError::DiskFull { message: error.to_string() }
             }
-            _ => JournalError::io(doing, path, error),
+            _ => Self::within(error).unwrap_or_else(|| JournalError::io(doing, path, error)),
         }
     }
 

@@ -464,6 +464,11 @@ pub trait Journal: Send + Sync + 'static {
         self.inner()?.purger()
     }
 
+    /// Returns the journal's tiered history, if that is turned on or still has events.
+    fn tier(&self) -> Option<&dyn crate::tier::Tier> {
+        self.inner()?.tier()
+    }
+
     /// Stops accepting writes, completes the accepted ones, and closes all files. Later calls fail
     /// with [`JournalError::Closed`].
     fn shutdown(&self) -> BoxFuture<'static, ()>;

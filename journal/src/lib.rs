@@ -14,6 +14,7 @@
 //! | `scrub` | the [status](ScrubStatus) of the background scrub |
 //! | `histogram`, `stats` | [statistics](JournalStats) for monitoring |
 //! | `changes` | [holding](Hold) writes and reading [changes](Changes), for backups |
+//! | [`tier`] | the settings and the store of tiered history |
 //! | [`journal`] | the [`Journal`] trait: append, replay, head, delete, tail, import |
 //! | `check` | batch validation |
 //! | [`memory`] | the in-memory journal |
@@ -62,6 +63,7 @@ pub mod spawn;
 mod spin;
 mod stats;
 pub mod tenant;
+pub mod tier;
 pub mod transport;
 #[doc(hidden)]
 pub mod wait;

@@ -47,6 +47,8 @@ crate::planted_bugs! {
         OverlapIgnored,
         /// A sleeping leader does not wake when its lease runs out.
         LeaderOversleeps,
+        /// A sweep of tiered history removes objects that a copy of the directory has claimed.
+        ClaimsIgnored,
     }
 
     /// A deliberate bug in the scrub.

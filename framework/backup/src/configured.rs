@@ -11,10 +11,11 @@ use crate::{
     location::Location,
     restore::Target,
     site::{Site, SiteError, SiteLink},
+    tier::TierLocation,
 };
 
-/// The backups that a configuration asks for. The admin API uses this, so an application that
-/// calls `start_with_admin` does not need it.
+/// The backups and the tiered history that a configuration asks for. The admin API uses this, so an
+/// application that calls `start_with_admin` does not need it.
 ///
 /// # Examples
 ///
@@ -45,7 +46,7 @@ pub struct BackupSetup {
 }
 
 impl BackupSetup {
-    /// Checks the `backup.*` settings. If `backup.url` is empty, nothing is backed up or restored.
+    /// Checks the `backup.*` and `tier.*` settings. If `backup.url` is empty, nothing is backed up or restored.
     ///
     /// # Errors
     ///
@@ -54,6 +55,7 @@ impl BackupSetup {
         let open = |url: &str| {
             (!url.is_empty()).then(|| Location::open(url, None, Env::production())).transpose()
         };
+        open(&config.tier.url)?;
         Ok(Self {
             config: config.clone(),
             location: open(&config.backup.url)?,
@@ -94,13 +96,28 @@ impl BackupSetup {
         Ok(Some(Arc::new(restore)))
     }
 
-    /// Starts backing up a node, encrypted with the node's keys if it has any.
+    /// Starts backing up a node and connects its tiered history, both encrypted with the node's keys
+    /// if it has any.
     ///
     /// # Panics
     ///
     /// Panics outside a Tokio runtime.
     pub fn start(&self, node: &Node) -> Option<Backup> {
+        if let Err(error) = self.attach_tier(node) {
+            tracing::error!(%error, "cannot open the location of tiered history");
+        }
         Some(Backup::start(node, for_node(self.location.clone()?, node), &self.config.backup))
+    }
+
+    fn attach_tier(&self, node: &Node) -> Result<(), BackupError> {
+        let journal = node.journal();
+        let Some(tier) = journal.tier() else { return Ok(()) };
+        // After tiering is turned off, only the log knows the URL.
+        let location = Location::open(&tier.status().url, node.keyring(), node.env().clone())?;
+        let mut store = TierLocation::new(location)?;
+        store.repair_bytes_per_s = self.config.backup.bytes_per_s;
+        store.attach(node);
+        Ok(())
     }
 
     /// Starts a node's replication between sites.

@@ -5,6 +5,8 @@
 //! [restore](Location::restore) its backups without the cluster. [`BackupSetup`] sets this up from
 //! the `backup.*` configuration keys.
 //!
+//! [`TierLocation`] stores a node's tiered history in the same kinds of location.
+//!
 //! The [`site`] module replicates a cluster to standby sites, and migrates it to another cluster.
 //!
 //! # Examples
@@ -47,6 +49,7 @@ pub mod planted;
 mod restore;
 pub mod site;
 pub mod store;
+mod tier;
 mod verify;
 
 /// The entry points of the fuzz targets.
@@ -63,4 +66,5 @@ pub use configured::BackupSetup;
 pub use error::BackupError;
 pub use location::Location;
 pub use restore::{Progress, Restore, Restored, Target};
+pub use tier::TierLocation;
 pub use verify::{Verified, Verify};

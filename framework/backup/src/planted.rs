@@ -29,5 +29,7 @@ duractor_journal::planted_bugs! {
         FollowsRollback,
         /// The scrub counts an object as repaired without writing its missing fragments.
         RepairUnwritten,
+        /// Events leave the disk although their objects were not read back.
+        TierUnverified,
     }
 }

@@ -74,6 +74,22 @@ impl Config {
                 reject("backup.restore_if_empty", "true".into(), what.into());
             }
         }
+        if !self.tier.url.is_empty() {
+            let least = self.log_config().segment_space();
+            if self.tier.local_bytes < least {
+                let what = format!(
+                    "must hold the log's unsealed segments, {least} bytes; raise it, or lower \
+                     log.segment_bytes"
+                );
+                reject("tier.local_bytes", self.tier.local_bytes.to_string(), what);
+            }
+            if !self.journal.url.is_empty() {
+                let what = "events cannot move out of the database of journal.url";
+                reject("tier.url", self.tier.url.clone(), what.into());
+            } else if self.tier.url == self.backup.url {
+                reject("tier.url", self.tier.url.clone(), "must differ from backup.url".into());
+            }
+        }
         if let Some((key, value, what)) = self.site.conflict() {
             reject(key, value.into(), what.into());
         }

@@ -302,6 +302,20 @@ pub const KEYS: &[Key] = &[
         Switch,
         "Accept encryption keys for backups and local files, although the database is not encrypted",
     ),
+    key("tier.url", "", Path, "Where old events move; if it is unset again, they come back"),
+    key(
+        "tier.local_bytes",
+        "17179869184",
+        Number(64 << 10, 1 << 50),
+        "Disk space for the log, beyond which the oldest events move",
+    ),
+    key(
+        "tier.after_ms",
+        "0",
+        Number(0, 3_153_600_000_000),
+        "Age at which events move regardless of space; 0 for never",
+    ),
+    key("tier.cache_bytes", "268435456", Number(64 << 10, 1 << 40), "Memory for tiered events"),
     key("backup.url", "", Path, "Where backups are written; enables continuous backup"),
     key("backup.interval_ms", "1000", Number(50, 3_600_000), "Time between two restore points"),
     key(

@@ -52,6 +52,7 @@ mod site;
 mod sources;
 mod suggest;
 mod tenants;
+mod tier;
 mod value;
 mod variables;
 mod version;
@@ -74,5 +75,6 @@ pub use sections::{
 };
 pub use site::{SitePeer, SiteSection};
 pub use tenants::{TenantLimit, TenantsSection};
+pub use tier::TierSection;
 pub use version::Version;
 pub use watcher::Watcher;

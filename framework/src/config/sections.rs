@@ -19,6 +19,7 @@ use super::{
     site::SiteSection,
     sources::{DEFAULT, PROGRAM, Provenance},
     tenants::TenantsSection,
+    tier::TierSection,
 };
 
 /// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`] returns the
@@ -64,6 +65,9 @@ pub struct Config {
     /// Settings of continuous backup.
     #[serde(default)]
     pub backup: BackupSection,
+    /// Settings of tiered history.
+    #[serde(default)]
+    pub tier: TierSection,
     /// Settings of encryption at rest.
     #[serde(default)]
     pub encryption: EncryptionSection,
@@ -364,6 +368,7 @@ impl Config {
         log.copy_bytes_per_s = self.log.copy_bytes_per_s;
         log.scrub_interval_ms = self.scrub.interval_ms;
         log.scrub_bytes_per_s = self.scrub.bytes_per_s;
+        self.tier.apply(&mut log.tier);
         log.keyring = self.encryption.loaded();
         log.compress = match self.log_compression {
             LogCompression::Auto => None,

@@ -23,6 +23,7 @@ pub(crate) mod schemas;
 pub(crate) mod singleton;
 pub mod site;
 pub mod store;
+mod tier;
 #[cfg(test)]
 mod toy;
 pub(crate) mod transaction;
@@ -54,6 +55,7 @@ pub(crate) fn all() -> Services {
         Box::new(export::ExportService),
         Box::new(store::StoreService),
         Box::<backup::BackupService>::default(),
+        Box::new(tier::TierService),
         Box::<activity::ActivityService>::default(),
         Box::new(workflow::WorkflowService),
         #[cfg(test)]

@@ -14,7 +14,7 @@ use super::{
         digest::first_range,
         verify::{durable, verify_step},
     },
-    segment::file_set::Source,
+    segment::{file_set::Source, tier::objects::locate},
     state::shared::{LogContext, Task},
 };
 use crate::{env::Env, error::JournalError};
@@ -70,7 +70,16 @@ impl FileScrub {
         let verified = match self.env().offload(move || verify_step(&read, from)).await {
             Some(Ok((offset, is_end))) => {
                 let next = if is_end { after } else { Some(FilePlace { offset, ..here }) };
-                Verified { next, bytes: offset - from, found: false }
+                let within = |at| locate(at).unwrap_or((u64::MAX, at));
+                let bytes = match (within(from), within(offset)) {
+                    ((first, from), (last, to)) if first == last => to - from,
+                    (_, (_, to)) => to,
+                };
+                Verified { next, bytes, found: false }
+            }
+            // The next pass verifies the objects. The tier's status reports the outage.
+            Some(Err(JournalError::Tier { .. })) => {
+                Verified { next: after, bytes: 0, found: false }
             }
             Some(Err(error)) => {
                 Verified { next: after, bytes: 0, found: self.condemn(&source, error).await }

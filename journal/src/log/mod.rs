@@ -26,6 +26,7 @@
 //! | `write` | the group-commit writer and background maintenance |
 //! | `streams` | replay, tail and follow as streams |
 //! | `file_scrub` | the scrub's throttled verification of the files |
+//! | `tiering` | the worker that watches the store of tiered history |
 //! | `purge` | the removal of erased data from the files |
 //! | `group_log`, `node_log` | one group's part of the log; the log as a whole |
 //! | `reader` | read-only access to the log of a stopped node |
@@ -34,7 +35,7 @@
 //! Each on-disk format is documented only in the module that reads and writes it: file names and
 //! headers in `layout.rs`, frames in `frame.rs`, payloads in `codec.rs`, sealed files in
 //! `sealed.rs`, and the rule for the end of the log in `scan.rs`. Encrypted frames are in
-//! `framing.rs`, compressed or encrypted sealed files in `packed.rs`, and the event index in
+//! `framing.rs`, compressed or encrypted sealed files in `packed.rs`, tiered files in `tier/`, and the event index in
 //! `event_index/stored.rs`.
 
 pub(crate) mod format;
@@ -49,6 +50,7 @@ pub(crate) mod group_log;
 pub(crate) mod node_log;
 pub(crate) mod purge;
 mod reader;
+pub(crate) mod tiering;
 
 #[cfg(feature = "contract")]
 #[doc(hidden)]

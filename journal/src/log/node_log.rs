@@ -26,6 +26,7 @@ use super::{
         shared::{LogContext, Reply, SharedLock, State, Task},
     },
     streams::{backlog, end, follow, next_page, next_piece},
+    tiering::LogTier,
     write::{maintenance::Maintenance, preallocate::PreallocatedSegments, writer::Writer},
 };
 use crate::{
@@ -37,6 +38,7 @@ use crate::{
     id::{EntityId, Position, ShardId},
     journal::{Head, ListedEntity, RecordChunks, ReplayRange},
     shard_map::SharedShardMap,
+    tier::Tier,
     wait::until,
 };
 
@@ -75,6 +77,7 @@ pub(crate) struct NodeLog {
     requests: mpsc::UnboundedSender<Reply>,
     lock: Arc<Mutex<Option<SharedLock>>>,
     fresh: bool,
+    tier: Option<LogTier>,
 }
 
 impl NodeLog {
@@ -103,7 +106,7 @@ impl NodeLog {
             Ok::<_, JournalError>((opened, active))
         };
         let (opened, active) = env.offload(job).await.ok_or_else(open_cancelled)??;
-        let Opened { lock, meta, files, spare, next_segment, groups, .. } = opened;
+        let Opened { lock, meta, files, claims, spare, next_segment, groups, .. } = opened;
         let fresh = groups.iter().all(|group| group.replica.is_fresh());
         let heads = (config.cached_heads / groups.len().max(1) / 2).max(16);
         let group = |(n, recovered): (usize, Recovered)| {
@@ -114,7 +117,8 @@ impl NodeLog {
         };
         let groups = groups.into_iter().enumerate().map(group).collect();
         let preallocated = PreallocatedSegments::new(next_segment, spare);
-        let shared = Arc::new(LogContext::new(config, env, meta.log_id, files.into(), groups));
+        let files = (files.into(), claims);
+        let shared = Arc::new(LogContext::new(config, env, meta.log_id, files, groups));
         let (context, held) = (shared.clone(), lock.clone());
         let job = move || context.load_format().map(|()| drop(held));
         shared.env.offload(job).await.ok_or_else(open_cancelled)??;
@@ -133,7 +137,8 @@ impl NodeLog {
         Self::bring_over(&shared, &queue).await?;
         shared.env.offload.worker("duractor-log-maintenance", Box::pin(maintenance.run()));
         let lock = Arc::new(Mutex::new(Some(lock)));
-        Ok((Arc::new(Self { shared, queue, requests, lock, fresh }), log_request_rx))
+        let tier = LogTier::new(&shared);
+        Ok((Arc::new(Self { shared, queue, requests, lock, fresh, tier }), log_request_rx))
     }
 
     /// Completes an interrupted checkpoint installation. Entries that the checkpoint kept are
@@ -175,7 +180,11 @@ impl NodeLog {
     }
 
     pub(crate) fn purger(&self) -> LogPurger {
-        LogPurger::new(self.shared.clone(), &self.queue)
+        LogPurger::new(self.shared.clone(), &self.queue, self.tier.clone())
+    }
+
+    pub(crate) fn tier(&self) -> Option<&dyn Tier> {
+        Some(self.tier.as_ref().filter(|tier| tier.is_in_use())?)
     }
 
     /// Returns the scrub's handle to the files.
@@ -266,8 +275,7 @@ impl NodeLog {
         LogUsage {
             sealed_files: set.sealed.len(),
             segments: set.live.len(),
-            bytes: set.sealed.iter().map(|sealed| sealed.stored_len).sum::<u64>()
-                + set.live.iter().map(|live| live.capacity).sum::<u64>(),
+            bytes: set.stored_bytes(),
         }
     }
 

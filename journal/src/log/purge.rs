@@ -13,16 +13,17 @@ use tokio::{
 };
 
 use super::{
-    format::layout::{FileName, parse_name},
     segment::{
         file_set::FileSet,
         read_mode::{ReadMiss, ReadMode, cached_first},
         sealed::Sealed,
     },
     state::{
+        open::check_removals,
         purge_work::PurgeRequests,
         shared::{LogContext, Task},
     },
+    tiering::LogTier,
 };
 use crate::{
     error::JournalError,
@@ -40,6 +41,7 @@ const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct LogPurger {
     shared: Arc<LogContext>,
     queue: mpsc::WeakUnboundedSender<Task>,
+    tier: Option<LogTier>,
 }
 
 impl Purger for LogPurger {
@@ -65,8 +67,12 @@ impl Purger for LogPurger {
 }
 
 impl LogPurger {
-    pub(super) fn new(shared: Arc<LogContext>, queue: &mpsc::UnboundedSender<Task>) -> Self {
-        Self { shared, queue: queue.downgrade() }
+    pub(super) fn new(
+        shared: Arc<LogContext>,
+        queue: &mpsc::UnboundedSender<Task>,
+        tier: Option<LogTier>,
+    ) -> Self {
+        Self { shared, queue: queue.downgrade(), tier }
     }
 
     async fn run(self, deleted: Arc<[(EntityId, Seq)]>) -> Result<u64, JournalError> {
@@ -134,6 +140,8 @@ impl LogPurger {
             let requests = self.shared.purge.lock();
             (requests.seal_before, requests.failed.clone())
         };
+        let tier = self.tier.as_ref().filter(|tier| tier.is_in_use());
+        let failed = failed.or_else(|| tier.and(self.shared.claims.link.usable().err()));
         failed.or_else(|| {
             let oldest = self.shared.files.now().live.first().filter(|it| it.id < before)?.clone();
             let (shard, _) = self.shared.obstacles(&oldest).pop()?;
@@ -142,37 +150,26 @@ impl LogPurger {
         })
     }
 
-    /// Waits until the replaced files before segment `active` are durably gone.
+    /// Waits until the replaced files before segment `active` are durably gone, with their objects.
     async fn confirm_removals(&self, active: u64) -> Result<(), JournalError> {
         let deadline = Instant::now() + OBSTACLE_TIMEOUT;
         loop {
             let shared = self.shared.clone();
-            let checked = self.shared.env.offload(move || check_removals(&shared, active)).await;
-            match checked.ok_or(JournalError::Closed)? {
+            let is_old = move |first, _| first < active;
+            let check =
+                move || check_removals(&*shared.env.disk, shared.dir(), &shared.files, is_old);
+            let mut checked = self.shared.env.offload(check).await.ok_or(JournalError::Closed)?;
+            if let (Ok(()), Some(tier)) = (&checked, &self.tier) {
+                checked = tier.purge().await;
+            }
+            match checked {
+                Err(error @ JournalError::Tier { .. }) => return Err(error),
                 Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 checked => return checked,
             }
             self.shared.check_open()?;
         }
     }
-}
-
-fn check_removals(shared: &LogContext, active: u64) -> Result<(), JournalError> {
-    let disk = &shared.env.disk;
-    let dir = shared.dir();
-    let names = disk.list(dir).map_err(|error| JournalError::io("listing", dir, &error))?;
-    let set = shared.files.now();
-    for name in names {
-        let (FileName::Segment(first) | FileName::Sealed { first, .. }) = parse_name(&name) else {
-            continue;
-        };
-        let path = dir.join(name);
-        if first < active && set.sources().iter().all(|source| *source.path() != path) {
-            let reason = "the file is replaced but was not removed; restart the node";
-            return Err(JournalError::io("purging", path, &io::Error::other(reason)));
-        }
-    }
-    disk.sync_dir(dir).map_err(|error| JournalError::io("syncing", dir, &error))
 }
 
 /// Returns the files that must be rewritten. Call this on a thread that may block.

@@ -16,6 +16,7 @@ use super::{
         active::Live,
         entry_reader::{Stored, read_entries},
         file_set::Files,
+        tier::claims::Claims,
     },
     state::{
         apply::{Machine, Pause, Placed, fetch},
@@ -34,6 +35,7 @@ use crate::{
     journal::ReplayRange,
     record::EventRecord,
     shard_map::ShardMap,
+    tier::TierStore,
 };
 
 /// The number of entity heads that are cached while a shard's last entries are applied.
@@ -45,6 +47,7 @@ const CACHED_HEADS: usize = 4096;
 /// tail in place.
 pub struct LogReader {
     files: Arc<Files>,
+    claims: Arc<Claims>,
     /// The index of the last entry of each shard that the node recorded as applied.
     applied: Vec<Option<u64>>,
     torn_tail: Option<(PathBuf, u64)>,
@@ -85,14 +88,26 @@ impl LogReader {
             ..LogConfig::new(dir)
         };
         let env = Env { disk: Arc::new(disk), ..Env::production() };
-        let Opened { lock, files, groups, torn_tail, .. } = open(&config, &env)?;
+        let Opened { lock, files, claims, groups, torn_tail, .. } = open(&config, &env)?;
         let files = Arc::new(files);
         files.now().live.iter().try_for_each(|live| index_applied(&groups, live))?;
         for (group, shard) in groups.iter().zip(0..) {
             apply_rest(&files, ShardId(shard), group)?;
         }
         let applied = groups.iter().map(|group| group.replica.applied.map(|id| id.index)).collect();
-        Ok(Self { files, applied, torn_tail, _lock: lock })
+        Ok(Self { files, claims, applied, torn_tail, _lock: lock })
+    }
+
+    /// Returns the location of the log's [tiered history](crate::tier), if it has any.
+    #[must_use]
+    pub fn tier_url(&self) -> Option<&str> {
+        Some(&*self.claims.url).filter(|url| !url.is_empty())
+    }
+
+    /// Provides the store at [`tier_url`](Self::tier_url), which is only read. Without it, reading
+    /// tiered events fails with [`JournalError::Tier`].
+    pub fn attach_tier(&self, store: Arc<dyn TierStore>) {
+        self.claims.link.store.get_or_init(|| store);
     }
 
     /// Returns the number of shards.

@@ -443,6 +443,14 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
+    fn tier() {
+        let line = "tier --events-mb 3 --local-mb 2 --entities 50 --callers 16";
+        let results = bench(line, 2, "commands_per_s kept peak_log_mb");
+        assert!(results[1]["replace_s"].as_f64() > Some(0.0), "{results:?}");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
     fn catchup() {
         let line = "catchup --events 300 --writers 2 --seconds 0.2 --shards 2";
         let results = bench(line, 2, "catch_up_s before_per_s meanwhile_per_s meanwhile_ratio");

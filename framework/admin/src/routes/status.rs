@@ -163,6 +163,7 @@ impl Answer for GetView {
         if disk == Some(DiskState::Low) {
             problems.push("the disk is almost full; enlarge it or free some space".to_owned());
         }
+        problems.extend(journal.tier().into_iter().flat_map(|tier| tier.status().problems));
         problems.extend(super::encryption::problems(&context, &node));
         problems.extend(context.policy().problems.iter().cloned());
         problems.extend(quarantine_problem(&node));

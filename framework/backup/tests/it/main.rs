@@ -14,4 +14,5 @@ mod servers;
 mod sites;
 mod splits;
 mod support;
+mod tier;
 mod writers;

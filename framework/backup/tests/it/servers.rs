@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::prelude::*;
+use crate::{prelude::*, tier};
 
 const USER: &str = "test-user";
 const PASSWORD: &str = "test-password";
@@ -174,4 +174,20 @@ async fn slow_transfer_succeeds_and_a_stalled_one_fails() {
     for error in [read.unwrap_err(), written.unwrap_err()] {
         assert!(error.to_string().contains("has stalled"), "{error}");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs minio; .ci/servers installs it"]
+async fn tiered_history_is_read_back() {
+    let Some(address) = minio("tiered_history_is_read_back").await else { return };
+    let site = Site::new();
+    let url = format!("s3://locked/tier?endpoint=http://{address}");
+    let node = tier::start_at(&site, &url).await;
+    tier::fill(&node, 15).await;
+    node.shutdown().await;
+    let node = tier::start_at(&site, "").await;
+    tier::check(&node, 15).await;
+    eventually(async || node.journal().tier().is_none()).await;
+    node.shutdown().await;
+    assert!(!curl(address, "locked?list-type=2", &[]).await.unwrap().contains("<Key>"));
 }

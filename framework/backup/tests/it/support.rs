@@ -155,9 +155,12 @@ impl Site {
         Self { store, link: Arc::default(), keyring: None, settings, dir }
     }
 
+    pub(crate) fn remote(&self) -> Arc<dyn Store> {
+        Arc::new(Remote(self.store.clone(), self.link.clone()))
+    }
+
     pub(crate) fn location(&self) -> Location {
-        let store = Arc::new(Remote(self.store.clone(), self.link.clone()));
-        Location::new("memory", store, self.keyring.clone(), Env::production())
+        Location::new("memory", self.remote(), self.keyring.clone(), Env::production())
     }
 
     pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {

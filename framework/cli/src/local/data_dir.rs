@@ -3,10 +3,16 @@
 use std::{
     io::ErrorKind,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use duractor::cluster::{ClusterError, DataDirOwner};
-use duractor_journal::disk::{Disk, DiskLock, ReadOnlyDisk};
+use duractor_backup::{Location, TierLocation};
+use duractor_journal::{
+    Env, JournalError, LogReader,
+    disk::{Disk, DiskLock, ReadOnlyDisk},
+    encryption::Keyring,
+};
 
 use crate::failure::{Exit, Failure, Result};
 
@@ -44,4 +50,19 @@ impl DataDir {
     pub(super) fn owner(&self) -> std::result::Result<Option<DataDirOwner>, ClusterError> {
         DataDirOwner::read(&ReadOnlyDisk, &self.path)
     }
+}
+
+/// Opens a log for reading, together with the store of its tiered history.
+pub(super) fn read_log(
+    dir: &Path,
+    log_id: Option<u64>,
+    keyring: Option<Keyring>,
+) -> std::result::Result<LogReader, JournalError> {
+    let log = LogReader::open_with_keyring(dir, log_id, keyring.clone())?;
+    if let Some(url) = log.tier_url() {
+        let store = Location::open(url, keyring, Env::production()).and_then(TierLocation::new);
+        let store = store.map_err(|error| JournalError::Tier { reason: error.to_string() })?;
+        log.attach_tier(Arc::new(store));
+    }
+    Ok(log)
 }

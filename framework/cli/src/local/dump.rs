@@ -8,7 +8,10 @@ use duractor_journal::{EventRecord, JournalError, LogReader};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{data_dir::DataDir, keys::KeyArgs};
+use super::{
+    data_dir::{DataDir, read_log},
+    keys::KeyArgs,
+};
 use crate::{
     failure::{Exit, Result, problems},
     output::Output,
@@ -69,7 +72,7 @@ type Chunks<'a> =
 impl Dump {
     pub(crate) fn run(&self, out: &Output) -> Result {
         let dir = DataDir::open(&self.dir)?;
-        let log = LogReader::open_with_keyring(&dir.log(), None, self.keys.keyring()?);
+        let log = read_log(&dir.log(), None, self.keys.keyring()?);
         let log = log.map_err(|error| match error {
             JournalError::Corrupt(_) => Exit::Problems.because(error),
             _ => Exit::Failed.because(error),

@@ -7,11 +7,11 @@ use std::{
 
 use duractor::cluster::{ADMIN_AUDIT_FILE, ClusterError};
 use duractor_admin::audit;
-use duractor_journal::{JournalError, LogReader, encryption::Keyring};
+use duractor_journal::{JournalError, encryption::Keyring};
 use indicatif::ProgressIterator;
 use serde::Serialize;
 
-use super::data_dir::DataDir;
+use super::data_dir::{DataDir, read_log};
 use crate::{
     failure::{Exit, Result, problems},
     output::{Output, progress_bar, row},
@@ -77,7 +77,7 @@ fn check_log(
     log_id: Option<u64>,
     keyring: Option<Keyring>,
 ) -> Result<Vec<Checked>> {
-    let log = match LogReader::open_with_keyring(&dir, log_id, keyring) {
+    let log = match read_log(&dir, log_id, keyring) {
         Ok(log) => log,
         Err(error @ JournalError::Locked { .. }) => return Err(Exit::Rejected.because(error)),
         Err(error @ JournalError::Encryption { .. }) => return Err(Exit::Failed.because(error)),

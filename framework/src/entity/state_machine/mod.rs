@@ -310,6 +310,11 @@ impl StateMachine {
         self.saving = saving;
     }
 
+    /// Returns whether the entity has a snapshot, and events after it.
+    pub(crate) fn has_outdated_snapshot(&self) -> bool {
+        Seq::ZERO < self.snapshot_at && self.snapshot_at < self.seq()
+    }
+
     /// Takes the deferred snapshot, if any. There may be no further event to trigger it.
     pub(crate) fn take_deferred_snapshot(&mut self, rules: &Rules) {
         if mem::take(&mut self.snapshot_deferred)

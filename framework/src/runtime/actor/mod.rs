@@ -174,7 +174,9 @@ impl Resident for Incarnation {
     }
 
     fn can_end_without_actor(&self) -> bool {
-        self.has_never_had_work() && self.core.as_ref().is_some_and(|core| !core.is_saving())
+        self.has_never_had_work()
+            && !self.needs_last_snapshot()
+            && self.core.as_ref().is_some_and(|core| !core.is_saving())
     }
 
     fn is_owner(&self) -> bool {

@@ -142,6 +142,7 @@ fn take_request(core: &mut StateMachine, record: EventRecord, settings: &EntityS
 fn halt(error: JournalError) -> Halt {
     match error {
         JournalError::Corrupt(_) => Halt::Quarantine(error.to_string()),
+        JournalError::Tier { .. } => Halt::Refuse(AskError::Journal(error)),
         error if has_stopped(&error) => Halt::NodeFailed(error.to_string()),
         error => Halt::Retry(error.to_string()),
     }

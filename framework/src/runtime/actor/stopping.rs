@@ -69,6 +69,7 @@ impl Incarnation {
                 }
             }
             End::Passivate => {
+                self.refresh_snapshot();
                 self.save_deferred_snapshot();
                 self.update_wakeup_index(true);
                 self.leave();
@@ -118,6 +119,7 @@ impl Incarnation {
         if !may_leave || self.mailbox.is_busy() {
             return;
         }
+        self.refresh_snapshot();
         // No snapshot is being saved any more, but the notification may not have arrived yet.
         self.save_deferred_snapshot();
         // Do this before vacating the mailbox. The next incarnation may register in the wakeup
@@ -128,6 +130,19 @@ impl Incarnation {
             self.leave();
         } else {
             self.background_work.forget_registration();
+        }
+    }
+
+    /// Returns whether the entity takes a snapshot before it leaves memory. With tiered history,
+    /// the next recovery would otherwise depend on the object store.
+    pub(super) fn needs_last_snapshot(&self) -> bool {
+        self.core.as_ref().is_some_and(|core| core.has_outdated_snapshot())
+            && self.mailbox.kind.shared.journal.tier().is_some()
+    }
+
+    fn refresh_snapshot(&mut self) {
+        if let (true, Some(core)) = (self.needs_last_snapshot(), &mut self.core) {
+            core.request_snapshot();
         }
     }
 

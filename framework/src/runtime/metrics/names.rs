@@ -127,6 +127,10 @@ names! {
 
     FSYNC_DURATION = "duractor_fsync_duration_seconds": "Duration of an fsync of the log.";
     LOG_BYTES = "duractor_log_bytes": "Size of the log's segments and sealed files.";
+    TIER_BYTES = "duractor_tier_bytes": "Uncompressed size of this node's tiered history.";
+    TIER_PROBLEMS = "duractor_tier_problems": "Problems with tiered history.";
+    TIER_UPLOADED = "duractor_tier_uploaded_bytes_total": "Bytes written to tiered history.";
+    TIER_DOWNLOADED = "duractor_tier_downloaded_bytes_total": "Bytes read from tiered history.";
     DISK_FULL = "duractor_disk_full": "1 if the log cannot get more disk space.";
     ENCRYPTION_ENABLED = "duractor_encryption_enabled": "1 if the node encrypts new data.";
     ENCRYPTION_PENDING = "duractor_encryption_pending_bytes":

@@ -5,6 +5,7 @@
 //! META                          format version, log id, number of shards
 //! SPLITS-13                     the shard map with 13 shards (see `splits`); only after a split
 //! SCRUB                         how far the scrub has got (see `progress`); optional
+//! TIER                          the location of tiered history (see `tier`); optional
 //! PEERS                         the framework's counters, by which it detects an old copy
 //! 0000000000000007.log          segment 7: frames in write order
 //! 0000000000000001-0000000000000006.g2.sealed
@@ -19,8 +20,8 @@
 //!  0         8         12    16     24     32       36    40     48        60    64
 //!  | magic   | version | kind| first| last | gener. | enc.| salt | log id  |  0  | crc |
 //! ```
-//! An unencrypted, uncompressed file has version 2, and any other has version 3. `META` has version
-//! 2 until the log stores [later data](super::later_data).
+//! An unencrypted, uncompressed file has version 2, a tiered file version 4, and any other version
+//! 3. `META` has version 2 until the log stores [later data](super::later_data).
 
 use std::{
     io,
@@ -42,7 +43,7 @@ pub(crate) const RESERVED_BYTES: u64 = 2 * HEADER_BYTES as u64;
 /// waits for everything that was submitted to the disk before it.
 pub(crate) const SYNC_BYTES: u64 = 1 << 20;
 /// The newest format version.
-pub(crate) const FORMAT_VERSION: u32 = 3;
+pub(crate) const FORMAT_VERSION: u32 = 4;
 /// The first released format version. It and all later ones are read.
 const OLDEST_VERSION: u32 = 2;
 /// The version of `META` in a log with later data. Every release after 0.1.0 reads it.
@@ -55,6 +56,18 @@ pub(crate) enum FileKind {
     Meta = 0,
     Segment = 1,
     Sealed = 2,
+    /// A sealed file whose events are in object storage.
+    Tiered = 3,
+}
+
+impl FileKind {
+    pub(crate) fn sealed(is_tiered: bool) -> Self {
+        if is_tiered { Self::Tiered } else { Self::Sealed }
+    }
+
+    pub(crate) fn is_sealed(self) -> bool {
+        matches!(self, Self::Sealed | Self::Tiered)
+    }
 }
 
 /// How a file's frames are stored.
@@ -90,7 +103,11 @@ impl FileHeader {
 
     pub(crate) fn to_bytes_as(self, encoding: Encoding) -> [u8; FILE_HEADER_BYTES as usize] {
         // Earlier releases must still read the files that use nothing new.
-        let version = if encoding == Encoding::Plain { OLDEST_VERSION } else { FORMAT_VERSION };
+        let version = match (self.kind, encoding) {
+            (FileKind::Tiered, _) => FORMAT_VERSION,
+            (_, Encoding::Plain) => OLDEST_VERSION,
+            _ => 3,
+        };
         self.encode(version, encoding)
     }
 
@@ -147,12 +164,13 @@ impl FileHeader {
             0 => FileKind::Meta,
             1 => FileKind::Segment,
             2 => FileKind::Sealed,
+            3 => FileKind::Tiered,
             _ => return Err(corrupt("the file's kind is unknown")),
         };
         let encoding = match (u32_at(36), kind) {
             (0, _) => Encoding::Plain,
-            (1, FileKind::Sealed) => Encoding::Packed,
-            (2, FileKind::Segment | FileKind::Sealed) => Encoding::Encrypted,
+            (1, FileKind::Sealed | FileKind::Tiered) => Encoding::Packed,
+            (2, FileKind::Segment | FileKind::Sealed | FileKind::Tiered) => Encoding::Encrypted,
             _ => return Err(corrupt("the file's encoding is unknown")),
         };
         let header = FileHeader {

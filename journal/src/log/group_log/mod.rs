@@ -56,6 +56,8 @@ const MAX_INLINE_READ_BYTES: u64 = 64 << 10;
 
 /// Number of entities per chunk of [`GroupLog::deletions`].
 const DELETIONS_PER_CHUNK: usize = 1024;
+/// The delay before an entry that needs tiered events is applied again.
+const TIER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A handle to a group's log. Clones refer to the same log.
 ///
@@ -351,8 +353,13 @@ impl GroupLog {
                 Err(Pause::Needs(need)) => {
                     let files = self.shared.files.clone();
                     let fetched = self.env().offload(move || fetch(&files, need)).await;
-                    let fetched = fetched.unwrap_or(Err(JournalError::Closed))?;
-                    self.group.machine().fetched(fetched);
+                    match fetched.unwrap_or(Err(JournalError::Closed)) {
+                        // Only a repeated request needs events. All replicas must decide it alike.
+                        Err(JournalError::Tier { .. }) if !self.shared.is_stopped() => {
+                            tokio::time::sleep(TIER_RETRY_DELAY).await;
+                        }
+                        fetched => self.group.machine().fetched(fetched?),
+                    }
                 }
             }
         }
@@ -507,11 +514,26 @@ impl GroupLog {
         at: LogId,
         epoch: Term,
     ) -> Result<CheckpointReceiver, JournalError> {
+        // The shard may be larger than the disk, and its size is not known yet.
+        let is_on = !self.shared.config.tier.url.is_empty();
+        if is_on && self.shared.claims.is_starting() {
+            return Err(JournalError::Tier { reason: "the node is starting".into() });
+        }
+        self.receiver(at, epoch, is_on && self.shared.claims.is_ready())
+    }
+
+    fn receiver(
+        &self,
+        at: LogId,
+        epoch: Term,
+        is_tiered: bool,
+    ) -> Result<CheckpointReceiver, JournalError> {
         let shared = &self.shared;
+        let claims = shared.claims.clone();
         let (env, dir) = (shared.env.clone(), shared.dir().clone());
         let map = shared.map.get();
         let packing = shared.config.packing();
-        let site = Destination { env, dir, log_id: shared.log_id, map, packing };
+        let site = Destination { env, dir, log_id: shared.log_id, map, packing, claims, is_tiered };
         CheckpointReceiver::begin(site, self.group.shard, at, epoch)
     }
 
@@ -534,7 +556,7 @@ impl GroupLog {
             })?;
             let known = log.group.replica().vote_floor;
             log.group.replica().vote_floor = known.max(Some(floor));
-            log.checkpoint_receiver(LogId::default(), Term(0))?.finish_empty(None, Base::Dropped)
+            log.receiver(LogId::default(), Term(0), false)?.finish_empty(None, Base::Dropped)
         };
         let staged = self.shared.env.offload(stage).await.unwrap_or(Err(JournalError::Closed))?;
         self.install(staged).await

@@ -148,7 +148,7 @@ impl GroupLog {
         base: Base,
     ) -> Result<(), JournalError> {
         let log = self.clone();
-        let stage = move || log.checkpoint_receiver(at, epoch)?.finish_empty(membership, base);
+        let stage = move || log.receiver(at, epoch, false)?.finish_empty(membership, base);
         let staged = self.env().offload(stage).await.unwrap_or(Err(JournalError::Closed))?;
         self.install(staged).await
     }

@@ -42,17 +42,17 @@ impl DamagedFiles {
     /// Records that rewriting `inputs` failed. If the cause is damage, one of them is skipped from
     /// now on; otherwise returns `false`.
     pub(crate) fn record(&self, set: &FileSet, inputs: &[&PathBuf], error: &JournalError) -> bool {
-        let file = match error {
-            JournalError::Corrupt(found) => &found.file,
+        let (file, offset) = match error {
+            JournalError::Corrupt(found) => (&found.file, found.offset),
             // Assume that an unreadable sector stays unreadable.
-            JournalError::Read { path, .. } => path,
+            JournalError::Read { path, .. } => (path, 0),
             _ => return false,
         };
         // Deletions are read from newer files, so the damage may be in one of those.
         let damaged = set.sources().iter().find(|source| *source.path() == *file);
         let input = inputs.iter().find(|path| ***path == *file).or(inputs.first());
         let (Some(damaged), Some(input)) = (damaged, input) else { return false };
-        let shards = damaged_shards(set, damaged);
+        let shards = damaged_shards(set, damaged, offset);
         tracing::error!(%error, ?shards, "cannot rewrite a damaged log file");
         let error = error.clone();
         let last = damaged.last_segment();

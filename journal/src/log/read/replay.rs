@@ -59,15 +59,17 @@ pub(crate) fn read_frames(
     access: ReadMode,
     mut each: impl FnMut(&Header, &Bytes) -> Option<()>,
 ) -> Result<(), ReadMiss> {
-    let (path, file, framing, len): (_, &Arc<dyn DiskFile>, _, _) = match source {
-        Source::Live(live) => (&live.path, &live.file, live.framing(), live.capacity),
-        Source::Sealed(sealed) => {
-            (&sealed.path, &sealed.file, Framing::plain(sealed.header.salt), sealed.len)
-        }
+    let (path, file, framing): (_, &Arc<dyn DiskFile>, _) = match source {
+        Source::Live(live) => (&live.path, &live.file, live.framing()),
+        Source::Sealed(sealed) => (&sealed.path, &sealed.file, Framing::plain(sealed.header.salt)),
     };
     let mut rest = extents;
     while let Some(first) = rest.first() {
         let (count, end) = coalesce(rest);
+        let len = match source {
+            Source::Live(live) => live.capacity,
+            Source::Sealed(sealed) => sealed.end_of(first.offset),
+        };
         if end > len {
             let what = "the file ends before the indexed data";
             return Err(JournalError::corrupt(path, first.offset, what).into());

@@ -16,6 +16,7 @@ use crate::{
             read_mode::{ReadMiss, ReadMode},
             scan::verify_frames,
             sealed::Sealed,
+            tier::objects::{Objects, locate, shard_at},
         },
     },
 };
@@ -38,7 +39,18 @@ pub(crate) fn verify_source(set: &FileSet, source: &Source) -> Result<u64, Journ
         return verify_unreplaced(set, source, sealed);
     }
     let (file, salt, end) = durable(source);
-    Ok(verify_frames(source.path(), file, salt, FILE_HEADER_BYTES..end)?.0)
+    let (frames, mut at) = verify_frames(source.path(), file, salt, FILE_HEADER_BYTES..end)?;
+    while let Some(next) = objects(source).map_or(Ok(None), |objects| objects.verify(at))? {
+        at = next;
+    }
+    Ok(frames)
+}
+
+fn objects(source: &Source) -> Option<&Objects> {
+    match source {
+        Source::Live(_) => None,
+        Source::Sealed(sealed) => sealed.objects.as_deref(),
+    }
 }
 
 /// Returns whether a file may have events of a shard that a later file replaces.
@@ -58,9 +70,12 @@ pub(crate) fn durable(source: &Source) -> (&dyn DiskFile, u64, u64) {
 
 /// Verifies the next part of a file, from the disk and not the page cache if possible. `from` is 0,
 /// which includes the file's header, or the result of the previous step. Returns where to continue,
-/// and whether that is the end of the file.
+/// and whether that is the end of the file. A tiered file continues with its objects.
 pub(crate) fn verify_step(source: &Source, from: u64) -> Result<(u64, bool), JournalError> {
     let (file, salt, end) = durable(source);
+    if let Some(objects) = objects(source).filter(|_| from >= end) {
+        return Ok(objects.verify(from)?.map_or((from, true), |next| (next, false)));
+    }
     let end = match source {
         Source::Sealed(sealed) if planted!(SkipsIndex) => sealed.trailer.entities_end,
         _ => end,
@@ -73,7 +88,7 @@ pub(crate) fn verify_step(source: &Source, from: u64) -> Result<(u64, bool), Jou
         FileHeader::read(source.path(), file)?;
     }
     let (_, next) = verify_frames(source.path(), file, salt, from.max(FILE_HEADER_BYTES)..to)?;
-    Ok((next, next >= end))
+    Ok((next, next >= end && objects(source).is_none()))
 }
 
 /// Verifies a file in which some shards were replaced. Frames of the replaced shards are skipped:
@@ -87,7 +102,7 @@ fn verify_unreplaced(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<
     for page in 0..if set.shards_in(source).any(is_current) { sealed.trailer.pages } else { 0 } {
         for (hash, offset) in sealed.page(page, ReadMode::Blocking).map_err(ReadMiss::into_error)? {
             if is_current(set.map().of_hash(hash)) {
-                frames += entity(source, sealed, offset)?;
+                frames += entity(source, sealed, offset, true)?;
             }
         }
         frames += 1;
@@ -96,8 +111,10 @@ fn verify_unreplaced(set: &FileSet, source: &Source, sealed: &Sealed) -> Result<
 }
 
 /// Returns the shards whose events or index in a file are unreadable, excluding replaced shards.
-pub(crate) fn damaged_shards(set: &FileSet, source: &Source) -> BTreeSet<ShardId> {
-    let mut damaged = BTreeSet::new();
+/// Reading all objects of a tiered file would take too long, so only the damage at `found` counts.
+pub(crate) fn damaged_shards(set: &FileSet, source: &Source, found: u64) -> BTreeSet<ShardId> {
+    let is_lost = |shard: &ShardId| set.label(*shard, source).map(|it| it.shard) == shard_at(found);
+    let mut damaged: BTreeSet<_> = set.shards_in(source).filter(is_lost).collect();
     match source {
         Source::Live(live) => {
             let mut entities: Vec<_> = live.with(|index| index.entities.keys().cloned().collect());
@@ -116,7 +133,8 @@ pub(crate) fn damaged_shards(set: &FileSet, source: &Source) -> BTreeSet<ShardId
                     damaged.extend(set.shards_in(source));
                     continue;
                 };
-                let damage = rows.iter().filter(|row| entity(source, sealed, row.1).is_err());
+                let damage =
+                    rows.iter().filter(|row| entity(source, sealed, row.1, false).is_err());
                 damaged.extend(damage.map(|(hash, _)| set.map().of_hash(*hash)));
             }
         }
@@ -134,9 +152,15 @@ fn order(sealed: &Sealed, row: &ShardRow) -> Result<u64, JournalError> {
     Ok(parts + u64::from(parts > 0))
 }
 
-fn entity(source: &Source, sealed: &Sealed, offset: u64) -> Result<u64, JournalError> {
+fn entity(
+    source: &Source,
+    sealed: &Sealed,
+    offset: u64,
+    downloads: bool,
+) -> Result<u64, JournalError> {
     let (_, index) = sealed.entity_at(offset, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
-    let extents: Vec<_> = index.runs.into_iter().map(Extent::from).collect();
+    let runs = index.runs.into_iter().filter(|run| downloads || locate(run.offset).is_none());
+    let extents: Vec<_> = runs.map(Extent::from).collect();
     let mut frames = 1;
     let read = read_frames(source, &extents, ReadMode::Blocking, |_, _| {
         frames += 1;

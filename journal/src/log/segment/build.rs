@@ -19,6 +19,7 @@ use super::{
     },
     index::{BatchLocation, EntityIndex, Run, SegmentIndex},
     packed::{Packer, Packing},
+    tier::{objects::locate, upload::Upload},
 };
 use crate::{
     buggify::buggify,
@@ -27,6 +28,7 @@ use crate::{
     log::format::{
         bloom::{self, FILTER_BYTES, page_of},
         frame::{HEADER_BYTES, Header, Kind, claimed, stamp, verify},
+        label::Outline,
         layout::{Encoding, FileHeader, SYNC_BYTES},
     },
 };
@@ -51,6 +53,8 @@ pub(crate) struct ShardMark {
 pub(crate) struct Builder<F> {
     file: F,
     packer: Option<Packer>,
+    /// The streams of a [tiered](super::tier) file.
+    upload: Option<Upload>,
     salt: u64,
     buffer: Vec<u8>,
     /// File offset of the buffer's first byte.
@@ -81,9 +85,14 @@ struct SortedRun {
 }
 
 impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
-    /// Starts a file that is stored as `packing` says.
-    pub(crate) fn packed(file: F, header: FileHeader, packing: &Packing) -> io::Result<Self> {
-        Ok(Self { packer: Packer::new(header, packing)?, ..Self::new(file, header) })
+    /// Starts a file that is stored as `packing` says, and is tiered if there is an `upload`.
+    pub(crate) fn packed(
+        file: F,
+        header: FileHeader,
+        packing: &Packing,
+        upload: Option<Upload>,
+    ) -> io::Result<Self> {
+        Ok(Self { packer: Packer::new(header, packing)?, upload, ..Self::new(file, header) })
     }
 
     pub(crate) fn encoding(&self) -> Encoding {
@@ -94,6 +103,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         Self {
             file,
             packer: None,
+            upload: None,
             salt: header.salt,
             buffer: header.to_bytes().to_vec(),
             flushed: 0,
@@ -114,6 +124,11 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         self.flushed + self.buffer.len() as u64
     }
 
+    /// Returns the offset of the next frame of [`push_listing`](Self::push_listing).
+    fn listing_at(&self) -> u64 {
+        self.upload.as_ref().map_or(self.at(), Upload::index_end)
+    }
+
     /// Adds a batch of the current entity. `frame` includes its old header, and `seqs` is its first
     /// and last sequence number.
     pub(crate) fn batch(
@@ -124,14 +139,20 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
     ) -> io::Result<()> {
         // A single entity may have more batches than fit in memory.
         self.spill_if_full()?;
-        let offset = self.at();
+        let header = Header { flush: 0, ..header };
+        let offset = match self.upload.as_mut().filter(|_| !stays_local(&frame[HEADER_BYTES..])) {
+            Some(upload) => {
+                let number = self.order.shards.get(&header.shard).map_or(0, |it| it.places.len());
+                upload.batch(header, frame, number)?
+            }
+            None => self.push(header, frame)?,
+        };
         let place = BatchLocation {
             position: header.position,
             records: (seqs.1 - seqs.0 + 1) as u32,
             offset,
             len: frame.len() as u32,
         };
-        self.push(Header { flush: 0, ..header }, frame)?;
         self.order.events += u64::from(place.records);
         self.order.shard(header.shard, header.term, place.last()).places.push(place);
         self.places += 1;
@@ -173,6 +194,9 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
 
     /// Spills the index if it has reached its memory limit.
     fn spill_if_full(&mut self) -> io::Result<()> {
+        if self.upload.as_ref().is_some_and(Upload::is_stripe_full) {
+            self.end_stripe()?;
+        }
         let forced = buggify("index_put_aside");
         if forced || self.places + self.rows.len() >= self.max_rows {
             self.spill()?;
@@ -185,9 +209,20 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         Ok(())
     }
 
+    /// Writes the second copies of a tiered file's batches, and has the commit order refer to them.
+    fn end_stripe(&mut self) -> io::Result<()> {
+        let Some(upload) = &mut self.upload else { return Ok(()) };
+        upload.end_stripe(|shard, number, offset| {
+            if let Some(index) = self.order.shards.get_mut(&shard) {
+                index.places[number].offset = offset;
+            }
+        })
+    }
+
     /// Spills the in-memory index. If this happens within an entity, its next batch starts a new
     /// run.
     fn spill(&mut self) -> io::Result<()> {
+        self.end_stripe()?;
         self.places = 0;
         let mut shards = std::mem::take(&mut self.order.shards);
         for (shard, index) in &mut shards {
@@ -196,11 +231,12 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
                 continue;
             }
             places.sort_unstable_by_key(|place| place.position);
-            let at = self.at();
+            let at = self.listing_at();
             for part in places.chunks(ORDER_PLACES) {
-                self.push_index(Kind::Order, &encode_order(part))?;
+                self.push_listing(Kind::Order, &encode_order(part))?;
             }
-            let sorted_run = SortedRun { places: Vec::new().into_iter(), at, end: self.at() };
+            let sorted_run =
+                SortedRun { places: Vec::new().into_iter(), at, end: self.listing_at() };
             self.spilled.entry(*shard).or_default().push(sorted_run);
         }
         self.order.shards = shards;
@@ -215,9 +251,10 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
 
     /// Reads back a frame that is already in the file: spilled data or a directory page.
     fn read_back(&self, at: u64) -> io::Result<Vec<u8>> {
-        let read = |frame: &mut [u8]| match &self.packer {
-            Some(packer) => packer.read(&*self.file, at, frame),
-            None => self.file.read_exact_at(at, frame),
+        let read = |frame: &mut [u8]| match (self.upload.as_ref().zip(locate(at)), &self.packer) {
+            (Some((upload, (_, offset))), _) => upload.read_index(offset, frame),
+            (None, Some(packer)) => packer.read(&*self.file, at, frame),
+            (None, None) => self.file.read_exact_at(at, frame),
         };
         let mut frame = vec![0; HEADER_BYTES];
         read(&mut frame)?;
@@ -241,6 +278,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             ..Trailer::default()
         };
         self.push_index(Kind::End, &[0; HEADER_BYTES])?;
+        self.end_stripe()?;
         if !self.spilled.is_empty() || !self.pages.is_empty() {
             // Flush, because the spilled data is about to be read back.
             self.flush()?;
@@ -249,7 +287,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         trailer.directory = self.at();
         for at in std::mem::take(&mut self.pages) {
             trailer.pages += 1;
-            self.append(&self.read_back(at)?)?;
+            self.push_index(Kind::Directory, &self.read_back(at)?)?;
         }
         let rows = std::mem::take(&mut self.rows);
         for page in rows.chunks(PAGE_ROWS) {
@@ -261,9 +299,12 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             trailer.filter = self.filter(trailer.directory, trailer.pages)?;
         }
         let root = std::mem::take(&mut self.event_index).finish(&mut self)?;
+        if let Some(upload) = self.upload.take() {
+            trailer.entities_end = self.push_index(Kind::End, &upload.finish()?.encode())?;
+        }
         trailer.shards = self.push_index(Kind::Shards, &encode_shards(&shards))?;
         if let Some(root) = root {
-            self.append(&root)?;
+            self.push_index(Kind::Directory, &root)?;
         }
         self.push_index(Kind::Trailer, &trailer.encode())?;
         self.flush()?;
@@ -311,7 +352,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             row.events += u64::from(place.records);
             part.push(place);
             if part.len() == ORDER_PLACES || fronts.is_empty() {
-                parts.push((row.last_batch, self.push_index(Kind::Order, &encode_order(&part))?));
+                parts.push((row.last_batch, self.push_listing(Kind::Order, &encode_order(&part))?));
                 part.clear();
             }
         }
@@ -340,7 +381,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             frame.extend_from_slice(&offset.to_le_bytes());
         }
         frame.resize(HEADER_BYTES + PAGE_ROWS * ROW_BYTES, 0);
-        self.append(&frame).map(drop)
+        self.push_index(Kind::Directory, &frame).map(drop)
     }
 
     /// Writes the Bloom filter and returns its offset. Reads the directory back, because it may not
@@ -356,7 +397,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             for (hash, _) in rows {
                 // Hashes are sorted, so all pages before this hash's page are complete.
                 while complete < page_of(hash, pages) {
-                    self.append(&page)?;
+                    self.push_index(Kind::Directory, &page)?;
                     page.fill(0);
                     complete += 1;
                 }
@@ -364,7 +405,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             }
         }
         for _ in complete..pages {
-            self.append(&page)?;
+            self.push_index(Kind::Directory, &page)?;
             page.fill(0);
         }
         Ok(start)
@@ -372,12 +413,19 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
 
     /// Appends a frame other than a batch, and returns its offset.
     fn push_index(&mut self, kind: Kind, frame: &[u8]) -> io::Result<u64> {
-        let offset = self.at();
-        self.push(Header::new(kind, frame.len() - HEADER_BYTES), frame).map(|()| offset)
+        self.push(Header::new(kind, frame.len() - HEADER_BYTES), frame)
     }
 
-    /// Appends a frame, stamped for its new offset.
-    fn push(&mut self, header: Header, frame: &[u8]) -> io::Result<()> {
+    /// Like [`push_index`](Self::push_index), for a frame that lists batches. It moves with them.
+    fn push_listing(&mut self, kind: Kind, frame: &[u8]) -> io::Result<u64> {
+        match &mut self.upload {
+            Some(upload) => upload.index(Header::new(kind, frame.len() - HEADER_BYTES), frame),
+            None => self.push_index(kind, frame),
+        }
+    }
+
+    /// Appends a frame, stamped for its new offset, and returns that.
+    fn push(&mut self, header: Header, frame: &[u8]) -> io::Result<u64> {
         let offset = self.at();
         let start = self.buffer.len();
         self.buffer.extend_from_slice(frame);
@@ -385,7 +433,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         if self.buffer.len() >= BUFFER_BYTES {
             self.flush()?;
         }
-        Ok(())
+        Ok(offset)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -403,9 +451,15 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
     }
 }
 
+/// Returns whether a batch belongs to one of the framework's own entities, which a node needs to
+/// start and to serve any command.
+fn stays_local(payload: &[u8]) -> bool {
+    Outline::read(payload).is_some_and(|batch| batch.kind.starts_with(b"duractor."))
+}
+
 impl<F: Deref<Target = dyn DiskFile>> Output for Builder<F> {
     fn append(&mut self, frame: &[u8]) -> io::Result<u64> {
-        self.push_index(Kind::Directory, frame)
+        self.push_listing(Kind::Directory, frame)
     }
 
     fn read(&mut self, offset: u64) -> io::Result<Vec<u8>> {

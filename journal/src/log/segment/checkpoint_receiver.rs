@@ -21,6 +21,10 @@ use super::{
     footer::{Base, Checkpoint},
     packed::Packing,
     sealed::Sealed,
+    tier::{
+        claims::{Claims, Lease},
+        upload::Upload,
+    },
 };
 use crate::{
     disk::{Disk, DiskFile},
@@ -48,6 +52,9 @@ pub(crate) struct Destination {
     pub log_id: u64,
     pub map: ShardMap,
     pub packing: Packing,
+    pub claims: Arc<Claims>,
+    /// Whether the events go straight to object storage.
+    pub is_tiered: bool,
 }
 
 /// A checkpoint that is being received. Its methods block on the disk.
@@ -90,15 +97,18 @@ impl CheckpointReceiver {
         let path = destination.dir.join(format!("checkpoint-{}-{salt:016x}.tmp", shard.0));
         let file = destination.env.disk.create(&path).map_err(|e| failed(&path, &e))?;
         let header = FileHeader {
-            kind: FileKind::Sealed,
+            kind: FileKind::sealed(destination.is_tiered),
             first: 0,
             last: 0,
             generation: 1,
             salt,
             log_id: destination.log_id,
         };
-        let temporary = Temporary { disk: destination.env.disk.clone(), path, file: file.clone() };
-        let builder = Builder::packed(file, header, &destination.packing);
+        let lease = destination.is_tiered.then(|| destination.claims.lease(salt));
+        let upload = lease.clone().map(|lease| Upload::new(lease, destination.map.count()));
+        let disk = destination.env.disk.clone();
+        let temporary = Temporary { disk, path, file: file.clone(), _lease: lease };
+        let builder = Builder::packed(file, header, &destination.packing, upload);
         let builder = builder.map_err(|e| failed(&temporary.path, &e))?;
         Ok(CheckpointReceiver {
             cut: Cut { shard, at, epoch },
@@ -297,8 +307,17 @@ impl CheckpointReceiver {
             .and_then(|()| self.temporary.file.sync_data());
         written.map_err(|e| failed(&self.temporary.path, &e))?;
         let (cut, header, temporary) = (self.cut, self.header, self.temporary);
-        let has_later_data = self.has_later_data;
-        Ok(Staged { cut, membership, base, has_later_data, header, encoding, keyring, temporary })
+        Ok(Staged {
+            cut,
+            membership,
+            base,
+            has_later_data: self.has_later_data,
+            header,
+            encoding,
+            keyring,
+            claims: self.destination.claims,
+            temporary,
+        })
     }
 }
 
@@ -316,6 +335,7 @@ pub(crate) struct Staged {
     header: FileHeader,
     encoding: Encoding,
     keyring: Option<Keyring>,
+    claims: Arc<Claims>,
     temporary: Temporary,
 }
 
@@ -338,11 +358,11 @@ impl Staged {
     /// Fails on a disk error or if the file is invalid. Whether the checkpoint took effect is then
     /// unknown, so the log must stop.
     pub(crate) fn publish(self, dir: &Path) -> Result<Arc<Sealed>, JournalError> {
-        let Temporary { disk, path: from, file } = &self.temporary;
+        let Temporary { disk, path: from, file, .. } = &self.temporary;
         let to = dir.join(sealed_name(self.header.first, self.header.last, 1));
         let renamed = disk.rename(from, &to).and_then(|()| disk.sync_dir(dir));
         renamed.map_err(|error| JournalError::io("installing", &to, &error))?;
-        Sealed::load(to, file.clone(), self.keyring.as_ref()).map(Arc::new)
+        Sealed::load(to, file.clone(), self.keyring.as_ref(), &self.claims).map(Arc::new)
     }
 }
 
@@ -351,6 +371,7 @@ struct Temporary {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
+    _lease: Option<Arc<Lease>>,
 }
 
 impl Drop for Temporary {

@@ -234,6 +234,12 @@ impl FileSet {
         self.of(shard).iter().map(bytes).sum()
     }
 
+    /// Returns the disk space that the files take.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        let sealed = self.sealed.iter().map(|sealed| sealed.stored_len);
+        sealed.chain(self.live.iter().map(|live| live.capacity)).sum()
+    }
+
     pub(crate) fn map(&self) -> &ShardMap {
         &self.map
     }

@@ -19,3 +19,4 @@ pub(crate) mod read_mode;
 pub(crate) mod scan;
 pub(crate) mod seal;
 pub(crate) mod sealed;
+pub(crate) mod tier;

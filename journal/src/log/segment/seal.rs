@@ -15,6 +15,7 @@ use super::{
     index::{Run, ShardIndex},
     packed::Packing,
     sealed::Sealed,
+    tier::{claims::Claims, upload::Upload},
 };
 use crate::{
     disk::{Disk, DiskFile},
@@ -38,6 +39,9 @@ pub(crate) struct Sealing<'a> {
     pub salt: u64,
     pub log_id: u64,
     pub packing: Packing,
+    pub claims: &'a Arc<Claims>,
+    /// Whether the new file's events go to object storage.
+    pub is_tiered: bool,
     /// All files of the log, because deletions in newer files also apply.
     pub set: &'a FileSet,
     /// Per shard, the last entry whose deletions apply: the applied index recorded on disk.
@@ -196,12 +200,15 @@ impl Sealing<'_> {
         fill: impl FnOnce(&mut Builder<&dyn DiskFile>) -> Result<(), Failure>,
     ) -> Result<Arc<Sealed>, JournalError> {
         let (salt, log_id) = (self.salt, self.log_id);
-        let header = FileHeader { kind: FileKind::Sealed, first, last, generation, salt, log_id };
+        let lease = self.is_tiered.then(|| self.claims.lease(salt));
+        let upload = lease.clone().map(|lease| Upload::new(lease, self.set.map().count()));
+        let kind = FileKind::sealed(self.is_tiered);
+        let header = FileHeader { kind, first, last, generation, salt, log_id };
         let name = sealed_name(first, last, generation);
         let path = self.dir.join(&name);
         let mut unreadable = None;
         let created = create_atomically(self.disk, self.dir, &name, |file| {
-            let mut builder = Builder::packed(file, header, &self.packing)?;
+            let mut builder = Builder::packed(file, header, &self.packing, upload)?;
             match fill(&mut builder) {
                 Ok(()) => builder.finish(marks),
                 Err(Failure::Write(error)) => Err(error),
@@ -213,7 +220,7 @@ impl Sealing<'_> {
         });
         match (created, unreadable) {
             (Ok((file, ())), _) => {
-                Ok(Arc::new(Sealed::load(path, file, self.packing.keyring.as_ref())?))
+                Ok(Arc::new(Sealed::load(path, file, self.packing.keyring.as_ref(), self.claims)?))
             }
             (Err(_), Some(error)) => Err(error),
             (Err(error), None) => Err(JournalError::write("sealing", path, &error)),

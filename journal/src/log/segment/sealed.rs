@@ -29,13 +29,16 @@
 use std::{
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64},
     },
 };
 
 use super::{
-    event_index::stored::StoredIndex,
+    event_index::{
+        stored::{StoredIndex, decode_root},
+        time_key,
+    },
     footer::{
         PAGE_BYTES, ShardRow, TRAILER_BYTES, Trailer, decode_entity, decode_order,
         decode_order_top, decode_page, decode_shards,
@@ -43,6 +46,10 @@ use super::{
     index::{BatchLocation, EntityIndex},
     packed::Unpacked,
     read_mode::{ReadMiss, ReadMode},
+    tier::{
+        claims::Claims,
+        objects::{Objects, Streams},
+    },
 };
 use crate::{
     disk::DiskFile,
@@ -74,11 +81,38 @@ pub(crate) struct Sealed {
     pub dead: AtomicU64,
     /// Whether `dead` includes deletions from before the file was opened.
     pub counted: AtomicBool,
+    /// The same as `file`, if the file is [tiered](super::tier). `len` is then its local part's.
+    pub objects: Option<Arc<Objects>>,
+    /// The key of the newest event's time, once it has been read.
+    newest: OnceLock<Option<u64>>,
 }
 
 impl Sealed {
     /// Opens a stored file, which may be packed.
     pub(crate) fn load(
+        path: PathBuf,
+        file: Arc<dyn DiskFile>,
+        keyring: Option<&Keyring>,
+        claims: &Arc<Claims>,
+    ) -> Result<Sealed, JournalError> {
+        let sealed = Self::unpack(path, file, keyring)?;
+        if sealed.header.kind != FileKind::Tiered {
+            return Ok(sealed);
+        }
+        let objects = Arc::new(Objects {
+            streams: sealed.frame_blocking(
+                sealed.trailer.entities_end,
+                Kind::End,
+                Streams::decode,
+            )?,
+            lease: claims.lease(sealed.header.salt),
+            path: sealed.path.clone(),
+            local: sealed.file.clone(),
+        });
+        Ok(Sealed { file: objects.clone(), objects: Some(objects), ..sealed })
+    }
+
+    fn unpack(
         path: PathBuf,
         file: Arc<dyn DiskFile>,
         keyring: Option<&Keyring>,
@@ -109,8 +143,10 @@ impl Sealed {
             master: None,
             dead: AtomicU64::new(0),
             counted: AtomicBool::new(false),
+            objects: None,
+            newest: OnceLock::new(),
         };
-        if header.kind != FileKind::Sealed {
+        if !header.kind.is_sealed() {
             return Err(JournalError::corrupt(sealed.path, 0, "not a sealed file"));
         }
         let at = len.saturating_sub(TRAILER_BYTES as u64);
@@ -156,7 +192,7 @@ impl Sealed {
         if let Some(header) = claimed(&bytes)
             && header.frame_bytes() > bytes.len()
             && header.len as usize <= MAX_PAYLOAD_BYTES
-            && offset + header.frame_bytes() as u64 <= self.len
+            && offset + header.frame_bytes() as u64 <= self.end_of(offset)
         {
             bytes = self.read(offset, header.frame_bytes(), access)?;
         }
@@ -180,7 +216,7 @@ impl Sealed {
 
     /// Reads up to `len` bytes at `offset`.
     fn read(&self, offset: u64, len: usize, access: ReadMode) -> Result<Vec<u8>, ReadMiss> {
-        let len = len.min(self.len.saturating_sub(offset) as usize);
+        let len = len.min(self.end_of(offset).saturating_sub(offset) as usize);
         let mut bytes = vec![0; len];
         access.read(&self.path, &*self.file, offset, &mut bytes)?;
         Ok(bytes)
@@ -279,7 +315,26 @@ impl Sealed {
 
     /// Estimates the size in bytes of `events` events in this file.
     pub(crate) fn bytes_of(&self, events: u64) -> u64 {
-        self.len / self.trailer.events.max(1) * events
+        self.size() / self.trailer.events.max(1) * events
+    }
+
+    /// Returns the size that the file would have if it were neither packed nor tiered.
+    pub(crate) fn size(&self) -> u64 {
+        self.len + self.objects.as_ref().map_or(0, |it| it.bytes_without_copies())
+    }
+
+    /// Returns where the data ends that continues from `offset`.
+    pub(crate) fn end_of(&self, offset: u64) -> u64 {
+        self.objects.as_ref().and_then(|it| it.end_of(offset)).unwrap_or(self.len)
+    }
+
+    /// Returns whether the event index shows that all events are from before a time.
+    pub(crate) fn is_older_than(&self, time: u64) -> bool {
+        let newest = self.newest.get_or_init(|| {
+            let blocks = self.frame_blocking(self.event_index.root?, Kind::Directory, decode_root);
+            blocks.ok()?.iter().map(|block| *block.times.end()).max()
+        });
+        newest.is_some_and(|newest| newest < time_key(time))
     }
 
     /// Reads the first part of a shard's commit order that has a record after `after`. Returns an

@@ -55,7 +55,7 @@ impl Backoff {
 
     /// Returns the remaining delay, or zero if the work is due. Work that becomes due just before
     /// the worker sleeps must still be reported.
-    fn remaining(&self) -> Option<Duration> {
+    pub(crate) fn remaining(&self) -> Option<Duration> {
         let (until, _) = (*self.lock())?;
         Some(until.saturating_duration_since(Instant::now()))
     }

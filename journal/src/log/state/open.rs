@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
     sync::{
@@ -33,6 +33,7 @@ use crate::{
             footer::ShardRow,
             scan::{Item, Scanned, Tail, scan, zero_tail},
             sealed::Sealed,
+            tier::claims::Claims,
         },
     },
 };
@@ -44,6 +45,7 @@ pub(crate) struct Opened {
     pub lock: SharedLock,
     pub meta: Meta,
     pub files: Files,
+    pub claims: Arc<Claims>,
     /// The segment and offset at which writing continues, or `None` if a new segment is needed.
     pub active: Option<(Arc<Live>, u64)>,
     /// A preallocated empty segment.
@@ -88,7 +90,8 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
     };
     let map = splits::load(disk, dir, &names, meta.shards)?;
     let groups = (0..map.count()).map(group).collect();
-    let found = list(disk, dir, names, &meta, config.keyring.as_ref())?;
+    let claims = Claims::load(&config.tier, env, dir, meta.log_id);
+    let found = list(disk, dir, names, &meta, config.keyring.as_ref(), &claims)?;
     // A log that has been opened before always has a segment.
     if config.log_id.is_some() && found.files.is_empty() {
         return Err(JournalError::corrupt(dir, 0, "the log's segments are missing"));
@@ -98,6 +101,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
         lock,
         meta,
         files: Files::new(map),
+        claims,
         active: None,
         spare: None,
         next_segment: found.next_segment,
@@ -156,6 +160,7 @@ fn list(
     names: Vec<String>,
     meta: &Meta,
     keyring: Option<&Keyring>,
+    claims: &Arc<Claims>,
 ) -> Result<ValidFiles, JournalError> {
     let (mut files, mut stale) = (Vec::new(), Vec::new());
     for name in names {
@@ -177,7 +182,14 @@ fn list(
     let mut found = ValidFiles { files: Vec::new(), next_segment: 1 };
     for (at, (first, Reverse((last, _)), name)) in files.into_iter().enumerate() {
         if chain.contains(&at) {
-            found.files.push(open_file(disk, dir.join(name), meta, (first, last), keyring)?);
+            found.files.push(open_file(
+                disk,
+                dir.join(name),
+                meta,
+                (first, last),
+                keyring,
+                claims,
+            )?);
             found.next_segment = last + 1;
         } else if last <= end {
             stale.push(name);
@@ -199,10 +211,11 @@ fn open_file(
     meta: &Meta,
     range: (u64, u64),
     keyring: Option<&Keyring>,
+    claims: &Arc<Claims>,
 ) -> Result<FoundFile, JournalError> {
     let file = disk.open(&path).map_err(|e| JournalError::io("opening", &path, &e))?;
     if path.extension().is_some_and(|e| e == "sealed") {
-        let sealed = Sealed::load(path, file, keyring)?;
+        let sealed = Sealed::load(path, file, keyring, claims)?;
         check_header(&sealed.path, &sealed.header, meta, range)?;
         return Ok(FoundFile::Sealed(sealed));
     }
@@ -215,6 +228,32 @@ fn open_file(
     let written = AtomicU64::new(start);
     let index = Mutex::default();
     Ok(FoundFile::Segment(Live { id, path, file, salt, key, capacity, written, index }))
+}
+
+/// Checks that the files which are no longer in the set are durably gone. `matters` selects files by
+/// their first segment and by whether they are sealed.
+pub(crate) fn check_removals(
+    disk: &dyn Disk,
+    dir: &Path,
+    files: &Files,
+    matters: impl Fn(u64, bool) -> bool,
+) -> Result<(), JournalError> {
+    let names = disk.list(dir).map_err(|error| JournalError::io("listing", dir, &error))?;
+    let set = files.now();
+    let used: BTreeSet<_> = set.sources().iter().map(|source| source.path()).collect();
+    for name in names {
+        let is_checked = match parse_name(&name) {
+            FileName::Segment(id) => matters(id, false),
+            FileName::Sealed { first, .. } => matters(first, true),
+            FileName::Temporary | FileName::Other => false,
+        };
+        let path = dir.join(name);
+        if is_checked && !used.contains(&path) {
+            let reason = "the file is replaced but was not removed; restart the node";
+            return Err(JournalError::io("purging", path, &io::Error::other(reason)));
+        }
+    }
+    disk.sync_dir(dir).map_err(|error| JournalError::io("syncing", dir, &error))
 }
 
 /// Selects the gapless chain of files that reaches furthest.
@@ -246,8 +285,9 @@ fn check_header(
         });
     }
     let is_segment = path.extension().is_some_and(|e| e == "log");
-    let kind = if is_segment { FileKind::Segment } else { FileKind::Sealed };
-    if (header.first, header.last) != (first, last) || header.kind != kind {
+    let has_kind =
+        if is_segment { header.kind == FileKind::Segment } else { header.kind.is_sealed() };
+    if (header.first, header.last) != (first, last) || !has_kind {
         return Err(JournalError::corrupt(path, 0, "the file's header does not match its name"));
     }
     Ok(())

@@ -17,6 +17,7 @@ use crate::{
     },
     record::Limits,
     shard_map::ShardMap,
+    tier::TierConfig,
 };
 
 /// The settings of a [`LogJournal`](crate::LogJournal). Create one with [`LogConfig::new`], and
@@ -106,6 +107,8 @@ pub struct LogConfig {
     /// Whether accepted writes wait for disk space. Otherwise the log fails when it cannot grow.
     /// Defaults to `true`.
     pub waits_for_space: bool,
+    /// The settings of [tiered history](crate::tier), which is off by default.
+    pub tier: TierConfig,
 }
 
 impl LogConfig {
@@ -131,7 +134,15 @@ impl LogConfig {
             keyring: None,
             compress: None,
             waits_for_space: true,
+            tier: TierConfig::default(),
         }
+    }
+
+    /// Returns the disk space that segments usually take: those that wait to be sealed, the active
+    /// and the preallocated one, and one that is being sealed, which counts twice.
+    #[must_use]
+    pub fn segment_space(&self) -> u64 {
+        (self.unsealed_segments as u64).saturating_add(4).saturating_mul(self.segment_bytes)
     }
 
     /// Checks that [`keyring`](Self::keyring) has the keys of the log in [`dir`](Self::dir), if

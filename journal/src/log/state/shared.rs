@@ -33,7 +33,10 @@ use crate::{
     log::{
         format::entry::Entry,
         read::condemned::CondemnedFiles,
-        segment::{active::Live, checkpoint_receiver::Staged as StagedCheckpoint, file_set::Files},
+        segment::{
+            active::Live, checkpoint_receiver::Staged as StagedCheckpoint, file_set::Files,
+            tier::claims::Claims,
+        },
     },
     shard_map::{PerShard, SharedShardMap},
     wait::until,
@@ -106,6 +109,7 @@ pub(crate) struct LogContext {
     pub env: Env,
     pub log_id: u64,
     pub files: Arc<Files>,
+    pub claims: Arc<Claims>,
     pub groups: PerShard<Arc<Group>>,
     /// The map of `files`, for those who wait for it to change.
     pub map: SharedShardMap,
@@ -185,7 +189,7 @@ impl LogContext {
         config: LogConfig,
         env: Env,
         log_id: u64,
-        files: Arc<Files>,
+        (files, claims): (Arc<Files>, Arc<Claims>),
         groups: Vec<Arc<Group>>,
     ) -> Self {
         Self {
@@ -199,6 +203,7 @@ impl LogContext {
             env,
             log_id,
             files,
+            claims,
             groups: groups.into_iter().collect(),
             state: Mutex::new(State::Open),
             stopped: AtomicBool::new(false),

@@ -387,6 +387,10 @@ impl Journal for LogJournal {
         Some(&self.purger)
     }
 
+    fn tier(&self) -> Option<&dyn crate::tier::Tier> {
+        self.log.tier()
+    }
+
     fn scrub_status(&self) -> Option<ScrubStatus> {
         self.scrub.status()
     }

@@ -60,6 +60,7 @@ pub(crate) enum Benchmark {
     Handoff(Handoff),
     Rebalance(Rebalance),
     Catchup(Catchup),
+    Tier(Tier),
     Idle(Idle),
     Admin(Admin),
     Backup(Backup),
@@ -198,6 +199,31 @@ pub(crate) struct Commands {
     /// Duration of each measurement, in seconds. An operation that takes longer extends it.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
+    #[command(flatten)]
+    pub groups: GroupArgs,
+}
+
+/// Tiered history on three nodes: the write rate, the disk space, and reading it all back.
+///
+/// One cluster writes events of 256 bytes without tiering, and another with it; `kept` is the ratio
+/// of their rates. The second then builds a read model from the start, and replaces a node.
+#[derive(Debug, Args)]
+pub(crate) struct Tier {
+    /// The value of `tier.url`, which should be empty storage [default: a directory]
+    #[arg(long)]
+    pub url: Option<String>,
+    /// Total size of the events' payloads, in MB.
+    #[arg(long, default_value_t = 2000)]
+    pub events_mb: u64,
+    /// Disk space for each node's log, in MB.
+    #[arg(long, default_value_t = 200)]
+    pub local_mb: u64,
+    /// Number of concurrent callers on all nodes together.
+    #[arg(long, default_value_t = 256, value_parser = count)]
+    pub callers: usize,
+    /// Number of entities.
+    #[arg(long, default_value_t = 1000, value_parser = count)]
+    pub entities: usize,
     #[command(flatten)]
     pub groups: GroupArgs,
 }

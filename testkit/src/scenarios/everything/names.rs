@@ -25,6 +25,7 @@ named_enum! {
         Backups = "backups",
         Restores = "restores",
         Encryption = "encryption",
+        Tier = "tier",
         /// The machines themselves. Every seed has them, so they are in no pair.
         Nodes = "nodes",
     }
@@ -40,7 +41,7 @@ impl Name {
 
     /// Returns whether Duractor refuses to run both features in one cluster.
     pub(crate) fn excludes(self, other: Self) -> bool {
-        let needs_the_log = |name| matches!(name, Self::Splits | Self::Restores);
+        let needs_the_log = |name| matches!(name, Self::Splits | Self::Restores | Self::Tier);
         (self == Self::Postgres && needs_the_log(other))
             || (other == Self::Postgres && needs_the_log(self))
     }

@@ -151,7 +151,7 @@ impl Plan {
 fn chance_of(name: Name, preset: Preset) -> f64 {
     match (preset, name) {
         (Preset::Everything, Name::Sites | Name::Splits | Name::Postgres | Name::Restores) => 0.3,
-        (Preset::Everything, Name::Encryption) => 0.35,
+        (Preset::Everything, Name::Encryption | Name::Tier) => 0.35,
         (Preset::Everything, _) => 0.5,
         (_, Name::Transactions | Name::Deliveries) => 1.0,
         (_, Name::Splits | Name::Encryption | Name::Activities | Name::Workflows) => 0.3,

@@ -43,6 +43,10 @@ bugs! {
         ActorAskedAgain = "actor-asked-again", plants node_defect::ActorAskedAgain;
         /// A lost fragment of a redundant backup counts as repaired without being written.
         RepairUnwritten = "repair-unwritten", plants backup::RepairUnwritten;
+        /// Events leave the disk although their objects were not read back.
+        TierUnverified = "tier-unverified", plants backup::TierUnverified;
+        /// A copy of a directory removes tiered objects that the original needs.
+        ClaimsIgnored = "claims-ignored", plants journal_defect::ClaimsIgnored;
     }
     const ALL: &[Self];
 }
@@ -68,6 +72,8 @@ impl Defect {
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
             Self::RepairUnwritten => (&[Backups], "snapshots_removed"),
+            Self::TierUnverified => (&[Name::Tier], "snapshots_removed"),
+            Self::ClaimsIgnored => (&[Name::Tier], "copy_with_tier_url"),
         };
         plan.is_redundant = self == Self::RepairUnwritten;
         // The features that change the machines or the history would hide some bugs.

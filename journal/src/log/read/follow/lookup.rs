@@ -138,6 +138,7 @@ impl Lookup {
         let error = match blocks.and_then(|it| it.map(|it| query(&it, &self.plan)).transpose()) {
             Ok(Some(found)) => return Some(found),
             Ok(None) if sealed.trailer.events < MIN_EVENTS => return None,
+            Err(JournalError::Tier { .. }) => return None,
             missing => missing.err(),
         };
         if sealed.event_index.request_rewrite() {

@@ -5,6 +5,7 @@
 mod purge;
 mod rekey;
 mod rewrite;
+mod tier;
 
 use std::{
     sync::{Arc, Mutex, PoisonError, atomic::Ordering},

@@ -24,10 +24,9 @@ impl Maintenance {
     pub(super) fn rewrite_purged(&self) -> Result<bool, JournalError> {
         let set = self.shared.files.now();
         let is_due = |sealed: &&Arc<Sealed>| {
-            self.shared.purge.lock().rewrite.contains(&sealed.path)
-                && self.damages.is_intact(&sealed.path)
+            self.shared.purge.lock().rewrite.contains(&sealed.path) && self.can_rewrite(sealed)
         };
-        let of_dropped = || dropped::due(&set).find(|it| self.damages.is_intact(&it.path));
+        let of_dropped = || dropped::due(&set).find(|it| self.can_rewrite(it));
         self.rewrite_file(&set, set.sealed.iter().find(is_due).or_else(of_dropped))
     }
 }

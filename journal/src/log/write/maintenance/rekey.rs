@@ -73,8 +73,8 @@ impl Maintenance {
         let is_stale = |sealed: &&Arc<Sealed>| sealed.master != current;
         let mut stale = set.sealed.iter().filter(is_stale).peekable();
         let waits = stale_segment.is_some() || stale.peek().is_some();
-        // A damaged file must be repaired first.
-        let intact = stale.find(|sealed| self.damages.is_intact(&sealed.path));
+        // A damaged file must be repaired first, and a tiered one needs its store.
+        let intact = stale.find(|sealed| self.can_rewrite(sealed));
         let is_rewritten = self.rewrite_file(&set, intact)?;
         Ok(if is_rewritten { Some(Duration::ZERO) } else { waits.then_some(RETRY_DELAY) })
     }

@@ -25,9 +25,24 @@ use crate::{
 /// A rewrite checks periodically whether to continue, and seals any due segments once per this many
 /// checks. That is usually at most every 4 MB.
 const SEAL_EVERY: u64 = 64;
+/// The least that an entity takes in the local part of a tiered file.
+const ENTITY_BYTES: u64 = 64;
+
+/// Where a new file's events are stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    Disk,
+    Store,
+}
 
 impl Maintenance {
-    /// Rewrites a condemned file, or merges, compacts or indexes files if that is due.
+    /// Returns whether a file can be read, as far as is known.
+    pub(super) fn can_rewrite(&self, sealed: &Sealed) -> bool {
+        self.damages.is_intact(&sealed.path)
+            && (sealed.objects.is_none() || self.shared.claims.is_ready())
+    }
+
+    /// Rewrites a condemned file, or moves, merges, compacts or indexes files if that is due.
     pub(super) fn rewrite(&self, all: bool) -> Result<bool, JournalError> {
         let condemned = match self.rewrite_condemned() {
             Ok(false) => self.rewrite_purged(),
@@ -36,15 +51,21 @@ impl Maintenance {
         if matches!(condemned, Ok(true)) {
             return condemned;
         }
+        let moved = self.move_file();
+        if matches!(moved, Ok(true)) {
+            return moved;
+        }
         let merged = self.merge(all);
         if matches!(merged, Ok(true)) {
             return merged;
         }
         match self.compact(all) {
             Ok(true) => Ok(true),
-            compacted => {
-                condemned.and(merged).and(compacted).and_then(|_| self.rewrite_unindexed())
-            }
+            compacted => condemned
+                .and(moved)
+                .and(merged)
+                .and(compacted)
+                .and_then(|_| self.rewrite_unindexed()),
         }
     }
 
@@ -52,7 +73,7 @@ impl Maintenance {
     fn rewrite_condemned(&self) -> Result<bool, JournalError> {
         let set = self.shared.files.now();
         let is_due = |sealed: &&Arc<Sealed>| {
-            self.shared.condemned.contains(&sealed.path) && self.damages.is_intact(&sealed.path)
+            self.shared.condemned.contains(&sealed.path) && self.can_rewrite(sealed)
         };
         self.rewrite_file(&set, set.sealed.iter().find(is_due))
     }
@@ -60,9 +81,8 @@ impl Maintenance {
     /// Rewrites a file whose event index a reader found to be missing or damaged.
     fn rewrite_unindexed(&self) -> Result<bool, JournalError> {
         let set = self.shared.files.now();
-        let is_due = |sealed: &&Arc<Sealed>| {
-            self.damages.is_intact(&sealed.path) && sealed.event_index.take_request()
-        };
+        let is_due =
+            |sealed: &&Arc<Sealed>| self.can_rewrite(sealed) && sealed.event_index.take_request();
         self.rewrite_file(&set, set.sealed.iter().find(is_due))
     }
 
@@ -79,6 +99,8 @@ impl Maintenance {
             salt: shared.env.entropy.next_u64(),
             log_id: shared.log_id,
             packing: shared.config.packing(),
+            claims: &shared.claims,
+            is_tiered: false,
             set,
             marked,
             stopped,
@@ -122,25 +144,26 @@ impl Maintenance {
     /// Merges adjacent files if a merge is due. If one merge fails, tries the other candidates.
     fn merge(&self, all: bool) -> Result<bool, JournalError> {
         let config = &self.shared.config;
-        let policy = Policy {
+        let local = Policy {
             segment_bytes: config.segment_bytes,
-            merged_bytes: config.merged_bytes,
+            merged_bytes: self.local_merge_limit(),
             fan_in: config.fan_in,
         };
         let set = self.shared.files.now();
+        let tiered = self.tiered_policy(&set.sealed).map(|policy| (policy, true));
         let mut done = Ok(false);
-        for stretch in set.mergeable_ranges(|sealed| self.damages.is_intact(&sealed.path)) {
-            let files = &set.sealed[stretch];
-            let sizes: Vec<u64> = files.iter().map(|sealed| sealed.len).collect();
-            let range = if all || buggify("early_merge") {
-                policy.tightest(&sizes)
-            } else {
-                policy.due(&sizes)
-            };
-            if let Some(range) = range {
-                match self.replace(&set, &files[range]) {
-                    Ok(true) => return Ok(true),
-                    failed => done = done.and(failed),
+        for (policy, is_tiered) in [(local, false)].into_iter().chain(tiered) {
+            let is_input = |it: &Sealed| it.objects.is_some() == is_tiered && self.can_rewrite(it);
+            for stretch in set.mergeable_ranges(is_input) {
+                let files = &set.sealed[stretch];
+                let sizes: Vec<u64> = files.iter().map(|sealed| sealed.size()).collect();
+                let is_early = !is_tiered && (all || buggify("early_merge"));
+                let range = if is_early { policy.tightest(&sizes) } else { policy.due(&sizes) };
+                if let Some(range) = range {
+                    match self.replace(&set, &files[range]) {
+                        Ok(true) => return Ok(true),
+                        failed => done = done.and(failed),
+                    }
                 }
             }
         }
@@ -182,13 +205,12 @@ impl Maintenance {
     fn compact(&self, all: bool) -> Result<bool, JournalError> {
         let shared = &self.shared;
         let short = shared.space.allocation_error().is_some() || shared.full.copies.is_space_low();
-        let percent = if all || short { 1 } else { u64::from(shared.config.compact_at_percent) };
         let set = shared.files.now();
         let due = set.sealed.iter().filter(|sealed| {
             let gone = obsolete_events(&set, sealed);
-            gone > 0
-                && gone * 100 >= percent * sealed.trailer.events
-                && self.damages.is_intact(&sealed.path)
+            let is_urgent = all || (short && sealed.objects.is_none());
+            let percent = if is_urgent { 1 } else { u64::from(shared.config.compact_at_percent) };
+            gone > 0 && gone * 100 >= percent * sealed.trailer.events && self.can_rewrite(sealed)
         });
         self.rewrite_file(&set, due.min_by_key(|sealed| remaining_bytes(&set, sealed)))
     }
@@ -202,11 +224,26 @@ impl Maintenance {
         file.map_or(Ok(false), |sealed| self.replace(set, std::slice::from_ref(sealed)))
     }
 
+    /// Replaces `inputs` with one file in the same place, or on disk if tiering is turned off.
+    fn replace(&self, set: &FileSet, inputs: &[Arc<Sealed>]) -> Result<bool, JournalError> {
+        let stays = inputs[0].objects.is_some() && !self.shared.config.tier.url.is_empty();
+        self.replace_in(if stays { Place::Store } else { Place::Disk }, set, inputs)
+    }
+
     /// Replaces `inputs` with one file. Also returns `true` if an input is corrupted, because other
     /// work may be due once that file is excluded.
-    fn replace(&self, set: &FileSet, inputs: &[Arc<Sealed>]) -> Result<bool, JournalError> {
+    pub(super) fn replace_in(
+        &self,
+        place: Place,
+        set: &FileSet,
+        inputs: &[Arc<Sealed>],
+    ) -> Result<bool, JournalError> {
         // Without enough disk space, the rewrite would use up the rest and still fail.
-        let bytes = inputs.iter().map(|sealed| remaining_bytes(set, sealed)).sum();
+        let bytes = inputs.iter().map(|sealed| match place {
+            Place::Disk => remaining_bytes(set, sealed),
+            Place::Store => sealed.trailer.entities * ENTITY_BYTES,
+        });
+        let bytes = bytes.sum();
         let free_space = self.shared.env.disk.check_space(self.shared.dir(), bytes);
         free_space.map_err(|error| JournalError::DiskFull { message: error.to_string() })?;
         let marked = self.shared.marked();
@@ -222,7 +259,8 @@ impl Maintenance {
             checks.set(checks.get() + 1);
             self.is_stopped()
         };
-        let merged = self.sealing(set, &marked, &stopped).merge(inputs);
+        let is_tiered = place == Place::Store;
+        let merged = Sealing { is_tiered, ..self.sealing(set, &marked, &stopped) }.merge(inputs);
         let paths: Vec<_> = inputs.iter().map(|sealed| &sealed.path).collect();
         let merged = match merged {
             Err(error) if self.damages.record(set, &paths, &error) => return Ok(true),
@@ -241,6 +279,9 @@ impl Maintenance {
             }
         });
         for input in inputs {
+            if let Some(objects) = &input.objects {
+                objects.lease.is_retired.store(true, Ordering::SeqCst);
+            }
             self.remove(&input.path);
         }
         Ok(true)

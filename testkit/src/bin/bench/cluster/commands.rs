@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use futures_util::future::try_join_all;
 
 use super::{
-    service::{Arrivals, CALLER, Load, Order, READER, ROLE, Seen, WORKFLOWS},
+    service::{Arrivals, CALLER, EVENT_BYTES, Load, Order, READER, ROLE, Seen, WORKFLOWS},
     start::{ask, cluster_row, cpu_seconds, groups_of, setup, start_with},
     workflow::on_temporal,
 };
@@ -15,8 +15,7 @@ use crate::{
     prelude::*,
 };
 
-const NODES: u32 = 3;
-const EVENT_BYTES: usize = 256;
+pub(super) const NODES: u32 = 3;
 /// Timeout for a request to a node, which may create a million entities.
 const LIMIT: Duration = Duration::from_secs(600);
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,11 +89,15 @@ async fn start(run: &Run, dir: &Path, args: &Commands, features: Features) -> Re
     Ok(cluster)
 }
 
-async fn on<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> Result<T> {
+pub(super) async fn on<T: DeserializeOwned>(
+    cluster: &Cluster,
+    node: u32,
+    order: Order,
+) -> Result<T> {
     ask(cluster, node, &order, LIMIT).await
 }
 
-async fn on_all<T: DeserializeOwned>(cluster: &Cluster, order: Order) -> Result<Vec<T>> {
+pub(super) async fn on_all<T: DeserializeOwned>(cluster: &Cluster, order: Order) -> Result<Vec<T>> {
     try_join_all(cluster.nodes().map(|node| on(cluster, node, order.clone()))).await
 }
 

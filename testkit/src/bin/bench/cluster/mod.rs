@@ -7,7 +7,7 @@
 //! | `service` | complete node process: the load and the features of `commands` |
 //! | `start` | parent process: starting a cluster, and requests shared by all benchmarks |
 //! | `flow` | parent process: a continuous load and its rate |
-//! | `append`, `ask`, `commands`, `compare`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle` | one benchmark each |
+//! | `append`, `ask`, `commands`, `compare`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle`, `tier` | one benchmark each |
 
 pub(crate) mod append;
 pub(crate) mod ask;
@@ -24,6 +24,7 @@ pub(crate) mod rebalance;
 pub(crate) mod replay;
 mod service;
 mod start;
+pub(crate) mod tier;
 mod watchers;
 mod whole;
 mod workflow;

@@ -13,7 +13,7 @@ use crate::{
     latency::Counts,
     load::Payloads,
     prelude::*,
-    project::tallies::{tally, with_tallies},
+    project::tallies::{NAME, tally, with_tallies},
 };
 
 /// The role of every node of this benchmark.
@@ -25,7 +25,7 @@ pub(super) const CALLER: &str = "caller";
 /// The role of a caller that runs workflows instead.
 pub(super) const WORKFLOWS: &str = "workflows";
 
-const EVENT_BYTES: usize = 256;
+pub(super) const EVENT_BYTES: usize = 256;
 const ZIPF_EXPONENT: f64 = 0.99;
 /// The number of concurrent commands that create the entities.
 const FILL_CALLERS: usize = 256;
@@ -54,6 +54,8 @@ pub(super) enum Order {
     /// Start this many idle watchers.
     Watch(usize),
     EndWatches,
+    /// Resume or pause the read model.
+    Project(bool),
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -144,6 +146,8 @@ impl Application for Service {
                     journal.purger().ok_or("the journal cannot purge")?.purge(Vec::new()).await?;
                 }
                 Order::Watch(count) => self.watchers.start(&node, count).await?,
+                Order::Project(true) => node.node.projections().resume(NAME).await?,
+                Order::Project(false) => node.node.projections().pause(NAME).await?,
                 Order::EndWatches => self.watchers.end().await?,
                 Order::Split(shard) => drop(node.cluster.split(shard, "a benchmark").await?),
                 Order::FullBackup => drop(backup.as_ref().ok_or("no backups")?.create().await?),

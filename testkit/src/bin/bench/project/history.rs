@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The name of every projection in this benchmark.
-pub(super) const NAME: &str = "bench";
+pub(crate) const NAME: &str = "bench";
 /// The tag that one in [`ONE_IN`] events has.
 pub(super) const TAG: &str = "rare";
 pub(super) const ONE_IN: usize = 1000;

@@ -2,7 +2,7 @@
 
 use duractor_sinks::embedded::Index;
 
-use super::history::NAME;
+pub(crate) use super::history::NAME;
 use crate::{entity::Notes, prelude::*};
 
 /// The embedded read model's row for one entity.

@@ -16,6 +16,7 @@ mod restoring;
 mod sites;
 mod splits;
 mod tenants;
+mod tier;
 mod transactions;
 mod watches;
 mod workflows;
@@ -41,6 +42,7 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Backups => Arc::new(backups::Backups::new(run)),
         Name::Restores => Arc::new(restores::Restores),
         Name::Encryption => Arc::new(encryption::Encryption::new(run, rng)),
+        Name::Tier => Arc::new(tier::Tier::new(run, rng)),
         Name::Nodes => Arc::new(nodes::Nodes),
     }
 }

@@ -25,10 +25,12 @@ impl Feature for Nodes {
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
         let world = swarm.primary();
         let has_replicas = world.ids().len() == 3 && !world.has(Name::Postgres);
+        // An old directory may need tiered objects that have been removed since.
+        let can_go_back = world.is_standalone() && !world.has(Name::Tier);
         vec![
             mistake("disk_full", has_replicas, fill_disk(swarm, rng.clone())),
             mistake("old_replica", has_replicas, put_back_replica(swarm, rng.clone())),
-            mistake("old_directory", world.is_standalone(), put_back_directory(swarm, rng.clone())),
+            mistake("old_directory", can_go_back, put_back_directory(swarm, rng.clone())),
             mistake("snapshots_removed", world.is_standalone(), remove_snapshots(swarm, rng)),
         ]
     }

@@ -1,0 +1,312 @@
+//! Tiered history on a standalone node.
+
+use duractor::{config::Config, encryption::Keyring};
+use duractor_backup::{BackupSetup, Location, TierLocation};
+use duractor_journal::{
+    JournalError, LogReader, Position,
+    env::Offload,
+    tier::{GRACE, TierStatus},
+};
+use futures_util::{StreamExt, future::BoxFuture};
+
+use crate::{prelude::*, privacy::master_key};
+
+const ENTITIES: usize = 20;
+const LOCAL_BYTES: u64 = 8 * SEGMENT_BYTES;
+
+fn config(url: &str) -> Config {
+    let mut config = Config::default();
+    config.log.segment_bytes = SEGMENT_BYTES;
+    config.log.unsealed_segments = 1;
+    config.tier.url = url.into();
+    config.tier.local_bytes = LOCAL_BYTES;
+    config.tier.cache_bytes = 128 << 10;
+    config
+}
+
+/// Runs the log's workers as tasks, so that they follow the paused clock.
+struct Inline;
+
+impl Offload for Inline {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+
+    fn worker(&self, _: &str, work: BoxFuture<'static, ()>) {
+        tokio::spawn(work);
+    }
+}
+
+fn builder(site: &Site, name: &str) -> NodeBuilder {
+    site.builder(name).env(Env { offload: Arc::new(Inline), ..Env::production() })
+}
+
+/// Starts a node whose store is the site's.
+async fn start(site: &Site, name: &str, config: &Config) -> Node {
+    let node = builder(site, name).storage(config).start().await.unwrap();
+    let store = TierLocation::immediate(site.remote(), node.keyring(), node.env().clone());
+    store.attach(&node);
+    node
+}
+
+/// Starts a node as an application does.
+pub(crate) async fn start_at(site: &Site, url: &str) -> Node {
+    let mut config = config(url);
+    config.tier.cache_bytes = 64 << 20;
+    let node = site.builder("data").storage(&config).start().await.unwrap();
+    BackupSetup::new(&config).unwrap().start(&node);
+    node
+}
+
+fn status(node: &Node) -> TierStatus {
+    node.journal().tier().unwrap().status()
+}
+
+async fn wait_for(node: &Node, holds: impl Fn(TierStatus) -> bool) {
+    eventually(async || holds(status(node))).await;
+}
+
+fn text(round: usize, entity: usize) -> String {
+    let noise = |n: usize| {
+        format!("{:x}", xxhash_rust::xxh3::xxh3_64(&[round, entity, n].map(|it| it as u8)))
+    };
+    format!("secret-of-{entity}-{}", (0..128).map(noise).collect::<String>())
+}
+
+/// Writes about 40 KB in each round, and waits until the log is within its budget.
+pub(crate) async fn fill(node: &Node, rounds: usize) {
+    for round in 0..rounds {
+        for entity in 0..ENTITIES {
+            note::<KEPT>(node, &entity.to_string(), &text(round, entity)).await;
+        }
+    }
+    wait_for(node, |it| it.bytes > rounds as u64 * 20_000 && it.problems.is_empty()).await;
+}
+
+/// Checks what [`fill`] wrote, by entity and in commit order.
+pub(crate) async fn check(node: &Node, rounds: usize) {
+    for entity in 0..ENTITIES {
+        let expected = Vec::from_iter((0..rounds).map(|round| text(round, entity)));
+        assert!(note::<KEPT>(node, &entity.to_string(), "").await == expected, "entity {entity}");
+    }
+    let ids = Vec::from_iter((0..ENTITIES).map(|n| EntityId::new("kept", &n.to_string()).unwrap()));
+    let map = node.journal().shard_map().get();
+    for shard in map.shards() {
+        let mut left = rounds * ids.iter().filter(|id| map.of(id) == shard).count();
+        let mut tail = node.journal().tail(shard, Position::ZERO);
+        let mut last = Position::ZERO;
+        while left > 0 {
+            for record in tail.next().await.unwrap().unwrap() {
+                assert!(std::mem::replace(&mut last, record.position) < record.position);
+                left -= usize::from(ids.contains(&record.entity));
+            }
+        }
+    }
+}
+
+fn stores(site: &Site, text: &str) -> bool {
+    site.store.objects().values().any(|it| it.windows(text.len()).any(|it| it == text.as_bytes()))
+}
+
+fn files(site: &Site) -> usize {
+    site.store.objects().keys().filter(|name| name.contains("/files/")).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_leave_the_disk_and_come_back() {
+    let site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 40).await;
+    assert!(node.journal().stats().unwrap().log_bytes <= LOCAL_BYTES);
+    node.shutdown().await;
+
+    let node = start(&site, "data", &config("")).await;
+    check(&node, 40).await;
+    eventually(async || node.journal().tier().is_none()).await;
+    node.shutdown().await;
+    assert!(site.store.objects().is_empty());
+    let node = builder(&site, "data").start().await.unwrap();
+    assert!(node.journal().tier().is_none());
+    check(&node, 40).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_fails_only_reads_of_tiered_events() {
+    let site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    for text in ["1", "2", "3"] {
+        note::<DELETING>(&node, "saved", text).await;
+    }
+    // Passivation adds the last event to the snapshot.
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    fill(&node, 30).await;
+    node.shutdown().await;
+
+    site.link.lock().unwrap().is_down = true;
+    let node = start(&site, "data", &config("file:///tier")).await;
+    assert_eq!(note::<DELETING>(&node, "saved", "4").await, ["1", "2", "3", "4"]);
+    for round in 0..300 {
+        note::<KEPT>(&node, "new", &text(round, 0)).await;
+    }
+    let error = ask::<KEPT>(&node, "0", "").await.unwrap_err();
+    assert!(matches!(error, AskError::Journal(JournalError::Tier { .. })), "{error}");
+    assert!(error.is_transient());
+    let problems = status(&node).problems.concat();
+    assert!(problems.contains("503") && problems.contains("tier.local_bytes"), "{problems}");
+
+    site.link.lock().unwrap().is_down = false;
+    wait_for(&node, |it| it.problems.is_empty()).await;
+    check(&node, 30).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_move_at_an_age() {
+    let site = Site::new();
+    let mut config = config("file:///tier");
+    (config.tier.local_bytes, config.tier.after_ms) = (1 << 30, 3_600_000);
+    let node = start(&site, "data", &config).await;
+    for round in 0..300 {
+        note::<KEPT>(&node, "a", &round.to_string().repeat(200)).await;
+    }
+    node.journal().purger().unwrap().purge(Vec::new()).await.unwrap();
+    assert_eq!(files(&site), 0);
+    node.shutdown().await;
+    config.tier.after_ms = 1;
+    let node = start(&site, "data", &config).await;
+    wait_for(&node, |it| it.bytes > 100_000).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasure_and_key_rotation_reach_the_store() {
+    let mut site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    let id = EntityId::new("kept", "7").unwrap();
+    let (erased, other) = (&text(0, 7)[100..140], &text(0, 8)[100..140]);
+    assert!(stores(&site, erased));
+    node.erase(&id).await.unwrap();
+    node.journal().purger().unwrap().purge(Vec::new()).await.unwrap();
+    assert!(!stores(&site, erased) && stores(&site, other));
+    node.shutdown().await;
+
+    for keys in [vec![master_key(1)], vec![master_key(2), master_key(1)], vec![master_key(2)]] {
+        site.keyring = Some(Keyring::new(keys, &Env::production()).unwrap());
+        let node = start(&site, "data", &config("file:///tier")).await;
+        eventually(async || node.encryption_status().is_complete()).await;
+        tokio::time::sleep(2 * GRACE).await;
+        assert!(!stores(&site, other));
+        assert_eq!(note::<KEPT>(&node, "8", "").await[0], text(0, 8));
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_location_is_not_taken_for_a_loss() {
+    let site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    node.shutdown().await;
+
+    let node = builder(&site, "data").start().await.unwrap();
+    assert!(ask::<KEPT>(&node, "0", "").await.unwrap_err().to_string().contains("no store"));
+    node.shutdown().await;
+
+    let objects = std::mem::take(&mut *site.store.objects());
+    let node = start(&site, "data", &config("file:///other")).await;
+    let error = ask::<KEPT>(&node, "0", "").await.unwrap_err();
+    assert!(error.is_transient() && error.to_string().contains("check tier.url"), "{error}");
+    assert!(site.store.objects().is_empty());
+    *site.store.objects() = objects;
+    wait_for(&node, |it| it.problems.is_empty()).await;
+    check(&node, 30).await;
+
+    // The scrub finds a real loss.
+    site.store.objects().retain(|name, _| !name.ends_with("data-2-0"));
+    node.journal().start_scrub();
+    let damage = || node.journal().scrub_status().unwrap().unrepaired.concat();
+    eventually(async || damage().contains("data-2-0 is missing")).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_of_a_directory_leaves_the_originals_objects() {
+    let site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    // The copy has the original's current claim, and the original keeps running.
+    copy_dir(&site.path("data"), &site.path("copy"));
+    let before = files(&site);
+    let copy = start(&site, "copy", &config("")).await;
+    wait_for(&copy, |it| it.bytes == 0 && it.problems.concat().contains("another copy")).await;
+    copy.shutdown().await;
+    assert!(files(&site) >= before);
+    check(&node, 30).await;
+    node.shutdown().await;
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        match entry.path().is_dir() {
+            true => copy_dir(&entry.path(), &to.join(entry.file_name())),
+            false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
+        }
+    }
+}
+
+#[tokio::test]
+async fn redundant_locations_survive_a_loss_and_are_repaired() {
+    let site = Site::new();
+    let urls = (0..3).map(|n| format!("file://{}", site.path(n.to_string()).display()));
+    let url = format!("{}, parity=1", Vec::from_iter(urls).join(", "));
+    let node = start_at(&site, &url).await;
+    fill(&node, 15).await;
+    let lost = site.path("1").join(status(&node).prefix).join("files");
+    node.shutdown().await;
+
+    // The last location may still receive a write that did not wait for it.
+    eventually(async || fs::remove_dir_all(&lost).is_ok()).await;
+    let node = start_at(&site, &url).await;
+    check(&node, 15).await;
+    eventually(async || lost.exists()).await;
+    node.shutdown().await;
+}
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tier-1");
+
+#[tokio::test]
+async fn fixture_opens() {
+    if std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some() {
+        let site = Site::new();
+        let mut config = config(&format!("file://{GOLDEN}/store"));
+        config.log.segment_bytes = 16 << 10;
+        config.tier.after_ms = 1;
+        config.tier.cache_bytes = 1 << 20;
+        let node = site.builder("data").storage(&config).start().await.unwrap();
+        for round in 0..40 {
+            note::<KEPT>(&node, "a", &round.to_string()).await;
+        }
+        BackupSetup::new(&config).unwrap().start(&node);
+        let purge = async || node.journal().purger().unwrap().purge(Vec::new()).await.is_ok();
+        eventually(async || purge().await && status(&node).bytes > 0).await;
+        node.shutdown().await;
+        fs::remove_file(site.path("data/log/TIER")).unwrap();
+        copy_dir(&site.path("data/log"), &Path::new(GOLDEN).join("log"));
+    }
+    let log = LogReader::open(&Path::new(GOLDEN).join("log"), None).unwrap();
+    let id = EntityId::new("kept", "a").unwrap();
+    assert!(matches!(log.entity(&id).next(), Some(Err(JournalError::Tier { .. }))));
+    let location = Location::open(&format!("file://{GOLDEN}/store"), None, Env::production());
+    log.attach_tier(Arc::new(TierLocation::new(location.unwrap()).unwrap()));
+    assert!(log.verify().all(|(_, frames)| frames.is_ok()));
+    let events: Vec<_> = log.entity(&id).flat_map(Result::unwrap).collect();
+    assert!(
+        events.iter().zip(0..).all(|(it, n)| it.event.payload.ends_with(format!("{n}").as_bytes()))
+    );
+    assert_eq!(events.len(), 40);
+    let in_order = log.shard(log.shard_map().of(&id)).flat_map(Result::unwrap);
+    assert!(in_order.filter(|it| it.entity == id).eq(events));
+}

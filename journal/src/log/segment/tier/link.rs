@@ -1,0 +1,180 @@
+//! A log's connection to its store, and the cache of the objects that it has read.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use bytes::Bytes;
+
+use crate::{
+    error::JournalError,
+    tier::{TierError, TierStore},
+};
+
+/// The file's salt, the stream and the number of an object.
+pub(crate) type Key = (u64, u64, u64);
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn unavailable(reason: impl ToString) -> JournalError {
+    JournalError::Tier { reason: reason.to_string() }
+}
+
+pub(crate) struct Link {
+    pub prefix: String,
+    pub store: OnceLock<Arc<dyn TierStore>>,
+    /// The last request's failure. Until a probe clears it, no other request waits for the store.
+    failure: Mutex<Option<JournalError>>,
+    pub cache_bytes: u64,
+    cache: Mutex<Cache>,
+    pub uploaded: AtomicU64,
+    pub downloaded: AtomicU64,
+}
+
+/// The objects that were used last.
+#[derive(Default)]
+struct Cache {
+    objects: BTreeMap<Key, (u64, Bytes)>,
+    by_use: BTreeMap<u64, Key>,
+    uses: u64,
+    bytes: u64,
+}
+
+impl Link {
+    pub(super) fn new(log_id: u64, cache_bytes: u64) -> Self {
+        Self {
+            prefix: log_id.to_string(),
+            store: OnceLock::new(),
+            failure: Mutex::default(),
+            cache_bytes,
+            cache: Mutex::default(),
+            uploaded: AtomicU64::new(0),
+            downloaded: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn dir(&self, name: &str) -> String {
+        format!("{}/{name}", self.prefix)
+    }
+
+    pub(super) fn name(&self, (salt, stream, number): Key) -> String {
+        format!("{}/files/{salt:016x}/data-{stream}-{number}", self.prefix)
+    }
+
+    /// Returns the size of new objects.
+    pub(crate) fn object_bytes(&self) -> u64 {
+        (self.cache_bytes / 512).clamp(256, 512 << 10)
+    }
+
+    pub(super) fn attached(&self) -> Result<&dyn TierStore, JournalError> {
+        let missing = "no store is attached; set tier.url, and start the node with \
+                       `start_with_admin` or use the duractor-backup crate";
+        self.store.get().map(|store| &**store).ok_or_else(|| unavailable(missing))
+    }
+
+    /// Returns the store, unless it is known to fail.
+    pub(crate) fn usable(&self) -> Result<&dyn TierStore, JournalError> {
+        let store = self.attached()?;
+        lock(&self.failure).clone().map_or(Ok(store), Err)
+    }
+
+    /// Returns whether any request has failed since the last successful probe.
+    pub(super) fn has_failed(&self) -> bool {
+        lock(&self.failure).is_some()
+    }
+
+    pub(super) fn fail(&self, reason: impl ToString) -> JournalError {
+        let error = unavailable(reason);
+        if lock(&self.failure).replace(error.clone()).is_none() {
+            tracing::warn!(%error, "events stay on this node's disk until the store works again");
+        }
+        error
+    }
+
+    pub(super) fn recover(&self) {
+        if lock(&self.failure).take().is_some() {
+            tracing::info!("the store of tiered history works again");
+        }
+    }
+
+    pub(super) fn cached(&self, key: Key) -> Option<Bytes> {
+        let Cache { objects, by_use, uses, .. } = &mut *lock(&self.cache);
+        let (used, object) = objects.get_mut(&key)?;
+        *uses += 1;
+        by_use.remove(&std::mem::replace(used, *uses));
+        by_use.insert(*uses, key);
+        Some(object.clone())
+    }
+
+    pub(super) fn remember(&self, key: Key, object: Bytes) {
+        let Cache { objects, by_use, uses, bytes } = &mut *lock(&self.cache);
+        if objects.contains_key(&key) {
+            return;
+        }
+        *uses += 1;
+        *bytes += object.len() as u64;
+        objects.insert(key, (*uses, object));
+        by_use.insert(*uses, key);
+        while *bytes > self.cache_bytes
+            && let Some((_, oldest)) = by_use.pop_first()
+        {
+            *bytes -= objects.remove(&oldest).map_or(0, |(_, it)| it.len() as u64);
+        }
+    }
+
+    /// Downloads an object. The inner error says why it is lost.
+    pub(super) fn download(&self, key: Key) -> Result<Result<Bytes, String>, JournalError> {
+        let store = self.usable()?;
+        match store.get(self.name(key))() {
+            Ok(Some(object)) => {
+                self.downloaded.fetch_add(object.len() as u64, Relaxed);
+                Ok(Ok(object))
+            }
+            Ok(None) => {
+                self.check_place(store)?;
+                Ok(Err(format!("the object {} is missing", self.name(key))))
+            }
+            Err(TierError::Damaged(reason)) => Ok(Err(reason)),
+            Err(error) => Err(self.fail(error)),
+        }
+    }
+
+    /// Fails if the store has nothing of this log. That suggests a wrong URL or a share that is not
+    /// mounted, which must not be repaired like a loss.
+    pub(super) fn check_place(&self, store: &dyn TierStore) -> Result<(), JournalError> {
+        for dir in ["claims", "files"] {
+            if !store.list(self.dir(dir), false)().map_err(|error| self.fail(error))?.is_empty() {
+                return Ok(());
+            }
+        }
+        Err(self.fail(format_args!(
+            "the location has no directory {}, to which this node has moved events; check \
+             tier.url, or replace the node if the objects are lost",
+            self.prefix
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cache_evicts_least_recently_used() {
+        let link = Link::new(1, 30);
+        for number in 0..4 {
+            link.remember((0, 0, number), Bytes::from_static(&[0; 10]));
+            link.cached((0, 0, 0));
+        }
+        assert_eq!(
+            [0, 1, 2, 3].map(|n| link.cached((0, 0, n)).is_some()),
+            [true, false, true, true]
+        );
+    }
+}

@@ -1,0 +1,105 @@
+//! Tiered history: old events move from a node's disk to object storage.
+//!
+//! Each node moves its own sealed files, and keeps their entity indexes. The log reads the events
+//! back on demand. The `duractor-backup` crate provides the [`TierStore`].
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+/// The time between removing a log's claims on its objects and removing the objects. A process that
+/// still needs them, such as the original of a copied directory, claims them again meanwhile.
+#[doc(hidden)]
+pub const GRACE: Duration = Duration::from_secs(6);
+
+/// The settings of tiered history.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierConfig {
+    /// The location of the objects. If this is empty, no events move, and those that have moved
+    /// come back from the location that the log remembers.
+    pub url: String,
+    /// The disk space for the whole log. Defaults to 16 GiB. It is exceeded while the store is
+    /// unreachable or slower than the writes.
+    pub local_bytes: u64,
+    /// The age of its newest event at which a sealed file moves regardless of disk space. Defaults
+    /// to 0, which means never.
+    pub after_ms: u64,
+    /// The memory for objects that were read. Defaults to 256 MiB.
+    pub cache_bytes: u64,
+}
+
+impl Default for TierConfig {
+    fn default() -> Self {
+        Self { url: String::new(), local_bytes: 16 << 30, after_ms: 0, cache_bytes: 256 << 20 }
+    }
+}
+
+/// A failed request to a [`TierStore`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TierError {
+    /// The request may succeed later. A failed write may still take effect.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The object fails verification.
+    #[error("{0}")]
+    Damaged(String),
+}
+
+/// A request that is in progress. Calling it blocks until the request has ended or timed out.
+pub type Pending<T> = Box<dyn FnOnce() -> Result<T, TierError> + Send + Sync>;
+
+/// Object storage for one log. It checksums, compresses and encrypts the objects.
+///
+/// Requests proceed on their own, because the log waits for them on threads that may block.
+pub trait TierStore: Send + Sync + 'static {
+    /// Writes an object, and succeeds only once it has read the same contents back. A secret object
+    /// is encrypted under the node's current key, if it has one.
+    fn put(&self, name: String, contents: Bytes, is_secret: bool) -> Pending<()>;
+
+    /// Reads an object, or returns `None` if it does not exist.
+    fn get(&self, name: String) -> Pending<Option<Bytes>>;
+
+    /// Returns the names below a directory. With `everywhere`, a store that spans several locations
+    /// fails unless all of them answer.
+    fn list(&self, dir: String, everywhere: bool) -> Pending<Vec<String>>;
+
+    /// Removes objects from all locations.
+    fn delete(&self, names: Vec<String>) -> Pending<()>;
+
+    /// Describes a fault that requests do not show, such as a lost redundant location.
+    fn problem(&self) -> Option<String> {
+        None
+    }
+}
+
+/// The state of a node's tiered history.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierStatus {
+    /// The configured location, or else the one from which events are coming back.
+    pub url: String,
+    /// The directory in that location that holds this log's objects.
+    pub prefix: String,
+    /// Whether a store is attached.
+    pub is_attached: bool,
+    /// The uncompressed size of the objects that the log uses.
+    pub bytes: u64,
+    /// The uncompressed size of the objects that were written since the log was opened.
+    pub uploaded_bytes: u64,
+    /// The same for those that were read, apart from the verification of each write.
+    pub downloaded_bytes: u64,
+    /// What is wrong, in plain words.
+    pub problems: Vec<String>,
+}
+
+/// A journal's tiered history. See [`Journal::tier`](crate::Journal::tier).
+pub trait Tier: Send + Sync {
+    /// Returns the current state. Does not block.
+    fn status(&self) -> TierStatus;
+
+    /// Connects the log to the store at the status's URL. Only the first call has an effect. Until
+    /// then, no events move, and those that have moved cannot be read.
+    fn attach(&self, store: Arc<dyn TierStore>);
+}
