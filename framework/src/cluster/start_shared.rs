@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duractor_journal::Member;
+use duractor_journal::{JournalError, Member};
 
 use super::{
     controller::state_store::StateStore,
@@ -24,7 +24,14 @@ impl ClusterComponents {
             let dir = self.config.node.data_dir.clone();
             return Err(ClusterError::WrongIdentity { dir, reason: reason.into() });
         }
-        let storage = backend.open(self.config.backend_settings(), self.env.clone()).await?;
+        let settings = self.config.backend_settings();
+        if settings.keyring.is_some() && !settings.allow_plaintext && !backend.can_encrypt() {
+            let reason = "its backend cannot encrypt; encrypt the database's storage, and set \
+                          journal.allow_plaintext to use the keys for backups and local files";
+            let path = "journal.url".into();
+            return Err(JournalError::Incompatible { path, reason: reason.into() }.into());
+        }
+        let storage = backend.open(settings, self.env.clone()).await?;
         let close = || {
             let (storage, connect) = (storage.clone(), self.connect.clone());
             async move {

@@ -10,7 +10,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{Env, Journal, JournalError, Limits, Member, Position, ShardId, Term};
+use duractor_journal::{
+    Env, Journal, JournalError, Limits, Member, Position, ShardId, Term, encryption::Keyring,
+};
 use duractor_snapshot::SnapshotStore;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 
@@ -26,6 +28,12 @@ pub trait Backend: Send + Sync + 'static {
         settings: BackendSettings,
         env: Env,
     ) -> BoxFuture<'static, Result<SharedStorage, JournalError>>;
+
+    /// Returns whether the storage is encrypted with [`BackendSettings::keyring`]. Otherwise a node
+    /// with keys starts only with `journal.allow_plaintext`. Defaults to `false`.
+    fn can_encrypt(&self) -> bool {
+        false
+    }
 }
 
 /// The part of a node's configuration that a backend uses. See
@@ -53,6 +61,10 @@ pub struct BackendSettings {
     pub connections: usize,
     /// The time limit of one request to the database.
     pub timeout: Duration,
+    /// The node's master keys, if it has loaded any.
+    pub keyring: Option<Keyring>,
+    /// Whether unencrypted storage stays so although the node has keys.
+    pub allow_plaintext: bool,
 }
 
 /// One node's handles to the storage of its cluster.

@@ -64,11 +64,6 @@ impl Config {
             reject(second, "<set>".into(), what);
         }
         if !self.journal.url.is_empty() {
-            if self.encryption.is_enabled() && !self.journal.allow_plaintext {
-                let what = "encryption keys do not apply to a database; encrypt its storage, and \
-                            set journal.allow_plaintext to use the keys for backups and local files";
-                reject("journal.url", "<set>".into(), what.into());
-            }
             if self.backup.restore_if_empty {
                 let what = "a backup cannot be restored into the database of journal.url";
                 reject("backup.restore_if_empty", "true".into(), what.into());

@@ -23,7 +23,7 @@ section_with_defaults! {
         pub connections: usize = 6,
         /// The time limit of one request to the database.
         pub timeout_ms: u64 = 10_000,
-        /// Whether encryption keys are accepted, although they do not apply to the database.
+        /// Whether an unencrypted database stays so although the node has encryption keys.
         pub allow_plaintext: bool,
         #[serde(skip)]
         pub(super) backend: Registered,

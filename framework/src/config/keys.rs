@@ -300,7 +300,7 @@ pub const KEYS: &[Key] = &[
         "journal.allow_plaintext",
         "false",
         Switch,
-        "Accept encryption keys for backups and local files, although the database is not encrypted",
+        "Leave an unencrypted database so, and use the encryption keys only for backups and local files",
     ),
     key("backup.url", "", Path, "Where backups are written; enables continuous backup"),
     key("backup.interval_ms", "1000", Number(50, 3_600_000), "Time between two restore points"),

@@ -307,6 +307,8 @@ impl Config {
             notify: journal.notify,
             connections: journal.connections,
             timeout: Duration::from_millis(journal.timeout_ms),
+            keyring: self.encryption.loaded(),
+            allow_plaintext: journal.allow_plaintext,
         }
     }
 

@@ -9,7 +9,9 @@ use std::fmt;
 use bytes::Bytes;
 use duractor::config::backend::LiveNode;
 use duractor_journal::{
-    EntityId, Head, JournalError, Member, Position, Seq, ShardId, Term, Timestamp, follow::Filter,
+    EntityId, Head, JournalError, Member, Position, Seq, ShardId, Term, Timestamp,
+    encryption::{EncryptionError, KeyId},
+    follow::Filter,
 };
 use duractor_snapshot::{Criteria, Retention, Snapshot};
 use futures_util::{future::BoxFuture, stream::BoxStream};
@@ -42,6 +44,16 @@ pub(crate) enum Failure {
     Unreplicated,
     /// The stored data is not what this release expects.
     Invalid(String),
+    /// Nothing was written, because the rows do not have the newest data key.
+    OutdatedKey,
+    /// The node cannot use the data keys, or cannot create one.
+    Key(EncryptionError),
+}
+
+impl From<EncryptionError> for Failure {
+    fn from(error: EncryptionError) -> Self {
+        Self::Key(error)
+    }
 }
 
 impl Failure {
@@ -58,6 +70,7 @@ impl Failure {
         match self {
             Self::DiskFull(message) => JournalError::DiskFull { message },
             Self::Invalid(what) => JournalError::corrupt("the database of journal.url", 0, what),
+            Self::Key(error) => JournalError::Encryption { path: "journal.url".into(), error },
             other => JournalError::Unavailable { shard, reason: other.to_string() },
         }
     }
@@ -72,6 +85,8 @@ impl fmt::Display for Failure {
             | Self::Invalid(text) => text,
             Self::Replaced => "another process has taken over this node's number",
             Self::Unreplicated => "PostgreSQL: the wait for the synchronous standby was cancelled",
+            Self::OutdatedKey => "the database's encryption key has changed",
+            Self::Key(error) => return error.fmt(f),
         })
     }
 }
@@ -181,7 +196,12 @@ pub(crate) trait Leasing {
 
     /// Unless the history differs from `old`, ends all registrations and leases, raises all terms
     /// to `number` and all indexes to that of `event`, and stores that event in shard 0.
-    fn begin_lineage(&self, old: History, number: u64, event: EventRow) -> Reply<'_, ()>;
+    fn begin_lineage(
+        &self,
+        old: History,
+        number: u64,
+        event: (DataKeyId, EventRow),
+    ) -> Reply<'_, ()>;
 
     /// Sends notifications and receives those of other sessions, until the connection fails. The
     /// first one received stands for those that were missed.
@@ -213,6 +233,7 @@ impl EventRow {
 }
 
 /// One shard's part of a group commit.
+#[derive(Clone)]
 pub(crate) struct Commit {
     pub(crate) shard: ShardId,
     pub(crate) term: Term,
@@ -239,7 +260,12 @@ pub(crate) type Listed = Vec<(EntityId, Seq)>;
 pub(crate) trait Events {
     /// Applies the commits, which are ordered by shard, and returns the shards whose lease and
     /// index were as expected. The others are ignored.
-    fn commit(&self, caller: Caller, commits: Vec<Commit>) -> Reply<'_, Vec<ShardId>>;
+    fn commit(
+        &self,
+        caller: Caller,
+        key: DataKeyId,
+        commits: Vec<Commit>,
+    ) -> Reply<'_, Vec<ShardId>>;
 
     /// Removes some of the events whose deletion is due, and returns whether more may remain. The
     /// deletions of the `urgent` entities become due.
@@ -287,13 +313,25 @@ pub(crate) trait Events {
 #[derive(Clone)]
 pub(crate) struct SnapshotRow {
     pub(crate) snapshot: Snapshot,
+    pub(crate) is_encrypted: bool,
     pub(crate) checksum: i64,
+}
+
+impl SnapshotRow {
+    /// Returns the stored `schema_version`, which is 65,536 higher if the state is encrypted.
+    pub(crate) fn version(&self) -> i32 {
+        i32::from(self.snapshot.schema_version) | i32::from(self.is_encrypted) << 16
+    }
 }
 
 /// The snapshots.
 pub(crate) trait Snapshots {
     /// Saves snapshots in order, except of erased entities, and returns each entity's oldest one.
-    fn save(&self, all: Vec<(ShardId, SnapshotRow, Retention)>) -> Reply<'_, Vec<Seq>>;
+    fn save(
+        &self,
+        key: DataKeyId,
+        all: Vec<(ShardId, SnapshotRow, Retention)>,
+    ) -> Reply<'_, Vec<Seq>>;
 
     /// Returns the newest matching snapshot.
     fn load(&self, of: EntityId, criteria: Criteria) -> Reply<'_, Option<SnapshotRow>>;
@@ -306,6 +344,67 @@ pub(crate) trait Snapshots {
     fn list(&self, after: Option<(EntityId, Seq)>) -> Reply<'_, Listed>;
 }
 
-pub(crate) trait Database: Leasing + Events + Snapshots + Send + Sync {
+/// Identifies a data key. A write fails with [`Failure::OutdatedKey`] unless it names the newest one,
+/// or the default if there is none.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct DataKeyId(pub(crate) i32);
+
+/// The next rows that may be unencrypted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Plaintext {
+    /// A shard's events after a position, and then those of the lower shards.
+    Events(ShardId, Position),
+    Snapshots,
+}
+
+/// A live node, and the id of the master key that it asks for.
+pub(crate) struct NodeKey {
+    pub(crate) session: i64,
+    pub(crate) node: u32,
+    pub(crate) master: Option<String>,
+}
+
+#[derive(Default)]
+pub(crate) struct StoredKeys {
+    /// The data keys, the newest last.
+    pub(crate) wrapped: Vec<(DataKeyId, Vec<u8>)>,
+    pub(crate) nodes: Vec<NodeKey>,
+    pub(crate) plaintext: Option<Plaintext>,
+    /// The approximate size of the events and snapshots.
+    pub(crate) bytes: u64,
+}
+
+/// The data keys, and the rows that are older than the first.
+pub(crate) trait Keys {
+    fn keys(&self) -> Reply<'_, StoredKeys>;
+
+    /// Records the master key that a node wants.
+    fn ask_for(&self, session: i64, master: KeyId) -> Reply<'_, ()>;
+
+    /// Replaces the data keys, unless a live node other than the session's wants another master key.
+    fn change_keys(
+        &self,
+        by: (i64, KeyId),
+        newest: DataKeyId,
+        wrapped: Vec<(DataKeyId, Vec<u8>)>,
+    ) -> Reply<'_, ()>;
+
+    /// Replaces events by their encrypted rows and records the step, unless the progress is no
+    /// longer the step's beginning.
+    fn replace_events(
+        &self,
+        key: DataKeyId,
+        step: (Plaintext, Plaintext),
+        rows: Vec<EventRow>,
+    ) -> Reply<'_, ()>;
+
+    /// Replaces the snapshots that are still unencrypted by their encrypted rows.
+    fn replace_snapshots(&self, key: DataKeyId, rows: Vec<SnapshotRow>) -> Reply<'_, ()>;
+
+    /// Records that the snapshots are encrypted too.
+    fn end_plaintext(&self, key: DataKeyId) -> Reply<'_, ()>;
+}
+
+pub(crate) trait Database: Leasing + Events + Snapshots + Keys + Send + Sync {
     fn close_idle(&self);
 }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     database::{Caller, FIRST, Failure, Polled, Use},
+    encryption,
     row::encode,
     session::{Session, ShardView},
 };
@@ -61,7 +62,11 @@ pub(crate) async fn enter(session: &Session, journal: &dyn Journal) -> Result<()
              new lineage, in which read models are rebuilt"
         );
         let event = encode(event).map_err(failed)?;
-        session.database.begin_lineage(history, lineage, event).await.map_err(failed)?;
+        let begun = encryption::write(session, |cipher| {
+            let event = (cipher.newest(), cipher.encrypt_event(event.clone()));
+            session.database.begin_lineage(history, lineage, event)
+        });
+        begun.await.map_err(failed)?;
     }
 }
 

@@ -7,6 +7,7 @@ use duractor_journal::{
     Head, Hold, Journal, JournalError, JournalStats, Limits, Position, Purger, RecordChunks,
     ReplayRange, Seq, ShardId, Term,
     check::{check_batch, check_together},
+    encryption::KeyUsage,
     follow::{Filter, Pages},
 };
 use futures_util::{
@@ -18,7 +19,7 @@ use futures_util::{
 use crate::{
     compact::compact,
     database::Failure,
-    history, leases, read,
+    encryption, history, leases, read,
     row::end_of,
     session::Session,
     write::{Change, Done, Writer},
@@ -234,6 +235,10 @@ impl Journal for PostgresJournal {
         reading(&self.session, shard, |it| async move {
             read::changes(&it, shard, (after, through), max_bytes).await
         })
+    }
+
+    fn key_usage(&self) -> Vec<KeyUsage> {
+        encryption::usage(&self.session)
     }
 
     fn purger(&self) -> Option<&dyn Purger> {

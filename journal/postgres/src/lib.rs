@@ -16,8 +16,10 @@
 #[macro_use(planted)]
 extern crate duractor_journal;
 
+mod cipher;
 mod compact;
 mod database;
+mod encryption;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -62,5 +64,9 @@ impl Backend for Postgres {
             let database = Arc::new(sql::Sql::new(&settings).map_err(invalid)?);
             open::open(database, settings, env).await
         })
+    }
+
+    fn can_encrypt(&self) -> bool {
+        true
     }
 }

@@ -10,8 +10,8 @@ use duractor_journal::{Env, JournalError};
 
 use crate::{
     compact,
-    database::{Cluster, Database, Failure},
-    history,
+    database::{Cluster, Database, FIRST, Failure},
+    encryption, history,
     journal::PostgresJournal,
     leases::LeaseManager,
     notify,
@@ -31,9 +31,12 @@ pub(crate) async fn open(
         other => JournalError::Io { doing: "opening", path, message: other.to_string() },
     })?;
     settings.shards = cluster.shards;
-    let session = Session::new(database.clone(), settings, env);
+    let session = Session::new(database, settings, env);
     let journal = Arc::new(PostgresJournal::new(session.clone()));
+    encryption::load(&session).await.map_err(|it| it.in_shard(FIRST))?;
     history::enter(&session, &*journal).await?;
+    encryption::adopt_master_key(&session).await.map_err(|it| it.in_shard(FIRST))?;
+    encryption::start(&session);
     let watched = session.clone();
     tokio::spawn(async move {
         watched.stopped().await;
@@ -46,7 +49,7 @@ pub(crate) async fn open(
     Ok(SharedStorage {
         cluster_id: cluster.id,
         journal,
-        snapshots: Arc::new(PostgresSnapshots::start(database, cluster.shards)),
+        snapshots: Arc::new(PostgresSnapshots::start(session.clone())),
         leases: Arc::new(LeaseManager::new(session)),
     })
 }

@@ -7,8 +7,9 @@ use duractor_journal::{
 };
 
 use crate::{
+    cipher::is_encrypted,
     database::{EventRow, Failure, Listed, Span, Use},
-    replicated,
+    encryption, replicated,
     row::{decode, end_of},
     session::Session,
 };
@@ -17,6 +18,17 @@ use crate::{
 const CHUNK_BYTES: i64 = 2 << 20;
 /// The most commits that one statement searches.
 const SEARCHED_COMMITS: u64 = 512;
+
+async fn decode_all(session: &Session, rows: Vec<EventRow>) -> Result<Vec<EventRecord>, Failure> {
+    let sealed = rows.iter().filter(|row| is_encrypted(row)).map(|row| &row.payload[..]).collect();
+    let cipher = encryption::cipher_for(session, sealed).await?;
+    let record = |row: EventRow| {
+        let (entity, seq) = (row.entity.clone(), row.seq);
+        let damaged = || Failure::Invalid(format!("event {seq} of {entity} fails authentication"));
+        decode(cipher.decrypt_event(row).ok_or_else(damaged)?)
+    };
+    rows.into_iter().map(record).collect()
+}
 
 pub(crate) async fn head(session: &Session, entity: &EntityId) -> Result<Head, Failure> {
     let shard = entity.shard(session.settings.shards);
@@ -35,7 +47,7 @@ pub(crate) async fn events(
     to: Seq,
 ) -> Result<Vec<EventRecord>, Failure> {
     let rows = session.database.events(entity.clone(), after, to, CHUNK_BYTES).await?;
-    let mut records = rows.into_iter().map(decode).collect::<Result<Vec<_>, _>>()?;
+    let mut records = decode_all(session, rows).await?;
     let consecutive = records.iter().zip(after.0 + 1..).take_while(|(it, seq)| it.seq.0 == *seq);
     records.truncate(consecutive.count());
     if !records.is_empty() {
@@ -83,7 +95,7 @@ async fn scan(
         }
         _ => {}
     }
-    let mut records = rows.into_iter().map(decode).collect::<Result<Vec<_>, _>>()?;
+    let mut records = decode_all(session, rows).await?;
     records.retain(|record| filter.matches(record));
     Ok(Page { records, through })
 }

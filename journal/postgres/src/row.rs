@@ -1,13 +1,14 @@
-//! The encoding of events and entity ids in rows.
+//! The encoding of events and entity ids in rows, and the checksums of rows.
 
 use std::collections::BTreeMap;
 
 use duractor_journal::{
     EntityId, EventRecord, NewEvent, Position, Request, RequestId, Term, erasure::Erasure,
 };
+use duractor_snapshot::Snapshot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::database::{EventRow, Failure};
+use crate::database::{EventRow, Failure, SnapshotRow};
 
 /// The size limit of a header, which exceeds the highest value of `log.max_batch_bytes`.
 const MAX_HEADER_BYTES: usize = 64 << 20;
@@ -68,7 +69,12 @@ pub(crate) fn checksum_of(row: &EventRow) -> i64 {
     checksum(&row.entity, numbers, &[&row.header, &row.payload])
 }
 
-pub(crate) fn checksum(entity: &EntityId, numbers: [u64; 3], parts: &[&[u8]]) -> i64 {
+pub(crate) fn checksum_of_snapshot(row: &SnapshotRow) -> i64 {
+    let Snapshot { entity, seq, timestamp, state, .. } = &row.snapshot;
+    checksum(entity, [seq.0, timestamp.0, row.version() as u64], &[state])
+}
+
+fn checksum(entity: &EntityId, numbers: [u64; 3], parts: &[&[u8]]) -> i64 {
     let first = xxh3_64_with_seed(numbers.map(u64::to_le_bytes).as_flattened(), entity.hash64());
     parts.iter().fold(first, |sum, part| xxh3_64_with_seed(part, sum)) as i64
 }

@@ -13,7 +13,8 @@ use duractor_journal::{Env, JournalError, Member, Position, Seq, ShardId, Term, 
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    database::{Caller, Database, Progress, Timeline},
+    cipher::Cipher,
+    database::{Caller, Database, Progress, StoredKeys, Timeline},
     row::end_of,
 };
 
@@ -23,6 +24,8 @@ pub(crate) struct Session {
     pub(crate) database: Arc<dyn Database>,
     pub(crate) settings: BackendSettings,
     pub(crate) env: Env,
+    /// The data keys as this node last read them.
+    pub(crate) keys: Mutex<(Arc<Cipher>, Arc<StoredKeys>)>,
     view: Mutex<View>,
     stopped: OnceLock<JournalError>,
     /// Notified when the view's revision rises, and when the session stops.
@@ -100,6 +103,7 @@ impl Session {
             database,
             settings,
             env,
+            keys: Mutex::default(),
             view: Mutex::new(view),
             stopped: OnceLock::new(),
             changed: Notify::new(),

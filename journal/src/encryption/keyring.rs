@@ -192,18 +192,30 @@ impl Keyring {
     /// Generates a data key, and returns it with its wrapped form.
     #[doc(hidden)]
     pub fn new_data_key(&self) -> Result<(DataKey, [u8; WRAPPED_BYTES]), EncryptionError> {
+        let bytes = random::<KEY_BYTES>(&*self.0.entropy)?;
+        let (master, wrapped) = self.wrap(&bytes);
+        Ok((DataKey::new(&bytes, master, &*self.0.entropy)?, wrapped))
+    }
+
+    /// Returns the same data key, wrapped by the current master key.
+    #[doc(hidden)]
+    pub fn rewrap(&self, wrapped: &[u8]) -> Result<[u8; WRAPPED_BYTES], EncryptionError> {
+        let needed = master_of(wrapped).ok_or(EncryptionError::Damaged)?;
+        Ok(self.wrap(&*self.unwrap_bytes(needed, wrapped)?).1)
+    }
+
+    fn wrap(&self, bytes: &[u8; KEY_BYTES]) -> (KeyId, [u8; WRAPPED_BYTES]) {
         let master = {
             let state = self.state();
             state.known[&state.provided[0]].clone()
         };
-        let bytes = random::<KEY_BYTES>(&*self.0.entropy)?;
         let mut wrapped = [0; WRAPPED_BYTES];
         wrapped[..8].copy_from_slice(&master.master().0);
         wrapped[8..8 + KEY_BYTES].copy_from_slice(&bytes[..]);
         master.seal(WRAPPING, &mut wrapped[8..CHECKED_BYTES]);
         let crc = crc32c::crc32c(&wrapped[..CHECKED_BYTES]);
         wrapped[CHECKED_BYTES..].copy_from_slice(&crc.to_le_bytes());
-        Ok((DataKey::new(&bytes, master.master(), &*self.0.entropy)?, wrapped))
+        (master.master(), wrapped)
     }
 
     /// Recovers a data key from its wrapped form.
@@ -211,12 +223,20 @@ impl Keyring {
     pub fn unwrap_key(keyring: Option<&Self>, wrapped: &[u8]) -> Result<DataKey, EncryptionError> {
         let needed = master_of(wrapped).ok_or(EncryptionError::Damaged)?;
         let keyring = keyring.ok_or(EncryptionError::MissingKey { needed })?;
-        let master = keyring.state().known.get(&needed).cloned();
-        let wrong = || EncryptionError::WrongKey { needed, available: keyring.key_ids() };
+        DataKey::new(&*keyring.unwrap_bytes(needed, wrapped)?, needed, &*keyring.0.entropy)
+    }
+
+    fn unwrap_bytes(
+        &self,
+        needed: KeyId,
+        wrapped: &[u8],
+    ) -> Result<Zeroizing<[u8; KEY_BYTES]>, EncryptionError> {
+        let master = self.state().known.get(&needed).cloned();
+        let wrong = || EncryptionError::WrongKey { needed, available: self.key_ids() };
         let master = master.ok_or_else(wrong)?;
         let mut message = Zeroizing::new(wrapped[8..CHECKED_BYTES].to_vec());
         let opened = master.open(WRAPPING, &mut message).and_then(|it| it.first_chunk());
-        DataKey::new(opened.ok_or(EncryptionError::Damaged)?, needed, &*keyring.0.entropy)
+        opened.map(|bytes| Zeroizing::new(*bytes)).ok_or(EncryptionError::Damaged)
     }
 
     fn load(&self) -> Result<(), EncryptionError> {

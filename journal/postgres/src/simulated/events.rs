@@ -13,7 +13,7 @@ use super::{
     tables::{Deletion, Entity, Tables, rows_of},
 };
 use crate::{
-    database::{Caller, Commit, EventRow, Events, Listed, Reply, Seen, Span, Use},
+    database::{Caller, Commit, DataKeyId, EventRow, Events, Listed, Reply, Seen, Span, Use},
     row::{digest, end_of},
 };
 
@@ -89,8 +89,14 @@ fn within<'a>(mut budget: i64, events: impl Iterator<Item = &'a EventRow>) -> Ve
 }
 
 impl Events for Connection {
-    fn commit(&self, caller: Caller, commits: Vec<Commit>) -> Reply<'_, Vec<ShardId>> {
+    fn commit(
+        &self,
+        caller: Caller,
+        key: DataKeyId,
+        commits: Vec<Commit>,
+    ) -> Reply<'_, Vec<ShardId>> {
         self.write_as(Use::Commit, caller, move |tables| {
+            tables.use_key(key)?;
             let apply = |commit: Commit| {
                 let shard = commit.shard;
                 tables.commit(caller.session, commit).then_some(shard)

@@ -11,16 +11,12 @@ use super::{
 };
 use crate::{
     database::{
-        Caller, Cluster, EventRow, FIRST, Failure, History, Leasing, Notice, Polled, PolledShard,
-        Progress, Reply, Timeline, Use,
+        Caller, Cluster, DataKeyId, EventRow, FIRST, Failure, History, Leasing, Notice, Polled,
+        PolledShard, Progress, Reply, Timeline, Use,
     },
     row::digest,
     session::lock,
 };
-
-fn live(tables: &Tables) -> impl Iterator<Item = &Node> {
-    tables.nodes.values().filter(|node| node.expires_at > Instant::now())
-}
 
 fn polled(tables: &Tables, timeline: Timeline, session: i64, is_replicated: bool) -> Polled {
     let shard = |it: &Shard| PolledShard {
@@ -41,7 +37,7 @@ fn polled(tables: &Tables, timeline: Timeline, session: i64, is_replicated: bool
         is_replicated,
         has_registrations: !tables.nodes.is_empty(),
         shards: tables.shards.iter().map(shard).collect(),
-        nodes: live(tables).map(node).collect(),
+        nodes: tables.live().map(node).collect(),
     }
 }
 
@@ -61,10 +57,17 @@ impl Leasing for Connection {
         let Caller { session, .. } = caller;
         let lease = self.lease;
         self.write_as(Use::Lease, caller, move |tables| {
-            let is_free = live(tables).all(|it| it.member.node != member.node);
+            let is_free = tables.live().all(|it| it.member.node != member.node);
             if is_free {
                 let expires_at = Instant::now() + lease;
-                let node = Node { member, session, address, is_preferred: false, expires_at };
+                let node = Node {
+                    member,
+                    session,
+                    address,
+                    is_preferred: false,
+                    expires_at,
+                    master: None,
+                };
                 tables.nodes.insert(member.node, node);
             }
             Ok(is_free)
@@ -84,8 +87,8 @@ impl Leasing for Connection {
             me.expires_at = Instant::now() + lease;
             me.is_preferred = is_preferred;
             let me = me.clone();
-            let has_preferred = live(tables).any(|it| it.is_preferred);
-            let takers = live(tables).filter(|it| it.is_preferred == has_preferred);
+            let has_preferred = tables.live().any(|it| it.is_preferred);
+            let takers = tables.live().filter(|it| it.is_preferred == has_preferred);
             let takers: Vec<_> = takers.map(|it| it.session).collect();
             let mut granted = Vec::new();
             for ((id, shard), taker) in
@@ -113,7 +116,7 @@ impl Leasing for Connection {
 
     fn transfer(&self, caller: Caller, lease: (ShardId, Term), to: Member) -> Reply<'_, bool> {
         self.write_as(Use::Lease, caller, move |tables| {
-            let node = live(tables).find(|it| it.member == to).cloned();
+            let node = tables.live().find(|it| it.member == to).cloned();
             let shard = tables.shard_mut(lease.0);
             let is_held = shard.session == Some(caller.session) && shard.term == lease.1;
             Ok(node.filter(|_| is_held).inspect(|node| shard.give_to(node)).is_some())
@@ -156,8 +159,13 @@ impl Leasing for Connection {
         })
     }
 
-    fn begin_lineage(&self, old: History, lineage: u64, event: EventRow) -> Reply<'_, ()> {
-        self.write(Use::Read, move |tables, timeline| {
+    fn begin_lineage(
+        &self,
+        old: History,
+        lineage: u64,
+        (key, event): (DataKeyId, EventRow),
+    ) -> Reply<'_, ()> {
+        self.write_with(key, move |tables, timeline| {
             if tables.history != old {
                 return;
             }

@@ -4,6 +4,7 @@
 //! as with PostgreSQL.
 
 mod events;
+mod keys;
 mod leasing;
 mod server;
 mod snapshots;
@@ -15,7 +16,7 @@ use std::{
 };
 
 use duractor::config::backend::{Backend, BackendSettings, SharedStorage};
-use duractor_journal::{Env, JournalError};
+use duractor_journal::{EntityId, Env, JournalError};
 use futures_util::future::BoxFuture;
 
 use self::{
@@ -135,6 +136,13 @@ impl SimulatedDatabase {
         let has_bytes = |column: &[u8]| column.windows(bytes.len().max(1)).any(|it| it == bytes);
         events.flatten().chain(snapshots).any(has_bytes)
     }
+
+    /// Returns whether the primary has an event or a snapshot of an entity, even if it is encrypted.
+    #[must_use]
+    pub fn has_rows_of(&self, entity: &EntityId) -> bool {
+        let tables = &lock(&self.server).tables;
+        tables.streams.keys().chain(tables.snapshots.keys()).any(|(of, _)| of == entity)
+    }
 }
 
 impl Backend for SimulatedDatabase {
@@ -147,5 +155,9 @@ impl Backend for SimulatedDatabase {
         let connection =
             Connection { server, client, lease: settings.lease, timeout: settings.timeout };
         Box::pin(open(Arc::new(connection), settings, env))
+    }
+
+    fn can_encrypt(&self) -> bool {
+        true
     }
 }

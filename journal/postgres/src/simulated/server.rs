@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::tables::Tables;
 use crate::{
-    database::{Caller, Database, Failure, Notice, Reply, Timeline, Use},
+    database::{Caller, DataKeyId, Database, Failure, Notice, Reply, Timeline, Use},
     session::lock,
 };
 
@@ -153,6 +153,17 @@ impl Connection {
         work: impl FnOnce(&mut Tables, Timeline) -> T + Send + 'static,
     ) -> Reply<'_, T> {
         self.send(purpose, |server| server.write(|tables, timeline| Ok(work(tables, timeline))))
+    }
+
+    /// Runs a write that is rejected unless `key` is the newest.
+    pub(super) fn write_with<T: Send + 'static>(
+        &self,
+        key: DataKeyId,
+        work: impl FnOnce(&mut Tables, Timeline) -> T + Send + 'static,
+    ) -> Reply<'_, T> {
+        self.send(Use::Read, move |server| {
+            server.write(|tables, timeline| tables.use_key(key).map(|()| work(tables, timeline)))
+        })
     }
 
     /// Runs a write that is rejected outside of the caller's timeline.

@@ -8,7 +8,7 @@ use super::{
     tables::{Tables, rows_of},
 };
 use crate::{
-    database::{Listed, Reply, SnapshotRow, Snapshots, Use},
+    database::{DataKeyId, Listed, Reply, SnapshotRow, Snapshots, Use},
     row::digest,
 };
 
@@ -20,8 +20,12 @@ fn matching(tables: &Tables, of: &EntityId, criteria: Criteria) -> Listed {
 }
 
 impl Snapshots for Connection {
-    fn save(&self, all: Vec<(ShardId, SnapshotRow, Retention)>) -> Reply<'_, Vec<Seq>> {
-        self.write(Use::Read, move |tables, _| {
+    fn save(
+        &self,
+        key: DataKeyId,
+        all: Vec<(ShardId, SnapshotRow, Retention)>,
+    ) -> Reply<'_, Vec<Seq>> {
+        self.write_with(key, move |tables, _| {
             for (shard, row, retention) in &all {
                 let id = &row.snapshot.entity;
                 if tables.entities.get(&(*shard, digest(id))).is_some_and(|it| it.id.is_none()) {

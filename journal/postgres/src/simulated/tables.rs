@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use duractor_journal::{EntityId, Member, NodeId, Position, Seq, ShardId, Term};
+use duractor_journal::{EntityId, Member, NodeId, Position, Seq, ShardId, Term, encryption::KeyId};
 use tokio::time::Instant;
 
-use crate::database::{Cluster, EventRow, History, Progress, SnapshotRow};
+use crate::database::{
+    Cluster, DataKeyId, EventRow, Failure, History, Plaintext, Progress, SnapshotRow,
+};
 
 #[derive(Clone)]
 pub(super) struct Node {
@@ -14,6 +16,7 @@ pub(super) struct Node {
     pub(super) address: String,
     pub(super) is_preferred: bool,
     pub(super) expires_at: Instant,
+    pub(super) master: Option<KeyId>,
 }
 
 #[derive(Clone, Default)]
@@ -80,9 +83,20 @@ pub(super) struct Tables {
     /// An erasure has the highest sequence number.
     pub(super) deletions: BTreeMap<(EntityId, Seq), Deletion>,
     pub(super) snapshots: BTreeMap<(EntityId, Seq), SnapshotRow>,
+    pub(super) data_keys: Vec<(DataKeyId, Vec<u8>)>,
+    pub(super) plaintext: Option<Plaintext>,
 }
 
 impl Tables {
+    pub(super) fn live(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| node.expires_at > Instant::now())
+    }
+
+    pub(super) fn use_key(&self, key: DataKeyId) -> Result<(), Failure> {
+        let newest = self.data_keys.last().map(|(id, _)| *id).unwrap_or_default();
+        if key == newest { Ok(()) } else { Err(Failure::OutdatedKey) }
+    }
+
     pub(super) fn shard(&self, shard: ShardId) -> &Shard {
         &self.shards[usize::from(shard.0)]
     }

@@ -20,8 +20,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::table::Table;
 use crate::{
-    database::{Database, Failure},
-    session::lock,
+    database::Failure,
+    session::{Session, lock},
 };
 
 /// The size of the waiting snapshots from which saves are rejected.
@@ -47,8 +47,8 @@ pub(crate) struct PostgresSnapshots {
 }
 
 impl PostgresSnapshots {
-    pub(crate) fn start(database: Arc<dyn Database>, shards: u16) -> Self {
-        let table = Arc::new(Table { database, shards, damaged: 0.into() });
+    pub(crate) fn start(session: Arc<Session>) -> Self {
+        let table = Arc::new(Table { session, damaged: 0.into() });
         let (jobs, queue) = mpsc::unbounded_channel();
         let queued_bytes = Arc::<AtomicUsize>::default();
         let task = tokio::spawn(run(table.clone(), queue, queued_bytes.clone()));
@@ -88,7 +88,7 @@ async fn run(table: Arc<Table>, mut queue: mpsc::UnboundedReceiver<Job>, queued:
     while let Some(job) = next.take() {
         match job {
             Job::Delete(entity, criteria, reply) => {
-                drop(reply.send(table.database.delete(entity, criteria).await))
+                drop(reply.send(table.session.database.delete(entity, criteria).await))
             }
             Job::Purge(keep, reply) => drop(reply.send(table.purge(keep).await)),
             Job::Save(..) => {
@@ -116,7 +116,7 @@ async fn run(table: Arc<Table>, mut queue: mpsc::UnboundedReceiver<Job>, queued:
             next = queue.recv().await;
         }
     }
-    table.database.close_idle();
+    table.session.database.close_idle();
 }
 
 impl SnapshotStore for PostgresSnapshots {

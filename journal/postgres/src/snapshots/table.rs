@@ -1,4 +1,4 @@
-//! Checksums of snapshots, and the operations that take several statements.
+//! Checksums and encryption of snapshots, and the operations that take several statements.
 
 use std::sync::{
     Arc,
@@ -9,18 +9,15 @@ use duractor_journal::{EntityId, Seq};
 use duractor_snapshot::{Criteria, Keep, Retention, Saved, Snapshot};
 
 use crate::{
-    database::{Database, Failure, SnapshotRow, Use},
-    row::checksum,
+    database::{Failure, SnapshotRow, Use},
+    encryption,
+    row::checksum_of_snapshot,
+    session::Session,
 };
 
 pub(super) struct Table {
-    pub(super) database: Arc<dyn Database>,
-    pub(super) shards: u16,
+    pub(super) session: Arc<Session>,
     pub(super) damaged: AtomicU64,
-}
-
-fn checksum_of(Snapshot { entity, seq, timestamp, schema_version, state }: &Snapshot) -> i64 {
-    checksum(entity, [seq.0, timestamp.0, (*schema_version).into()], &[state])
 }
 
 impl Table {
@@ -28,12 +25,17 @@ impl Table {
         &self,
         all: Vec<(Snapshot, Retention)>,
     ) -> Result<Vec<Saved>, Failure> {
-        let row = |(snapshot, retention): (Snapshot, Retention)| {
-            let shard = snapshot.entity.shard(self.shards);
-            (shard, SnapshotRow { checksum: checksum_of(&snapshot), snapshot }, retention)
-        };
-        let oldest = self.database.save(all.into_iter().map(row).collect()).await?;
-        Ok(oldest.into_iter().map(|oldest| Saved { oldest }).collect())
+        let session = &*self.session;
+        let oldest = encryption::write(session, |cipher| {
+            let row = |(snapshot, retention): (Snapshot, Retention)| {
+                let shard = snapshot.entity.shard(session.settings.shards);
+                let mut row = SnapshotRow { snapshot, is_encrypted: false, checksum: 0 };
+                row.checksum = checksum_of_snapshot(&row);
+                (shard, cipher.encrypt_snapshot(row), retention)
+            };
+            session.database.save(cipher.newest(), all.iter().cloned().map(row).collect())
+        });
+        Ok(oldest.await?.into_iter().map(|oldest| Saved { oldest }).collect())
     }
 
     /// An unreplicated snapshot may be returned, because it covers only acknowledged events.
@@ -42,30 +44,34 @@ impl Table {
         entity: &EntityId,
         mut criteria: Criteria,
     ) -> Result<Option<Snapshot>, Failure> {
-        while let Some(row) = self.database.load(entity.clone(), criteria).await? {
-            let snapshot = row.snapshot;
-            if checksum_of(&snapshot) == row.checksum {
-                return Ok(Some(snapshot));
+        while let Some(row) = self.session.database.load(entity.clone(), criteria).await? {
+            let seq = row.snapshot.seq;
+            let sealed = Vec::from_iter(row.is_encrypted.then_some(&row.snapshot.state[..]));
+            let cipher = encryption::cipher_for(&self.session, sealed).await?;
+            let row = cipher.decrypt_snapshot(row);
+            if let Some(row) = row.filter(|row| checksum_of_snapshot(row) == row.checksum) {
+                return Ok(Some(row.snapshot));
             }
-            tracing::error!(%entity, seq = snapshot.seq.0, "ignoring a snapshot that does not match its checksum");
+            tracing::error!(%entity, seq = seq.0, "ignoring a snapshot that does not match its checksum");
             self.damaged.fetch_add(1, Relaxed);
-            let Some(earlier) = snapshot.seq.0.checked_sub(1) else { break };
+            let Some(earlier) = seq.0.checked_sub(1) else { break };
             criteria.max_seq = Seq(earlier);
         }
         Ok(None)
     }
 
     pub(super) async fn purge(&self, keep: Keep) -> Result<(), Failure> {
-        let mut listed = self.database.list(None).await?;
+        let database = &self.session.database;
+        let mut listed = database.list(None).await?;
         while let Some(last) = listed.last().cloned() {
             for (entity, seq) in listed {
                 if !keep(&entity, seq) {
-                    self.database.delete(entity, Criteria::at(seq)).await?;
+                    database.delete(entity, Criteria::at(seq)).await?;
                 }
             }
-            listed = self.database.list(Some(last)).await?;
+            listed = database.list(Some(last)).await?;
         }
         // An unreplicated attempt may have deleted snapshots, which were then not listed.
-        self.database.poll(Use::Read, 0, true).await.map(drop)
+        database.poll(Use::Read, 0, true).await.map(drop)
     }
 }

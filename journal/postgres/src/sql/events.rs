@@ -5,7 +5,9 @@ use tokio_postgres::Row;
 
 use super::pool::{Parameter, Sql, bound, column, entity, number};
 use crate::{
-    database::{Caller, Commit, EventRow, Events, Failure, Listed, Reply, Seen, Span, Use},
+    database::{
+        Caller, Commit, DataKeyId, EventRow, Events, Failure, Listed, Reply, Seen, Span, Use,
+    },
     row::{digest, end_of},
 };
 
@@ -55,9 +57,15 @@ impl Sql {
 }
 
 impl Events for Sql {
-    fn commit(&self, caller: Caller, commits: Vec<Commit>) -> Reply<'_, Vec<ShardId>> {
+    fn commit(
+        &self,
+        caller: Caller,
+        key: DataKeyId,
+        commits: Vec<Commit>,
+    ) -> Reply<'_, Vec<ShardId>> {
         const COMMIT: &str = "SELECT $s.group_commit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11,
-            $12, $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23, $24, $25) FROM $s.write_on($26)";
+            $12, $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23, $24, $25)
+            FROM $s.write_on($26), $s.use_key($27)";
         Box::pin(async move {
             let mut events = Vec::new();
             let mut changed = Vec::new();
@@ -75,7 +83,7 @@ impl Events for Sql {
                     erased.push((shard, &digest[..], end));
                 }
             }
-            let parameters: [&dyn Parameter; 26] = [
+            let parameters: [&dyn Parameter; 27] = [
                 &caller.session,
                 &column(&commits, |it| i32::from(it.shard.0)),
                 &column(&commits, |it| it.term.0 as i64),
@@ -102,6 +110,7 @@ impl Events for Sql {
                 &column(&erased, |(_, digest, _)| *digest),
                 &column(&erased, |(.., end)| *end),
                 &caller.timeline.0,
+                &key.0,
             ];
             let accepted: Vec<i32> =
                 self.one(Use::Commit, COMMIT, &parameters).await?.try_get(0)?;
@@ -162,7 +171,7 @@ impl Events for Sql {
         budget: i64,
     ) -> Reply<'a, Seen<Vec<EventRow>>> {
         Box::pin(async move {
-            let sql = format!("SELECT {COLUMNS} FROM $s.page($1, $2, $3, $4, $5, $6, $7, $8)");
+            let sql = format!("SELECT {COLUMNS} FROM $s.scan($1, $2, $3, $4, $5, $6, $7, $8)");
             let hiding = if with_deleted { ERASURE } else { 0 };
             let parameters: [&dyn Parameter; 8] = [
                 &i32::from(shard.0),

@@ -11,8 +11,8 @@ use tokio_postgres::{AsyncMessage, Row};
 use super::pool::{Parameter, Sql, column, number};
 use crate::{
     database::{
-        Caller, Cluster, EventRow, Failure, History, Leasing, Notice, Polled, PolledShard,
-        Progress, Reply, Timeline, Use,
+        Caller, Cluster, DataKeyId, EventRow, Failure, History, Leasing, Notice, Polled,
+        PolledShard, Progress, Reply, Timeline, Use,
     },
     row::digest,
 };
@@ -67,9 +67,11 @@ impl Leasing for Sql {
 
     fn register(&self, caller: Caller, me: Member, address: String) -> Reply<'_, bool> {
         const REGISTER: &str = "INSERT INTO $s.nodes AS n
-            SELECT $1, $2, $3, $4, false, clock_timestamp() + $5 * interval '1 ms' FROM $s.write_on($6)
+            SELECT $1, $2, $3, $4, false, clock_timestamp() + $5 * interval '1 ms', $3
+            FROM $s.write_on($6)
             ON CONFLICT (node) DO UPDATE SET member = $2, session = $3, address = $4,
-                is_preferred = false, expires_at = excluded.expires_at
+                is_preferred = false, expires_at = excluded.expires_at, capable_session = $3,
+                master_key = NULL
             WHERE n.expires_at <= clock_timestamp() RETURNING node";
         Box::pin(async move {
             let node = i64::from(me.node.0);
@@ -175,12 +177,17 @@ impl Leasing for Sql {
         Box::pin(async move { self.query(Use::Read, REPORT, &[&(lineage as i64)]).await.map(drop) })
     }
 
-    fn begin_lineage(&self, old: History, number: u64, event: EventRow) -> Reply<'_, ()> {
-        const BEGIN: &str =
-            "SELECT $s.begin_lineage($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
+    fn begin_lineage(
+        &self,
+        old: History,
+        number: u64,
+        (key, event): (DataKeyId, EventRow),
+    ) -> Reply<'_, ()> {
+        const BEGIN: &str = "SELECT $s.begin_lineage($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11,
+            $12, $13) FROM $s.use_key($14)";
         Box::pin(async move {
             let digest = digest(&event.entity);
-            let values: [&dyn Parameter; 13] = [
+            let values: [&dyn Parameter; 14] = [
                 &old.timeline.0,
                 &(old.lineage as i64),
                 &old.has_loss,
@@ -194,6 +201,7 @@ impl Leasing for Sql {
                 &&event.header[..],
                 &&event.payload[..],
                 &&digest[..],
+                &key.0,
             ];
             self.query(Use::Read, BEGIN, &values).await.map(drop)
         })

@@ -1,6 +1,7 @@
 //! The implementation of [`Database`] on PostgreSQL.
 
 mod events;
+mod keys;
 mod leasing;
 mod pool;
 mod schema;

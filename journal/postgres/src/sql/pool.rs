@@ -20,6 +20,8 @@ use crate::database::{Failure, Use};
 
 /// The SQLSTATE with which `renew` rejects a replaced process.
 const REPLACED: &str = "DU001";
+/// The SQLSTATE with which `use_key` rejects a write.
+const OUTDATED_KEY: &str = "DU002";
 
 impl From<tokio_postgres::Error> for Failure {
     fn from(error: tokio_postgres::Error) -> Self {
@@ -30,6 +32,7 @@ impl From<tokio_postgres::Error> for Failure {
         match rolled_back.map(|it| it.code()) {
             Some(&SqlState::DISK_FULL) => Self::DiskFull(describe(&error)),
             Some(code) if code.code() == REPLACED => Self::Replaced,
+            Some(code) if code.code() == OUTDATED_KEY => Self::OutdatedKey,
             Some(_) => Self::Unavailable(describe(&error)),
             None => Self::Unknown(describe(&error)),
         }

@@ -5,9 +5,12 @@ use crate::database::{Cluster, Failure, Use};
 
 /// Version 1 of the schema. A released script never changes.
 const VERSION_1: &str = include_str!("1.sql");
-const HISTORY: &str = include_str!("history.sql");
-/// The version of a schema in which a lineage has begun. It has the same tables.
-const NEWEST_VERSION: i32 = 2;
+/// The scripts that releases of version 1 ignore, each after the name of a table that it creates.
+const ADDITIONS: &[(&str, &str)] =
+    &[("history", include_str!("history.sql")), ("data_keys", include_str!("keys.sql"))];
+/// All versions have the same tables. The version rises only once they have data that older releases
+/// would misread: to 2 with a lineage, and to 3 with encryption.
+const NEWEST_VERSION: i32 = 3;
 /// The key of the advisory lock under which nodes migrate.
 const LOCK: i64 = i64::from_be_bytes(*b"duractor");
 
@@ -30,13 +33,17 @@ impl Sql {
     /// objects.
     pub(super) async fn migrate(&self) -> Result<(), Failure> {
         let schema = self.schema.trim_matches('"');
-        let lacks = |table| {
+        let lacks = |table: &str| {
             format!(
                 "NOT EXISTS (
                     SELECT FROM pg_tables WHERE schemaname = '{schema}' AND tablename = '{table}')"
             )
         };
-        let [lacks_migrations, lacks_history] = ["migrations", "history"].map(lacks);
+        let lacks_migrations = lacks("migrations");
+        let addition = |(table, script): &(&str, &str)| {
+            format!("IF {} THEN EXECUTE $migration${script}$migration$; END IF;", lacks(table))
+        };
+        let additions: String = ADDITIONS.iter().map(addition).collect();
         let all = format!(
             "DO $all$ BEGIN
                 SET LOCAL lock_timeout = '5s';
@@ -51,9 +58,7 @@ impl Sql {
                     EXECUTE $migration${VERSION_1}$migration$;
                     INSERT INTO $s.migrations VALUES (1, now());
                 END IF;
-                IF {lacks_history} THEN
-                    EXECUTE $migration${HISTORY}$migration$;
-                END IF;
+                {additions}
             END $all$"
         );
         self.query(Use::Read, &all, &[]).await?;

@@ -7,7 +7,7 @@ use tokio_postgres::Row;
 
 use super::pool::{Parameter, Sql, column, entity, number};
 use crate::{
-    database::{Failure, Listed, Reply, SnapshotRow, Snapshots, Use},
+    database::{DataKeyId, Failure, Listed, Reply, SnapshotRow, Snapshots, Use},
     row::digest,
 };
 
@@ -35,21 +35,27 @@ impl Sql {
 }
 
 impl Snapshots for Sql {
-    fn save(&self, all: Vec<(ShardId, SnapshotRow, Retention)>) -> Reply<'_, Vec<Seq>> {
-        const SAVE: &str = "SELECT $s.save_snapshots($1, $2, $3::numeric[], $4::numeric[], $5, $6, $7, $8, $9, $10)";
+    fn save(
+        &self,
+        key: DataKeyId,
+        all: Vec<(ShardId, SnapshotRow, Retention)>,
+    ) -> Reply<'_, Vec<Seq>> {
+        const SAVE: &str = "SELECT $s.save_snapshots($1, $2, $3::numeric[], $4::numeric[], $5, $6,
+            $7, $8, $9, $10) FROM $s.use_key($11)";
         Box::pin(async move {
             let snapshots = column(&all, |(_, row, _)| &row.snapshot);
-            let parameters: [&dyn Parameter; 10] = [
+            let parameters: [&dyn Parameter; 11] = [
                 &column(&snapshots, |it| it.entity.kind()),
                 &column(&snapshots, |it| it.entity.key()),
                 &column(&snapshots, |it| it.seq.to_string()),
                 &column(&snapshots, |it| it.timestamp.0.to_string()),
-                &column(&snapshots, |it| i32::from(it.schema_version)),
+                &column(&all, |(_, row, _)| row.version()),
                 &column(&all, |(_, row, _)| row.checksum),
                 &column(&snapshots, |it| &it.state[..]),
                 &column(&all, |(shard, ..)| i32::from(shard.0)),
                 &column(&snapshots, |it| digest(&it.entity)),
                 &column(&all, |(.., retention)| i64::try_from(retention.limit()).ok()),
+                &key.0,
             ];
             let row = self.one(Use::Read, SAVE, &parameters).await?;
             let oldest: Vec<&str> = row.try_get(0)?;
@@ -64,14 +70,16 @@ impl Snapshots for Sql {
                 FROM $s.snapshots s WHERE {MATCHES} ORDER BY s.seq DESC LIMIT 1"
             );
             let Some(row) = self.matching(&sql, &of, criteria).await? else { return Ok(None) };
+            let version: i32 = row.try_get(2)?;
             let snapshot = Snapshot {
                 entity: of,
                 seq: Seq(parse(row.try_get(0)?)?),
                 timestamp: Timestamp(parse(row.try_get(1)?)?),
-                schema_version: row.try_get::<_, i32>(2)? as u16,
+                schema_version: version as u16,
                 state: row.try_get::<_, Vec<u8>>(4)?.into(),
             };
-            Ok(Some(SnapshotRow { snapshot, checksum: row.try_get(3)? }))
+            let is_encrypted = version > u16::MAX.into();
+            Ok(Some(SnapshotRow { snapshot, is_encrypted, checksum: row.try_get(3)? }))
         })
     }
 

@@ -27,7 +27,8 @@ use self::{
     queue::{Part, Queue, Write},
 };
 use crate::{
-    database::{Failure, Progress, Use},
+    database::{Commit, Failure, Progress, Use},
+    encryption,
     session::{Session, lock},
 };
 
@@ -183,7 +184,7 @@ impl Writer {
             plans.push(plan);
         }
         let accepted = match plans.iter_mut().map(Plan::take_commit).collect() {
-            Ok(commits) => self.session.database.commit(self.session.caller(), commits).await,
+            Ok(commits) => self.store(commits).await,
             Err(failure) => Err(failure),
         };
         self.commits.record(began.elapsed());
@@ -196,6 +197,20 @@ impl Writer {
             }
             lock(&self.queue).finish(shard, owned.ok());
         }
+    }
+
+    async fn store(&self, commits: Vec<Commit>) -> Result<Vec<ShardId>, Failure> {
+        let session = &*self.session;
+        encryption::write(session, |cipher| {
+            let encrypt = |mut commit: Commit| {
+                commit.events =
+                    commit.events.into_iter().map(|it| cipher.encrypt_event(it)).collect();
+                commit
+            };
+            let commits = commits.iter().cloned().map(encrypt).collect();
+            session.database.commit(session.caller(), cipher.newest(), commits)
+        })
+        .await
     }
 
     /// Fails the writes whose lease has ended, and returns the others with the shard's state.

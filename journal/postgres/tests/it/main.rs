@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+#[macro_use]
 mod common;
+mod encryption;
 mod rows;
 mod servers;
 mod settings;

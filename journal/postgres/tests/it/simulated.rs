@@ -31,10 +31,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     Add, Counter,
-    common::{SHARD, batch, claim, eventually, loader, nodes::*, seqs},
+    common::{SHARD, batch, claim, eventually, keys::keyring, loader, nodes::*, seqs},
 };
 
-const URL: &str = "postgres://simulated";
+pub(crate) const URL: &str = "postgres://simulated";
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A clock, entropy and blocking pool that depend only on a seed.
@@ -62,7 +62,7 @@ impl Offload for Seeded {
     }
 }
 
-fn site(database: &SimulatedDatabase, seed: u64) -> Site {
+pub(crate) fn site(database: &SimulatedDatabase, seed: u64) -> Site {
     let mut site = Site::new(URL.into());
     let seeded = Arc::new(Seeded(Instant::now(), (seed << 32).into()));
     site.env.clock = seeded.clone();
@@ -72,48 +72,55 @@ fn site(database: &SimulatedDatabase, seed: u64) -> Site {
     site
 }
 
-async fn open(database: &SimulatedDatabase, shards: u16) -> SharedStorage {
+async fn open(database: &SimulatedDatabase, shards: u16, is_encrypted: bool) -> SharedStorage {
     let loader = loader(URL).set("cluster.shards", shards.to_string());
-    let settings = loader.set("journal.lease_ms", "3000").load().unwrap().backend_settings();
+    let mut settings = loader.set("journal.lease_ms", "3000").load().unwrap().backend_settings();
+    settings.keyring = keyring(1).filter(|_| is_encrypted);
     database.open(settings, Env::production()).await.unwrap()
 }
 
 async fn join(database: &SimulatedDatabase, shards: u16, node: u32) -> SharedStorage {
-    let storage = open(&database.client(node), shards).await;
+    let storage = open(&database.client(node), shards, false).await;
     storage.leases.join(Member::new(node, 1), String::new()).await.unwrap();
     storage
 }
 
-struct Stores(Mutex<SimulatedDatabase>);
+struct Stores<const IS_ENCRYPTED: bool>(Mutex<SimulatedDatabase>);
 
-impl Stores {
+impl<const IS_ENCRYPTED: bool> Stores<IS_ENCRYPTED> {
     fn database(&self) -> SimulatedDatabase {
         self.0.lock().unwrap().clone()
     }
+
+    async fn journal(&self) -> Arc<dyn Journal> {
+        let storage = open(&self.database(), 4, IS_ENCRYPTED).await;
+        storage.leases.join(Member::new(1, 1), String::new()).await.unwrap();
+        storage.journal
+    }
 }
 
-impl Subject for Stores {
+impl<const IS_ENCRYPTED: bool> Subject for Stores<IS_ENCRYPTED> {
     fn new() -> Self {
         Self(SimulatedDatabase::new(1).into())
     }
 
     async fn open(&self) -> Arc<dyn SnapshotStore> {
-        open(&self.database(), 1).await.snapshots
+        open(&self.database(), 1, IS_ENCRYPTED).await.snapshots
     }
 }
 
-impl Provider for Stores {
+impl<const IS_ENCRYPTED: bool> Provider for Stores<IS_ENCRYPTED> {
     const PERSISTS: bool = true;
     const SKIPS: bool = true;
 
     async fn open(&self) -> Arc<dyn Journal> {
         *self.0.lock().unwrap() = SimulatedDatabase::new(1);
-        join(&self.database(), 4, 1).await.journal
+        self.journal().await
     }
 
     async fn reopen(&self, old: Arc<dyn Journal>) -> Arc<dyn Journal> {
         old.shutdown().await;
-        join(&self.database(), 4, 1).await.journal
+        self.journal().await
     }
 
     async fn maintain(&self, journal: &Arc<dyn Journal>) {
@@ -125,12 +132,23 @@ impl Provider for Stores {
 mod journal {
     duractor_journal::journal_contract!(
         #[tokio::test(start_paused = true)]
-        <super::Stores as super::Subject>::new()
+        <super::Stores<false> as super::Subject>::new()
     );
 }
 
 mod snapshots {
-    duractor_snapshot::snapshot_store_contract!(super::Stores);
+    duractor_snapshot::snapshot_store_contract!(super::Stores<false>);
+}
+
+mod encrypted_journal {
+    duractor_journal::journal_contract!(
+        #[tokio::test(start_paused = true)]
+        <super::Stores<true> as super::Subject>::new()
+    );
+}
+
+mod encrypted_snapshots {
+    duractor_snapshot::snapshot_store_contract!(super::Stores<true>);
 }
 
 /// Cancels the waiting commits for as long as the future is polled.

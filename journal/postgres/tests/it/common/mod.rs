@@ -1,6 +1,9 @@
 //! Helpers for the tests with PostgreSQL and with the simulated database.
 
+pub(crate) mod keys;
 pub(crate) mod nodes;
+#[macro_use]
+pub(crate) mod store;
 
 use std::time::Duration;
 

@@ -139,7 +139,6 @@ async fn an_encrypted_backup_restores_to_the_embedded_journal_without_erased_ent
     let mut site = Site::new(server.url());
     site.config.encryption.key_file =
         server.write("keys", &(0..32).map(|n| format!("{:02x}", n * 7)).collect::<String>());
-    site.config.journal.allow_plaintext = true;
     let nodes = site.start_three().await;
     count_to(&nodes[0], 1).await;
     nodes[0].entity::<Compact>("ann").unwrap().ask(Add(1)).await.unwrap();

@@ -7,10 +7,11 @@ mod contracts;
 mod failover;
 mod fencing;
 #[path = "../../../../../framework/sinks/tests/it/servers/postgres_server.rs"]
-mod postgres_server;
+pub(crate) mod postgres_server;
 #[path = "../../../../../framework/sinks/tests/it/servers/proxy.rs"]
 mod proxy;
 mod stored;
+mod version_3;
 
 use std::time::Duration;
 
@@ -56,7 +57,7 @@ async fn execute(server: &PostgresServer, sql: &str) {
     server.client().await.batch_execute(sql).await.unwrap();
 }
 
-async fn count(server: &PostgresServer, rows: &str) -> i64 {
+pub(crate) async fn count(server: &PostgresServer, rows: &str) -> i64 {
     let sql = format!("SELECT count(*) FROM {rows}");
     server.client().await.query_one(&sql, &[]).await.unwrap().get(0)
 }

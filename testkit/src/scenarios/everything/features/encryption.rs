@@ -49,10 +49,7 @@ impl Feature for Encryption {
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
-        // With a database, the key covers only what is outside it.
-        if !swarm.primary().has(Name::Postgres) || swarm.has(Name::Backups) {
-            swarm.run.acted(Name::Encryption, swarm.contents().written());
-        }
+        swarm.run.acted(Name::Encryption, swarm.contents().written());
         Box::pin(async move { swarm.worlds().iter().try_for_each(|world| check_concealed(world)) })
     }
 }

@@ -1,6 +1,7 @@
 //! The PostgreSQL journal, on a simulated database with a synchronous standby.
 //!
-//! A failover loses no acknowledged write, and a restore of the database begins a lineage.
+//! A failover loses no acknowledged write, and a restore of the database begins a lineage. With
+//! encryption, no row has a diary's plaintext.
 
 use duractor_postgres::simulated::SimulatedDatabase;
 use futures_util::future::join;
@@ -97,7 +98,6 @@ impl Feature for Postgres {
         layout.config.insert("journal.url", "postgres://simulated".into());
         layout.config.insert("journal.lease_ms", "1000".into());
         layout.config.insert("journal.timeout_ms", "2000".into());
-        layout.config.insert("journal.allow_plaintext", "true".into());
     }
 
     fn configure(&self, world: &World, process: &Process, config: &mut Config, _: &Env) {
@@ -128,19 +128,26 @@ impl Feature for Postgres {
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         let databases: Vec<_> = swarm.worlds().iter().filter_map(|world| self.of(world)).collect();
-        let is_stored = |diary: &usize| {
-            databases.iter().any(|database| database.contains(&entities::secret_of(*diary)))
-        };
+        let is_stored = |id: &_| databases.iter().any(|database| database.has_rows_of(id));
         swarm
             .run
-            .acted(Name::Postgres, (0..swarm.diaries()).filter(is_stored).map(entities::id_of));
-        Box::pin(async { Ok(()) })
+            .acted(Name::Postgres, (0..swarm.diaries()).map(entities::id_of).filter(is_stored));
+        let is_revealed = swarm.has(Name::Encryption)
+            && databases.iter().any(|database| database.contains(&entities::secret_of(0)[1..]));
+        Box::pin(async move {
+            match is_revealed {
+                true => violated("S: the database has encrypted data in plaintext"),
+                false => Ok(()),
+            }
+        })
     }
 
     fn copy_of(&self, swarm: &Swarm, diary: usize, _: &ErasureStatus) -> Option<String> {
         for world in swarm.worlds() {
             let Some(database) = self.of(&world) else { continue };
-            if database.contains(&entities::secret_of(diary)) {
+            if database.contains(&entities::secret_of(diary))
+                || database.has_rows_of(&entities::id_of(diary))
+            {
                 return Some(format!("it is in the database of world {}", world.number));
             }
             swarm.run.acted(Name::Postgres, [entities::id_of(diary)]);

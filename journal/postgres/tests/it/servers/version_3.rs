@@ -1,0 +1,94 @@
+//! Version 3 of the schema, and the releases that cannot read it.
+
+use duractor_snapshot::{Criteria, Retention, Snapshot};
+
+use super::*;
+use crate::common::{keys::keyring, store::Store};
+
+/// The statements with which a release of version 1 registers, renews and reads a shard.
+const REGISTER: &str = "INSERT INTO duractor.nodes AS n
+    VALUES (9, 9, 99, 'old', false, clock_timestamp() + interval '1 hour')
+    ON CONFLICT (node) DO UPDATE SET member = 9, session = 99, address = 'old',
+        is_preferred = false, expires_at = excluded.expires_at
+    WHERE n.expires_at <= clock_timestamp() RETURNING node";
+const RENEW: &str = "SELECT duractor.renew(99, false, 3600000, '{}', '{}')";
+const PAGE: &str = "SELECT duractor.page(0, 0, 1000000, '{}', '{}', '{}', 0, 1000000)";
+
+/// Opens the fixture of version 1, in which a node of that release is running.
+async fn with_older_node() -> (Store, impl Fn() -> Loader) {
+    let store = Store::server().await;
+    execute(store.as_server(), include_str!("../../golden/schema-1.sql")).await;
+    execute(store.as_server(), REGISTER).await;
+    let url = store.as_server().url();
+    (store, move || loader(&url).set("cluster.name", "duractor"))
+}
+
+/// Checks that the older node still works, and then lets its registration expire.
+async fn pause_older_node(server: &PostgresServer) {
+    assert_eq!(count(server, "duractor.migrations").await, 1);
+    execute(server, &format!("{RENEW}; {PAGE}")).await;
+    execute(server, "UPDATE duractor.nodes SET expires_at = now() WHERE node = 9").await;
+}
+
+async fn assert_older_node_is_rejected(server: &PostgresServer) {
+    assert_eq!(count(server, "duractor.migrations WHERE version = 3").await, 1);
+    let client = server.client().await;
+    for (sql, cause) in [(RENEW, "taken over"), (REGISTER, "version 3"), (PAGE, "version 3")] {
+        let error = client.batch_execute(sql).await.unwrap_err();
+        assert!(error.as_db_error().unwrap().message().contains(cause), "{error:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn encryption_waits_for_an_older_release_and_then_locks_it_out() {
+    let (store, loader) = with_older_node().await;
+    let storage = store.try_join(loader(), 1, keyring(1)).await.unwrap();
+    assert!(store.reveals("Zo").await);
+    pause_older_node(store.as_server()).await;
+    let is_done = || storage.journal.key_usage().iter().all(|usage| usage.key.is_some());
+    eventually("all rows are encrypted", async || is_done().then_some(())).await;
+    assert!(!store.reveals("Zo").await);
+    assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
+    assert!(storage.snapshots.load(&entity(), Criteria::ALL).await.unwrap().is_some());
+    assert_older_node_is_rejected(store.as_server()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn damaged_rows_stay_damaged_when_they_are_encrypted() {
+    let store = Store::server().await;
+    let plain = store.join(1, None).await;
+    let epoch = claim(&plain).await;
+    for after in 0..3 {
+        plain.journal.append(batch(epoch, after)).await.unwrap();
+    }
+    let snapshot = Snapshot {
+        entity: entity(),
+        seq: Seq(1),
+        timestamp: Timestamp(9),
+        schema_version: 2,
+        state: vec![4].into(),
+    };
+    plain.snapshots.save(vec![snapshot], Retention::All).await.unwrap();
+    plain.journal.shutdown().await;
+    let server = store.as_server();
+    execute(server, "UPDATE duractor.events SET payload = 'x' WHERE seq = 1").await;
+    execute(server, "UPDATE duractor.snapshots SET state = 'x'").await;
+    let storage = store.join(1, keyring(1)).await;
+    let is_done = async || (count(server, "duractor.plaintext").await == 0).then_some(());
+    eventually("all rows are encrypted", is_done).await;
+    assert_eq!(count(server, "duractor.events WHERE header = ''").await, 3);
+    assert_eq!(storage.snapshots.load(&entity(), Criteria::ALL).await, Ok(None));
+
+    let read = async |seq| {
+        let range = ReplayRange { max: 1, ..ReplayRange::from(Seq(seq)) };
+        storage.journal.replay(&entity(), range).try_concat().await
+    };
+    assert!(matches!(read(1).await, Err(JournalError::Corrupt(_))));
+    read(2).await.unwrap();
+    let copy = "(SELECT payload FROM duractor.events WHERE seq = 3)";
+    execute(server, &format!("UPDATE duractor.events SET payload = {copy} WHERE seq = 2")).await;
+    let error = read(2).await.unwrap_err();
+    assert!(error.to_string().contains("fails authentication"), "{error}");
+}
