@@ -146,7 +146,8 @@ pub async fn record_all(
 
 /// Writes the register of the newest shard of `map`, before the split that creates the shard.
 /// Until then the register belongs to the parent, whose writer epoch is `epoch`.
-pub(crate) async fn prepare_split(
+#[doc(hidden)]
+pub async fn prepare_split(
     journal: &dyn Journal,
     (parent, map): (ShardId, &ShardMap),
     (epoch, timestamp): (Term, Timestamp),

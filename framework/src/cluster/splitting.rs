@@ -4,6 +4,7 @@ use duractor_journal::{ShardId, ShardMap, wait::Boxed};
 use tokio::time::{sleep, timeout};
 
 use super::{
+    controller::split::size_of,
     handle::Cluster,
     model::error::ClusterError,
     planner::split_advice::{SplitAdvice, advise},
@@ -74,11 +75,10 @@ impl Cluster {
     pub fn split_advice(&self) -> Vec<SplitAdvice> {
         let state = self.state();
         let balance = self.shared.overview().unwrap_or_default();
-        if state.has_shared_storage() {
+        if state.has_shared_storage() && !self.shared.groups.can_split() {
             return Vec::new();
         }
-        let nodes = state.placed_nodes().len() as u64;
-        let size = (nodes, state.replication.into(), self.shared.config.state_replicas);
+        let size = size_of(&self.shared, &state, state.placed_nodes().len());
         advise(&self.shard_map(), size, &balance)
     }
 }

@@ -64,7 +64,7 @@ impl ClusterComponents {
         storage.leases.join(me, address.clone()).await?;
         let mut identity =
             Identity::new(&self.config, storage.cluster_id, incarnation, Stage::Member);
-        identity.shards = storage.journal.shards();
+        identity.shards = storage.journal.shard_map().initial();
         let groups = Arc::new(LeasedGroups { storage: storage.clone(), me });
         Ok(Opened { identity, address, gate, groups, storage: Some(storage) })
     }

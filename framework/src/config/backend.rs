@@ -4,17 +4,21 @@
 //! and a [`Journal`] and a [`SnapshotStore`] that pass their contract suites. The framework adds
 //! membership, routing, handoffs and rebalancing.
 //!
-//! The framework takes ownership only from [`Leases`], whose methods have no defaults. It never
+//! The framework takes ownership only from [`Leases`], which has no defaults for that. It never
 //! calls the journal's `ownerships`, `barrier`, `confirm`, `is_confirmed` or `has_lease`, whose
 //! defaults assume a single node.
 
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
-    Env, Journal, JournalError, Limits, Member, Position, ShardId, Term, encryption::Keyring,
+    EntityId, Env, Journal, JournalError, Limits, Member, Position, ShardId, ShardMap, Term,
+    encryption::Keyring,
 };
 use duractor_snapshot::SnapshotStore;
-use futures_util::{future::BoxFuture, stream::BoxStream};
+use futures_util::{
+    future::{self, BoxFuture},
+    stream::BoxStream,
+};
 
 use super::admin::Secret;
 
@@ -114,6 +118,26 @@ pub trait Leases: Send + Sync + 'static {
 
     /// Sets whether this node takes over expired leases. Initially it is a last resort.
     fn set_candidacy(&self, candidacy: Candidacy);
+
+    /// Returns whether [`split`](Self::split) is implemented. Defaults to `false`.
+    fn can_split(&self) -> bool {
+        false
+    }
+
+    /// Splits a shard of this node like [`LogJournal::split`](duractor_journal::LogJournal::split).
+    ///
+    /// Every node's [`Journal::shard_map`] must follow by itself, and have the split before a read
+    /// on that node shows a later commit of either shard.
+    fn split(
+        &self,
+        shard: ShardId,
+        epoch: Term,
+        pinned: Vec<EntityId>,
+    ) -> BoxFuture<'static, Result<ShardMap, JournalError>> {
+        drop((epoch, pinned));
+        let reason = "this backend cannot split shards".into();
+        Box::pin(future::err(JournalError::Unavailable { shard, reason }))
+    }
 }
 
 /// The ownership of one shard.

@@ -299,7 +299,7 @@ impl Config {
             url: journal.url.clone(),
             schema: journal.schema.clone(),
             cluster: self.cluster.name.clone(),
-            // A database cannot split shards, and has no cost per shard for a write.
+            // A database has no cost per shard for a write.
             shards: self.chosen_shards().unwrap_or(DEFAULT_SHARDS),
             limits: self.log_config().limits,
             lease: Duration::from_millis(journal.lease_ms),

@@ -4,7 +4,7 @@
 //! read can also see commits that the standby lacks, because their wait was cancelled or the primary
 //! restarted. [`replicated`](crate::replicated) keeps those from readers.
 
-use std::fmt;
+use std::{fmt, ops::RangeInclusive};
 
 use bytes::Bytes;
 use duractor::config::backend::LiveNode;
@@ -151,6 +151,12 @@ pub(crate) struct Polled {
     pub(crate) nodes: Vec<LiveNode>,
 }
 
+pub(crate) struct Renewed {
+    /// A number of shards that includes every split of the granted ones.
+    pub(crate) shards: u16,
+    pub(crate) granted: Vec<(ShardId, Term, Progress)>,
+}
+
 /// The subject of a notification.
 #[derive(Clone, Copy)]
 pub(crate) enum Notice {
@@ -173,7 +179,7 @@ pub(crate) trait Leasing {
         caller: Caller,
         is_preferred: bool,
         held: Vec<(ShardId, Term)>,
-    ) -> Reply<'_, Vec<(ShardId, Term, Progress)>>;
+    ) -> Reply<'_, Renewed>;
 
     /// Reads the shards and the live nodes. With `replicate`, this waits like a write.
     fn poll(&self, purpose: Use, session: i64, replicate: bool) -> Reply<'_, Polled>;
@@ -236,6 +242,7 @@ impl EventRow {
 #[derive(Clone)]
 pub(crate) struct Commit {
     pub(crate) shard: ShardId,
+    pub(crate) root: ShardId,
     pub(crate) term: Term,
     pub(crate) index_before: u64,
     pub(crate) after: Progress,
@@ -249,6 +256,15 @@ pub(crate) struct Commit {
 
 /// The result of a read, and the index of the newest commit of its shard that it can depend on.
 pub(crate) type Seen<T> = (T, u64);
+
+/// The rows that a read of a shard searches. See [`split`](crate::split).
+#[derive(Clone, Copy)]
+pub(crate) struct Rows {
+    /// The shard whose commits the read [depends on](Seen).
+    pub(crate) shard: ShardId,
+    /// The shard under which the rows are stored.
+    pub(crate) label: ShardId,
+}
 
 /// The positions after the first, up to and including the second.
 pub(crate) type Span = (Position, Position);
@@ -275,7 +291,7 @@ pub(crate) trait Events {
     fn end(&self, shard: ShardId) -> Reply<'_, u64>;
 
     /// Returns the head of each entity.
-    fn heads(&self, purpose: Use, of: Vec<(ShardId, EntityId)>) -> Reply<'_, Vec<Seen<Head>>>;
+    fn heads(&self, purpose: Use, of: Vec<(Rows, EntityId)>) -> Reply<'_, Vec<Seen<Head>>>;
 
     /// Returns an entity's events, even if they are deleted, until the budget is spent.
     fn events(&self, of: EntityId, after: Seq, to: Seq, budget: i64) -> Reply<'_, Vec<EventRow>>;
@@ -284,7 +300,7 @@ pub(crate) trait Events {
     /// Erased events are omitted, and so are deleted ones unless `with_deleted` is set.
     fn page<'a>(
         &'a self,
-        shard: ShardId,
+        of: Rows,
         span: Span,
         filter: &'a Filter,
         with_deleted: bool,
@@ -292,18 +308,19 @@ pub(crate) trait Events {
     ) -> Reply<'a, Seen<Vec<EventRow>>>;
 
     /// Returns the position of a shard's next stored event.
-    fn next_event(&self, shard: ShardId, after: Position) -> Reply<'_, Seen<Option<Position>>>;
+    fn next_event(&self, of: Rows, after: Position) -> Reply<'_, Seen<Option<Position>>>;
 
     /// Returns the deletions in a span whose events are still stored, except of erased entities.
-    fn deletions(&self, shard: ShardId, span: Span) -> Reply<'_, Seen<Listed>>;
+    fn deletions(&self, of: Rows, span: Span) -> Reply<'_, Seen<Listed>>;
 
     /// Returns whether the events of a deletion after a position have been removed, or were skipped.
-    fn is_compacted(&self, shard: ShardId, after: Position) -> Reply<'_, bool>;
+    fn is_compacted(&self, of: Rows, after: Position) -> Reply<'_, Seen<bool>>;
 
-    /// Lists entities in the order of their digests: all, or those with a later deletion.
+    /// Lists the entities in ranges of hashes, in the order of their digests: all, or those with a
+    /// later deletion.
     fn entities(
         &self,
-        shard: ShardId,
+        of: (Rows, Vec<RangeInclusive<u64>>),
         deleted_since: Option<Position>,
         after: Option<EntityId>,
         max: usize,
@@ -327,6 +344,7 @@ impl SnapshotRow {
 /// The snapshots.
 pub(crate) trait Snapshots {
     /// Saves snapshots in order, except of erased entities, and returns each entity's oldest one.
+    /// The shard is the entity's root.
     fn save(
         &self,
         key: DataKeyId,
@@ -405,6 +423,39 @@ pub(crate) trait Keys {
     fn end_plaintext(&self, key: DataKeyId) -> Reply<'_, ()>;
 }
 
-pub(crate) trait Database: Leasing + Events + Snapshots + Keys + Send + Sync {
+#[derive(Clone)]
+pub(crate) struct SplitRow {
+    pub(crate) parent: ShardId,
+    pub(crate) term: Term,
+    pub(crate) index: u64,
+    pub(crate) pinned: Vec<u64>,
+}
+
+/// A split that is to be committed.
+pub(crate) struct NewShard {
+    pub(crate) shard: ShardId,
+    pub(crate) registered: Seq,
+    pub(crate) parent: ShardId,
+    /// The parent's current epoch.
+    pub(crate) epoch: Term,
+    pub(crate) pinned: Vec<u64>,
+}
+
+/// The splits of the shards.
+pub(crate) trait Splits {
+    /// Returns all splits, oldest first.
+    fn splits(&self) -> Reply<'_, Vec<SplitRow>>;
+
+    /// Locks out the releases that do not know splits. Fails while one of their nodes is live.
+    fn upgrade(&self) -> Reply<'_, ()>;
+
+    /// Commits a split if the caller has the parent's lease and epoch, and returns whether it did.
+    /// The split takes the parent's next index, and begins a term of the caller in both shards.
+    fn split(&self, caller: Caller, new: NewShard) -> Reply<'_, bool>;
+}
+
+pub(crate) trait Database:
+    Leasing + Events + Snapshots + Keys + Splits + Send + Sync
+{
     fn close_idle(&self);
 }

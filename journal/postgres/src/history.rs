@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     database::{Caller, FIRST, Failure, Polled, Use},
-    encryption,
+    encryption, replicated,
     row::encode,
     session::{Session, ShardView},
 };
@@ -34,10 +34,10 @@ pub(crate) async fn enter(session: &Session, journal: &dyn Journal) -> Result<()
         let polled = session.database.poll(Use::Lease, session.id, false).await.map_err(failed)?;
         let Polled { timeline, history, .. } = polled;
         session.enter(timeline, history.lineage);
-        if history.timeline == timeline && !history.has_loss {
-            return Ok(());
-        }
-        if planted!(RestoreUnnoticed) && !history.has_loss {
+        if (history.timeline == timeline || planted!(RestoreUnnoticed)) && !history.has_loss {
+            if polled.shards.len() > session.map.count().into() {
+                replicated::catch_up(session).await.map_err(failed)?;
+            }
             return Ok(());
         }
         // The nodes of a cluster that was shut down have left no registration.
@@ -81,8 +81,11 @@ pub(crate) async fn check(
     if history.has_loss || history.lineage != session.view().lineage {
         return Err(stopped(session.lose("another node has found that they are missing")));
     }
-    if polled.shards.len() != before.len() {
+    if polled.shards.len() < session.map.initial().into() {
         return Err(Failure::Invalid("the table of shards is incomplete".into()));
+    }
+    if polled.shards.len() < before.len() {
+        return Err(stopped(session.lose("a split is missing")));
     }
     let is_accepted = history.timeline == timeline;
     let is_new = session.view().timeline != timeline;

@@ -6,9 +6,10 @@ use duractor_journal::{
     Ack, AppendBatch, AppendDone, AtomicAppendCallback, Backpressure, Changes, Deletions, EntityId,
     Head, Hold, Journal, JournalError, JournalStats, Limits, Position, Purger, RecordChunks,
     ReplayRange, Seq, ShardId, Term,
-    check::{check_batch, check_together},
+    check::{check_batch, check_together_in},
     encryption::KeyUsage,
     follow::{Filter, Pages},
+    shard_map::SharedShardMap,
 };
 use futures_util::{
     FutureExt, StreamExt, TryFutureExt, TryStreamExt,
@@ -58,7 +59,7 @@ impl PostgresJournal {
     }
 
     fn shard_of(&self, entity: &EntityId) -> ShardId {
-        entity.shard(self.shards())
+        self.session.map.of(entity)
     }
 
     fn delete(&self, entity: &EntityId, to: Seq, epoch: Term, skips: bool) -> Pending<()> {
@@ -90,7 +91,11 @@ impl Journal for PostgresJournal {
     }
 
     fn shards(&self) -> u16 {
-        self.session.settings.shards
+        self.session.map.count()
+    }
+
+    fn shard_map(&self) -> SharedShardMap {
+        self.session.map.clone()
     }
 
     fn claim(&self, shard: ShardId) -> Pending<Term> {
@@ -112,7 +117,7 @@ impl Journal for PostgresJournal {
 
     fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
         let Some(first) = batches.first() else { return done(Ok(Vec::new())) };
-        let checked = check_together(&batches, &self.limits(), self.shards());
+        let checked = check_together_in(&batches, &self.limits(), &self.session.map.get());
         if let Err(error) = checked.and(self.writer.check_capacity()) {
             return done(Err(error));
         }

@@ -1,9 +1,14 @@
-//! Registering a node, and acquiring, renewing and transferring its leases.
+//! Registering a node, and acquiring, renewing, transferring and splitting its leases.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use duractor::config::backend::{Candidacy, Lease, Leases, LiveNode};
-use duractor_journal::{JournalError, Member, ShardId, Term, wait::until};
+use duractor_journal::{
+    EntityId, Journal, JournalError, Member, ShardId, ShardMap, Term, wait::until,
+};
 use futures_util::{
     FutureExt, StreamExt,
     future::BoxFuture,
@@ -15,10 +20,11 @@ use tokio::{
 };
 
 use crate::{
-    database::{FIRST, Failure, PolledShard, Use},
+    database::{FIRST, Failure, PolledShard, Renewed, Use},
     history,
     row::end_of,
     session::{Session, ShardView},
+    split,
 };
 
 /// The number of renewals within the length of a lease.
@@ -30,13 +36,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(crate) struct LeaseManager {
     session: Arc<Session>,
-    /// Orders the polls, renewals and transfers, so that an older result never replaces a newer one.
+    /// Dropping the journal stops the session.
+    journal: Weak<dyn Journal>,
+    /// Orders the polls and the changes of leases, so that an older result never replaces a newer one.
     turn: Arc<Mutex<()>>,
 }
 
 impl LeaseManager {
-    pub(crate) fn new(session: Arc<Session>) -> Self {
-        Self { session, turn: Arc::default() }
+    pub(crate) fn new(session: Arc<Session>, journal: Weak<dyn Journal>) -> Self {
+        Self { session, journal, turn: Arc::default() }
     }
 
     async fn register(self, me: Member, address: String) -> Result<(), JournalError> {
@@ -75,9 +83,7 @@ impl LeaseManager {
                 Ok(())
             };
             match step.await {
-                Ok(()) => {
-                    sleep(MIN_POLL_INTERVAL * session.settings.shards.div_ceil(64).into()).await
-                }
+                Ok(()) => sleep(MIN_POLL_INTERVAL * session.map.count().div_ceil(64).into()).await,
                 Err(error @ Failure::Replaced) => drop(session.fail(error.to_string())),
                 Err(error) => {
                     if session.view().failure.replace(error.to_string()).is_none() {
@@ -99,13 +105,14 @@ impl LeaseManager {
         // The lease ends here first, even if the database's clock runs 10% faster.
         let valid =
             (Instant::now() + session.settings.lease * 9 / 10, session.env.clock.suspended());
-        let mut granted = vec![None; before.len()];
-        for (shard, term, end) in
-            session.database.renew(session.caller(), is_preferred, held).await?
-        {
+        let Renewed { shards, granted: leases } =
+            session.database.renew(session.caller(), is_preferred, held).await?;
+        split::learn(session, shards.into()).await?;
+        let mut granted = vec![None; session.map.count().into()];
+        for (shard, term, end) in leases {
             let n = usize::from(shard.0);
-            let Some(known) = before.get(n) else { continue };
-            if session.check_index(shard, known.index, end.index).is_ok() {
+            let known = before.get(n).map_or(0, |known| known.index);
+            if n < granted.len() && session.check_index(shard, known, end.index).is_ok() {
                 session.advance(shard, end);
                 granted[n] = Some(term);
             }
@@ -139,10 +146,12 @@ impl LeaseManager {
             found.term > known.term || (found.progress.index > known.index && !known.is_held)
         };
         polled.is_replicated |= planted!(UnreplicatedRead);
-        if !polled.is_replicated && polled.shards.iter().zip(&before).any(is_news) {
+        let has_split = polled.shards.len() > before.len();
+        if !polled.is_replicated && (has_split || polled.shards.iter().zip(&before).any(is_news)) {
             polled = session.database.poll(Use::Lease, session.id, true).await?;
         }
         history::check(session, &before, &polled).await?;
+        split::learn(session, polled.shards.len()).await?;
         let mut may_gain = false;
         for (n, found) in polled.shards.into_iter().enumerate() {
             let PolledShard { owner, is_mine, term, progress, .. } = found;
@@ -188,6 +197,36 @@ impl LeaseManager {
         view.shards[usize::from(shard.0)].owner = Some(to);
         session.publish(&mut view);
         Ok(())
+    }
+
+    async fn split_off(
+        self,
+        (shard, epoch): (ShardId, Term),
+        pinned: Vec<EntityId>,
+    ) -> Result<ShardMap, JournalError> {
+        let session = &*self.session;
+        let journal = self.journal.upgrade().ok_or(JournalError::Closed)?;
+        let new = split::prepare((session, &*journal), (shard, epoch), pinned).await?;
+        let count = usize::from(new.shard.0) + 1;
+        let _turn = self.turn.lock().await;
+        let held = session.held(shard)?;
+        // Whatever the outcome, no write that was decided under the old map commits after it.
+        session.abandon(shard, held.term);
+        let committed = session.database.split(session.caller(), new).await;
+        session.announce.notify_one();
+        let unknown =
+            |failure: Failure| JournalError::OutcomeUnknown { shard, reason: failure.to_string() };
+        match committed {
+            Ok(true) => {}
+            Ok(false) => {
+                let reason = "the lease or the writer epoch has ended".into();
+                return Err(JournalError::Membership { shard, reason });
+            }
+            Err(failure) if failure.is_unknown() => return Err(unknown(failure)),
+            Err(failure) => return Err(failure.in_shard(shard)),
+        }
+        split::learn(session, count).await.map_err(unknown)?;
+        Ok(session.map.get())
     }
 }
 
@@ -259,5 +298,18 @@ impl Leases for LeaseManager {
 
     fn set_candidacy(&self, candidacy: Candidacy) {
         self.session.view().candidacy = candidacy;
+    }
+
+    fn can_split(&self) -> bool {
+        true
+    }
+
+    fn split(
+        &self,
+        shard: ShardId,
+        epoch: Term,
+        pinned: Vec<EntityId>,
+    ) -> BoxFuture<'static, Result<ShardMap, JournalError>> {
+        self.clone().split_off((shard, epoch), pinned).boxed()
     }
 }

@@ -39,6 +39,7 @@ mod session;
 #[doc(hidden)]
 pub mod simulated;
 mod snapshots;
+mod split;
 mod sql;
 mod write;
 

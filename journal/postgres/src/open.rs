@@ -6,7 +6,7 @@ use duractor::config::{
     Config,
     backend::{BackendSettings, SharedStorage},
 };
-use duractor_journal::{Env, JournalError};
+use duractor_journal::{Env, Journal, JournalError};
 
 use crate::{
     compact,
@@ -32,7 +32,7 @@ pub(crate) async fn open(
     })?;
     settings.shards = cluster.shards;
     let session = Session::new(database, settings, env);
-    let journal = Arc::new(PostgresJournal::new(session.clone()));
+    let journal: Arc<dyn Journal> = Arc::new(PostgresJournal::new(session.clone()));
     encryption::load(&session).await.map_err(|it| it.in_shard(FIRST))?;
     history::enter(&session, &*journal).await?;
     encryption::adopt_master_key(&session).await.map_err(|it| it.in_shard(FIRST))?;
@@ -48,9 +48,9 @@ pub(crate) async fn open(
     }
     Ok(SharedStorage {
         cluster_id: cluster.id,
-        journal,
         snapshots: Arc::new(PostgresSnapshots::start(session.clone())),
-        leases: Arc::new(LeaseManager::new(session)),
+        leases: Arc::new(LeaseManager::new(session, Arc::downgrade(&journal))),
+        journal,
     })
 }
 

@@ -11,5 +11,7 @@ duractor_journal::planted_bugs! {
         UnreplicatedRead,
         /// A restored database continues its lineage.
         RestoreUnnoticed,
+        /// A new shard does not read the events that it has from its parent.
+        InheritedEventsMissed,
     }
 }

@@ -2,7 +2,7 @@
 //! connection, and nothing that a failover could undo.
 
 use duractor_journal::{
-    Changes, EntityId, EventRecord, Head, Position, Seq, ShardId,
+    Changes, EntityId, EventRecord, Head, Position, Seq, ShardId, ShardMap,
     follow::{Filter, Page},
 };
 
@@ -12,6 +12,7 @@ use crate::{
     encryption, replicated,
     row::{decode, end_of},
     session::Session,
+    split::{entity_rows, rows_after, under_map},
 };
 
 /// The size after which a chunk ends. Each event counts as at least 1 KiB.
@@ -31,12 +32,15 @@ async fn decode_all(session: &Session, rows: Vec<EventRow>) -> Result<Vec<EventR
 }
 
 pub(crate) async fn head(session: &Session, entity: &EntityId) -> Result<Head, Failure> {
-    let shard = entity.shard(session.settings.shards);
-    let head = async {
-        let heads = session.database.heads(Use::Read, vec![(shard, entity.clone())]).await?;
-        heads.first().copied().ok_or_else(|| Failure::Invalid(format!("{entity} has no head")))
-    };
-    replicated::read(session, shard, head).await
+    under_map(session, |map| async move {
+        let rows = entity_rows(&map, map.of(entity));
+        let head = async {
+            let heads = session.database.heads(Use::Read, vec![(rows, entity.clone())]).await?;
+            heads.first().copied().ok_or_else(|| Failure::Invalid(format!("{entity} has no head")))
+        };
+        replicated::read(session, rows.shard, head).await
+    })
+    .await
 }
 
 /// Reads an entity's next events after `after`, even if they are deleted. They must exist.
@@ -69,32 +73,37 @@ pub(crate) async fn page(
     filter: &Filter,
     span: Span,
 ) -> Result<Page, Failure> {
-    scan(session, shard, filter, span, (false, CHUNK_BYTES)).await
+    under_map(session, |map| async move {
+        scan(session, (&map, shard), filter, span, (false, CHUNK_BYTES)).await
+    })
+    .await
 }
 
 async fn scan(
     session: &Session,
-    shard: ShardId,
+    (map, shard): (&ShardMap, ShardId),
     filter: &Filter,
     (after, end): Span,
     (with_deleted, budget): (bool, i64),
 ) -> Result<Page, Failure> {
     let database = &session.database;
+    let (of, last) = rows_after(map, shard, after);
+    let end = end.min(last);
     let mut through = end.min(end_of(after.index() + SEARCHED_COMMITS));
-    let rows = database.page(shard, (after, through), filter, with_deleted, budget);
-    let rows = replicated::read(session, shard, rows).await?;
+    let rows = database.page(of, (after, through), filter, with_deleted, budget);
+    let mut rows = replicated::read(session, shard, rows).await?;
     match rows.last() {
         Some(last) if rows.iter().map(EventRow::size).sum::<i64>() >= budget => {
             through = last.position;
         }
         // A lineage leaves a gap in the indexes that is too wide to search.
         None if through < end => {
-            let next =
-                replicated::read(session, shard, database.next_event(shard, through)).await?;
+            let next = replicated::read(session, shard, database.next_event(of, through)).await?;
             through = next.map_or(end, |next| end_of(next.index() - 1).clamp(through, end));
         }
         _ => {}
     }
+    rows.retain(|row| map.of(&row.entity) == shard);
     let mut records = decode_all(session, rows).await?;
     records.retain(|record| filter.matches(record));
     Ok(Page { records, through })
@@ -106,15 +115,31 @@ pub(crate) async fn changes(
     span: Span,
     max_bytes: usize,
 ) -> Result<Changes, Failure> {
+    let budget = max_bytes.min(CHUNK_BYTES as usize) as i64;
+    under_map(session, |map| changes_under(session, (map, shard), span, budget)).await
+}
+
+async fn changes_under(
+    session: &Session,
+    (map, shard): (ShardMap, ShardId),
+    span: Span,
+    budget: i64,
+) -> Result<Changes, Failure> {
     let database = &session.database;
     let mut changes = Changes::default();
-    let budget = max_bytes.min(CHUNK_BYTES as usize) as i64;
-    let page = scan(session, shard, &Filter::default(), span, (true, budget)).await?;
+    let page = scan(session, (&map, shard), &Filter::default(), span, (true, budget)).await?;
     (changes.records, changes.through) = (page.records, page.through);
-    let deleted = database.deletions(shard, (span.0, page.through));
+    let deleted = database.deletions(rows_after(&map, shard, span.0).0, (span.0, page.through));
     changes.deleted = replicated::read(session, shard, deleted).await?;
+    changes.deleted.retain(|(entity, _)| map.of(entity) == shard);
     // This is read last, so that it covers a compaction between the other statements.
-    changes.compacted = database.is_compacted(shard, span.0).await?;
+    let mut after = Some(span.0);
+    while let Some(from) = after.filter(|_| !changes.compacted) {
+        let (of, last) = rows_after(&map, shard, from);
+        changes.compacted =
+            replicated::read(session, shard, database.is_compacted(of, from)).await?;
+        after = Some(last).filter(|_| of.label != shard);
+    }
     Ok(changes)
 }
 
@@ -125,8 +150,15 @@ pub(crate) async fn entities(
     deleted_since: Option<Position>,
     (after, max): (Option<EntityId>, usize),
 ) -> Result<Listed, Failure> {
-    let listed = session.database.entities(shard, deleted_since, after, max);
-    replicated::read(session, shard, listed).await
+    under_map(session, |map| {
+        let of = (entity_rows(&map, shard), map.hashes(shard));
+        replicated::read(
+            session,
+            shard,
+            session.database.entities(of, deleted_since, after.clone(), max),
+        )
+    })
+    .await
 }
 
 /// Returns the index of a shard's last commit.

@@ -13,6 +13,7 @@ use crate::{
     database::{Failure, Seen, Use},
     row::end_of,
     session::Session,
+    split,
 };
 
 /// How long a shard's owner waits for the response to its own commit, which saves a write.
@@ -48,14 +49,16 @@ pub(crate) async fn read<T>(
     Ok(result)
 }
 
-async fn catch_up(session: &Session) -> Result<(), Failure> {
+/// Learns the splits and the ends of all shards.
+pub(crate) async fn catch_up(session: &Session) -> Result<(), Failure> {
     let polled = session.database.poll(Use::Read, session.id, true).await?;
     let lineage = session.view().lineage;
     if (polled.timeline, polled.history.lineage) != (session.caller().timeline, lineage) {
         session.poll.notify_one();
         return Err(Failure::other_timeline());
     }
-    for (n, shard) in (0..session.settings.shards).zip(polled.shards) {
+    split::learn(session, polled.shards.len()).await?;
+    for (n, shard) in (0..).zip(polled.shards) {
         session.advance(ShardId(n), shard.progress);
     }
     Ok(())

@@ -9,7 +9,11 @@ use std::{
 };
 
 use duractor::config::backend::{BackendSettings, Candidacy, LiveNode};
-use duractor_journal::{Env, JournalError, Member, Position, Seq, ShardId, Term, wait::until};
+use duractor_journal::{
+    Env, JournalError, Member, Position, Seq, ShardId, ShardMap, Term,
+    shard_map::{PerShard, SharedShardMap},
+    wait::until,
+};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -24,6 +28,7 @@ pub(crate) struct Session {
     pub(crate) database: Arc<dyn Database>,
     pub(crate) settings: BackendSettings,
     pub(crate) env: Env,
+    pub(crate) map: SharedShardMap,
     /// The data keys as this node last read them.
     pub(crate) keys: Mutex<(Arc<Cipher>, Arc<StoredKeys>)>,
     view: Mutex<View>,
@@ -31,7 +36,7 @@ pub(crate) struct Session {
     /// Notified when the view's revision rises, and when the session stops.
     pub(crate) changed: Notify,
     /// Notified, for each shard, when it has new commits, and when the session stops.
-    advanced: Vec<Notify>,
+    advanced: PerShard<Notify>,
     /// Makes this node poll the database now.
     pub(crate) poll: Notify,
     /// Makes this node notify the others of changed leases, and of its commits.
@@ -100,6 +105,7 @@ impl Session {
         Arc::new(Self {
             id: env.entropy.next_u64() as i64,
             advanced: view.shards.iter().map(|_| Notify::new()).collect(),
+            map: SharedShardMap::new(settings.shards),
             database,
             settings,
             env,
@@ -142,7 +148,7 @@ impl Session {
             return Err(reason.clone());
         }
         let known = self.view().shards.get(usize::from(shard.0)).copied();
-        known.ok_or(JournalError::UnknownShard { shard, shards: self.settings.shards })
+        known.ok_or(JournalError::UnknownShard { shard, shards: self.map.count() })
     }
 
     /// Like [`shard`](Self::shard), but also fails unless this node holds the lease.
@@ -199,10 +205,29 @@ impl Session {
     /// Records the end of a shard, which must be replicated.
     pub(crate) fn advance(&self, shard: ShardId, Progress { index, registered }: Progress) {
         let known = &mut self.view().shards[usize::from(shard.0)];
-        if index > known.index {
-            (known.index, known.registered) = (index, registered);
-            self.advanced[usize::from(shard.0)].notify_waiters();
+        if index >= known.index {
+            known.registered = registered;
         }
+        self.raise(shard, known, index);
+    }
+
+    fn raise(&self, shard: ShardId, known: &mut ShardView, index: u64) {
+        if index > known.index {
+            known.index = index;
+            self.advanced[shard].notify_waiters();
+        }
+    }
+
+    /// Adopts the splits of a map that this node lacks.
+    pub(crate) fn grow(&self, map: &ShardMap) {
+        let mut view = self.view();
+        self.advanced.grow(map.count(), |_| Notify::new());
+        self.map.update(map);
+        while let Some(split) = map.origin(ShardId(view.shards.len() as u16)) {
+            view.shards.push(ShardView { index: split.index, ..ShardView::default() });
+            self.raise(split.parent, &mut view.shards[usize::from(split.parent.0)], split.index);
+        }
+        self.publish(&mut view);
     }
 
     /// Stops the session because the database has lost writes.
@@ -240,7 +265,7 @@ impl Session {
             Ok(end) if end <= after => None,
             end => Some(end),
         };
-        until(&self.advanced[usize::from(shard.0)], later_end).await
+        until(&self.advanced[shard], later_end).await
     }
 
     /// Stops the session permanently, and with it the node.

@@ -6,7 +6,11 @@
 mod per_shard;
 mod shared;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -158,6 +162,24 @@ impl ShardMap {
     #[must_use]
     pub fn depth(&self, shard: ShardId) -> u32 {
         self.range(shard).depth
+    }
+
+    /// Returns the ranges of hashes, in order, that a shard has among those of its
+    /// [root](Self::root).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hashes(&self, shard: ShardId) -> Vec<RangeInclusive<u64>> {
+        let Range { root, start, depth } = self.range(shard);
+        let own = start..=start | u64::MAX >> depth;
+        let pinned = self.table.iter().flat_map(|table| &table.pinned);
+        let pinned: BTreeMap<_, _> = pinned.filter(|(_, of)| self.root(**of) == root).collect();
+        let pieces = pinned.keys().map(|hash| (**hash, **hash)).chain([(start, *own.end())]);
+        let cuts = pieces.flat_map(|(first, last)| [Some(first), last.checked_add(1)]);
+        let cuts: BTreeSet<u64> = cuts.flatten().collect();
+        let lasts = cuts.iter().skip(1).map(|next| next - 1).chain([u64::MAX]);
+        let is_here = |hash: &u64| pinned.get(hash).map_or(own.contains(hash), |of| **of == shard);
+        let pieces = cuts.iter().zip(lasts).map(|(first, last)| *first..=last);
+        pieces.filter(|piece| is_here(piece.start())).collect()
     }
 
     /// Returns the split that created a shard, or `None` for an initial shard.

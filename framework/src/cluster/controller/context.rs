@@ -427,7 +427,7 @@ impl ClusterContext {
     pub(crate) fn about(&self) -> MemberReport {
         MemberReport {
             properties: Properties::of(&self.config),
-            // A database cannot split shards either, but its cluster never asks for that.
+            // A cluster never asks a database that cannot split shards to do so.
             level: if self.groups.can_split() || self.storage.get().is_some() {
                 LEVEL
             } else {

@@ -249,7 +249,7 @@ impl Decider {
             Operation::Replication { .. } if is_shared => {
                 return Err(RejectReason::needs_embedded("setting the replication factor").into());
             }
-            Operation::Split { .. } if is_shared => {
+            Operation::Split { .. } if is_shared && !self.shared.groups.can_split() => {
                 return Err(RejectReason::needs_embedded("splitting a shard").into());
             }
             Operation::Drain { node, mode } => return self.drain(node, mode, reason).await,

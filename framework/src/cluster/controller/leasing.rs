@@ -38,7 +38,7 @@ pub(super) async fn admit(
             None => vec![ClusterEvent::Formed {
                 cluster_id: shared.identity().cluster_id,
                 name: shared.config.cluster.name.clone(),
-                shards: shared.groups.shards(),
+                shards: shared.groups.shard_map().initial(),
                 replication: 0,
                 member,
                 address,

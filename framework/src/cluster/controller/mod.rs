@@ -17,5 +17,5 @@ pub(crate) mod old_copy;
 pub(crate) mod probe;
 pub(crate) mod readiness;
 pub(crate) mod request_handler;
-mod split;
+pub(super) mod split;
 pub(crate) mod state_store;

@@ -14,6 +14,7 @@ use crate::{
         error::{ClusterError, RejectReason},
         event::{LaterEvent, SPLIT_LEVEL, state_entity},
         lineage::lineage_entity,
+        state::ClusterState,
         view::View,
     },
     cluster::planner::{
@@ -22,6 +23,24 @@ use crate::{
     },
     support::locks::lock,
 };
+
+/// The level at which nodes can split the shards of a database.
+const DATABASE_SPLIT_LEVEL: u16 = 7;
+
+fn needed_level(state: &ClusterState) -> u16 {
+    if state.has_shared_storage() { DATABASE_SPLIT_LEVEL } else { SPLIT_LEVEL }
+}
+
+/// Returns what decides the advice for a cluster of `nodes` nodes.
+pub(crate) fn size_of(
+    shared: &ClusterContext,
+    state: &ClusterState,
+    nodes: usize,
+) -> (u64, u64, u16) {
+    // With a database, shard 0 costs no more than any other.
+    let state_replicas = if state.has_shared_storage() { 0 } else { shared.config.state_replicas };
+    (nodes as u64, state.replication.into(), state_replicas)
+}
 
 /// Starts a split on the cluster leader, unless the shard is already deeper than `depth`.
 pub(super) async fn start(
@@ -43,8 +62,8 @@ pub(super) async fn start(
     if let Err(error) = records.map.split(shard, []) {
         return Err(RejectReason::CannotSplit { shard, reason: error.to_string() }.into());
     }
-    if let Some((_, member)) = shared.view().oldest(&records.state).filter(|it| it.0 < SPLIT_LEVEL)
-    {
+    let level = needed_level(&records.state);
+    if let Some((_, member)) = shared.view().oldest(&records.state).filter(|it| it.0 < level) {
         return Err(RejectReason::OlderRelease { node: member.node }.into());
     }
     records.record(&LaterEvent::SplitStarted { shard, reason }).await
@@ -57,9 +76,9 @@ pub(super) async fn start_if_outgrown(
 ) -> Result<(), ClusterError> {
     let state = &records.state;
     if records.splitting.is_some()
-        || state.has_shared_storage()
+        || !shared.groups.can_split()
         || state.held_back().is_some()
-        || view.level(state) < SPLIT_LEVEL
+        || view.level(state) < needed_level(state)
         || !shared.config.splits_automatically(records.map.initial())
     {
         return Ok(());
@@ -67,8 +86,7 @@ pub(super) async fn start_if_outgrown(
     let is_settled = |member: &_| view.up.get(member).is_some_and(|ms| *ms >= view.settle_ms);
     let nodes = state.placed().filter(|member| state.keeps(*member) && is_settled(member)).count();
     // Load is left out, because a burst would cause a split that cannot be undone.
-    let size = (nodes as u64, state.replication.into(), shared.config.state_replicas);
-    let advice = advise(&records.map, size, &BalanceStatus::default());
+    let advice = advise(&records.map, size_of(shared, state, nodes), &BalanceStatus::default());
     let Some(SplitAdvice { shard, reason }) = advice.first() else { return Ok(()) };
     records.record(&LaterEvent::SplitStarted { shard: *shard, reason: reason.to_string() }).await
 }

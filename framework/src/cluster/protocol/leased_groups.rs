@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use duractor_journal::{
     Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, EntityId, EventRecord,
     GroupStatus, Head, Imported, Journal, JournalError, Limits, ListedEntity, Member, Ownership,
-    Ownerships, Position, RecordChunks, ReplayRange, Role, Seq, ShardId, Term,
+    Ownerships, Position, RecordChunks, ReplayRange, Role, Seq, ShardId, ShardMap, Term,
     follow::{Backlog, Filter, Pages},
 };
 use futures_util::{
@@ -94,9 +94,11 @@ impl Journal for LeasedGroups {
     fn ownerships(&self) -> Ownerships {
         let leases = self.storage.leases.clone();
         let me = self.me;
-        let mut known = vec![None; self.shards().into()];
+        let map = self.shard_map();
+        let mut known = Vec::new();
         let changes = stream::iter([()]).chain(leases.changes());
         let differences = move |()| {
+            known.resize(map.count().into(), None);
             let changed = (0..).map(ShardId).zip(&mut known).filter_map(|(shard, known)| {
                 let lease = leases.lease(shard);
                 let now = match lease.owner {
@@ -127,17 +129,35 @@ impl Groups for LeasedGroups {
     }
 
     fn group_changes(&self) -> BoxStream<'static, ShardId> {
-        let shards = self.shards();
+        let map = self.shard_map();
         self.storage
             .leases
             .changes()
-            .flat_map(move |()| stream::iter(0..shards))
+            .flat_map(move |()| stream::iter(0..map.count()))
             .map(ShardId)
             .boxed()
     }
 
     fn transfer_leadership(&self, shard: ShardId, to: Member) -> Pending<'_, ()> {
         self.storage.leases.transfer(shard, to)
+    }
+
+    fn can_split(&self) -> bool {
+        self.storage.leases.can_split()
+    }
+
+    fn split(&self, shard: ShardId, epoch: Term, pinned: Vec<EntityId>) -> Pending<'_, ShardMap> {
+        self.storage.leases.split(shard, epoch, pinned)
+    }
+
+    fn adopt_shard_map(&self, map: ShardMap) -> Pending<'_, ()> {
+        // The journal learns of a split when it reads the end of the parent.
+        Box::pin(async move {
+            for shard in (self.shards()..map.count()).map(ShardId) {
+                self.end(map.origin(shard).map_or(shard, |split| split.parent)).await?;
+            }
+            Ok(())
+        })
     }
 
     fn initialize(&self, shard: ShardId, _: BTreeSet<Member>) -> Pending<'_, ()> {

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::keys::{load, write};
 use crate::{
     cipher::is_encrypted,
-    database::{EventRow, FIRST, Failure, Plaintext, SnapshotRow},
+    database::{EventRow, FIRST, Failure, Plaintext, Rows, SnapshotRow},
     row::checksum_of,
     session::{Session, lock},
 };
@@ -47,7 +47,13 @@ async fn encrypt_all(session: &Session) -> Result<(), Failure> {
 /// Encrypts a shard's next events. Those of erased entities are left to the compaction.
 async fn encrypt_events(session: &Session, shard: ShardId, after: Position) -> Result<(), Failure> {
     let all = Filter::default();
-    let page = session.database.page(shard, (after, Position::MAX), &all, true, STEP_BYTES as i64);
+    let page = session.database.page(
+        Rows { shard, label: shard },
+        (after, Position::MAX),
+        &all,
+        true,
+        STEP_BYTES as i64,
+    );
     let (mut rows, _) = page.await?;
     // Every event that follows an encrypted one was written with a key.
     let is_past_the_end = |row: &EventRow| is_encrypted(row) && row.checksum == checksum_of(row);

@@ -1,7 +1,10 @@
 //! The simulated operations on events and entities.
 
 use std::{
-    ops::Bound::{Excluded, Unbounded},
+    ops::{
+        Bound::{Excluded, Unbounded},
+        RangeInclusive,
+    },
     time::Duration,
 };
 
@@ -13,7 +16,7 @@ use super::{
     tables::{Deletion, Entity, Tables, rows_of},
 };
 use crate::{
-    database::{Caller, Commit, DataKeyId, EventRow, Events, Listed, Reply, Seen, Span, Use},
+    database::{Caller, Commit, DataKeyId, EventRow, Events, Listed, Reply, Rows, Seen, Span, Use},
     row::{digest, end_of},
 };
 
@@ -35,7 +38,7 @@ impl Tables {
         commit.events.into_iter().for_each(|event| self.insert_event(shard, event));
         for (id, deleted_to) in commit.changed {
             let new = Entity { id: Some(id.clone()), ..Entity::default() };
-            let entity = self.entities.entry((shard, digest(&id))).or_insert(new);
+            let entity = self.entities.entry((commit.root, digest(&id))).or_insert(new);
             if deleted_to > Seq::ZERO {
                 entity.deleted_to = deleted_to;
                 entity.deleted_position = position;
@@ -44,7 +47,7 @@ impl Tables {
             }
         }
         for digest in commit.erased {
-            let old = self.entities.insert((shard, digest.to_vec()), Entity::default());
+            let old = self.entities.insert((commit.root, digest.to_vec()), Entity::default());
             if let Some(id) = old.and_then(|it| it.id) {
                 self.hide((id, Seq::MAX), Deletion { shard, position, due_at: None });
             }
@@ -61,8 +64,8 @@ impl Tables {
         rows_of(&self.deletions, entity, seq).next().is_some()
     }
 
-    fn head(&self, shard: ShardId, id: &EntityId) -> Head {
-        let entity = self.entities.get(&(shard, digest(id)));
+    fn head(&self, root: ShardId, id: &EntityId) -> Head {
+        let entity = self.entities.get(&(root, digest(id)));
         let deleted_to =
             entity.map_or(Seq::ZERO, |it| if it.id.is_some() { it.deleted_to } else { Seq::MAX });
         let last = rows_of(&self.streams, id, Seq::ZERO).next_back();
@@ -127,9 +130,11 @@ impl Events for Connection {
         self.read(Use::Read, move |tables, _| tables.shard(shard).progress.index)
     }
 
-    fn heads(&self, purpose: Use, of: Vec<(ShardId, EntityId)>) -> Reply<'_, Vec<Seen<Head>>> {
+    fn heads(&self, purpose: Use, of: Vec<(Rows, EntityId)>) -> Reply<'_, Vec<Seen<Head>>> {
         self.read(purpose, |tables, _| {
-            let head = |(shard, id)| (tables.head(shard, &id), tables.shard(shard).progress.index);
+            let head = |(Rows { shard, label }, id)| {
+                (tables.head(label, &id), tables.shard(shard).progress.index)
+            };
             of.into_iter().map(head).collect()
         })
     }
@@ -143,7 +148,7 @@ impl Events for Connection {
 
     fn page<'a>(
         &'a self,
-        shard: ShardId,
+        Rows { shard, label }: Rows,
         (after, through): Span,
         _: &'a Filter,
         with_deleted: bool,
@@ -151,24 +156,32 @@ impl Events for Connection {
     ) -> Reply<'a, Seen<Vec<EventRow>>> {
         let hiding = if with_deleted { Seq::MAX } else { Seq::ZERO };
         self.read(Use::Read, move |tables, _| {
-            let events = tables.events_after(shard, after).take_while(|it| it.position <= through);
+            let events = tables.events_after(label, after).take_while(|it| it.position <= through);
             let events = events.filter(|it| !tables.is_hidden(&it.entity, it.seq.max(hiding)));
             (within(budget, events), tables.shard(shard).last_deletion.index())
         })
     }
 
-    fn next_event(&self, shard: ShardId, after: Position) -> Reply<'_, Seen<Option<Position>>> {
+    fn next_event(
+        &self,
+        Rows { shard, label }: Rows,
+        after: Position,
+    ) -> Reply<'_, Seen<Option<Position>>> {
         self.read(Use::Read, move |tables, _| {
-            let next = tables.events_after(shard, after).next();
+            let next = tables.events_after(label, after).next();
             (next.map(|it| it.position), tables.shard(shard).last_deletion.index())
         })
     }
 
-    fn deletions(&self, shard: ShardId, (after, through): Span) -> Reply<'_, Seen<Listed>> {
+    fn deletions(
+        &self,
+        Rows { shard, label }: Rows,
+        (after, through): Span,
+    ) -> Reply<'_, Seen<Listed>> {
         self.read(Use::Read, move |tables, _| {
             let mut found: Vec<_> = tables.deletions.iter().collect();
             found.retain(|((id, _), it)| {
-                let is_in_span = it.shard == shard && after < it.position && it.position <= through;
+                let is_in_span = it.shard == label && after < it.position && it.position <= through;
                 is_in_span && !tables.is_hidden(id, Seq::MAX)
             });
             found.sort_by_key(|(_, it)| it.position);
@@ -177,29 +190,34 @@ impl Events for Connection {
         })
     }
 
-    fn is_compacted(&self, shard: ShardId, after: Position) -> Reply<'_, bool> {
+    fn is_compacted(&self, Rows { shard, label }: Rows, after: Position) -> Reply<'_, Seen<bool>> {
         self.read(Use::Read, move |tables, _| {
             let is_skip = |(last, it): (&(EntityId, Seq), &Deletion)| {
-                let is_later = it.shard == shard && it.position > after;
+                let is_later = it.shard == label && it.position > after;
                 is_later && last.1 != Seq::MAX && !tables.streams.contains_key(last)
             };
-            tables.shard(shard).compacted > after || tables.deletions.iter().any(is_skip)
+            let is_compacted =
+                tables.shard(label).compacted > after || tables.deletions.iter().any(is_skip);
+            (is_compacted, tables.shard(shard).last_deletion.index())
         })
     }
 
     fn entities(
         &self,
-        shard: ShardId,
+        (Rows { shard, label }, hashes): (Rows, Vec<RangeInclusive<u64>>),
         deleted_since: Option<Position>,
         after: Option<EntityId>,
         max: usize,
     ) -> Reply<'_, Seen<Listed>> {
-        let after = (shard, after.as_ref().map(digest).unwrap_or_default());
+        let after = (label, after.as_ref().map(digest).unwrap_or_default());
         self.read(Use::Read, move |tables, _| {
             let later = tables.entities.range((Excluded(after), Unbounded));
-            let listed = later.take_while(|((of, _), _)| *of == shard).filter_map(|(_, it)| {
+            let listed = later.take_while(|((of, _), _)| *of == label).filter_map(|(_, it)| {
                 let id = it.id.clone().filter(|_| Some(it.deleted_position) > deleted_since)?;
-                Some((id, it.deleted_to))
+                hashes
+                    .iter()
+                    .any(|range| range.contains(&id.hash64()))
+                    .then_some((id, it.deleted_to))
             });
             (listed.take(max).collect(), tables.shard(shard).progress.index)
         })

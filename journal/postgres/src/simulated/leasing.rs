@@ -12,7 +12,7 @@ use super::{
 use crate::{
     database::{
         Caller, Cluster, DataKeyId, EventRow, FIRST, Failure, History, Leasing, Notice, Polled,
-        PolledShard, Progress, Reply, Timeline, Use,
+        PolledShard, Renewed, Reply, Timeline, Use,
     },
     row::digest,
     session::lock,
@@ -79,7 +79,7 @@ impl Leasing for Connection {
         caller: Caller,
         is_preferred: bool,
         held: Vec<(ShardId, Term)>,
-    ) -> Reply<'_, Vec<(ShardId, Term, Progress)>> {
+    ) -> Reply<'_, Renewed> {
         let lease = self.lease;
         self.write_as(Use::Lease, caller, move |tables| {
             let me = tables.nodes.values_mut().find(|it| it.session == caller.session);
@@ -103,7 +103,7 @@ impl Leasing for Connection {
                     granted.push((id, shard.term, shard.progress));
                 }
             }
-            Ok(granted)
+            Ok(Renewed { shards: tables.shards.len() as u16, granted })
         })
     }
 

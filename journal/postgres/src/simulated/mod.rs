@@ -8,6 +8,7 @@ mod keys;
 mod leasing;
 mod server;
 mod snapshots;
+mod splits;
 mod tables;
 
 use std::{

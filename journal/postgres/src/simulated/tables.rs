@@ -6,7 +6,7 @@ use duractor_journal::{EntityId, Member, NodeId, Position, Seq, ShardId, Term, e
 use tokio::time::Instant;
 
 use crate::database::{
-    Cluster, DataKeyId, EventRow, Failure, History, Plaintext, Progress, SnapshotRow,
+    Cluster, DataKeyId, EventRow, Failure, History, Plaintext, Progress, SnapshotRow, SplitRow,
 };
 
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub(super) struct Shard {
     pub(super) epoch: Term,
     pub(super) progress: Progress,
     pub(super) inherited: u64,
-    /// The newest deletion, and the newest one that has had events removed.
+    /// The newest deletion or split, and the newest deletion that has had events removed.
     pub(super) last_deletion: Position,
     pub(super) compacted: Position,
 }
@@ -78,11 +78,12 @@ pub(super) struct Tables {
     pub(super) events: BTreeMap<(ShardId, Position), EventRow>,
     /// The index of the events by entity.
     pub(super) streams: BTreeMap<(EntityId, Seq), (ShardId, Position)>,
-    /// The entities by shard and digest.
+    /// The entities by root and digest.
     pub(super) entities: BTreeMap<(ShardId, Vec<u8>), Entity>,
     /// An erasure has the highest sequence number.
     pub(super) deletions: BTreeMap<(EntityId, Seq), Deletion>,
     pub(super) snapshots: BTreeMap<(EntityId, Seq), SnapshotRow>,
+    pub(super) splits: Vec<SplitRow>,
     pub(super) data_keys: Vec<(DataKeyId, Vec<u8>)>,
     pub(super) plaintext: Option<Plaintext>,
 }

@@ -1,12 +1,14 @@
 //! The statements on events and entities.
 
+use std::ops::RangeInclusive;
+
 use duractor_journal::{EntityId, Head, Position, Seq, ShardId, Timestamp, follow::Filter};
 use tokio_postgres::Row;
 
 use super::pool::{Parameter, Sql, bound, column, entity, number};
 use crate::{
     database::{
-        Caller, Commit, DataKeyId, EventRow, Events, Failure, Listed, Reply, Seen, Span, Use,
+        Caller, Commit, DataKeyId, EventRow, Events, Failure, Listed, Reply, Rows, Seen, Span, Use,
     },
     row::{digest, end_of},
 };
@@ -33,18 +35,22 @@ fn with_seq(row: &Row) -> Result<(EntityId, Seq), Failure> {
 }
 
 impl Sql {
-    /// Runs a query whose first column is a kind and whose first parameter is a shard. Also calls
-    /// the function `index` with that shard, in the same snapshot.
+    /// Runs a query whose first column is a kind and whose first parameter is the label of `of`.
+    /// Also calls the function `index` with its shard, in the same snapshot.
     async fn seen<T>(
         &self,
         (query, index): (&str, &str),
+        of: Rows,
         parameters: &[&dyn Parameter],
         decode: fn(&Row) -> Result<T, Failure>,
     ) -> Result<Seen<Vec<T>>, Failure> {
+        let [shard, label] = [of.shard, of.label].map(|it| i32::from(it.0));
+        let all = [&[&label as &dyn Parameter], parameters, &[&shard as &dyn Parameter]].concat();
         let sql = format!(
-            "SELECT found.*, seen FROM $s.{index}($1) seen LEFT JOIN ({query}) found ON true"
+            "SELECT found.*, seen FROM $s.{index}(${}) seen LEFT JOIN ({query}) found ON true",
+            all.len()
         );
-        let rows = self.query(Use::Read, &sql, parameters).await?;
+        let rows = self.query(Use::Read, &sql, &all).await?;
         let mut seen = (Vec::new(), 0);
         for row in &rows {
             seen.1 = number(row, row.len() - 1)?;
@@ -63,27 +69,30 @@ impl Events for Sql {
         key: DataKeyId,
         commits: Vec<Commit>,
     ) -> Reply<'_, Vec<ShardId>> {
-        const COMMIT: &str = "SELECT $s.group_commit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11,
-            $12, $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23, $24, $25)
-            FROM $s.write_on($26), $s.use_key($27)";
+        const COMMIT: &str = "SELECT $s.change_entities(
+                $s.group_commit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16,
+                    '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}'),
+                $17, $18, $19, $20, $21, $22, $23, $24, $25, $26, $27
+            ) FROM $s.write_on($28), $s.use_key($29)";
         Box::pin(async move {
             let mut events = Vec::new();
             let mut changed = Vec::new();
             let mut erased = Vec::new();
             for commit in &commits {
                 let shard = i32::from(commit.shard.0);
+                let root = i32::from(commit.root.0);
                 let end = end_of(commit.after.index).to_u64() as i64;
                 for event in &commit.events {
                     events.push((shard, event));
                 }
                 for (entity, to) in &commit.changed {
-                    changed.push((shard, entity, to.0 as i64, end));
+                    changed.push(((shard, root), entity, to.0 as i64, end));
                 }
                 for digest in &commit.erased {
-                    erased.push((shard, &digest[..], end));
+                    erased.push(((shard, root), &digest[..], end));
                 }
             }
-            let parameters: [&dyn Parameter; 27] = [
+            let parameters: [&dyn Parameter; 29] = [
                 &caller.session,
                 &column(&commits, |it| i32::from(it.shard.0)),
                 &column(&commits, |it| it.term.0 as i64),
@@ -100,13 +109,15 @@ impl Events for Sql {
                 &column(&events, |(_, it)| it.entity.key()),
                 &column(&events, |(_, it)| &it.header[..]),
                 &column(&events, |(_, it)| &it.payload[..]),
-                &column(&changed, |(shard, ..)| *shard),
+                &column(&changed, |((shard, _), ..)| *shard),
+                &column(&changed, |((_, root), ..)| *root),
                 &column(&changed, |(_, entity, ..)| digest(entity)),
                 &column(&changed, |(_, entity, ..)| entity.kind()),
                 &column(&changed, |(_, entity, ..)| entity.key()),
                 &column(&changed, |(.., to, _)| *to),
                 &column(&changed, |(.., to, end)| if *to > 0 { *end } else { 0 }),
-                &column(&erased, |(shard, ..)| *shard),
+                &column(&erased, |((shard, _), ..)| *shard),
+                &column(&erased, |((_, root), ..)| *root),
                 &column(&erased, |(_, digest, _)| *digest),
                 &column(&erased, |(.., end)| *end),
                 &caller.timeline.0,
@@ -134,15 +145,17 @@ impl Events for Sql {
         Box::pin(async move { number(&self.one(Use::Read, END, &[&i32::from(shard.0)]).await?, 0) })
     }
 
-    fn heads(&self, purpose: Use, of: Vec<(ShardId, EntityId)>) -> Reply<'_, Vec<Seen<Head>>> {
-        const HEADS: &str = "SELECT last_seq, deletion, $s.last_index($1[ordinality])
+    fn heads(&self, purpose: Use, of: Vec<(Rows, EntityId)>) -> Reply<'_, Vec<Seen<Head>>> {
+        const HEADS: &str = "SELECT last_seq, deletion, $s.last_index($5[ordinality])
             FROM $s.heads($1, $2, $3, $4) WITH ORDINALITY";
         Box::pin(async move {
-            let shards = column(&of, |(shard, _)| i32::from(shard.0));
+            let shards = column(&of, |(rows, _)| i32::from(rows.shard.0));
+            let roots = column(&of, |(rows, _)| i32::from(rows.label.0));
             let digests = column(&of, |(_, it)| digest(it));
             let kinds = column(&of, |(_, it)| it.kind());
             let keys = column(&of, |(_, it)| it.key());
-            let rows = self.query(purpose, HEADS, &[&shards, &digests, &kinds, &keys]).await?;
+            let rows =
+                self.query(purpose, HEADS, &[&roots, &digests, &kinds, &keys, &shards]).await?;
             // An erased entity's -1 becomes `Seq::MAX`, as in `Head::ERASED`.
             let head = |row: &Row| {
                 let deleted_to = Seq(number(row, 1)?);
@@ -164,7 +177,7 @@ impl Events for Sql {
 
     fn page<'a>(
         &'a self,
-        shard: ShardId,
+        of: Rows,
         (after, through): Span,
         filter: &'a Filter,
         with_deleted: bool,
@@ -173,8 +186,7 @@ impl Events for Sql {
         Box::pin(async move {
             let sql = format!("SELECT {COLUMNS} FROM $s.scan($1, $2, $3, $4, $5, $6, $7, $8)");
             let hiding = if with_deleted { ERASURE } else { 0 };
-            let parameters: [&dyn Parameter; 8] = [
-                &i32::from(shard.0),
+            let parameters: [&dyn Parameter; 7] = [
                 &bound(after.to_u64()),
                 &bound(through.to_u64()),
                 // The server rejects U+0000, which no kind contains.
@@ -184,61 +196,70 @@ impl Events for Sql {
                 &hiding,
                 &budget,
             ];
-            self.seen((&sql, "last_deletion"), &parameters, event).await
+            self.seen((&sql, "last_deletion"), of, &parameters, event).await
         })
     }
 
-    fn next_event(&self, shard: ShardId, after: Position) -> Reply<'_, Seen<Option<Position>>> {
-        const NEXT: &str = "SELECT min(position), $s.last_deletion($1) FROM $s.events
+    fn next_event(&self, of: Rows, after: Position) -> Reply<'_, Seen<Option<Position>>> {
+        const NEXT: &str = "SELECT min(position), $s.last_deletion($3) FROM $s.events
             WHERE shard = $1 AND position > $2";
         Box::pin(async move {
-            let values: [&dyn Parameter; 2] = [&i32::from(shard.0), &bound(after.to_u64())];
+            let values: [&dyn Parameter; 3] =
+                [&i32::from(of.label.0), &bound(after.to_u64()), &i32::from(of.shard.0)];
             let row = self.one(Use::Read, NEXT, &values).await?;
             let next = row.try_get::<_, Option<i64>>(0)?;
             Ok((next.map(|it| Position::from_u64(it as u64)), number(&row, 1)?))
         })
     }
 
-    fn deletions(&self, shard: ShardId, (after, through): Span) -> Reply<'_, Seen<Listed>> {
+    fn deletions(&self, of: Rows, (after, through): Span) -> Reply<'_, Seen<Listed>> {
         const DELETED: &str = "SELECT kind, key, seq FROM $s.deletions d
             WHERE shard = $1 AND position > $2 AND position <= $3
                 AND NOT EXISTS (SELECT FROM $s.deletions WHERE key = d.key AND kind = d.kind AND seq = $4)
             ORDER BY position";
         Box::pin(async move {
-            let values: [&dyn Parameter; 4] =
-                [&i32::from(shard.0), &bound(after.to_u64()), &bound(through.to_u64()), &ERASURE];
-            self.seen((DELETED, "last_deletion"), &values, with_seq).await
+            let values: [&dyn Parameter; 3] =
+                [&bound(after.to_u64()), &bound(through.to_u64()), &ERASURE];
+            self.seen((DELETED, "last_deletion"), of, &values, with_seq).await
         })
     }
 
-    fn is_compacted(&self, shard: ShardId, after: Position) -> Reply<'_, bool> {
-        const COMPACTED: &str = "SELECT FROM $s.compactions WHERE shard = $1 AND position > $2
-            UNION ALL SELECT FROM $s.deletions d WHERE shard = $1 AND position > $2 AND seq <> $3
+    fn is_compacted(&self, of: Rows, after: Position) -> Reply<'_, Seen<bool>> {
+        const COMPACTED: &str = "SELECT ''::text FROM $s.compactions WHERE shard = $1 AND position > $2
+            UNION ALL SELECT '' FROM $s.deletions d WHERE shard = $1 AND position > $2 AND seq <> $3
                 AND NOT EXISTS (SELECT FROM $s.events WHERE key = d.key AND kind = d.kind AND seq = d.seq)
             LIMIT 1";
         Box::pin(async move {
-            let values: [&dyn Parameter; 3] =
-                [&i32::from(shard.0), &bound(after.to_u64()), &ERASURE];
-            Ok(!self.query(Use::Read, COMPACTED, &values).await?.is_empty())
+            let values: [&dyn Parameter; 2] = [&bound(after.to_u64()), &ERASURE];
+            let (found, seen) =
+                self.seen((COMPACTED, "last_deletion"), of, &values, |_| Ok(())).await?;
+            Ok((!found.is_empty(), seen))
         })
     }
 
     fn entities(
         &self,
-        shard: ShardId,
+        (of, hashes): (Rows, Vec<RangeInclusive<u64>>),
         deleted_since: Option<Position>,
         after: Option<EntityId>,
         max: usize,
     ) -> Reply<'_, Seen<Listed>> {
-        const LIST: &str = "SELECT kind, key, deleted_to FROM $s.entities
-            WHERE shard = $1 AND digest > $2 AND deleted_position > $3 AND kind IS NOT NULL
-            ORDER BY digest LIMIT $4";
+        const LIST: &str =
+            "SELECT kind, key, deleted_to FROM unnest($5, $6) r (low, high), LATERAL (
+                SELECT * FROM $s.entities
+                WHERE shard = $1 AND digest > greatest($2, low) AND digest <= high
+                    AND deleted_position > $3 AND kind IS NOT NULL
+                ORDER BY digest LIMIT $4
+            ) e ORDER BY digest LIMIT $4";
         Box::pin(async move {
             let after = after.as_ref().map(digest).unwrap_or_default();
             let since = deleted_since.map_or(-1, |it| bound(it.to_u64()));
-            let values: [&dyn Parameter; 4] =
-                [&i32::from(shard.0), &&after[..], &since, &bound(max as u64)];
-            self.seen((LIST, "last_index"), &values, with_seq).await
+            // A digest begins with the entity's hash.
+            let lows = column(&hashes, |it| it.start().to_be_bytes().to_vec());
+            let highs = column(&hashes, |it| [&it.end().to_be_bytes()[..], &[255; 24]].concat());
+            let values: [&dyn Parameter; 5] =
+                [&&after[..], &since, &bound(max as u64), &lows, &highs];
+            self.seen((LIST, "last_index"), of, &values, with_seq).await
         })
     }
 }

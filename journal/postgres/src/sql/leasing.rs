@@ -12,7 +12,7 @@ use super::pool::{Parameter, Sql, column, number};
 use crate::{
     database::{
         Caller, Cluster, DataKeyId, EventRow, Failure, History, Leasing, Notice, Polled,
-        PolledShard, Progress, Reply, Timeline, Use,
+        PolledShard, Progress, Renewed, Reply, Timeline, Use,
     },
     row::digest,
 };
@@ -87,8 +87,8 @@ impl Leasing for Sql {
         caller: Caller,
         is_preferred: bool,
         held: Vec<(ShardId, Term)>,
-    ) -> Reply<'_, Vec<(ShardId, Term, Progress)>> {
-        const RENEW: &str = "SELECT shard, term, last_index, registered
+    ) -> Reply<'_, Renewed> {
+        const RENEW: &str = "SELECT shard, term, last_index, registered, $s.shard_count()
             FROM $s.renew(CASE WHEN $s.write_on($6) THEN $1 END, $2, $3, $4, $5)";
         Box::pin(async move {
             let shards = column(&held, |(shard, _)| i32::from(shard.0));
@@ -105,7 +105,12 @@ impl Leasing for Sql {
                 let shard = ShardId(row.try_get::<_, i32>(0)? as u16);
                 Ok((shard, Term(number(row, 1)?), progress(row, 2)?))
             };
-            self.query(Use::Lease, RENEW, &values).await?.iter().map(granted).collect()
+            let rows = self.query(Use::Lease, RENEW, &values).await?;
+            let shards = rows.last().map_or(Ok(0), |row| row.try_get::<_, i32>(4))? as u16;
+            Ok(Renewed {
+                shards,
+                granted: rows.iter().map(granted).collect::<Result<_, Failure>>()?,
+            })
         })
     }
 

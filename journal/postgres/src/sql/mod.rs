@@ -6,6 +6,7 @@ mod leasing;
 mod pool;
 mod schema;
 mod snapshots;
+mod splits;
 
 pub(crate) use self::pool::Sql;
 use crate::database::Database;

@@ -6,10 +6,13 @@ use crate::database::{Cluster, Failure, Use};
 /// Version 1 of the schema. A released script never changes.
 const VERSION_1: &str = include_str!("1.sql");
 /// The scripts that releases of version 1 ignore, each after the name of a table that it creates.
-const ADDITIONS: &[(&str, &str)] =
-    &[("history", include_str!("history.sql")), ("data_keys", include_str!("keys.sql"))];
+const ADDITIONS: &[(&str, &str)] = &[
+    ("history", include_str!("history.sql")),
+    ("data_keys", include_str!("keys.sql")),
+    ("splits", include_str!("splits.sql")),
+];
 /// All versions have the same tables. The version rises only once they have data that older releases
-/// would misread: to 2 with a lineage, and to 3 with encryption.
+/// would misread: to 2 with a lineage, and to 3 with encryption or a split.
 const NEWEST_VERSION: i32 = 3;
 /// The key of the advisory lock under which nodes migrate.
 const LOCK: i64 = i64::from_be_bytes(*b"duractor");

@@ -30,6 +30,7 @@ use crate::{
     database::{Commit, Failure, Progress, Use},
     encryption,
     session::{Session, lock},
+    split::entity_rows,
 };
 
 /// The size of the waiting writes from which appends are rejected.
@@ -60,8 +61,7 @@ impl Drop for HoldGuard {
 impl Writer {
     /// Starts the task, which runs until the writer is [closed](Self::close).
     pub(crate) fn start(session: Arc<Session>) -> Arc<Self> {
-        let queue = Mutex::new(Queue::new(session.settings.shards));
-        let (queued_bytes, changed, commits) = Default::default();
+        let (queue, queued_bytes, changed, commits) = Default::default();
         let writer = Arc::new(Self { session, queue, queued_bytes, changed, commits });
         tokio::spawn(writer.clone().run());
         writer
@@ -226,7 +226,15 @@ impl Writer {
             return None;
         };
         let (term, index, registered) = (held.term, held.index, held.registered);
-        let new = || Owned { shard, term, epoch: term, index, registered, heads: HashMap::new() };
+        let new = || Owned {
+            shard,
+            map: self.session.map.get(),
+            term,
+            epoch: term,
+            index,
+            registered,
+            heads: HashMap::new(),
+        };
         Some((owned.filter(|owned| owned.term == term).unwrap_or_else(new), writes))
     }
 
@@ -235,7 +243,7 @@ impl Writer {
         for (n, (owned, writes)) in parts.iter().enumerate() {
             let needed = writes.iter().flat_map(|write| write.change.entities());
             let missing = needed.filter(|it| !owned.heads.contains_key(it));
-            entities.extend(missing.map(|it| (owned.shard, it.clone())));
+            entities.extend(missing.map(|it| (entity_rows(&owned.map, owned.shard), it.clone())));
             owners.resize(entities.len(), n);
         }
         if !entities.is_empty() {
@@ -263,7 +271,7 @@ impl Writer {
             Err(_) => false,
         };
         if is_accepted {
-            let limit = CACHED_HEADS / usize::from(self.session.settings.shards);
+            let limit = CACHED_HEADS / usize::from(self.session.map.count());
             if !plan.erased.is_empty() || owned.heads.len() > limit {
                 owned.heads.clear();
             }

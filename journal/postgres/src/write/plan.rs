@@ -9,8 +9,9 @@ use std::{
 };
 
 use duractor_journal::{
-    AppendBatch, Appended, EntityId, EventRecord, Head, JournalError, Position, Seq, ShardId, Term,
-    erasure::{Erasure, REGISTER},
+    AppendBatch, Appended, EntityId, EventRecord, Head, JournalError, Position, Seq, ShardId,
+    ShardMap, Term,
+    erasure::{Erasure, REGISTER, register_of},
 };
 
 use crate::{
@@ -54,6 +55,8 @@ pub(crate) struct Outcome {
 /// A shard as its lease holder knows it.
 pub(super) struct Owned {
     pub(super) shard: ShardId,
+    /// The map when the term began. A split of the shard ends its term.
+    pub(super) map: ShardMap,
     pub(super) term: Term,
     pub(super) epoch: Term,
     pub(super) index: u64,
@@ -103,6 +106,7 @@ impl Plan {
         let Owned { shard, term, epoch, index, registered, .. } = self.after;
         Ok(Commit {
             shard,
+            root: self.after.map.root(shard),
             term,
             index_before: self.index_before,
             after: Progress { index, registered },
@@ -152,7 +156,8 @@ impl Plan {
             self.erased.extend(Erasure::recorded_by(&record, 1));
             self.records.push(record);
         }
-        if entity.kind() == REGISTER {
+        // Before a split, the shard also writes the register of the new one.
+        if entity.kind() == REGISTER && entity == register_of(self.after.shard, &self.after.map) {
             self.after.registered = last_seq;
         }
         if expected_seq == Seq::ZERO {

@@ -36,6 +36,7 @@ pub(super) struct Part {
     pub(super) writes: Vec<Write>,
 }
 
+#[derive(Default)]
 pub(super) struct Queue {
     shards: Vec<ShardQueue>,
     /// The shards that have writes, the longest waiting first.
@@ -44,13 +45,10 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn new(shards: u16) -> Self {
-        let shards = (0..shards).map(|_| ShardQueue::default()).collect();
-        Self { shards, waiting: VecDeque::new(), is_closed: false }
-    }
-
     pub(super) fn push(&mut self, shard: ShardId, write: Write) {
-        let writes = &mut self.shards[usize::from(shard.0)].writes;
+        let n = usize::from(shard.0);
+        self.shards.resize_with(self.shards.len().max(n + 1), ShardQueue::default);
+        let writes = &mut self.shards[n].writes;
         self.waiting.extend(writes.is_empty().then_some(shard));
         writes.push_back(write);
     }

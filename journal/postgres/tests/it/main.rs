@@ -9,6 +9,7 @@ mod rows;
 mod servers;
 mod settings;
 mod simulated;
+mod splits;
 
 use duractor::prelude::*;
 

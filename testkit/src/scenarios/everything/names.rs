@@ -40,7 +40,7 @@ impl Name {
 
     /// Returns whether Duractor refuses to run both features in one cluster.
     pub(crate) fn excludes(self, other: Self) -> bool {
-        let needs_the_log = |name| matches!(name, Self::Splits | Self::Restores);
+        let needs_the_log = |name| matches!(name, Self::Restores);
         (self == Self::Postgres && needs_the_log(other))
             || (other == Self::Postgres && needs_the_log(self))
     }

@@ -43,6 +43,8 @@ bugs! {
         ActorAskedAgain = "actor-asked-again", plants node_defect::ActorAskedAgain;
         /// A lost fragment of a redundant backup counts as repaired without being written.
         RepairUnwritten = "repair-unwritten", plants backup::RepairUnwritten;
+        /// A shard that was split off in a database does not read its parent's events.
+        InheritedEventsMissed = "inherited-missed", plants postgres::InheritedEventsMissed;
     }
     const ALL: &[Self];
 }
@@ -68,6 +70,7 @@ impl Defect {
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
             Self::RepairUnwritten => (&[Backups], "snapshots_removed"),
+            Self::InheritedEventsMissed => (&[Postgres, Name::Splits, Backups], "location_emptied"),
         };
         plan.is_redundant = self == Self::RepairUnwritten;
         // The features that change the machines or the history would hide some bugs.

@@ -106,7 +106,10 @@ pub(crate) async fn stop(node: &Node) {
 
 /// Waits until the nodes own these numbers of shards.
 pub(crate) async fn wait_owned(nodes: &[Node], shares: &[usize]) {
-    let owned = |node: &Node| (0..SHARDS).filter(|n| node.journal().has_lease(ShardId(*n))).count();
+    let owned = |node: &Node| {
+        let journal = node.journal();
+        (0..journal.shards()).filter(|n| journal.has_lease(ShardId(*n))).count()
+    };
     let has_shares = async || nodes.iter().map(owned).eq(shares.iter().copied()).then_some(());
     eventually(&format!("the nodes own {shares:?} shards"), has_shares).await;
 }

@@ -11,7 +11,7 @@ use duractor_journal::{Member, NodeId};
 use futures_util::{TryStreamExt, future::join_all};
 
 use super::{
-    PostgresServer, SHARD, count, eventually,
+    PostgresServer, count, eventually,
     proxy::{Fault, Proxy},
 };
 use crate::{Add, Added, Counter, Get, common::nodes::*};
@@ -73,12 +73,11 @@ async fn operators_drain_and_remove_nodes() {
     assert_eq!(nodes[2].cluster().unwrap().me(), Member::new(3, 2));
     wait_owned(&nodes, &[2, 2, 2]).await;
     count_to(&nodes[2], 3).await;
-    for result in [cluster.set_replication(3, "").await, cluster.split(SHARD, "").await.map(drop)] {
-        assert!(
-            matches!(result, Err(ClusterError::Refused(RejectReason::NeedsEmbeddedJournal { .. }))),
-            "{result:?}"
-        );
-    }
+    let result = cluster.set_replication(3, "").await;
+    assert!(
+        matches!(result, Err(ClusterError::Refused(RejectReason::NeedsEmbeddedJournal { .. }))),
+        "{result:?}"
+    );
     join_all(nodes.iter().map(stop)).await;
 }
 

@@ -92,3 +92,17 @@ async fn damaged_rows_stay_damaged_when_they_are_encrypted() {
     let error = read(2).await.unwrap_err();
     assert!(error.to_string().contains("fails authentication"), "{error}");
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn a_split_waits_for_an_older_release_and_then_locks_it_out() {
+    let (store, loader) = with_older_node().await;
+    let storage = store.try_join(loader(), 1, None).await.unwrap();
+    let epoch = claim(&storage).await;
+    let error = storage.leases.split(SHARD, epoch, Vec::new()).await.unwrap_err();
+    assert!(error.to_string().contains("node 9 runs an older release"), "{error}");
+    pause_older_node(store.as_server()).await;
+    assert_eq!(storage.leases.split(SHARD, epoch, Vec::new()).await.unwrap().count(), 2);
+    assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
+    assert_older_node_is_rejected(store.as_server()).await;
+}
