@@ -61,7 +61,7 @@ enum Command {
     /// Take, list and verify backups
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Restore a backup into an empty data directory
+    /// Restore a backup into an empty data directory or database
     ///
     /// Restores the newest point, unless you give --time or --backup. If it is interrupted, run it
     /// again to resume. Stop all nodes of the old cluster before you start the restored one.

@@ -206,10 +206,8 @@ impl Cluster {
             parts.load_keys().await?;
             let opened = if parts.config.journal.url.is_empty() {
                 parts.open(parts.establish(new, restorer.as_deref()).await?).await?
-            } else if restorer.is_some() {
-                return Err(RejectReason::needs_embedded("restoring a backup").into());
             } else {
-                parts.open_shared().await?
+                parts.open_shared(restorer.as_deref()).await?
             };
             let cluster = Self::run(parts, opened).await?;
             let founded = cluster.or_shut_down(founding::wait(&cluster.shared)).await;

@@ -1,9 +1,13 @@
 //! Starting from restored data, and restoring at startup.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use duractor_journal::{Env, NodeId};
-use futures_util::future::BoxFuture;
+use futures_util::future::{self, BoxFuture};
+use tokio::time::sleep;
 
 use super::{
     data_dir::{
@@ -14,15 +18,34 @@ use super::{
     model::{error::ClusterError, restore_error::RestoreError},
     start::ClusterComponents,
 };
-use crate::entity::erased_effect::BoxError;
+use crate::{
+    config::{
+        Config,
+        backend::{Backend, StorageContents},
+    },
+    entity::erased_effect::BoxError,
+};
 
-/// A source of data for an empty directory. See
+/// The interval at which a node checks whether another one has finished its restore.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A source of data for an empty directory or database. See
 /// [`NodeBuilder::restore_if_empty`](crate::NodeBuilder::restore_if_empty).
 pub trait Restorer: Send + Sync + 'static {
     /// Restores into `dir` through a [`RestoreTarget`](crate::restore::RestoreTarget), resuming an
     /// unfinished restore if there is one. Returns `false`, without writing anything, if there is
     /// no backup.
     fn restore(&self, dir: PathBuf, env: Env) -> BoxFuture<'static, Result<bool, BoxError>>;
+
+    /// Like [`restore`](Self::restore), into the database of `journal.url`. The default fails.
+    fn restore_database(
+        &self,
+        config: Config,
+        env: Env,
+    ) -> BoxFuture<'static, Result<bool, BoxError>> {
+        drop((config, env));
+        Box::pin(future::err("this restorer cannot write to the database of journal.url".into()))
+    }
 }
 
 /// Runs the restorer if the directory has no complete data. Returns the number of shards if the
@@ -99,6 +122,46 @@ impl ClusterComponents {
         }
         self.write_identity(&identity).await?;
         Ok(identity)
+    }
+
+    /// Runs the restorer if the database has no cluster. All nodes may try this at once; one of them
+    /// restores, and the others wait for it.
+    pub(super) async fn restore_database_if_empty(
+        &self,
+        backend: &dyn Backend,
+        restorer: &dyn Restorer,
+    ) -> Result<(), ClusterError> {
+        let mut failure = None;
+        let mut is_waiting = false;
+        loop {
+            match backend.contents(self.config.backend_settings(), self.env.clone()).await? {
+                StorageContents::Data => return Ok(()),
+                StorageContents::RunningRestore => {
+                    let own_attempt: Option<String> = failure.take();
+                    if !std::mem::replace(&mut is_waiting, true) || own_attempt.is_some() {
+                        tracing::info!(
+                            own_attempt,
+                            "waiting for another process to restore the database"
+                        );
+                    }
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                StorageContents::Nothing | StorageContents::UnfinishedRestore(_) => {}
+            }
+            if let Some(reason) = failure {
+                return Err(RestoreError::Failed { reason }.into());
+            }
+            failure = match restorer.restore_database(self.config.clone(), self.env.clone()).await {
+                Ok(true) => Some("it left the database without complete data".to_owned()),
+                Ok(false) => {
+                    tracing::info!("there is no backup to restore; starting without data");
+                    return Ok(());
+                }
+                // The cause may be that another node was faster.
+                Err(error) => Some(error.to_string()),
+            };
+        }
     }
 
     /// Starts forming a cluster with the restored data. The other nodes join it like any new node,

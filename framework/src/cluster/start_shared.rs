@@ -9,13 +9,17 @@ use super::{
     data_dir::identity::{Identity, Stage, first_file},
     model::{error::ClusterError, state::Phase},
     protocol::{leased_groups::LeasedGroups, peer_filter::PeerFilter},
+    restoring::Restorer,
     start::{ClusterComponents, Opened},
 };
 use crate::{config::backend::SharedStorage, support::task::or_clean_up};
 
 impl ClusterComponents {
     /// Opens the database of `journal.url`, and registers this node in it.
-    pub(super) async fn open_shared(&self) -> Result<Opened, ClusterError> {
+    pub(super) async fn open_shared(
+        &self,
+        restorer: Option<&dyn Restorer>,
+    ) -> Result<Opened, ClusterError> {
         let backend = self.config.journal.backend().ok_or(ClusterError::NoBackend)?;
         // The node would appear to have lost that data.
         if self.blocking(|disk, dir| first_file(disk, &dir.join("log"))).await?.is_some() {
@@ -30,6 +34,9 @@ impl ClusterComponents {
                           journal.allow_plaintext to use the keys for backups and local files";
             let path = "journal.url".into();
             return Err(JournalError::Incompatible { path, reason: reason.into() }.into());
+        }
+        if let Some(restorer) = restorer {
+            self.restore_database_if_empty(backend, restorer).await?;
         }
         let storage = backend.open(settings, self.env.clone()).await?;
         let close = || {

@@ -38,6 +38,78 @@ pub trait Backend: Send + Sync + 'static {
     fn can_encrypt(&self) -> bool {
         false
     }
+
+    /// Returns what the storage holds, without creating a cluster in it. The default fails.
+    fn contents(
+        &self,
+        settings: BackendSettings,
+        env: Env,
+    ) -> BoxFuture<'static, Result<StorageContents, JournalError>> {
+        drop((settings, env));
+        cannot_restore()
+    }
+
+    /// Begins a restore into storage without a cluster, or resumes an unfinished one of the same
+    /// source. No node may [open](Self::open) the storage until it is finished. The default fails.
+    fn restore(
+        &self,
+        settings: BackendSettings,
+        env: Env,
+        restore: NewRestore,
+    ) -> BoxFuture<'static, Result<Box<dyn Restoring>, JournalError>> {
+        drop((settings, env, restore));
+        cannot_restore()
+    }
+}
+
+fn cannot_restore<T: Send + 'static>() -> BoxFuture<'static, Result<T, JournalError>> {
+    let reason = "its backend cannot restore a backup".into();
+    Box::pin(future::err(JournalError::Incompatible { path: "journal.url".into(), reason }))
+}
+
+/// What a backend's storage holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StorageContents {
+    /// No cluster.
+    Nothing,
+    /// A restore that a process is writing.
+    RunningRestore,
+    /// An interrupted restore of this source.
+    UnfinishedRestore(String),
+    /// A cluster.
+    Data,
+}
+
+/// The beginning of a restore. See [`Backend::restore`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct NewRestore {
+    /// Identifies the restore point.
+    pub source: String,
+    /// The shards, whose splits precede all positions.
+    pub map: ShardMap,
+    /// The number of the new lineage. Every shard's terms must begin above it, and its log indexes
+    /// above 65,536 times it.
+    pub lineage: u64,
+}
+
+/// Storage that is being restored. Shutting its journal down leaves the restore unfinished.
+pub trait Restoring: Send + Sync + 'static {
+    /// Returns the stores. This process owns all shards.
+    fn storage(&self) -> &SharedStorage;
+
+    /// Returns the number of the lineage, which a resumed restore keeps.
+    fn lineage(&self) -> u64;
+
+    /// Returns the progress that was stored when the restore was resumed, or 0.
+    fn progress(&self) -> u64;
+
+    /// Durably stores the progress.
+    fn set_progress(&self, progress: u64) -> BoxFuture<'_, Result<(), JournalError>>;
+
+    /// Lets nodes open the storage.
+    fn finish(&self) -> BoxFuture<'_, Result<(), JournalError>>;
 }
 
 /// The part of a node's configuration that a backend uses. See

@@ -63,12 +63,6 @@ impl Config {
                 format!("only one source of keys may be set; {first} is ({})", origin(first));
             reject(second, "<set>".into(), what);
         }
-        if !self.journal.url.is_empty() {
-            if self.backup.restore_if_empty {
-                let what = "a backup cannot be restored into the database of journal.url";
-                reject("backup.restore_if_empty", "true".into(), what.into());
-            }
-        }
         if let Some((key, value, what)) = self.site.conflict() {
             reject(key, value.into(), what.into());
         }

@@ -200,7 +200,8 @@ impl NodeBuilder {
     /// Runs a restorer at startup if the node would otherwise begin without data: its directory is
     /// empty or holds an unfinished restore, and it is standalone, bootstraps a cluster, or forms
     /// one under `cluster.bootstrap_expect`. Nothing is restored if the node has data or finds a
-    /// running cluster. The start fails if the restorer does.
+    /// running cluster. The start fails if the restorer does. With `journal.url`, it runs if the
+    /// database has no cluster.
     ///
     /// This has no effect together with [`journal`](Self::journal) or [`cluster`](Self::cluster).
     /// Pass the restorer to [`Cluster::start_or_restore`] instead.

@@ -7,7 +7,7 @@
 use std::{fmt, ops::RangeInclusive};
 
 use bytes::Bytes;
-use duractor::config::backend::LiveNode;
+use duractor::config::backend::{LiveNode, NewRestore};
 use duractor_journal::{
     EntityId, Head, JournalError, Member, Position, Seq, ShardId, Term, Timestamp,
     encryption::{EncryptionError, KeyId},
@@ -95,7 +95,18 @@ impl fmt::Display for Failure {
 pub(crate) struct Cluster {
     pub(crate) id: u64,
     pub(crate) name: String,
+    /// The number of shards before any split.
     pub(crate) shards: u16,
+    pub(crate) restore: Option<RestoreRow>,
+}
+
+/// An unfinished restore.
+#[derive(Clone)]
+pub(crate) struct RestoreRow {
+    pub(crate) source: String,
+    pub(crate) progress: u64,
+    /// Whether its process is registered and live.
+    pub(crate) is_running: bool,
 }
 
 /// A hash that changes when the database fails over or is restored.
@@ -454,8 +465,21 @@ pub(crate) trait Splits {
     fn split(&self, caller: Caller, new: NewShard) -> Reply<'_, bool>;
 }
 
+/// The restore of a backup into a schema without a cluster.
+pub(crate) trait Restores {
+    /// Creates the cluster with an unfinished restore, unless there is a cluster. Accepts the
+    /// timeline for an unfinished restore that is not running.
+    fn begin_restore(&self, cluster: Cluster, restore: NewRestore) -> Reply<'_, ()>;
+
+    /// Stores the progress, and returns whether the caller is still registered.
+    fn set_progress(&self, caller: Caller, progress: u64) -> Reply<'_, bool>;
+
+    /// Ends the restore and the caller's registration, and returns whether it still had that.
+    fn finish_restore(&self, caller: Caller) -> Reply<'_, bool>;
+}
+
 pub(crate) trait Database:
-    Leasing + Events + Snapshots + Keys + Splits + Send + Sync
+    Leasing + Events + Snapshots + Keys + Splits + Restores + Send + Sync
 {
     fn close_idle(&self);
 }

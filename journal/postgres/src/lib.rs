@@ -33,6 +33,7 @@ mod open;
 pub mod planted;
 mod read;
 mod replicated;
+mod restore;
 mod row;
 mod session;
 #[cfg(feature = "simulated")]
@@ -45,7 +46,9 @@ mod write;
 
 use std::sync::Arc;
 
-use duractor::config::backend::{Backend, BackendSettings, SharedStorage};
+use duractor::config::backend::{
+    Backend, BackendSettings, NewRestore, Restoring, SharedStorage, StorageContents,
+};
 use duractor_journal::{Env, JournalError};
 use futures_util::future::BoxFuture;
 
@@ -53,21 +56,38 @@ use futures_util::future::BoxFuture;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Postgres;
 
+fn connect(settings: &BackendSettings) -> Result<Arc<sql::Sql>, JournalError> {
+    let invalid = |reason| JournalError::Incompatible { path: "journal.url".into(), reason };
+    sql::Sql::new(settings).map(Arc::new).map_err(invalid)
+}
+
 impl Backend for Postgres {
     fn open(
         &self,
         settings: BackendSettings,
         env: Env,
     ) -> BoxFuture<'static, Result<SharedStorage, JournalError>> {
-        Box::pin(async move {
-            let invalid =
-                |reason| JournalError::Incompatible { path: "journal.url".into(), reason };
-            let database = Arc::new(sql::Sql::new(&settings).map_err(invalid)?);
-            open::open(database, settings, env).await
-        })
+        Box::pin(async move { open::open(connect(&settings)?, settings, env).await })
     }
 
     fn can_encrypt(&self) -> bool {
         true
+    }
+
+    fn contents(
+        &self,
+        settings: BackendSettings,
+        _: Env,
+    ) -> BoxFuture<'static, Result<StorageContents, JournalError>> {
+        Box::pin(async move { restore::contents(connect(&settings)?, settings).await })
+    }
+
+    fn restore(
+        &self,
+        settings: BackendSettings,
+        env: Env,
+        new: NewRestore,
+    ) -> BoxFuture<'static, Result<Box<dyn Restoring>, JournalError>> {
+        Box::pin(async move { restore::begin(connect(&settings)?, settings, env, new).await })
     }
 }

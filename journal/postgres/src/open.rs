@@ -10,7 +10,7 @@ use duractor_journal::{Env, Journal, JournalError};
 
 use crate::{
     compact,
-    database::{Cluster, Database, FIRST, Failure},
+    database::{Cluster, Database, FIRST, Failure, RestoreRow},
     encryption, history,
     journal::PostgresJournal,
     leases::LeaseManager,
@@ -24,17 +24,30 @@ pub(crate) async fn open(
     mut settings: BackendSettings,
     env: Env,
 ) -> Result<SharedStorage, JournalError> {
-    let path = format!("the schema {:?} in journal.url", settings.schema).into();
-    let cluster = identify(&*database, &settings, env.entropy.next_u64()).await;
-    let cluster = cluster.map_err(|failure| match failure {
-        Failure::Invalid(reason) => JournalError::Incompatible { path, reason },
-        other => JournalError::Io { doing: "opening", path, message: other.to_string() },
-    })?;
+    let new = new_cluster(&settings, &env);
+    let cluster = identify(&*database, &settings, new).await;
+    let cluster = cluster.map_err(|failure| rejected(&settings, failure))?;
+    if let Some(RestoreRow { source, .. }) = cluster.restore {
+        let reason = format!(
+            "it holds an unfinished restore of {source:?}, so its data is incomplete; let that \
+             restore finish, repeat it to resume it, or drop the schema"
+        );
+        return Err(rejected(&settings, Failure::Invalid(reason)));
+    }
     settings.shards = cluster.shards;
     let session = Session::new(database, settings, env);
     let journal: Arc<dyn Journal> = Arc::new(PostgresJournal::new(session.clone()));
     encryption::load(&session).await.map_err(|it| it.in_shard(FIRST))?;
     history::enter(&session, &*journal).await?;
+    start(session, journal, cluster.id).await
+}
+
+/// Starts the tasks of a session that has entered the database's timeline.
+pub(crate) async fn start(
+    session: Arc<Session>,
+    journal: Arc<dyn Journal>,
+    cluster_id: u64,
+) -> Result<SharedStorage, JournalError> {
     encryption::adopt_master_key(&session).await.map_err(|it| it.in_shard(FIRST))?;
     encryption::start(&session);
     let watched = session.clone();
@@ -47,24 +60,38 @@ pub(crate) async fn open(
         session.spawn(notify::run(session.clone()));
     }
     Ok(SharedStorage {
-        cluster_id: cluster.id,
+        cluster_id,
         snapshots: Arc::new(PostgresSnapshots::start(session.clone())),
         leases: Arc::new(LeaseManager::new(session, Arc::downgrade(&journal))),
         journal,
     })
 }
 
-/// Returns the cluster that owns the schema, and creates it if there is none.
-async fn identify(
+/// Returns the error for a schema that cannot be opened.
+pub(crate) fn rejected(settings: &BackendSettings, failure: Failure) -> JournalError {
+    let path = format!("the schema {:?} in journal.url", settings.schema).into();
+    match failure {
+        Failure::Invalid(reason) => JournalError::Incompatible { path, reason },
+        other => JournalError::Io { doing: "opening", path, message: other.to_string() },
+    }
+}
+
+/// Returns the cluster to create in an empty schema, if the settings allow one.
+pub(crate) fn new_cluster(settings: &BackendSettings, env: &Env) -> Option<Cluster> {
+    let name = settings.cluster.clone();
+    let new = Cluster { id: env.entropy.next_u64(), name, shards: settings.shards, restore: None };
+    // Only the name keeps another deployment out of the schema.
+    (new.name != Config::default().cluster.name).then_some(new)
+}
+
+/// Returns the cluster that owns the schema, and creates `new` if there is none.
+pub(crate) async fn identify(
     database: &dyn Database,
     settings: &BackendSettings,
-    id: u64,
+    new: Option<Cluster>,
 ) -> Result<Cluster, Failure> {
     let wanted = &settings.cluster;
-    let new = Cluster { id, name: wanted.clone(), shards: settings.shards };
-    // Only the name keeps another deployment out of the schema.
-    let has_own_name = *wanted != Config::default().cluster.name;
-    let Some(cluster) = database.prepare(has_own_name.then_some(new)).await? else {
+    let Some(cluster) = database.prepare(new).await? else {
         return Err(Failure::Invalid(format!(
             "it has no cluster yet, and a new one cannot have the default name {wanted:?}, with \
              which unrelated deployments would share their data; set cluster.name"

@@ -1,4 +1,4 @@
-//! Restoring a backup into a data directory.
+//! Restoring a backup into a data directory or a database.
 
 pub(crate) mod apply;
 pub(crate) mod plan;
@@ -11,6 +11,7 @@ use std::{
 
 use duractor::{
     BoxError, Lineage,
+    config::Config,
     erasure::{Erasure, record_all},
     restore::{RestorePlan, RestoreTarget, Restorer},
 };
@@ -45,6 +46,12 @@ pub struct Progress {
 
 pub(crate) type OnProgress = Arc<dyn Fn(Progress) + Send + Sync>;
 
+/// Where a restore writes.
+enum Destination {
+    Directory(PathBuf),
+    Database(Box<Config>),
+}
+
 /// A restore that is ready to run. Created by [`Location::restore`].
 #[derive(Clone)]
 #[must_use = "nothing is restored until `run` is called"]
@@ -70,7 +77,7 @@ pub struct Restored {
     pub backup: String,
     /// The number of shards.
     pub shards: u16,
-    /// The lineage that the directory starts.
+    /// The lineage that the restored data starts.
     pub lineage: Lineage,
     /// The entities that will be quarantined, because the backup has no snapshot for their deleted
     /// events. The source cluster had already lost those snapshots.
@@ -127,9 +134,25 @@ impl Restore {
     /// exist, or an object is missing or has the wrong size. Other damage is found while the
     /// objects are read. A read that the store fails is repeated for two minutes.
     pub fn run(self, dir: impl Into<PathBuf>) -> BoxFuture<'static, Result<Restored, BackupError>> {
-        let dir = dir.into();
+        self.run_to(Destination::Directory(dir.into()))
+    }
+
+    /// Like [`run`](Self::run), into the database of a node's configuration, which must have its
+    /// [backend](duractor::config::JournalSection::set_backend). All nodes can then start.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `run`. Nothing is written if `journal.schema` has a cluster.
+    pub fn run_in_database(
+        self,
+        config: &Config,
+    ) -> BoxFuture<'static, Result<Restored, BackupError>> {
+        self.run_to(Destination::Database(Box::new(config.clone())))
+    }
+
+    fn run_to(self, to: Destination) -> BoxFuture<'static, Result<Restored, BackupError>> {
         Box::pin(async move {
-            let (plan, target, unrecoverable) = self.write(&dir).await?;
+            let (plan, target, unrecoverable) = self.write_to(&to).await?;
             let point = plan.point.time;
             let shards = plan.map.count();
             let lineage = target.finish().await?;
@@ -143,8 +166,21 @@ impl Restore {
         &self,
         dir: &Path,
     ) -> Result<(Plan, RestoreTarget, Vec<EntityId>), BackupError> {
+        self.write_to(&Destination::Directory(dir.to_owned())).await
+    }
+
+    async fn write_to(
+        &self,
+        to: &Destination,
+    ) -> Result<(Plan, RestoreTarget, Vec<EntityId>), BackupError> {
         let Location { env, keyring, .. } = &self.location;
-        let begun = RestoreTarget::unfinished(dir, env).await?.as_deref().and_then(Plan::time_in);
+        let begun = match to {
+            Destination::Directory(dir) => RestoreTarget::unfinished(dir, env).await?,
+            Destination::Database(config) => {
+                RestoreTarget::unfinished_in_database(config, env).await?
+            }
+        };
+        let begun = begun.as_deref().and_then(Plan::time_in);
         let plan = Plan::new(&self.location, &self.target, begun).await?;
         let mut wanted = RestorePlan::new(plan.source(), plan.map.initial(), plan.point.time);
         wanted.splits = plan.map.splits().to_vec();
@@ -153,7 +189,12 @@ impl Restore {
         (wanted.latest, wanted.paused) = (plan.last_written, self.paused);
         wanted.segment_bytes = self.segment_bytes.unwrap_or(wanted.segment_bytes);
         wanted.keyring = keyring.clone();
-        let target = RestoreTarget::open(dir, env.clone(), wanted).await?;
+        let target = match to {
+            Destination::Directory(dir) => RestoreTarget::open(dir, env.clone(), wanted).await?,
+            Destination::Database(config) => {
+                RestoreTarget::open_database(config, env.clone(), wanted).await?
+            }
+        };
         match self.fill(&plan, &target).await {
             Ok(unrecoverable) => Ok((plan, target, unrecoverable)),
             Err(error) => {
@@ -216,11 +257,25 @@ impl Restore {
 /// Lets [`NodeBuilder::restore_if_empty`](duractor::NodeBuilder::restore_if_empty) run the restore.
 impl Restorer for Restore {
     fn restore(&self, dir: PathBuf, env: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
+        self.at_startup(Destination::Directory(dir), env)
+    }
+
+    fn restore_database(
+        &self,
+        config: Config,
+        env: Env,
+    ) -> BoxFuture<'static, Result<bool, BoxError>> {
+        self.at_startup(Destination::Database(Box::new(config)), env)
+    }
+}
+
+impl Restore {
+    fn at_startup(&self, to: Destination, env: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
         let mut restore = self.clone().take_over(true);
         restore.location.env = env;
         Box::pin(async move {
             let location = restore.location.clone();
-            let Restored { point, unrecoverable, .. } = match restore.run(dir).await {
+            let Restored { point, unrecoverable, .. } = match restore.run_to(to).await {
                 Err(BackupError::Empty { location: name }) => {
                     if location.store.may_be_unmounted()
                         && location.size(names::HEAD).await?.is_none()

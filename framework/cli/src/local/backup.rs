@@ -3,7 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use duractor::{EntityId, Env, Timestamp, restore::RestoreError};
+use duractor::{
+    EntityId, Env, Timestamp,
+    config::{Config, Loader},
+    restore::RestoreError,
+};
 use duractor_admin::api::Backups;
 use duractor_backup::{BackupError, Location, Progress, Target};
 use serde_json::json;
@@ -36,8 +40,12 @@ pub(crate) struct RestoreBackup {
     #[arg(long, value_name = "URL")]
     from: String,
     /// The directory to create, for a standalone node or for node 1; it must be missing or empty
-    #[arg(long, value_name = "DIR")]
-    data_dir: PathBuf,
+    #[arg(long, value_name = "DIR", required_unless_present = "database")]
+    data_dir: Option<PathBuf>,
+    /// Instead, restore into the empty journal.schema of the nodes' configuration, as given by this
+    /// TOML file and the DURACTOR_* variables
+    #[arg(long, value_name = "FILE", num_args = 0..=1, conflicts_with = "data_dir")]
+    database: Option<Vec<PathBuf>>,
     /// Restore the last point at or before this time, such as 2030-01-31T09:30:00Z [default: the
     /// newest point]
     #[arg(long, value_name = "RFC3339", value_parser = parse_time)]
@@ -110,6 +118,7 @@ fn failure(error: BackupError) -> Failure {
         | E::Restore(
             RestoreError::NotEmpty { .. }
             | RestoreError::OtherRestore { .. }
+            | RestoreError::DatabaseNotEmpty { .. }
             | RestoreError::InUse { .. },
         ) => Exit::Rejected.because(error),
         _ => Exit::Failed.because(error),
@@ -227,6 +236,17 @@ impl VerifyBackup {
     }
 }
 
+/// Loads the configuration of nodes that store their data in PostgreSQL.
+fn load_database(files: &[PathBuf]) -> Result<Config> {
+    let loader = files.iter().fold(Loader::new(), Loader::file).environment();
+    let mut config = loader.load().map_err(|error| Exit::Usage.because(error))?;
+    if config.journal.url.is_empty() {
+        return Err(Exit::Usage.because("--database needs a configuration that sets journal.url"));
+    }
+    config.journal.set_backend(duractor_postgres::Postgres);
+    Ok(config)
+}
+
 impl RestoreBackup {
     pub(crate) async fn run(self, out: &Output) -> Result {
         let target = match (self.time, self.backup) {
@@ -234,7 +254,16 @@ impl RestoreBackup {
             (None, Some(name)) => Target::Backup(name),
             (None, None) => Target::Latest,
         };
-        let restore = open(&self.from, &self.keys)?.restore(target).paused(self.paused);
+        let database = self.database.as_deref().map(load_database).transpose()?;
+        let env = Env::production();
+        let keyring = match (self.keys.keyring()?, &database) {
+            (None, Some(config)) => {
+                config.encryption.keyring(&env).map_err(|it| Exit::Failed.because(it))?
+            }
+            (keyring, _) => keyring,
+        };
+        let location = Location::open(&url_of(&self.from)?, keyring, env).map_err(failure)?;
+        let restore = location.restore(target).paused(self.paused);
         let restore = restore.take_over(self.take_over);
         if !self.paused {
             out.note(
@@ -242,11 +271,16 @@ impl RestoreBackup {
                  run again; restore with --paused to hold them back",
             );
         }
-        let restored = restore.on_progress(show_progress(out)).run(&self.data_dir).await;
-        let restored = restored.map_err(failure)?;
+        let restore = restore.on_progress(show_progress(out));
+        let restored = match &database {
+            Some(config) => restore.run_in_database(config),
+            None => restore.run(self.data_dir.clone().unwrap_or_default()),
+        };
+        let restored = restored.await.map_err(failure)?;
+        let data_dir = self.data_dir.map(|dir| dir.display().to_string());
         let lost: Vec<_> = restored.unrecoverable.iter().map(ToString::to_string).collect();
         let report = json!({
-            "data_dir": self.data_dir.display().to_string(),
+            "data_dir": data_dir,
             "point": exact_time(restored.point.0),
             "point_ms": restored.point.0,
             "current_until_ms": restored.current_until.0,
@@ -265,11 +299,13 @@ impl RestoreBackup {
                 ("Lineage", restored.lineage.number().to_string()),
                 ("Deliveries and reminders", work.to_owned()),
             ]);
-            out.line(format!(
-                "Start a standalone node or node 1 on {}. Start any other nodes with empty \
-                 directories.",
-                self.data_dir.display()
-            ));
+            match &data_dir {
+                Some(dir) => out.line(format!(
+                    "Start a standalone node or node 1 on {dir}. Start any other nodes with empty \
+                     directories."
+                )),
+                None => out.line("Start the nodes with this configuration."),
+            }
             if !self.take_over {
                 out.line("It backs up to this location only after `duractor backup take-over`.");
             }

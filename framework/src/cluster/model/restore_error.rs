@@ -75,6 +75,14 @@ pub enum RestoreError {
         /// The node that responded.
         peer: String,
     },
+    /// The database has a cluster, or a restore that this one cannot continue.
+    #[error("cannot restore into the schema {schema:?} in journal.url: {reason}")]
+    DatabaseNotEmpty {
+        /// The value of `journal.schema`.
+        schema: String,
+        /// What it holds, and the remedy.
+        reason: String,
+    },
     /// The plan cannot be carried out.
     #[error("cannot restore: {reason}")]
     InvalidPlan {

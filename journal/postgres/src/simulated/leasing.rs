@@ -49,7 +49,12 @@ impl Leasing for Connection {
                 tables.history.timeline = timeline;
                 tables.cluster = Some(new);
             }
-            tables.cluster.clone()
+            let mut cluster = tables.cluster.clone()?;
+            cluster
+                .restore
+                .iter_mut()
+                .for_each(|it| it.is_running = tables.live().next().is_some());
+            Some(cluster)
         })
     }
 

@@ -6,6 +6,7 @@
 mod events;
 mod keys;
 mod leasing;
+mod restores;
 mod server;
 mod snapshots;
 mod splits;
@@ -16,7 +17,9 @@ use std::{
     time::Duration,
 };
 
-use duractor::config::backend::{Backend, BackendSettings, SharedStorage};
+use duractor::config::backend::{
+    Backend, BackendSettings, NewRestore, Restoring, SharedStorage, StorageContents,
+};
 use duractor_journal::{EntityId, Env, JournalError};
 use futures_util::future::BoxFuture;
 
@@ -24,7 +27,7 @@ use self::{
     server::{Connection, Server},
     tables::Tables,
 };
-use crate::{database::Failure, open::open, session::lock};
+use crate::{database::Failure, open::open, restore, session::lock};
 
 /// A handle to a simulated database with one schema. As a [`Backend`], it ignores the URL.
 #[derive(Clone)]
@@ -48,6 +51,11 @@ impl SimulatedDatabase {
     #[must_use]
     pub fn client(&self, client: u32) -> Self {
         Self { server: self.server.clone(), client }
+    }
+
+    fn connect(&self, settings: &BackendSettings) -> Arc<Connection> {
+        let Self { server, client } = self.clone();
+        Arc::new(Connection { server, client, lease: settings.lease, timeout: settings.timeout })
     }
 
     /// Sets the delay of each request and each response.
@@ -152,13 +160,27 @@ impl Backend for SimulatedDatabase {
         settings: BackendSettings,
         env: Env,
     ) -> BoxFuture<'static, Result<SharedStorage, JournalError>> {
-        let Self { server, client } = self.clone();
-        let connection =
-            Connection { server, client, lease: settings.lease, timeout: settings.timeout };
-        Box::pin(open(Arc::new(connection), settings, env))
+        Box::pin(open(self.connect(&settings), settings, env))
     }
 
     fn can_encrypt(&self) -> bool {
         true
+    }
+
+    fn contents(
+        &self,
+        settings: BackendSettings,
+        _: Env,
+    ) -> BoxFuture<'static, Result<StorageContents, JournalError>> {
+        Box::pin(restore::contents(self.connect(&settings), settings))
+    }
+
+    fn restore(
+        &self,
+        settings: BackendSettings,
+        env: Env,
+        new: NewRestore,
+    ) -> BoxFuture<'static, Result<Box<dyn Restoring>, JournalError>> {
+        Box::pin(restore::begin(self.connect(&settings), settings, env, new))
     }
 }

@@ -4,6 +4,7 @@ mod events;
 mod keys;
 mod leasing;
 mod pool;
+mod restores;
 mod schema;
 mod snapshots;
 mod splits;

@@ -1,7 +1,7 @@
 //! Creating and upgrading the tables.
 
-use super::pool::Sql;
-use crate::database::{Cluster, Failure, Use};
+use super::pool::{Sql, number};
+use crate::database::{Cluster, Failure, RestoreRow, Use};
 
 /// Version 1 of the schema. A released script never changes.
 const VERSION_1: &str = include_str!("1.sql");
@@ -10,9 +10,10 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("history", include_str!("history.sql")),
     ("data_keys", include_str!("keys.sql")),
     ("splits", include_str!("splits.sql")),
+    ("restore", include_str!("restores.sql")),
 ];
 /// All versions have the same tables. The version rises only once they have data that older releases
-/// would misread: to 2 with a lineage, and to 3 with encryption or a split.
+/// would misread: to 2 with a lineage, and to 3 with encryption, a split or a restore.
 const NEWEST_VERSION: i32 = 3;
 /// The key of the advisory lock under which nodes migrate.
 const LOCK: i64 = i64::from_be_bytes(*b"duractor");
@@ -79,12 +80,22 @@ impl Sql {
                 INSERT INTO $s.cluster SELECT true, $1, $2, $3 FROM $s.be_durable()
                 WHERE NOT EXISTS (SELECT FROM $s.cluster) ON CONFLICT DO NOTHING RETURNING shards
             ) INSERT INTO $s.shards (shard) SELECT generate_series(0, shards - 1) FROM created";
-        if let Some(Cluster { id, name, shards }) = new {
+        const READ: &str = "SELECT id, name, shards, source, progress,
+            EXISTS (SELECT FROM $s.nodes WHERE expires_at > now())
+            FROM $s.cluster LEFT JOIN $s.restore ON true";
+        if let Some(Cluster { id, name, shards, .. }) = new {
             self.query(Use::Read, CREATE, &[&(id as i64), &name, &i32::from(shards)]).await?;
         }
-        let rows = self.query(Use::Read, "SELECT id, name, shards FROM $s.cluster", &[]).await?;
+        let rows = self.query(Use::Read, READ, &[]).await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let id = row.try_get::<_, i64>(0)? as u64;
-        Ok(Some(Cluster { id, name: row.try_get(1)?, shards: row.try_get::<_, i32>(2)? as u16 }))
+        let shards = row.try_get::<_, i32>(2)? as u16;
+        let restore = match row.try_get(3)? {
+            Some(source) => {
+                Some(RestoreRow { source, progress: number(row, 4)?, is_running: row.try_get(5)? })
+            }
+            None => None,
+        };
+        Ok(Some(Cluster { id, name: row.try_get(1)?, shards, restore }))
     }
 }

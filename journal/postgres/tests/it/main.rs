@@ -5,6 +5,7 @@
 #[macro_use]
 mod common;
 mod encryption;
+mod restores;
 mod rows;
 mod servers;
 mod settings;

@@ -51,7 +51,6 @@ async fn invalid_settings_are_explained_without_the_password() {
     for (key, value, cause) in [
         ("journal.url", "ann:hunter2@localhost", "no scheme"),
         ("journal.schema", "a\"; DROP", "journal.schema"),
-        ("backup.restore_if_empty", "true", "cannot be restored"),
     ] {
         let error = loader(dir.path()).set(key, value).load().unwrap_err().to_string();
         assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");

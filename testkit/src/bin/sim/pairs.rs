@@ -57,7 +57,8 @@ mod tests {
         counts.remove("sites+erasure");
         assert_eq!(untested(ENOUGH_SEEDS, &counts), ["sites+erasure"]);
         assert!(untested(ENOUGH_SEEDS - 1, &counts).is_empty());
-        assert_eq!(json(&counts)["splits+postgres"], "refused");
-        assert_eq!(table(&counts).matches("refused").count(), 2);
+        assert_eq!(json(&counts)["splits+postgres"], 1);
+        let refused = Pair::all().iter().filter(|pair| pair.is_refused()).count();
+        assert_eq!(table(&counts).matches("refused").count(), refused);
     }
 }

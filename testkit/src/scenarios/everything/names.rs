@@ -40,9 +40,8 @@ impl Name {
 
     /// Returns whether Duractor refuses to run both features in one cluster.
     pub(crate) fn excludes(self, other: Self) -> bool {
-        let needs_the_log = |name| matches!(name, Self::Restores);
-        (self == Self::Postgres && needs_the_log(other))
-            || (other == Self::Postgres && needs_the_log(self))
+        const REFUSED: &[[Name; 2]] = &[];
+        REFUSED.contains(&[self, other]) || REFUSED.contains(&[other, self])
     }
 }
 

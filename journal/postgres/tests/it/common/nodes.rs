@@ -7,6 +7,7 @@ use duractor::{
     cluster::{Cluster, ClusterComponents, ClusterError, connect::Connect},
     config::Config,
     prelude::*,
+    restore::Restorer,
 };
 use duractor_journal::{Member, ShardId, Transport, transport::memory::MemoryNetwork};
 use duractor_postgres::Postgres;
@@ -78,14 +79,21 @@ impl Site {
     }
 
     pub(crate) async fn start(&self, number: u32) -> Node {
+        self.start_or_restore(number, None).await
+    }
+
+    pub(crate) async fn start_or_restore(
+        &self,
+        number: u32,
+        restorer: Option<Arc<dyn Restorer>>,
+    ) -> Node {
         let mut config = self.config.clone();
         (config.node.number, config.node.data_dir) = (number, self.dir.path().into());
         (config.cluster.shards, config.journal.lease_ms, config.timing.settle_ms) =
             (SHARDS, 3000, 100);
         let link = Arc::new(Link(self.network.clone(), format!("node{number}:1")));
-        let cluster = Cluster::start_with(ClusterComponents::new(config, self.env.clone(), link))
-            .await
-            .unwrap();
+        let parts = ClusterComponents::new(config, self.env.clone(), link);
+        let cluster = Cluster::start_or_restore(parts, false, restorer).await.unwrap();
         let builder = Node::builder(self.dir.path()).cluster(&cluster);
         let node = builder.register(Counter).register(Compact).start().await.unwrap();
         eventually("the node is ready", async || node.readiness().ok()).await;

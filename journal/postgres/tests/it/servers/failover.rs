@@ -108,15 +108,6 @@ async fn a_promotion_behind_a_hung_host_keeps_the_lineage() {
     stop(&node).await;
 }
 
-fn dump_of(server: &PostgresServer) -> String {
-    let mut dump = server.command("pg_dump");
-    dump.args(["--inserts", "--no-owner", "-n", "duractor", "-d", &server.url()]);
-    let dump = String::from_utf8(dump.output().unwrap().stdout).unwrap();
-    // Only psql understands its own commands.
-    let is_sql = |line: &&str| !line.trim().is_empty() && !line.starts_with(['\\', '-']);
-    dump.split_inclusive('\n').filter(is_sql).collect()
-}
-
 /// Adds an event, and returns the position and the epoch of every event.
 async fn add(node: &Node) -> Vec<(Position, Term)> {
     let counter = node.entity::<Counter>("a").unwrap();

@@ -61,3 +61,12 @@ pub(crate) async fn count(server: &PostgresServer, rows: &str) -> i64 {
     let sql = format!("SELECT count(*) FROM {rows}");
     server.client().await.query_one(&sql, &[]).await.unwrap().get(0)
 }
+
+fn dump_of(server: &PostgresServer) -> String {
+    let mut dump = server.command("pg_dump");
+    dump.args(["--inserts", "--no-owner", "-n", "duractor", "-d", &server.url()]);
+    let dump = String::from_utf8(dump.output().unwrap().stdout).unwrap();
+    // Only psql understands its own commands.
+    let is_sql = |line: &&str| !line.trim().is_empty() && !line.starts_with(['\\', '-']);
+    dump.split_inclusive('\n').filter(is_sql).collect()
+}

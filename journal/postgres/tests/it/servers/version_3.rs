@@ -1,9 +1,12 @@
 //! Version 3 of the schema, and the releases that cannot read it.
 
+use duractor_journal::{EntityId, ShardId};
 use duractor_snapshot::{Criteria, Retention, Snapshot};
 
 use super::*;
 use crate::common::{keys::keyring, store::Store};
+
+const VERSION_3: &str = "tests/golden/schema-3.sql";
 
 /// The statements with which a release of version 1 registers, renews and reads a shard.
 const REGISTER: &str = "INSERT INTO duractor.nodes AS n
@@ -13,6 +16,11 @@ const REGISTER: &str = "INSERT INTO duractor.nodes AS n
     WHERE n.expires_at <= clock_timestamp() RETURNING node";
 const RENEW: &str = "SELECT duractor.renew(99, false, 3600000, '{}', '{}')";
 const PAGE: &str = "SELECT duractor.page(0, 0, 1000000, '{}', '{}', '{}', 0, 1000000)";
+
+fn snapshot(entity: EntityId) -> Snapshot {
+    let state = vec![4].into();
+    Snapshot { entity, seq: Seq(1), timestamp: Timestamp(9), schema_version: 2, state }
+}
 
 /// Opens the fixture of version 1, in which a node of that release is running.
 async fn with_older_node() -> (Store, impl Fn() -> Loader) {
@@ -63,14 +71,7 @@ async fn damaged_rows_stay_damaged_when_they_are_encrypted() {
     for after in 0..3 {
         plain.journal.append(batch(epoch, after)).await.unwrap();
     }
-    let snapshot = Snapshot {
-        entity: entity(),
-        seq: Seq(1),
-        timestamp: Timestamp(9),
-        schema_version: 2,
-        state: vec![4].into(),
-    };
-    plain.snapshots.save(vec![snapshot], Retention::All).await.unwrap();
+    plain.snapshots.save(vec![snapshot(entity())], Retention::All).await.unwrap();
     plain.journal.shutdown().await;
     let server = store.as_server();
     execute(server, "UPDATE duractor.events SET payload = 'x' WHERE seq = 1").await;
@@ -105,4 +106,55 @@ async fn a_split_waits_for_an_older_release_and_then_locks_it_out() {
     assert_eq!(storage.leases.split(SHARD, epoch, Vec::new()).await.unwrap().count(), 2);
     assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
     assert_older_node_is_rejected(store.as_server()).await;
+}
+
+fn orders() -> impl Iterator<Item = EntityId> {
+    (0..4).map(|n| EntityId::new("order", &n.to_string()).unwrap())
+}
+
+/// Writes an encrypted event of each order before a split, and another one after it.
+async fn write_fixture() {
+    let store = Store::server().await;
+    let storage = store.join(1, keyring(1)).await;
+    let append = async |after| {
+        for entity in orders() {
+            let shard = storage.journal.shard_map().of(&entity);
+            let epoch =
+                eventually("a claim", async || storage.journal.claim(shard).await.ok()).await;
+            storage.journal.append(AppendBatch { entity, ..batch(epoch, after) }).await.unwrap();
+        }
+    };
+    append(0).await;
+    storage.snapshots.save(orders().map(snapshot).collect(), Retention::All).await.unwrap();
+    storage.leases.split(SHARD, claim(&storage).await, Vec::new()).await.unwrap();
+    append(1).await;
+    storage.journal.shutdown().await;
+    std::fs::write(VERSION_3, dump_of(store.as_server())).unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn version_3_opens() {
+    if std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some() {
+        write_fixture().await;
+    }
+    let store = Store::server().await;
+    execute(store.as_server(), &std::fs::read_to_string(VERSION_3).unwrap()).await;
+    let storage = store.join(1, keyring(1)).await;
+    // A loaded dump begins a lineage, whose event is encrypted too.
+    assert_eq!(count(store.as_server(), "duractor.events WHERE header = ''").await, 9);
+    for shard in [SHARD, ShardId(1)] {
+        let own: Vec<_> =
+            orders().filter(|it| storage.journal.shard_map().of(it) == shard).collect();
+        let mut chunks = storage.journal.tail(shard, Position::ZERO);
+        let mut records = Vec::new();
+        while records.len() < 2 * own.len() {
+            records.extend(chunks.try_next().await.unwrap().unwrap());
+        }
+        let read: Vec<_> = records.iter().map(|it| it.entity.clone()).collect();
+        assert!(!own.is_empty() && read == [&own[..], &own].concat(), "{read:?}");
+        assert!(records.iter().all(|it| it.event == batch(Term(0), 0).events[0]));
+        let loaded = storage.snapshots.load(&own[0], Criteria::ALL).await;
+        assert_eq!(loaded, Ok(Some(snapshot(own[0].clone()))));
+    }
 }

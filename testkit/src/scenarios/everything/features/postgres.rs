@@ -23,6 +23,12 @@ impl Postgres {
         self.databases.lock().get(&world.number).cloned()
     }
 
+    /// Returns a deployment's database, which is empty at first.
+    fn create(&self, world: &World) -> SimulatedDatabase {
+        let create = || SimulatedDatabase::new(self.seed.wrapping_add(world.number as u64));
+        self.databases.lock().entry(world.number).or_insert_with(create).clone()
+    }
+
     /// Injects one random fault, and heals it.
     async fn inject(&self, swarm: &Swarm, rng: &mut Rng) {
         let (run, world) = (&swarm.run, swarm.any_world(rng));
@@ -101,9 +107,11 @@ impl Feature for Postgres {
     }
 
     fn configure(&self, world: &World, process: &Process, config: &mut Config, _: &Env) {
-        let create = || SimulatedDatabase::new(self.seed.wrapping_add(world.number as u64));
-        let database = self.databases.lock().entry(world.number).or_insert_with(create).clone();
-        config.journal.set_backend(database.client(process.node.0));
+        config.journal.set_backend(self.create(world).client(process.node.0));
+    }
+
+    fn configure_tool(&self, world: &World, config: &mut Config) {
+        config.journal.set_backend(self.create(world));
     }
 
     fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {

@@ -218,8 +218,9 @@ impl Archive {
     }
 }
 
-/// Restores onto the first machine, and returns what the result must contain. If it `has_faults`,
-/// the restore must outlast failures of the store, and is resumed after power losses.
+/// Restores onto the first machine or into the database, and returns what the result must contain.
+/// If it `has_faults`, the restore must outlast failures of the store, and is resumed after power
+/// losses.
 pub(crate) async fn restore(
     world: &World,
     bucket: &Arc<Bucket>,
@@ -249,8 +250,11 @@ pub(crate) async fn restore(
             }
         };
         let restore = bucket.for_tool(sim.env()).restore(target.clone()).paused(is_paused);
-        let restore =
-            timeout(10 * RECOVERY, restore.segment_bytes(run.plan.segment_bytes).run(DIR));
+        let restore = match world.has(Name::Postgres) {
+            true => restore.run_in_database(&world.tool_config()?),
+            false => restore.segment_bytes(run.plan.segment_bytes).run(DIR),
+        };
+        let restore = timeout(10 * RECOVERY, restore);
         let (Ok(outcome), ()) = futures_util::future::join(restore, outage).await else {
             return violated("V: the restore does not end");
         };

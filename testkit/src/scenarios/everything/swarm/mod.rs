@@ -61,6 +61,9 @@ pub(crate) trait Feature: Send + Sync {
     /// Changes the configuration of a starting process.
     fn configure(&self, world: &World, process: &Process, config: &mut Config, env: &Env) {}
 
+    /// Changes the configuration of a tool that runs beside the nodes.
+    fn configure_tool(&self, world: &World, config: &mut Config) {}
+
     /// Adds to the application of a starting process.
     fn register(&self, world: &World, process: &Process, builder: NodeBuilder) -> NodeBuilder {
         builder

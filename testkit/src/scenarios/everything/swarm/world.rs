@@ -2,7 +2,10 @@
 
 use std::sync::{Weak, atomic::Ordering::Relaxed};
 
-use duractor::{cluster::Cluster, config::Config};
+use duractor::{
+    cluster::Cluster,
+    config::{Config, Loader},
+};
 use duractor_backup::Backup;
 
 use super::{
@@ -100,6 +103,16 @@ impl World {
 
     fn features(&self) -> impl Iterator<Item = &dyn Feature> {
         self.features.iter().filter(|(name, _)| self.has(*name)).map(|(_, feature)| &**feature)
+    }
+
+    /// Returns the configuration of a tool that runs beside the nodes.
+    pub(crate) fn tool_config(&self) -> Checked<Config> {
+        let values = self.config(super::FIRST).into_iter();
+        let loaded =
+            values.fold(Loader::new(), |loader, (key, value)| loader.set(key, value)).load();
+        let mut config = loaded.map_err(|error| Violation(error.to_string()))?;
+        self.features().for_each(|feature| feature.configure_tool(self, &mut config));
+        Ok(config)
     }
 
     pub(crate) fn leader(&self) -> Option<Arc<Process>> {

@@ -1,8 +1,10 @@
-//! Writing a data directory from a backup, as the start of a new [`Lineage`].
+//! Writing a data directory or a database from a backup, as the start of a new [`Lineage`].
 //!
 //! A [`RestoreTarget`] opens the stores of an empty directory, which the caller fills. Once it is
 //! finished, the directory starts as a standalone node or as node 1 of a new cluster. The
 //! `duractor-backup` crate restores its backups in this way.
+
+mod database;
 
 use std::{
     io,
@@ -39,6 +41,7 @@ use crate::{
             lineage::{LINEAGE_KIND, Lineage, LineageEvent, LineageState, next_number},
         },
     },
+    config::backend::Restoring,
     entity::event_sourced::EventSourced,
     services::projection::{Cursors, Queues},
 };
@@ -73,7 +76,7 @@ pub struct RestorePlan {
     pub paused: bool,
     /// The size of the log's segments during the restore. Defaults to that of [`LogConfig`].
     pub segment_bytes: u64,
-    /// The keys with which the directory is encrypted. Defaults to `None`.
+    /// The keys with which the data is encrypted. Defaults to `None`.
     pub keyring: Option<Keyring>,
 }
 
@@ -96,6 +99,21 @@ impl RestorePlan {
         }
     }
 
+    fn map(&self) -> Result<ShardMap, RestoreError> {
+        let invalid = |reason: String| RestoreError::InvalidPlan { reason };
+        if !(1..=MAX_SHARDS).contains(&self.shards) {
+            return Err(invalid("the number of shards must be 1 to 1024".into()));
+        }
+        ShardMap::try_from((self.shards, self.splits.clone())).map_err(|it| invalid(it.to_string()))
+    }
+
+    /// Returns the number of the lineage that a restore begins `now`.
+    fn lineage(&self, now: Timestamp) -> Result<u64, RestoreError> {
+        let reason = "this machine's clock or the backup is decades in the future";
+        next_number(now, self.after_lineage, self.latest.max(self.point))
+            .ok_or_else(|| RestoreError::InvalidPlan { reason: reason.into() })
+    }
+
     fn log_config(&self, dir: &Path) -> LogConfig {
         let mut config = LogConfig::new(dir.join("log"));
         (config.shards, config.limits, config.scrub_interval_ms) = (self.shards, LIMITS, 0);
@@ -108,20 +126,29 @@ impl RestorePlan {
     }
 }
 
-/// A data directory that is being restored. No node starts from it before
+/// Where a restore records its progress.
+enum Place {
+    Directory {
+        dir: PathBuf,
+        /// The stored state. It is locked while the file is written.
+        state: Mutex<RestoreState>,
+        _lock: Box<dyn DiskLock>,
+    },
+    Database(Box<dyn Restoring>),
+}
+
+/// A data directory or a database that is being restored. No node starts from it before
 /// [`finish`](Self::finish) has succeeded. After a crash, everything that its stores had
 /// acknowledged is still there.
 pub struct RestoreTarget {
-    dir: PathBuf,
     env: Env,
     plan: RestorePlan,
     journal: Arc<dyn Journal>,
     snapshots: Arc<dyn SnapshotStore>,
     epochs: Vec<Term>,
-    /// The stored state. It is locked while the file is written.
-    state: Mutex<RestoreState>,
+    lineage: u64,
     progress: AtomicU64,
-    _lock: Box<dyn DiskLock>,
+    place: Place,
 }
 
 impl RestoreTarget {
@@ -137,8 +164,7 @@ impl RestoreTarget {
     /// [`RestoreError::InUse`] and [`RestoreError::InvalidPlan`]. After any other error, the call
     /// can be repeated.
     pub async fn open(dir: &Path, env: Env, plan: RestorePlan) -> Result<Self, RestoreError> {
-        let map = ShardMap::try_from((plan.shards, plan.splits.clone()))
-            .map_err(|error| RestoreError::InvalidPlan { reason: error.to_string() })?;
+        let map = plan.map()?;
         let wanted = plan.clone();
         let now = env.clock.now();
         let (lock, mut state) =
@@ -170,11 +196,10 @@ impl RestoreTarget {
                 return Err(error);
             }
         };
-        let dir = dir.to_owned();
+        let lineage = state.lineage;
         let progress = AtomicU64::new(state.progress);
-        let state = Mutex::new(state);
-        let _lock = lock;
-        Ok(Self { dir, env, plan, journal, snapshots, epochs, state, progress, _lock })
+        let place = Place::Directory { dir: dir.to_owned(), state: Mutex::new(state), _lock: lock };
+        Ok(Self { env, plan, journal, snapshots, epochs, lineage, progress, place })
     }
 
     /// Returns the [source](RestorePlan::source) of a directory's unfinished restore, if it has one.
@@ -224,11 +249,17 @@ impl RestoreTarget {
     ///
     /// # Errors
     ///
-    /// Returns [`RestoreError::File`]. Either the old or the new number is then stored.
+    /// Returns [`RestoreError::File`], or the database's error. Either the old or the new number is
+    /// then stored.
     pub async fn set_progress(&self, progress: u64) -> Result<(), RestoreError> {
-        let mut state = self.state.lock().await;
-        state.progress = progress;
-        store(&self.dir, &self.env, &state).await?;
+        match &self.place {
+            Place::Directory { dir, state, .. } => {
+                let mut state = state.lock().await;
+                state.progress = progress;
+                store(dir, &self.env, &state).await?;
+            }
+            Place::Database(database) => database.set_progress(progress).await?,
+        }
         self.progress.store(progress, Ordering::Release);
         Ok(())
     }
@@ -241,21 +272,27 @@ impl RestoreTarget {
     /// Fails if the journal or the directory cannot be written. The restore is then either finished
     /// or can be resumed.
     pub async fn finish(self) -> Result<Lineage, RestoreError> {
-        let (mut state, at) = (self.state.lock().await.clone(), self.env.clock.now());
+        let at = self.env.clock.now();
         let restore_point = Some(self.plan.point);
         let paused = self.plan.paused;
-        let began = LineageEvent::Began { number: state.lineage, at, restore_point, paused };
-        let recorded = lineage_store::append(&*self.journal, &began, at).await;
+        let began = LineageEvent::Began { number: self.lineage, at, restore_point, paused };
+        let mut recorded = lineage_store::append(&*self.journal, &began, at).await;
+        if let (Ok(()), Place::Database(database)) = (&recorded, &self.place) {
+            recorded = database.finish().await;
+        }
         self.close().await;
         recorded?;
-        state.stage = RestoreStage::Finished;
-        blocking(&self.dir, &self.env, move |disk, dir| {
-            state.write(disk, dir)?;
-            // A file that stays behind does no harm.
-            let _ = disk.remove(&dir.join(LOCK));
-            Ok(())
-        })
-        .await?;
+        if let Place::Directory { dir, state, .. } = &self.place {
+            let mut state = state.lock().await.clone();
+            state.stage = RestoreStage::Finished;
+            blocking(dir, &self.env, move |disk, dir| {
+                state.write(disk, dir)?;
+                // A file that stays behind does no harm.
+                let _ = disk.remove(&dir.join(LOCK));
+                Ok(())
+            })
+            .await?;
+        }
         let mut finished = LineageState::default();
         finished.apply(&began);
         Ok(finished.lineage)
@@ -284,12 +321,7 @@ fn take(
     plan: &RestorePlan,
     now: Timestamp,
 ) -> Result<(Box<dyn DiskLock>, RestoreState), RestoreError> {
-    let invalid = |reason: &str| RestoreError::InvalidPlan { reason: reason.to_owned() };
-    if !(1..=MAX_SHARDS).contains(&plan.shards) {
-        return Err(invalid("the number of shards must be 1 to 1024"));
-    }
-    let number = next_number(now, plan.after_lineage, plan.latest.max(plan.point))
-        .ok_or_else(|| invalid("this machine's clock or the backup is decades in the future"))?;
+    let number = plan.lineage(now)?;
     // Check before the lock creates a file, and again because another restore may have held it.
     resumable(disk, dir, plan)?;
     create_dir_durably(disk, dir).map_err(|error| RestoreError::file(dir, error))?;
