@@ -24,6 +24,8 @@ async fn backup_is_taken_verified_and_restored() {
     offline("restore --data-dir no --time 2001-01-01T00:00:00+02:00").await.exits(5).says("range");
     offline("restore --data-dir no --backup other").await.exits(5).says(name);
     offline("restore --data-dir .").await.exits(5);
+    offline("restore --database").await.exits(2).says("sets journal.url");
+    offline("restore --database --data-dir no").await.exits(2);
     assert!(!dir.path().join("no").exists());
 
     for (options, notes) in [(format!("--paused --backup {name}"), 1), (String::new(), 2)] {
