@@ -5,12 +5,17 @@ use std::{path::Path, sync::Arc};
 use duractor::{
     Env, Node, NodeBuilder,
     cluster::Cluster,
-    config::{Config, Loader},
+    config::{
+        Config, Loader,
+        backend::{Backend, BackendSettings, SharedStorage},
+    },
     link::dev::free_addresses,
 };
-use duractor_journal::{Limits, MemoryJournal};
+use duractor_backup::{Location, Target, store::MemoryStore};
+use duractor_journal::{JournalError, Limits, MemoryJournal};
 use duractor_postgres::Postgres;
 use duractor_snapshot::MemorySnapshots;
+use futures_util::future::BoxFuture;
 
 fn loader(dir: &Path) -> Loader {
     let unused = free_addresses(1).unwrap()[0];
@@ -62,4 +67,32 @@ async fn invalid_settings_are_explained_without_the_password() {
         .await;
     config.journal.schema = "a'; DROP".into();
     assert_rejected(Node::clustered(config).backend(Postgres), "journal.schema must be").await;
+}
+
+/// A backend that has only the required method.
+struct Basic;
+
+impl Backend for Basic {
+    fn open(
+        &self,
+        _: BackendSettings,
+        _: Env,
+    ) -> BoxFuture<'static, Result<SharedStorage, JournalError>> {
+        Box::pin(async { Err(JournalError::Failed { cause: "it was opened".into() }) })
+    }
+}
+
+#[tokio::test]
+async fn a_backend_is_not_asked_for_what_it_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = loader(dir.path()).load().unwrap();
+    config.encryption.set_keyring(crate::common::keys::keyring(1).unwrap());
+    assert_rejected(Node::clustered(config.clone()).backend(Basic), "cannot encrypt").await;
+    config.journal.allow_plaintext = true;
+    let node = || Node::clustered(config.clone()).backend(Basic);
+    assert_rejected(node(), "it was opened").await;
+    let location =
+        Location::new("empty", Arc::new(MemoryStore::default()), None, Env::production());
+    let restorer = Arc::new(location.restore(Target::Latest));
+    assert_rejected(node().restore_if_empty(restorer), "cannot restore").await;
 }

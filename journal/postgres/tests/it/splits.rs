@@ -116,7 +116,7 @@ async fn read(storage: &SharedStorage) -> Vec<EventRecord> {
         }
         assert!(!own.is_empty() && tail == own, "{shard}");
         let mut listed = Vec::new();
-        while listed.len() % 3 == 0 {
+        while listed.len().is_multiple_of(3) {
             let page = journal.entities(shard, listed.last(), 3).await.unwrap();
             if page.is_empty() {
                 break;

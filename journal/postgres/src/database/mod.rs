@@ -4,17 +4,26 @@
 //! read can also see commits that the standby lacks, because their wait was cancelled or the primary
 //! restarted. [`replicated`](crate::replicated) keeps those from readers.
 
+mod keys;
+mod restores;
+mod splits;
+
 use std::{fmt, ops::RangeInclusive};
 
 use bytes::Bytes;
-use duractor::config::backend::{LiveNode, NewRestore};
+use duractor::config::backend::LiveNode;
 use duractor_journal::{
     EntityId, Head, JournalError, Member, Position, Seq, ShardId, Term, Timestamp,
-    encryption::{EncryptionError, KeyId},
-    follow::Filter,
+    encryption::EncryptionError, follow::Filter,
 };
 use duractor_snapshot::{Criteria, Retention, Snapshot};
 use futures_util::{future::BoxFuture, stream::BoxStream};
+
+pub(crate) use self::{
+    keys::{DataKeyId, Keys, NodeKey, Plaintext, StoredKeys},
+    restores::Restores,
+    splits::{NewShard, SplitRow, Splits},
+};
 
 pub(crate) type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 
@@ -371,111 +380,6 @@ pub(crate) trait Snapshots {
 
     /// Lists the next snapshots, in any fixed order.
     fn list(&self, after: Option<(EntityId, Seq)>) -> Reply<'_, Listed>;
-}
-
-/// Identifies a data key. A write fails with [`Failure::OutdatedKey`] unless it names the newest one,
-/// or the default if there is none.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct DataKeyId(pub(crate) i32);
-
-/// The next rows that may be unencrypted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Plaintext {
-    /// A shard's events after a position, and then those of the lower shards.
-    Events(ShardId, Position),
-    Snapshots,
-}
-
-/// A live node, and the id of the master key that it asks for.
-pub(crate) struct NodeKey {
-    pub(crate) session: i64,
-    pub(crate) node: u32,
-    pub(crate) master: Option<String>,
-}
-
-#[derive(Default)]
-pub(crate) struct StoredKeys {
-    /// The data keys, the newest last.
-    pub(crate) wrapped: Vec<(DataKeyId, Vec<u8>)>,
-    pub(crate) nodes: Vec<NodeKey>,
-    pub(crate) plaintext: Option<Plaintext>,
-    /// The approximate size of the events and snapshots.
-    pub(crate) bytes: u64,
-}
-
-/// The data keys, and the rows that are older than the first.
-pub(crate) trait Keys {
-    fn keys(&self) -> Reply<'_, StoredKeys>;
-
-    /// Records the master key that a node wants.
-    fn ask_for(&self, session: i64, master: KeyId) -> Reply<'_, ()>;
-
-    /// Replaces the data keys, unless a live node other than the session's wants another master key.
-    fn change_keys(
-        &self,
-        by: (i64, KeyId),
-        newest: DataKeyId,
-        wrapped: Vec<(DataKeyId, Vec<u8>)>,
-    ) -> Reply<'_, ()>;
-
-    /// Replaces events by their encrypted rows and records the step, unless the progress is no
-    /// longer the step's beginning.
-    fn replace_events(
-        &self,
-        key: DataKeyId,
-        step: (Plaintext, Plaintext),
-        rows: Vec<EventRow>,
-    ) -> Reply<'_, ()>;
-
-    /// Replaces the snapshots that are still unencrypted by their encrypted rows.
-    fn replace_snapshots(&self, key: DataKeyId, rows: Vec<SnapshotRow>) -> Reply<'_, ()>;
-
-    /// Records that the snapshots are encrypted too.
-    fn end_plaintext(&self, key: DataKeyId) -> Reply<'_, ()>;
-}
-
-#[derive(Clone)]
-pub(crate) struct SplitRow {
-    pub(crate) parent: ShardId,
-    pub(crate) term: Term,
-    pub(crate) index: u64,
-    pub(crate) pinned: Vec<u64>,
-}
-
-/// A split that is to be committed.
-pub(crate) struct NewShard {
-    pub(crate) shard: ShardId,
-    pub(crate) registered: Seq,
-    pub(crate) parent: ShardId,
-    /// The parent's current epoch.
-    pub(crate) epoch: Term,
-    pub(crate) pinned: Vec<u64>,
-}
-
-/// The splits of the shards.
-pub(crate) trait Splits {
-    /// Returns all splits, oldest first.
-    fn splits(&self) -> Reply<'_, Vec<SplitRow>>;
-
-    /// Locks out the releases that do not know splits. Fails while one of their nodes is live.
-    fn upgrade(&self) -> Reply<'_, ()>;
-
-    /// Commits a split if the caller has the parent's lease and epoch, and returns whether it did.
-    /// The split takes the parent's next index, and begins a term of the caller in both shards.
-    fn split(&self, caller: Caller, new: NewShard) -> Reply<'_, bool>;
-}
-
-/// The restore of a backup into a schema without a cluster.
-pub(crate) trait Restores {
-    /// Creates the cluster with an unfinished restore, unless there is a cluster. Accepts the
-    /// timeline for an unfinished restore that is not running.
-    fn begin_restore(&self, cluster: Cluster, restore: NewRestore) -> Reply<'_, ()>;
-
-    /// Stores the progress, and returns whether the caller is still registered.
-    fn set_progress(&self, caller: Caller, progress: u64) -> Reply<'_, bool>;
-
-    /// Ends the restore and the caller's registration, and returns whether it still had that.
-    fn finish_restore(&self, caller: Caller) -> Reply<'_, bool>;
 }
 
 pub(crate) trait Database:
