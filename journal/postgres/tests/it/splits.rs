@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use duractor::{EventQuery, config::backend::SharedStorage};
 use duractor_journal::{
-    AppendBatch, EntityId, EventRecord, Head, JournalError, Position, ReplayRange, Seq, ShardId,
-    ShardMap, Term, Timestamp,
+    AppendBatch, EntityId, EventRecord, Head, JournalError, Member, Position, ReplayRange, Seq,
+    ShardId, ShardMap, Term, Timestamp,
     erasure::{self, Erasure, REGISTER, register_of},
 };
 use duractor_snapshot::{Criteria, Retention, Snapshot};
 use futures_util::{
-    TryStreamExt,
+    StreamExt, TryStreamExt,
     future::{join_all, try_join_all},
 };
 use tokio::time::sleep;
@@ -23,6 +23,7 @@ use crate::{
 on_both!(
     every_shard_reads_exactly_its_own_entities,
     deletions_and_erasures_apply_on_both_sides_of_a_split,
+    a_node_learns_of_a_split_before_it_takes_the_shard,
     nodes_serve_commands_and_queries_across_splits,
 );
 
@@ -144,6 +145,8 @@ async fn every_shard_reads_exactly_its_own_entities(store: &Store) {
         let pinned = own.max_by_key(EntityId::hash64).unwrap();
         owner.split(shard, vec![pinned.clone()]).await;
         assert_eq!(owner.map().of(&pinned).0, shard);
+        let listed = unaware.journal.entities(ShardId(shard), None, 100).await.unwrap();
+        assert!(listed.iter().all(|it| owner.map().of(it).0 == shard), "{listed:?}");
         for storage in [&owner.storage, &unaware] {
             assert_eq!(read(storage).await, before);
         }
@@ -202,6 +205,24 @@ async fn deletions_and_erasures_apply_on_both_sides_of_a_split(store: &Store) {
     purger.purge(vec![(moved[3].clone(), Seq(1))]).await.unwrap();
     let (records, _, is_compacted) = changes(&owner.storage, child).await;
     assert_eq!((records.len(), is_compacted), (moved.len() - 4, true));
+}
+
+async fn a_node_learns_of_a_split_before_it_takes_the_shard(store: &Store) {
+    let mut owner = Owner::new(store.join(1, None).await).await;
+    let next = store.open(store.loader(), None).await.unwrap();
+    owner.split(0, Vec::new()).await;
+    owner.storage.journal.shutdown().await;
+    let me = Member::new(2, 1);
+    let mut changes = next.leases.changes();
+    let shards_as_owner = async {
+        while next.leases.lease(SHARD).owner != Some(me) {
+            changes.next().await;
+        }
+        next.journal.shards()
+    };
+    let (joined, shards) = tokio::join!(next.leases.join(me, String::new()), shards_as_owner);
+    joined.unwrap();
+    assert_eq!(shards, 2);
 }
 
 async fn nodes_serve_commands_and_queries_across_splits(store: &Store) {
