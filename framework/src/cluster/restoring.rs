@@ -124,8 +124,8 @@ impl ClusterComponents {
         Ok(identity)
     }
 
-    /// Runs the restorer if the database has no cluster. All nodes may try this at once; one of them
-    /// restores, and the others wait for it.
+    /// Runs the restorer if the database has no cluster. All nodes may try this at once; one of
+    /// them restores, and the others wait for it.
     pub(super) async fn restore_database_if_empty(
         &self,
         backend: &dyn Backend,

@@ -38,7 +38,8 @@ pub(crate) struct LeaseManager {
     session: Arc<Session>,
     /// Dropping the journal stops the session.
     journal: Weak<dyn Journal>,
-    /// Orders the polls and the changes of leases, so that an older result never replaces a newer one.
+    /// Orders the polls and the changes of leases, so that an older result never replaces a newer
+    /// one.
     turn: Arc<Mutex<()>>,
 }
 

@@ -1,8 +1,8 @@
 //! Splitting a shard, learning of splits, and finding a shard's rows.
 //!
-//! A split moves no rows. An event or a deletion is stored under the shard that wrote it, so a shard
-//! reads its early positions from its ancestors' rows, and skips the entities of other shards. The
-//! table of entities keeps each under its initial shard, the root.
+//! A split moves no rows. An event or a deletion is stored under the shard that wrote it, so a
+//! shard reads its early positions from its ancestors' rows, and skips the entities of other
+//! shards. The table of entities keeps each under its initial shard, the root.
 //!
 //! A node learns of a split before it learns of the parent's index that the split took. A read that
 //! has seen that index therefore ends with the new map, and is repeated under it.

@@ -41,7 +41,8 @@ pub(crate) trait Keys {
     /// Records the master key that a node wants.
     fn ask_for(&self, session: i64, master: KeyId) -> Reply<'_, ()>;
 
-    /// Replaces the data keys, unless a live node other than the session's wants another master key.
+    /// Replaces the data keys, unless a live node other than the session's wants another master
+    /// key.
     fn change_keys(
         &self,
         by: (i64, KeyId),

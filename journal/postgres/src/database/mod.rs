@@ -333,7 +333,8 @@ pub(crate) trait Events {
     /// Returns the deletions in a span whose events are still stored, except of erased entities.
     fn deletions(&self, of: Rows, span: Span) -> Reply<'_, Seen<Listed>>;
 
-    /// Returns whether the events of a deletion after a position have been removed, or were skipped.
+    /// Returns whether the events of a deletion after a position have been removed, or were
+    /// skipped.
     fn is_compacted(&self, of: Rows, after: Position) -> Reply<'_, Seen<bool>>;
 
     /// Lists the entities in ranges of hashes, in the order of their digests: all, or those with a

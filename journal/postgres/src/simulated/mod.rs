@@ -146,7 +146,8 @@ impl SimulatedDatabase {
         events.flatten().chain(snapshots).any(has_bytes)
     }
 
-    /// Returns whether the primary has an event or a snapshot of an entity, even if it is encrypted.
+    /// Returns whether the primary has an event or a snapshot of an entity, even if it is
+    /// encrypted.
     #[must_use]
     pub fn has_rows_of(&self, entity: &EntityId) -> bool {
         let tables = &lock(&self.server).tables;

@@ -12,8 +12,8 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("splits", include_str!("splits.sql")),
     ("restore", include_str!("restores.sql")),
 ];
-/// All versions have the same tables. The version rises only once they have data that older releases
-/// would misread: to 2 with a lineage, and to 3 with encryption, a split or a restore.
+/// All versions have the same tables. The version rises only once they have data that older
+/// releases would misread: to 2 with a lineage, and to 3 with encryption, a split or a restore.
 const NEWEST_VERSION: i32 = 3;
 /// The key of the advisory lock under which nodes migrate.
 const LOCK: i64 = i64::from_be_bytes(*b"duractor");
