@@ -2,20 +2,24 @@
 
 use std::sync::Arc;
 
-use duractor_journal::Member;
+use duractor_journal::{JournalError, Member};
 
 use super::{
     controller::state_store::StateStore,
     data_dir::identity::{Identity, Stage, first_file},
     model::{error::ClusterError, state::Phase},
     protocol::{leased_groups::LeasedGroups, peer_filter::PeerFilter},
+    restoring::Restorer,
     start::{ClusterComponents, Opened},
 };
 use crate::{config::backend::SharedStorage, support::task::or_clean_up};
 
 impl ClusterComponents {
     /// Opens the database of `journal.url`, and registers this node in it.
-    pub(super) async fn open_shared(&self) -> Result<Opened, ClusterError> {
+    pub(super) async fn open_shared(
+        &self,
+        restorer: Option<&dyn Restorer>,
+    ) -> Result<Opened, ClusterError> {
         let backend = self.config.journal.backend().ok_or(ClusterError::NoBackend)?;
         // The node would appear to have lost that data.
         if self.blocking(|disk, dir| first_file(disk, &dir.join("log"))).await?.is_some() {
@@ -24,7 +28,17 @@ impl ClusterComponents {
             let dir = self.config.node.data_dir.clone();
             return Err(ClusterError::WrongIdentity { dir, reason: reason.into() });
         }
-        let storage = backend.open(self.config.backend_settings(), self.env.clone()).await?;
+        let settings = self.config.backend_settings();
+        if settings.keyring.is_some() && !settings.allow_plaintext && !backend.can_encrypt() {
+            let reason = "its backend cannot encrypt; encrypt the database's storage, and set \
+                          journal.allow_plaintext to use the keys for backups and local files";
+            let path = "journal.url".into();
+            return Err(JournalError::Incompatible { path, reason: reason.into() }.into());
+        }
+        if let Some(restorer) = restorer {
+            self.restore_database_if_empty(backend, restorer).await?;
+        }
+        let storage = backend.open(settings, self.env.clone()).await?;
         let close = || {
             let (storage, connect) = (storage.clone(), self.connect.clone());
             async move {
@@ -57,7 +71,7 @@ impl ClusterComponents {
         storage.leases.join(me, address.clone()).await?;
         let mut identity =
             Identity::new(&self.config, storage.cluster_id, incarnation, Stage::Member);
-        identity.shards = storage.journal.shards();
+        identity.shards = storage.journal.shard_map().initial();
         let groups = Arc::new(LeasedGroups { storage: storage.clone(), me });
         Ok(Opened { identity, address, gate, groups, storage: Some(storage) })
     }

@@ -4,15 +4,21 @@
 //! and a [`Journal`] and a [`SnapshotStore`] that pass their contract suites. The framework adds
 //! membership, routing, handoffs and rebalancing.
 //!
-//! The framework takes ownership only from [`Leases`], whose methods have no defaults. It never
+//! The framework takes ownership only from [`Leases`], which has no defaults for that. It never
 //! calls the journal's `ownerships`, `barrier`, `confirm`, `is_confirmed` or `has_lease`, whose
 //! defaults assume a single node.
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{Env, Journal, JournalError, Limits, Member, Position, ShardId, Term};
+use duractor_journal::{
+    EntityId, Env, Journal, JournalError, Limits, Member, Position, ShardId, ShardMap, Term,
+    encryption::Keyring,
+};
 use duractor_snapshot::SnapshotStore;
-use futures_util::{future::BoxFuture, stream::BoxStream};
+use futures_util::{
+    future::{self, BoxFuture},
+    stream::BoxStream,
+};
 
 use super::admin::Secret;
 
@@ -26,6 +32,84 @@ pub trait Backend: Send + Sync + 'static {
         settings: BackendSettings,
         env: Env,
     ) -> BoxFuture<'static, Result<SharedStorage, JournalError>>;
+
+    /// Returns whether the storage is encrypted with [`BackendSettings::keyring`]. Otherwise a node
+    /// with keys starts only with `journal.allow_plaintext`. Defaults to `false`.
+    fn can_encrypt(&self) -> bool {
+        false
+    }
+
+    /// Returns what the storage holds, without creating a cluster in it. The default fails.
+    fn contents(
+        &self,
+        settings: BackendSettings,
+        env: Env,
+    ) -> BoxFuture<'static, Result<StorageContents, JournalError>> {
+        drop((settings, env));
+        cannot_restore()
+    }
+
+    /// Begins a restore into storage without a cluster, or resumes an unfinished one of the same
+    /// source. No node may [open](Self::open) the storage until it is finished. The default fails.
+    fn restore(
+        &self,
+        settings: BackendSettings,
+        env: Env,
+        restore: NewRestore,
+    ) -> BoxFuture<'static, Result<Box<dyn Restoring>, JournalError>> {
+        drop((settings, env, restore));
+        cannot_restore()
+    }
+}
+
+fn cannot_restore<T: Send + 'static>() -> BoxFuture<'static, Result<T, JournalError>> {
+    let reason = "its backend cannot restore a backup".into();
+    Box::pin(future::err(JournalError::Incompatible { path: "journal.url".into(), reason }))
+}
+
+/// What a backend's storage holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StorageContents {
+    /// No cluster.
+    Nothing,
+    /// A restore that a process is writing.
+    RunningRestore,
+    /// An interrupted restore of this source.
+    UnfinishedRestore(String),
+    /// A cluster.
+    Data,
+}
+
+/// The beginning of a restore. See [`Backend::restore`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct NewRestore {
+    /// Identifies the restore point.
+    pub source: String,
+    /// The shards, whose splits precede all positions.
+    pub map: ShardMap,
+    /// The number of the new lineage. Every shard's terms must begin above it, and its log indexes
+    /// above 65,536 times it.
+    pub lineage: u64,
+}
+
+/// Storage that is being restored. Shutting its journal down leaves the restore unfinished.
+pub trait Restoring: Send + Sync + 'static {
+    /// Returns the stores. This process owns all shards.
+    fn storage(&self) -> &SharedStorage;
+
+    /// Returns the number of the lineage, which a resumed restore keeps.
+    fn lineage(&self) -> u64;
+
+    /// Returns the progress that was stored when the restore was resumed, or 0.
+    fn progress(&self) -> u64;
+
+    /// Durably stores the progress.
+    fn set_progress(&self, progress: u64) -> BoxFuture<'_, Result<(), JournalError>>;
+
+    /// Lets nodes open the storage.
+    fn finish(&self) -> BoxFuture<'_, Result<(), JournalError>>;
 }
 
 /// The part of a node's configuration that a backend uses. See
@@ -53,6 +137,10 @@ pub struct BackendSettings {
     pub connections: usize,
     /// The time limit of one request to the database.
     pub timeout: Duration,
+    /// The node's master keys, if it has loaded any.
+    pub keyring: Option<Keyring>,
+    /// Whether unencrypted storage stays so although the node has keys.
+    pub allow_plaintext: bool,
 }
 
 /// One node's handles to the storage of its cluster.
@@ -102,6 +190,26 @@ pub trait Leases: Send + Sync + 'static {
 
     /// Sets whether this node takes over expired leases. Initially it is a last resort.
     fn set_candidacy(&self, candidacy: Candidacy);
+
+    /// Returns whether [`split`](Self::split) is implemented. Defaults to `false`.
+    fn can_split(&self) -> bool {
+        false
+    }
+
+    /// Splits a shard of this node like [`LogJournal::split`](duractor_journal::LogJournal::split).
+    ///
+    /// Every node's [`Journal::shard_map`] must follow by itself, and have the split before a read
+    /// on that node shows a later commit of either shard.
+    fn split(
+        &self,
+        shard: ShardId,
+        epoch: Term,
+        pinned: Vec<EntityId>,
+    ) -> BoxFuture<'static, Result<ShardMap, JournalError>> {
+        drop((epoch, pinned));
+        let reason = "this backend cannot split shards".into();
+        Box::pin(future::err(JournalError::Unavailable { shard, reason }))
+    }
 }
 
 /// The ownership of one shard.

@@ -300,7 +300,7 @@ pub const KEYS: &[Key] = &[
         "journal.allow_plaintext",
         "false",
         Switch,
-        "Accept encryption keys for backups and local files, although the database is not encrypted",
+        "Leave an unencrypted database so, and use the encryption keys only for backups and local files",
     ),
     key("tier.url", "", Path, "Where old events move; if it is unset again, they come back"),
     key(

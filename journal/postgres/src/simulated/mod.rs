@@ -4,9 +4,12 @@
 //! as with PostgreSQL.
 
 mod events;
+mod keys;
 mod leasing;
+mod restores;
 mod server;
 mod snapshots;
+mod splits;
 mod tables;
 
 use std::{
@@ -14,15 +17,17 @@ use std::{
     time::Duration,
 };
 
-use duractor::config::backend::{Backend, BackendSettings, SharedStorage};
-use duractor_journal::{Env, JournalError};
+use duractor::config::backend::{
+    Backend, BackendSettings, NewRestore, Restoring, SharedStorage, StorageContents,
+};
+use duractor_journal::{EntityId, Env, JournalError};
 use futures_util::future::BoxFuture;
 
 use self::{
     server::{Connection, Server},
     tables::Tables,
 };
-use crate::{database::Failure, open::open, session::lock};
+use crate::{database::Failure, open::open, restore, session::lock};
 
 /// A handle to a simulated database with one schema. As a [`Backend`], it ignores the URL.
 #[derive(Clone)]
@@ -46,6 +51,11 @@ impl SimulatedDatabase {
     #[must_use]
     pub fn client(&self, client: u32) -> Self {
         Self { server: self.server.clone(), client }
+    }
+
+    fn connect(&self, settings: &BackendSettings) -> Arc<Connection> {
+        let Self { server, client } = self.clone();
+        Arc::new(Connection { server, client, lease: settings.lease, timeout: settings.timeout })
     }
 
     /// Sets the delay of each request and each response.
@@ -135,6 +145,14 @@ impl SimulatedDatabase {
         let has_bytes = |column: &[u8]| column.windows(bytes.len().max(1)).any(|it| it == bytes);
         events.flatten().chain(snapshots).any(has_bytes)
     }
+
+    /// Returns whether the primary has an event or a snapshot of an entity, even if it is
+    /// encrypted.
+    #[must_use]
+    pub fn has_rows_of(&self, entity: &EntityId) -> bool {
+        let tables = &lock(&self.server).tables;
+        tables.streams.keys().chain(tables.snapshots.keys()).any(|(of, _)| of == entity)
+    }
 }
 
 impl Backend for SimulatedDatabase {
@@ -143,9 +161,27 @@ impl Backend for SimulatedDatabase {
         settings: BackendSettings,
         env: Env,
     ) -> BoxFuture<'static, Result<SharedStorage, JournalError>> {
-        let Self { server, client } = self.clone();
-        let connection =
-            Connection { server, client, lease: settings.lease, timeout: settings.timeout };
-        Box::pin(open(Arc::new(connection), settings, env))
+        Box::pin(open(self.connect(&settings), settings, env))
+    }
+
+    fn can_encrypt(&self) -> bool {
+        true
+    }
+
+    fn contents(
+        &self,
+        settings: BackendSettings,
+        _: Env,
+    ) -> BoxFuture<'static, Result<StorageContents, JournalError>> {
+        Box::pin(restore::contents(self.connect(&settings), settings))
+    }
+
+    fn restore(
+        &self,
+        settings: BackendSettings,
+        env: Env,
+        new: NewRestore,
+    ) -> BoxFuture<'static, Result<Box<dyn Restoring>, JournalError>> {
+        Box::pin(restore::begin(self.connect(&settings), settings, env, new))
     }
 }

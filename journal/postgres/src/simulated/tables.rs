@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use duractor_journal::{EntityId, Member, NodeId, Position, Seq, ShardId, Term};
+use duractor_journal::{EntityId, Member, NodeId, Position, Seq, ShardId, Term, encryption::KeyId};
 use tokio::time::Instant;
 
-use crate::database::{Cluster, EventRow, History, Progress, SnapshotRow};
+use crate::database::{
+    Cluster, DataKeyId, EventRow, Failure, History, Plaintext, Progress, SnapshotRow, SplitRow,
+};
 
 #[derive(Clone)]
 pub(super) struct Node {
@@ -14,6 +16,7 @@ pub(super) struct Node {
     pub(super) address: String,
     pub(super) is_preferred: bool,
     pub(super) expires_at: Instant,
+    pub(super) master: Option<KeyId>,
 }
 
 #[derive(Clone, Default)]
@@ -25,7 +28,7 @@ pub(super) struct Shard {
     pub(super) epoch: Term,
     pub(super) progress: Progress,
     pub(super) inherited: u64,
-    /// The newest deletion, and the newest one that has had events removed.
+    /// The newest deletion or split, and the newest deletion that has had events removed.
     pub(super) last_deletion: Position,
     pub(super) compacted: Position,
 }
@@ -75,14 +78,26 @@ pub(super) struct Tables {
     pub(super) events: BTreeMap<(ShardId, Position), EventRow>,
     /// The index of the events by entity.
     pub(super) streams: BTreeMap<(EntityId, Seq), (ShardId, Position)>,
-    /// The entities by shard and digest.
+    /// The entities by root and digest.
     pub(super) entities: BTreeMap<(ShardId, Vec<u8>), Entity>,
     /// An erasure has the highest sequence number.
     pub(super) deletions: BTreeMap<(EntityId, Seq), Deletion>,
     pub(super) snapshots: BTreeMap<(EntityId, Seq), SnapshotRow>,
+    pub(super) splits: Vec<SplitRow>,
+    pub(super) data_keys: Vec<(DataKeyId, Vec<u8>)>,
+    pub(super) plaintext: Option<Plaintext>,
 }
 
 impl Tables {
+    pub(super) fn live(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values().filter(|node| node.expires_at > Instant::now())
+    }
+
+    pub(super) fn use_key(&self, key: DataKeyId) -> Result<(), Failure> {
+        let newest = self.data_keys.last().map(|(id, _)| *id).unwrap_or_default();
+        if key == newest { Ok(()) } else { Err(Failure::OutdatedKey) }
+    }
+
     pub(super) fn shard(&self, shard: ShardId) -> &Shard {
         &self.shards[usize::from(shard.0)]
     }

@@ -11,8 +11,8 @@ use tokio_postgres::{AsyncMessage, Row};
 use super::pool::{Parameter, Sql, column, number};
 use crate::{
     database::{
-        Caller, Cluster, EventRow, Failure, History, Leasing, Notice, Polled, PolledShard,
-        Progress, Reply, Timeline, Use,
+        Caller, Cluster, DataKeyId, EventRow, Failure, History, Leasing, Notice, Polled,
+        PolledShard, Progress, Renewed, Reply, Timeline, Use,
     },
     row::digest,
 };
@@ -67,9 +67,11 @@ impl Leasing for Sql {
 
     fn register(&self, caller: Caller, me: Member, address: String) -> Reply<'_, bool> {
         const REGISTER: &str = "INSERT INTO $s.nodes AS n
-            SELECT $1, $2, $3, $4, false, clock_timestamp() + $5 * interval '1 ms' FROM $s.write_on($6)
+            SELECT $1, $2, $3, $4, false, clock_timestamp() + $5 * interval '1 ms', $3
+            FROM $s.write_on($6)
             ON CONFLICT (node) DO UPDATE SET member = $2, session = $3, address = $4,
-                is_preferred = false, expires_at = excluded.expires_at
+                is_preferred = false, expires_at = excluded.expires_at, capable_session = $3,
+                master_key = NULL
             WHERE n.expires_at <= clock_timestamp() RETURNING node";
         Box::pin(async move {
             let node = i64::from(me.node.0);
@@ -85,8 +87,8 @@ impl Leasing for Sql {
         caller: Caller,
         is_preferred: bool,
         held: Vec<(ShardId, Term)>,
-    ) -> Reply<'_, Vec<(ShardId, Term, Progress)>> {
-        const RENEW: &str = "SELECT shard, term, last_index, registered
+    ) -> Reply<'_, Renewed> {
+        const RENEW: &str = "SELECT shard, term, last_index, registered, $s.shard_count()
             FROM $s.renew(CASE WHEN $s.write_on($6) THEN $1 END, $2, $3, $4, $5)";
         Box::pin(async move {
             let shards = column(&held, |(shard, _)| i32::from(shard.0));
@@ -103,7 +105,12 @@ impl Leasing for Sql {
                 let shard = ShardId(row.try_get::<_, i32>(0)? as u16);
                 Ok((shard, Term(number(row, 1)?), progress(row, 2)?))
             };
-            self.query(Use::Lease, RENEW, &values).await?.iter().map(granted).collect()
+            let rows = self.query(Use::Lease, RENEW, &values).await?;
+            let shards = rows.last().map_or(Ok(0), |row| row.try_get::<_, i32>(4))? as u16;
+            Ok(Renewed {
+                shards,
+                granted: rows.iter().map(granted).collect::<Result<_, Failure>>()?,
+            })
         })
     }
 
@@ -175,12 +182,17 @@ impl Leasing for Sql {
         Box::pin(async move { self.query(Use::Read, REPORT, &[&(lineage as i64)]).await.map(drop) })
     }
 
-    fn begin_lineage(&self, old: History, number: u64, event: EventRow) -> Reply<'_, ()> {
-        const BEGIN: &str =
-            "SELECT $s.begin_lineage($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
+    fn begin_lineage(
+        &self,
+        old: History,
+        number: u64,
+        (key, event): (DataKeyId, EventRow),
+    ) -> Reply<'_, ()> {
+        const BEGIN: &str = "SELECT $s.begin_lineage($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11,
+            $12, $13) FROM $s.use_key($14)";
         Box::pin(async move {
             let digest = digest(&event.entity);
-            let values: [&dyn Parameter; 13] = [
+            let values: [&dyn Parameter; 14] = [
                 &old.timeline.0,
                 &(old.lineage as i64),
                 &old.has_loss,
@@ -194,6 +206,7 @@ impl Leasing for Sql {
                 &&event.header[..],
                 &&event.payload[..],
                 &&digest[..],
+                &key.0,
             ];
             self.query(Use::Read, BEGIN, &values).await.map(drop)
         })

@@ -1,10 +1,13 @@
 //! The implementation of [`Database`] on PostgreSQL.
 
 mod events;
+mod keys;
 mod leasing;
 mod pool;
+mod restores;
 mod schema;
 mod snapshots;
+mod splits;
 
 pub(crate) use self::pool::Sql;
 use crate::database::Database;

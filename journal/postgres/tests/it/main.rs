@@ -2,11 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+#[macro_use]
 mod common;
+mod encryption;
+mod restores;
 mod rows;
 mod servers;
 mod settings;
 mod simulated;
+mod splits;
 
 use duractor::prelude::*;
 

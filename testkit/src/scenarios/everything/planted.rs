@@ -47,6 +47,8 @@ bugs! {
         TierUnverified = "tier-unverified", plants backup::TierUnverified;
         /// A copy of a directory removes tiered objects that the original needs.
         ClaimsIgnored = "claims-ignored", plants journal_defect::ClaimsIgnored;
+        /// A shard that was split off in a database does not read its parent's events.
+        InheritedEventsMissed = "inherited-missed", plants postgres::InheritedEventsMissed;
     }
     const ALL: &[Self];
 }
@@ -74,6 +76,7 @@ impl Defect {
             Self::RepairUnwritten => (&[Backups], "snapshots_removed"),
             Self::TierUnverified => (&[Name::Tier], "snapshots_removed"),
             Self::ClaimsIgnored => (&[Name::Tier], "copy_with_tier_url"),
+            Self::InheritedEventsMissed => (&[Postgres, Name::Splits, Backups], "location_emptied"),
         };
         plan.is_redundant = self == Self::RepairUnwritten;
         // The features that change the machines or the history would hide some bugs.

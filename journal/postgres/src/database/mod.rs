@@ -4,15 +4,26 @@
 //! read can also see commits that the standby lacks, because their wait was cancelled or the primary
 //! restarted. [`replicated`](crate::replicated) keeps those from readers.
 
-use std::fmt;
+mod keys;
+mod restores;
+mod splits;
+
+use std::{fmt, ops::RangeInclusive};
 
 use bytes::Bytes;
 use duractor::config::backend::LiveNode;
 use duractor_journal::{
-    EntityId, Head, JournalError, Member, Position, Seq, ShardId, Term, Timestamp, follow::Filter,
+    EntityId, Head, JournalError, Member, Position, Seq, ShardId, Term, Timestamp,
+    encryption::EncryptionError, follow::Filter,
 };
 use duractor_snapshot::{Criteria, Retention, Snapshot};
 use futures_util::{future::BoxFuture, stream::BoxStream};
+
+pub(crate) use self::{
+    keys::{DataKeyId, Keys, NodeKey, Plaintext, StoredKeys},
+    restores::Restores,
+    splits::{NewShard, SplitRow, Splits},
+};
 
 pub(crate) type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 
@@ -42,6 +53,16 @@ pub(crate) enum Failure {
     Unreplicated,
     /// The stored data is not what this release expects.
     Invalid(String),
+    /// Nothing was written, because the rows do not have the newest data key.
+    OutdatedKey,
+    /// The node cannot use the data keys, or cannot create one.
+    Key(EncryptionError),
+}
+
+impl From<EncryptionError> for Failure {
+    fn from(error: EncryptionError) -> Self {
+        Self::Key(error)
+    }
 }
 
 impl Failure {
@@ -58,6 +79,7 @@ impl Failure {
         match self {
             Self::DiskFull(message) => JournalError::DiskFull { message },
             Self::Invalid(what) => JournalError::corrupt("the database of journal.url", 0, what),
+            Self::Key(error) => JournalError::Encryption { path: "journal.url".into(), error },
             other => JournalError::Unavailable { shard, reason: other.to_string() },
         }
     }
@@ -72,6 +94,8 @@ impl fmt::Display for Failure {
             | Self::Invalid(text) => text,
             Self::Replaced => "another process has taken over this node's number",
             Self::Unreplicated => "PostgreSQL: the wait for the synchronous standby was cancelled",
+            Self::OutdatedKey => "the database's encryption key has changed",
+            Self::Key(error) => return error.fmt(f),
         })
     }
 }
@@ -80,7 +104,18 @@ impl fmt::Display for Failure {
 pub(crate) struct Cluster {
     pub(crate) id: u64,
     pub(crate) name: String,
+    /// The number of shards before any split.
     pub(crate) shards: u16,
+    pub(crate) restore: Option<RestoreRow>,
+}
+
+/// An unfinished restore.
+#[derive(Clone)]
+pub(crate) struct RestoreRow {
+    pub(crate) source: String,
+    pub(crate) progress: u64,
+    /// Whether its process is registered and live.
+    pub(crate) is_running: bool,
 }
 
 /// A hash that changes when the database fails over or is restored.
@@ -136,6 +171,12 @@ pub(crate) struct Polled {
     pub(crate) nodes: Vec<LiveNode>,
 }
 
+pub(crate) struct Renewed {
+    /// A number of shards that includes every split of the granted ones.
+    pub(crate) shards: u16,
+    pub(crate) granted: Vec<(ShardId, Term, Progress)>,
+}
+
 /// The subject of a notification.
 #[derive(Clone, Copy)]
 pub(crate) enum Notice {
@@ -158,7 +199,7 @@ pub(crate) trait Leasing {
         caller: Caller,
         is_preferred: bool,
         held: Vec<(ShardId, Term)>,
-    ) -> Reply<'_, Vec<(ShardId, Term, Progress)>>;
+    ) -> Reply<'_, Renewed>;
 
     /// Reads the shards and the live nodes. With `replicate`, this waits like a write.
     fn poll(&self, purpose: Use, session: i64, replicate: bool) -> Reply<'_, Polled>;
@@ -181,7 +222,12 @@ pub(crate) trait Leasing {
 
     /// Unless the history differs from `old`, ends all registrations and leases, raises all terms
     /// to `number` and all indexes to that of `event`, and stores that event in shard 0.
-    fn begin_lineage(&self, old: History, number: u64, event: EventRow) -> Reply<'_, ()>;
+    fn begin_lineage(
+        &self,
+        old: History,
+        number: u64,
+        event: (DataKeyId, EventRow),
+    ) -> Reply<'_, ()>;
 
     /// Sends notifications and receives those of other sessions, until the connection fails. The
     /// first one received stands for those that were missed.
@@ -213,8 +259,10 @@ impl EventRow {
 }
 
 /// One shard's part of a group commit.
+#[derive(Clone)]
 pub(crate) struct Commit {
     pub(crate) shard: ShardId,
+    pub(crate) root: ShardId,
     pub(crate) term: Term,
     pub(crate) index_before: u64,
     pub(crate) after: Progress,
@@ -229,6 +277,15 @@ pub(crate) struct Commit {
 /// The result of a read, and the index of the newest commit of its shard that it can depend on.
 pub(crate) type Seen<T> = (T, u64);
 
+/// The rows that a read of a shard searches. See [`split`](crate::split).
+#[derive(Clone, Copy)]
+pub(crate) struct Rows {
+    /// The shard whose commits the read [depends on](Seen).
+    pub(crate) shard: ShardId,
+    /// The shard under which the rows are stored.
+    pub(crate) label: ShardId,
+}
+
 /// The positions after the first, up to and including the second.
 pub(crate) type Span = (Position, Position);
 
@@ -239,7 +296,12 @@ pub(crate) type Listed = Vec<(EntityId, Seq)>;
 pub(crate) trait Events {
     /// Applies the commits, which are ordered by shard, and returns the shards whose lease and
     /// index were as expected. The others are ignored.
-    fn commit(&self, caller: Caller, commits: Vec<Commit>) -> Reply<'_, Vec<ShardId>>;
+    fn commit(
+        &self,
+        caller: Caller,
+        key: DataKeyId,
+        commits: Vec<Commit>,
+    ) -> Reply<'_, Vec<ShardId>>;
 
     /// Removes some of the events whose deletion is due, and returns whether more may remain. The
     /// deletions of the `urgent` entities become due.
@@ -249,7 +311,7 @@ pub(crate) trait Events {
     fn end(&self, shard: ShardId) -> Reply<'_, u64>;
 
     /// Returns the head of each entity.
-    fn heads(&self, purpose: Use, of: Vec<(ShardId, EntityId)>) -> Reply<'_, Vec<Seen<Head>>>;
+    fn heads(&self, purpose: Use, of: Vec<(Rows, EntityId)>) -> Reply<'_, Vec<Seen<Head>>>;
 
     /// Returns an entity's events, even if they are deleted, until the budget is spent.
     fn events(&self, of: EntityId, after: Seq, to: Seq, budget: i64) -> Reply<'_, Vec<EventRow>>;
@@ -258,7 +320,7 @@ pub(crate) trait Events {
     /// Erased events are omitted, and so are deleted ones unless `with_deleted` is set.
     fn page<'a>(
         &'a self,
-        shard: ShardId,
+        of: Rows,
         span: Span,
         filter: &'a Filter,
         with_deleted: bool,
@@ -266,18 +328,20 @@ pub(crate) trait Events {
     ) -> Reply<'a, Seen<Vec<EventRow>>>;
 
     /// Returns the position of a shard's next stored event.
-    fn next_event(&self, shard: ShardId, after: Position) -> Reply<'_, Seen<Option<Position>>>;
+    fn next_event(&self, of: Rows, after: Position) -> Reply<'_, Seen<Option<Position>>>;
 
     /// Returns the deletions in a span whose events are still stored, except of erased entities.
-    fn deletions(&self, shard: ShardId, span: Span) -> Reply<'_, Seen<Listed>>;
+    fn deletions(&self, of: Rows, span: Span) -> Reply<'_, Seen<Listed>>;
 
-    /// Returns whether the events of a deletion after a position have been removed, or were skipped.
-    fn is_compacted(&self, shard: ShardId, after: Position) -> Reply<'_, bool>;
+    /// Returns whether the events of a deletion after a position have been removed, or were
+    /// skipped.
+    fn is_compacted(&self, of: Rows, after: Position) -> Reply<'_, Seen<bool>>;
 
-    /// Lists entities in the order of their digests: all, or those with a later deletion.
+    /// Lists the entities in ranges of hashes, in the order of their digests: all, or those with a
+    /// later deletion.
     fn entities(
         &self,
-        shard: ShardId,
+        of: (Rows, Vec<RangeInclusive<u64>>),
         deleted_since: Option<Position>,
         after: Option<EntityId>,
         max: usize,
@@ -287,13 +351,26 @@ pub(crate) trait Events {
 #[derive(Clone)]
 pub(crate) struct SnapshotRow {
     pub(crate) snapshot: Snapshot,
+    pub(crate) is_encrypted: bool,
     pub(crate) checksum: i64,
+}
+
+impl SnapshotRow {
+    /// Returns the stored `schema_version`, which is 65,536 higher if the state is encrypted.
+    pub(crate) fn version(&self) -> i32 {
+        i32::from(self.snapshot.schema_version) | i32::from(self.is_encrypted) << 16
+    }
 }
 
 /// The snapshots.
 pub(crate) trait Snapshots {
     /// Saves snapshots in order, except of erased entities, and returns each entity's oldest one.
-    fn save(&self, all: Vec<(ShardId, SnapshotRow, Retention)>) -> Reply<'_, Vec<Seq>>;
+    /// The shard is the entity's root.
+    fn save(
+        &self,
+        key: DataKeyId,
+        all: Vec<(ShardId, SnapshotRow, Retention)>,
+    ) -> Reply<'_, Vec<Seq>>;
 
     /// Returns the newest matching snapshot.
     fn load(&self, of: EntityId, criteria: Criteria) -> Reply<'_, Option<SnapshotRow>>;
@@ -306,6 +383,8 @@ pub(crate) trait Snapshots {
     fn list(&self, after: Option<(EntityId, Seq)>) -> Reply<'_, Listed>;
 }
 
-pub(crate) trait Database: Leasing + Events + Snapshots + Send + Sync {
+pub(crate) trait Database:
+    Leasing + Events + Snapshots + Keys + Splits + Restores + Send + Sync
+{
     fn close_idle(&self);
 }
